@@ -22,7 +22,7 @@ use skein_agent_balancer::{
     AccessLog, AccessLogTarget, Balancer, FetchCertificate, ListeningPart, PortWarnings, ProxyConfig,
     SavedEndpoints, ServiceNames, SocketStore,
 };
-use skein_agent_core::{Checkpoint, HeldInstances};
+use skein_agent_core::{AgentCheckpoint, HeldInstances};
 use skein_common::{
     ConfigId, NodeId, Resources,
     endpoint::EndpointsUpdate,
@@ -36,21 +36,21 @@ use tokio_util::{
 };
 use tracing::Instrument;
 
-pub use crate::connection::Connection;
+pub use crate::connection::LeaderSessionStatus;
 use crate::{
-    checkpoint::{self, Loaded},
-    configs_and_secrets::Files,
+    checkpoint::{self, LoadedCheckpoint},
+    configs_and_secrets::MountedFiles,
     credentials::{Credentials, JoinTarget, OpenCredentialsError},
     engine_health,
     exec::ExecServer,
-    identity::{Identity, OpenIdentityError},
-    images::{ImageCleaner, Pulls},
+    identity::{OpenIdentityError, PersistentIdentity},
+    images::{ImageCleaner, PulledImageTracker},
     logs::LogPusher,
     metrics,
     names::{ContainerAddresses, NameServer, NamesConfig},
-    runtime::{ContainerRuntime, Resolver},
-    secrets_folder::SecretsFolder,
-    session::{Parts, Session, SessionConfig},
+    runtime::{ContainerResolver, ContainerRuntime},
+    secrets_directory::SecretsDirectory,
+    session::{Session, SessionComponents, SessionConfig},
     usage::{HostSampler, UsageReport, UsageSampler},
     volume_tasks::{NodeSettings, VolumeTaskServer},
     worker::{Worker, WorkerHandle, WorkerInputs},
@@ -150,7 +150,7 @@ pub struct AgentHandle {
     stop: CancellationToken,
     tracker: TaskTracker,
     worker: WorkerHandle,
-    connection: watch::Receiver<Connection>,
+    connection: watch::Receiver<LeaderSessionStatus>,
     refusal: Arc<OnceLock<String>>,
 }
 
@@ -189,25 +189,28 @@ impl Agent {
             }
             None => {
                 let credentials = Credentials::open(None, config.join.clone())?;
-                (Identity::in_memory(NodeId::from_random(bits)), Kept { credentials, ..Kept::default() })
+                (
+                    PersistentIdentity::in_memory(NodeId::from_random(bits)),
+                    PersistedState { credentials, ..PersistedState::default() },
+                )
             }
         };
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
         let target = config.access_log.clone().filter(|_| config.proxy.is_some());
         let log = target.map(|target| AccessLog::open(target, &tracker, stop.clone()));
         let log = log.transpose().map_err(StartAgentError::AccessLog)?;
-        Ok(wire(config, Arc::new(runtime), identity, kept, (log, sockets, stop, tracker)))
+        Ok(spawn_components(config, Arc::new(runtime), identity, kept, (log, sockets, stop, tracker)))
     }
 }
 
 /// The state that a previous run persisted.
 #[derive(Default)]
-struct Kept {
-    checkpoint: Option<Checkpoint>,
+struct PersistedState {
+    checkpoint: Option<AgentCheckpoint>,
     /// The endpoints that the balancer last used.
     memory: Option<(SavedEndpoints, Option<EndpointsUpdate>)>,
     /// The images that the agent pulled.
-    pulled: Pulls,
+    pulled: PulledImageTracker,
     credentials: Credentials,
 }
 
@@ -216,13 +219,13 @@ fn open(
     secrets: &Path,
     join: Option<JoinTarget>,
     bits: u64,
-) -> Result<(Identity, Kept), StartAgentError> {
-    let identity = Identity::open(folder, bits)?;
+) -> Result<(PersistentIdentity, PersistedState), StartAgentError> {
+    let identity = PersistentIdentity::open(folder, bits)?;
     let credentials = Credentials::open(Some(folder), join)?;
     let checkpoint = match checkpoint::load(folder).map_err(StartAgentError::Checkpoint)? {
-        Loaded::Absent => None,
-        Loaded::Found(checkpoint) => Some(*checkpoint),
-        Loaded::SetAside { to, reason } => {
+        LoadedCheckpoint::Absent => None,
+        LoadedCheckpoint::Found(checkpoint) => Some(*checkpoint),
+        LoadedCheckpoint::SetAside { to, reason } => {
             let error = &reason as &dyn Error;
             let to = to.display();
             tracing::warn!(error, %to, "the checkpoint is corrupt and was renamed; recovering state from the container engine");
@@ -230,16 +233,16 @@ fn open(
         }
     };
     let memory = match credentials.is_secure() {
-        true => keys_in_memory(SavedEndpoints::new(folder), &SecretsFolder::new(secrets, identity.node)),
+        true => keys_in_memory(SavedEndpoints::new(folder), &SecretsDirectory::new(secrets, identity.node)),
         false => SavedEndpoints::new(folder),
     };
     let last = memory.load();
-    let pulled = Pulls::open(Some(folder));
-    Ok((identity, Kept { checkpoint, memory: Some((memory, last)), pulled, credentials }))
+    let pulled = PulledImageTracker::open(Some(folder));
+    Ok((identity, PersistedState { checkpoint, memory: Some((memory, last)), pulled, credentials }))
 }
 
 /// Route certificates contain private keys, which a secured cluster never writes to disk.
-fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoints {
+fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsDirectory) -> SavedEndpoints {
     let folder = folder.open().inspect_err(|error| {
         let error = error as &dyn Error;
         tracing::warn!(
@@ -251,14 +254,14 @@ fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsFolder) -> SavedEndpoin
 }
 
 /// Spawns the engine health monitor. The returned receiver holds whether the engine is responsive.
-fn follow_engine(
+fn spawn_engine_monitor(
     runtime: Arc<dyn ContainerRuntime>,
     tracker: &TaskTracker,
     stop: &CancellationToken,
     span: &tracing::Span,
 ) -> watch::Receiver<bool> {
     let (answers, engine) = watch::channel(true);
-    let following = stop.clone().run_until_cancelled_owned(engine_health::follow(runtime, answers));
+    let following = stop.clone().run_until_cancelled_owned(engine_health::monitor_engine(runtime, answers));
     tracker.spawn(following.instrument(span.clone()).boxed());
     engine
 }
@@ -273,22 +276,22 @@ fn close_unserved(sockets: &SocketStore, has_balancer: bool, has_names: bool) {
     }
 }
 
-fn wire(
+fn spawn_components(
     config: AgentConfig,
     runtime: Arc<dyn ContainerRuntime>,
-    identity: Identity,
-    Kept { checkpoint, memory, pulled, credentials }: Kept,
+    identity: PersistentIdentity,
+    PersistedState { checkpoint, memory, pulled, credentials }: PersistedState,
     (log, sockets, stop, tracker): (Option<AccessLog>, SocketStore, CancellationToken, TaskTracker),
 ) -> AgentHandle {
     let (node, incarnation) = (identity.node, identity.incarnation);
     let span = tracing::info_span!("agent", node = config.name);
     span.in_scope(|| tracing::info!(%node, incarnation, cluster = ?identity.cluster, "agent started"));
-    let (connection, connected) = watch::channel(Connection::default());
+    let (connection, connected) = watch::channel(LeaderSessionStatus::default());
     let (warn, warnings) = watch::channel(PortWarnings::new());
-    let secrets = config.data_dir.as_ref().map(|_| SecretsFolder::new(&config.secrets_dir, node));
-    let files = Files::new(config.data_dir.as_deref(), secrets, node, connected.clone());
-    let certificates = files.clone();
-    let around = WorkerInputs { files, pulled: pulled.clone(), connection: connected, warnings };
+    let secrets = config.data_dir.as_ref().map(|_| SecretsDirectory::new(&config.secrets_dir, node));
+    let files = MountedFiles::new(config.data_dir.as_deref(), secrets, node, connected.clone());
+    let around =
+        WorkerInputs { files: files.clone(), pulled: pulled.clone(), connection: connected, warnings };
     let (worker, handle) = span.in_scope(|| Worker::new(Arc::clone(&runtime), identity, checkpoint, around));
     if let (Some(folder), Some(limit)) = (config.data_dir.clone(), config.image_disk_limit) {
         let cleaner = ImageCleaner::new(Arc::clone(&runtime), pulled, folder, limit, handle.running());
@@ -304,56 +307,55 @@ fn wire(
         }
         None => watch::channel(UsageReport::default()).1,
     };
-    let (logs, exec, volume_tasks) = on_request(&config, &runtime, &handle, node, (&tracker, &stop));
+    let (logs, exec, volume_tasks) =
+        create_request_servers(&config, &runtime, &handle, node, (&tracker, &stop));
     let names = config.names.filter(|_| config.proxy.is_some());
     let names = names.and_then(|names| Some((names, ServiceNames::open(node)?)));
     close_unserved(&sockets, config.proxy.is_some(), names.is_some());
     if let Some((config, names)) = &names {
-        runtime.resolve_with(Resolver::Expected);
+        runtime.resolve_with(ContainerResolver::Expected);
         let clients = ContainerAddresses::new(handle.addresses());
         let server = NameServer::new(*config, names.clone(), clients, Arc::clone(&runtime), sockets.clone());
         tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
     }
     let balancer = config.proxy.map(|proxy| {
-        let (balancer, way) = Balancer::new(proxy, stop.clone());
-        let mut balancer = balancer.on(node).with_holdings(handle.holdings()).with_warnings(warn);
-        if let Some(log) = log {
-            balancer = balancer.with_access_log(log);
-        }
-        if let Some((config, names)) = names {
-            balancer = balancer.with_names(names, config.address);
-        }
-        let keeper = memory.as_ref().map(|(memory, _)| memory.clone());
-        if let Some((memory, last)) = memory {
-            balancer = balancer.with_saved_endpoints(memory, last);
-        }
-        let fetch = fetch_certificates(certificates, keeper);
-        tracker.spawn(balancer.with_certificates(fetch).with_sockets(sockets).run().instrument(span.clone()));
-        way
+        let (balancer, balancer_handle) = Balancer::new(proxy, stop.clone());
+        let balancer = balancer.with_node(node).with_held_instances(handle.holdings()).with_warnings(warn);
+        let balancer = configure_balancer(balancer, log, names, memory, files);
+        tracker.spawn(balancer.with_sockets(sockets).run().instrument(span.clone()));
+        balancer_handle
     });
     if let Some(address) = config.metrics {
         let meter = balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
-        let sources = metrics::Sources { node: config.name.clone(), usage: usage.clone(), meter };
+        let sources = metrics::AgentMetricSources { node: config.name.clone(), usage: usage.clone(), meter };
         tracker.spawn(metrics::serve(address, sources, stop.clone()).instrument(span.clone()).boxed());
     }
     let (masters, description) = (config.masters.clone(), description(config));
     let session = SessionConfig { masters, node, incarnation, description };
-    let engine = follow_engine(Arc::clone(&runtime), &tracker, &stop, &span);
-    let (workers, heard) = (handle.clone(), None);
-    let parts =
-        Parts { worker: workers, engine, usage, heard, monitoring, logs, exec, volume_tasks, balancer };
+    let engine = spawn_engine_monitor(Arc::clone(&runtime), &tracker, &stop, &span);
+    let parts = SessionComponents {
+        worker: handle.clone(),
+        engine,
+        usage,
+        heard: None,
+        monitoring,
+        logs,
+        exec,
+        volume_tasks,
+        balancer,
+    };
     let connected = connection.subscribe();
     let session = Session::new(session, runtime, parts, credentials, connection);
     let refusal = session.refusal();
     for task in [worker.run(stop.clone()).boxed(), session.run(stop.clone()).boxed()] {
-        tracker.spawn(vital(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
+        tracker.spawn(run_critical_task(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
     }
     tracker.close();
     AgentHandle { node, stop, tracker, worker: handle, connection: connected, refusal }
 }
 
 /// Creates the servers for the masters' log, exec and volume task requests.
-fn on_request(
+fn create_request_servers(
     config: &AgentConfig,
     runtime: &Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
@@ -371,12 +373,33 @@ fn on_request(
 
 /// Runs a task that the agent cannot work without. If the task exits or panics, the whole agent stops so that it can be
 /// restarted. Otherwise a partly failed agent would appear healthy.
-async fn vital(task: BoxFuture<'static, ()>, ends_all: DropGuard) {
+async fn run_critical_task(task: BoxFuture<'static, ()>, ends_all: DropGuard) {
     task.await;
     drop(ends_all);
 }
 
-fn fetch_certificates(files: Files, keeper: Option<SavedEndpoints>) -> FetchCertificate {
+/// Enables the balancer's optional features.
+fn configure_balancer(
+    mut balancer: Balancer,
+    log: Option<AccessLog>,
+    names: Option<(NamesConfig, ServiceNames)>,
+    saved: Option<(SavedEndpoints, Option<EndpointsUpdate>)>,
+    files: MountedFiles,
+) -> Balancer {
+    if let Some(log) = log {
+        balancer = balancer.with_access_log(log);
+    }
+    if let Some((config, names)) = names {
+        balancer = balancer.with_names(names, config.address);
+    }
+    let keeper = saved.as_ref().map(|(saved, _)| saved.clone());
+    if let Some((saved, last)) = saved {
+        balancer = balancer.with_saved_endpoints(saved, last);
+    }
+    balancer.with_certificates(fetch_certificates(files, keeper))
+}
+
+fn fetch_certificates(files: MountedFiles, keeper: Option<SavedEndpoints>) -> FetchCertificate {
     FetchCertificate::new(move |id| {
         let (files, keeper) = (files.clone(), keeper.clone());
         async move { certificate(&files, keeper.as_ref(), id).await }.boxed()
@@ -384,13 +407,17 @@ fn fetch_certificates(files: Files, keeper: Option<SavedEndpoints>) -> FetchCert
 }
 
 /// Returns a certificate from the node's cache, or fetches it from the leader on first use.
-async fn certificate(files: &Files, keeper: Option<&SavedEndpoints>, id: ConfigId) -> Result<Bytes, String> {
+async fn certificate(
+    files: &MountedFiles,
+    keeper: Option<&SavedEndpoints>,
+    id: ConfigId,
+) -> Result<Bytes, String> {
     let Some(keeper) = keeper else { return files.certificate(id).await };
     if let Some(content) = keeper.certificate(id).await {
         return Ok(content);
     }
     let content = files.certificate(id).await?;
-    keeper.keep(id, content.clone()).await;
+    keeper.save_certificate(id, content.clone()).await;
     Ok(content)
 }
 
@@ -430,7 +457,7 @@ impl AgentHandle {
 
     /// Returns a receiver for the current leader connection.
     #[must_use]
-    pub fn connection(&self) -> watch::Receiver<Connection> {
+    pub fn connection(&self) -> watch::Receiver<LeaderSessionStatus> {
         self.connection.clone()
     }
 

@@ -10,8 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_agent_core::Checkpoint;
-use skein_shell::durable_file::{self, FileFormat, InvalidFile};
+use skein_agent_core::AgentCheckpoint;
+use skein_os::durable_file::{self, FileFormat, InvalidFile};
 
 const FILE: &str = "checkpoint";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINAGT", version: 1 };
@@ -27,10 +27,10 @@ pub enum InvalidCheckpoint {
 
 /// The result of loading the checkpoint at startup.
 #[derive(Debug)]
-pub enum Loaded {
+pub enum LoadedCheckpoint {
     /// There is no checkpoint: the node is new, or has lost its data directory.
     Absent,
-    Found(Box<Checkpoint>),
+    Found(Box<AgentCheckpoint>),
     SetAside {
         to: PathBuf,
         reason: InvalidCheckpoint,
@@ -39,38 +39,38 @@ pub enum Loaded {
 
 /// # Errors
 /// MessagePack serialization fails, which cannot happen for these types.
-pub fn encode(checkpoint: &Checkpoint) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode(checkpoint: &AgentCheckpoint) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     Ok(FORMAT.encode(&checkpoint.to_bytes()?))
 }
 
 /// # Errors
 /// [`InvalidCheckpoint`] describes what is wrong with the bytes.
-pub fn decode(bytes: &[u8]) -> Result<Checkpoint, InvalidCheckpoint> {
-    Ok(Checkpoint::from_bytes(FORMAT.decode(bytes)?)?)
+pub fn decode(bytes: &[u8]) -> Result<AgentCheckpoint, InvalidCheckpoint> {
+    Ok(AgentCheckpoint::from_bytes(FORMAT.decode(bytes)?)?)
 }
 
 /// # Errors
 /// A file system operation fails. An invalid file is not an error.
-pub fn load(folder: &Path) -> io::Result<Loaded> {
+pub fn load(folder: &Path) -> io::Result<LoadedCheckpoint> {
     let path = folder.join(FILE);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Loaded::Absent),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LoadedCheckpoint::Absent),
         Err(error) => return Err(error),
     };
     match decode(&bytes) {
-        Ok(checkpoint) => Ok(Loaded::Found(Box::new(checkpoint))),
+        Ok(checkpoint) => Ok(LoadedCheckpoint::Found(Box::new(checkpoint))),
         Err(reason) => {
             let to = folder.join(format!("{FILE}.invalid"));
             fs::rename(&path, &to)?;
-            Ok(Loaded::SetAside { to, reason })
+            Ok(LoadedCheckpoint::SetAside { to, reason })
         }
     }
 }
 
 /// # Errors
 /// A file system operation fails. The previous file is left intact.
-pub fn save(folder: &Path, checkpoint: &Checkpoint) -> io::Result<()> {
+pub fn save(folder: &Path, checkpoint: &AgentCheckpoint) -> io::Result<()> {
     let bytes = encode(checkpoint).map_err(io::Error::other)?;
     durable_file::replace(folder, FILE, &bytes)
 }
@@ -84,24 +84,24 @@ mod tests {
 
     use super::*;
 
-    fn checkpoint() -> Checkpoint {
+    fn checkpoint() -> AgentCheckpoint {
         let mut assignments = Assignments::default();
         assert!(assignments.begin_session(7).is_ok());
-        Checkpoint { assignments: assignments.remembered(), records: BTreeMap::new() }
+        AgentCheckpoint { assignments: assignments.remembered(), records: BTreeMap::new() }
     }
 
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn checkpoint_round_trips() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(matches!(load(folder.path()).unwrap(), Loaded::Absent));
+        assert!(matches!(load(folder.path()).unwrap(), LoadedCheckpoint::Absent));
         save(folder.path(), &checkpoint()).unwrap();
-        let Loaded::Found(found) = load(folder.path()).unwrap() else { panic!("not found") };
+        let LoadedCheckpoint::Found(found) = load(folder.path()).unwrap() else { panic!("not found") };
         assert_eq!(*found, checkpoint());
         assert_eq!(NodeState::restore(*found, Timestamp::default()).assignments().term(), 7);
     }
 
     #[test]
-    fn any_flipped_bit_and_any_cut_is_noticed() {
+    fn bit_flips_and_truncation_are_detected() {
         let whole = encode(&checkpoint()).unwrap();
         for at in 0..whole.len() {
             let mut flipped = whole.clone();
@@ -112,11 +112,11 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_file_is_set_aside() {
+    fn corrupt_checkpoint_is_moved_aside() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(FILE), b"nonsense").unwrap();
-        assert!(matches!(load(folder.path()).unwrap(), Loaded::SetAside { .. }));
-        assert!(matches!(load(folder.path()).unwrap(), Loaded::Absent));
+        assert!(matches!(load(folder.path()).unwrap(), LoadedCheckpoint::SetAside { .. }));
+        assert!(matches!(load(folder.path()).unwrap(), LoadedCheckpoint::Absent));
         assert!(folder.path().join("checkpoint.invalid").exists());
     }
 }

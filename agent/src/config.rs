@@ -19,17 +19,17 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Deserialize;
 use skein_agent_balancer::{AccessLogTarget, ProxyConfig};
 use skein_common::{Resources, constraint::POOL_LABEL, pool::PROVIDER_ID_LABEL};
-use skein_shell::{
+use skein_os::{
     logs::LogFormat,
     settings::{self, ConfigError, check_name},
 };
 
-use self::amount::{Bytes, Cores};
+use self::amount::{CpuAmount, MemoryAmount};
 use crate::{
     agent::AgentConfig,
     credentials::{JoinTarget, LocalMaster, knows_masters},
     names::NamesConfig,
-    runtime::docker::{DockerRuntime, InvalidHost, Logins},
+    runtime::docker::{DockerCredentialStore, DockerRuntime, InvalidHost},
     usage,
 };
 
@@ -56,16 +56,16 @@ const RESERVED_LABELS: &str = "io.skein.";
 #[command(name = "skein-agent", version, about, long_about)]
 struct CommandLine {
     #[command(subcommand)]
-    command: Verb,
+    command: AgentSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum AgentSubcommand {
     /// Run the agent until it receives SIGTERM or SIGINT; containers keep running after it exits.
     #[command(after_help = "Example:\n  \
         skein-agent run --name n1 --masters 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070 \\\n    \
         --advertise-address 10.0.0.11 --label zone=a --reserve-memory 512MiB --reserve-cpu 0.5")]
-    Run(Box<Run>),
+    Run(Box<RunAgentArgs>),
     /// Clean up after a decommissioned agent: remove service addresses from the loopback interface and secrets from
     /// memory. Containers and the data directory are kept.
     #[command(after_help = "Example:\n  skein-agent uninstall --data-dir /var/lib/skein/agent")]
@@ -86,18 +86,18 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Run {
+struct RunAgentArgs {
     /// TOML configuration file; its keys have the same names as the flags.
     #[arg(long, env = "SKEIN_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    settings: Settings,
+    settings: RawAgentSettings,
 }
 
 /// The agent's settings, read from flags, environment variables and the configuration file.
 #[derive(Debug, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-struct Settings {
+struct RawAgentSettings {
     /// Node name, unique in the cluster: 1 to 63 characters from a-z A-Z 0-9 _ . - [default: the hostname]
     #[arg(long, env = "SKEIN_AGENT_NAME")]
     name: Option<String>,
@@ -155,10 +155,10 @@ struct Settings {
     docker_host: Option<String>,
     /// Memory to set aside for the system, which instances cannot reserve, such as 512MiB or 2GiB [default: 0]
     #[arg(long, env = "SKEIN_AGENT_RESERVE_MEMORY", value_name = "AMOUNT")]
-    reserve_memory: Option<Bytes>,
+    reserve_memory: Option<MemoryAmount>,
     /// CPU cores to set aside for the system, which instances cannot reserve, such as 0.5 or 2 [default: 0]
     #[arg(long, env = "SKEIN_AGENT_RESERVE_CPU", value_name = "CORES")]
-    reserve_cpu: Option<Cores>,
+    reserve_cpu: Option<CpuAmount>,
     /// Address on which to listen for published service ports; agents on the same machine need different addresses
     /// [default: 0.0.0.0]
     #[arg(long, env = "SKEIN_AGENT_INGRESS_ADDRESS", value_name = "ADDRESS")]
@@ -190,7 +190,7 @@ struct Settings {
 
 /// The validated configuration for `skein-agent run`.
 #[derive(Debug)]
-pub struct Config {
+pub struct AgentRunConfig {
     pub agent: AgentConfig,
     pub runtime: DockerRuntime,
     pub log_format: LogFormat,
@@ -200,8 +200,8 @@ pub struct Config {
 
 /// The command given on the command line.
 #[derive(Debug)]
-pub enum Task {
-    Run(Box<Config>),
+pub enum AgentCommand {
+    Run(Box<AgentRunConfig>),
     /// Clean up after the decommissioned agent that used this data directory.
     Uninstall {
         data_dir: PathBuf,
@@ -209,7 +209,7 @@ pub enum Task {
     },
 }
 
-impl Task {
+impl AgentCommand {
     /// Parses the arguments, the environment and the configuration file that they specify.
     ///
     /// # Errors
@@ -218,15 +218,17 @@ impl Task {
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self, ConfigError> {
         match CommandLine::try_parse_from(arguments)?.command {
-            Verb::Run(run) => run.config().map(|config| Self::Run(Box::new(config))),
-            Verb::Uninstall { data_dir, secrets_dir } => Ok(Self::Uninstall { data_dir, secrets_dir }),
-            Verb::Manual { folder } => Err(settings::write_manual(CommandLine::command(), folder)),
+            AgentSubcommand::Run(run) => run.config().map(|config| Self::Run(Box::new(config))),
+            AgentSubcommand::Uninstall { data_dir, secrets_dir } => {
+                Ok(Self::Uninstall { data_dir, secrets_dir })
+            }
+            AgentSubcommand::Manual { folder } => Err(settings::write_manual(CommandLine::command(), folder)),
         }
     }
 }
 
-impl Run {
-    fn config(mut self) -> Result<Config, ConfigError> {
+impl RunAgentArgs {
+    fn config(mut self) -> Result<AgentRunConfig, ConfigError> {
         let join = self.settings.join.filter(|join| !join.is_empty());
         self.settings.join = join.or_else(|| std::env::var(POOL_JOIN).ok().filter(|join| !join.is_empty()));
         let settings = match self.config {
@@ -237,7 +239,7 @@ impl Run {
     }
 }
 
-impl Settings {
+impl RawAgentSettings {
     /// Returns these settings, with missing ones taken from `other`.
     fn or(self, other: Self) -> Self {
         Self {
@@ -265,7 +267,7 @@ impl Settings {
         }
     }
 
-    fn check(self) -> Result<Config, ConfigError> {
+    fn check(self) -> Result<AgentRunConfig, ConfigError> {
         let mut wrong = Vec::new();
         let name = self.name.clone().or_else(|| sysinfo::System::host_name().ok()).unwrap_or_default();
         check_name("name", &name, &mut wrong);
@@ -300,8 +302,8 @@ impl Settings {
         let image_disk_limit = check_disk_limit(self.image_disk_limit.as_deref(), &mut wrong);
         let host = self.docker_host.as_deref().unwrap_or(DEFAULT_DOCKER);
         let runtime = DockerRuntime::new(host)
-            .map(|runtime| runtime.with_devices(devices).with_logins(Logins::of_this_user()))
-            .map(|runtime| runtime.at(&address))
+            .map(|runtime| runtime.with_devices(devices).with_logins(DockerCredentialStore::of_this_user()))
+            .map(|runtime| runtime.with_advertised_address(&address))
             .map_err(|error: InvalidHost| wrong.push(format!("docker-host: {error}")));
         let (Ok(runtime), true) = (runtime, wrong.is_empty()) else {
             return Err(ConfigError::Invalid(wrong));
@@ -323,9 +325,9 @@ impl Settings {
             metrics: self.metrics_address,
             access_log: access_log(self.access_log.as_deref()),
             image_disk_limit,
-            volumes_program: beside_this_program(VOLUMES_PROGRAM),
+            volumes_program: sibling_binary_path(VOLUMES_PROGRAM),
         };
-        Ok(Config { agent, runtime, log_format: self.log_format.unwrap_or_default(), local })
+        Ok(AgentRunConfig { agent, runtime, log_format: self.log_format.unwrap_or_default(), local })
     }
 
     fn check_proxy(&self, wrong: &mut Vec<String>) -> Option<ProxyConfig> {
@@ -344,11 +346,11 @@ impl Settings {
             memory_bytes: self.reserve_memory.map_or(0, |bytes| bytes.0),
         };
         if reserved.memory_bytes > capacity.memory_bytes {
-            let (asked, there) = (Bytes(reserved.memory_bytes), Bytes(capacity.memory_bytes));
+            let (asked, there) = (MemoryAmount(reserved.memory_bytes), MemoryAmount(capacity.memory_bytes));
             wrong.push(format!("reserve-memory: {asked} exceeds the machine's {there}"));
         }
         if reserved.cpu_millis > capacity.cpu_millis {
-            let (asked, there) = (Cores(reserved.cpu_millis), Cores(capacity.cpu_millis));
+            let (asked, there) = (CpuAmount(reserved.cpu_millis), CpuAmount(capacity.cpu_millis));
             wrong.push(format!("reserve-cpu: {asked} exceeds the machine's {there} cores"));
         }
         reserved
@@ -442,7 +444,7 @@ fn check_address(text: &str, wrong: &mut Vec<String>) -> String {
 }
 
 /// Returns the path of another binary from the same package.
-fn beside_this_program(name: &str) -> PathBuf {
+fn sibling_binary_path(name: &str) -> PathBuf {
     std::env::current_exe().map_or_else(|_| name.into(), |program| program.with_file_name(name))
 }
 
@@ -480,15 +482,15 @@ mod tests {
 
     const FINE: &[&str] = &["--name", "n1", "--masters", "m1:7070", "--advertise-address", "10.0.0.1"];
 
-    fn parse(arguments: &[&str]) -> Result<Config, ConfigError> {
-        match Task::parse(["skein-agent", "run"].iter().chain(arguments))? {
-            Task::Run(config) => Ok(*config),
-            asked @ Task::Uninstall { .. } => panic!("{asked:?}"),
+    fn parse(arguments: &[&str]) -> Result<AgentRunConfig, ConfigError> {
+        match AgentCommand::parse(["skein-agent", "run"].iter().chain(arguments))? {
+            AgentCommand::Run(config) => Ok(*config),
+            asked @ AgentCommand::Uninstall { .. } => panic!("{asked:?}"),
         }
     }
 
     #[test]
-    fn little_is_required() {
+    fn optional_settings_have_defaults() {
         let agent = parse(&FINE[2..]).unwrap().agent;
         assert_eq!(agent.data_dir, Some(DEFAULT_DATA_DIR.into()));
         assert_eq!(agent.reserved, Resources::ZERO);
@@ -497,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_can_be_said() {
+    fn optional_flags_are_parsed() {
         let more = [
             "--label",
             "zone=a",
@@ -520,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_what_is_allowed() {
+    fn invalid_settings_report_the_key_and_allowed_values() {
         for (arguments, key, allowed) in [
             (&["--masters", "m1"][..], "masters", "HOST:PORT"),
             (&["--masters", ""], "masters", "required"),
@@ -553,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_file_and_the_file_has_no_unknown_keys() {
+    fn flags_override_the_file_and_unknown_keys_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("agent.toml");
         fs::write(&file, "name = 'n9'\nlabels = ['zone=b']\nreserve-cpu = '0.5'\n").unwrap();

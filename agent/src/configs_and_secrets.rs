@@ -21,14 +21,14 @@ use std::{
 use parking_lot::Mutex;
 use skein_agent_core::RuntimeError;
 use skein_common::{ConfigId, InstanceId, NodeId, config::ConfigMount};
+use skein_os::durable_file::StagedFile;
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
-use skein_shell::durable_file::StagedFile;
 use tokio::{sync::watch, task, time::timeout};
 
 use crate::{
-    connection::{Connection, Master, connect},
+    connection::{LeaderSessionStatus, MasterTarget, connect},
     runtime::{FileMount, RegistryLogin},
-    secrets_folder::{SecretsFolder, SecretsFolderError},
+    secrets_directory::{SecretsDirectory, SecretsDirectoryError},
 };
 
 const FOLDER: &str = "configs";
@@ -39,18 +39,18 @@ const FETCH_LIMIT: Duration = Duration::from_secs(5);
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
-    shared: Arc<Shared>,
+pub(crate) struct MountedFiles {
+    shared: Arc<MountedFilesInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct MountedFilesInner {
     /// `None` = this agent does not write to disk.
     folder: Option<PathBuf>,
     /// `None` = this agent has no secrets directory.
-    secrets: Option<SecretsFolder>,
+    secrets: Option<SecretsDirectory>,
     node: NodeId,
-    leader: watch::Receiver<Connection>,
+    leader: watch::Receiver<LeaderSessionStatus>,
     /// Held while files are removed or written.
     turn: Mutex<()>,
 }
@@ -69,24 +69,24 @@ enum FileError {
     #[error("{name} cannot be saved")]
     Disk { name: String, source: io::Error },
     #[error("secret {name}: {source}")]
-    Memory { name: String, source: SecretsFolderError },
+    Memory { name: String, source: SecretsDirectoryError },
 }
 
-impl Files {
+impl MountedFiles {
     pub(crate) fn new(
         data_dir: Option<&Path>,
-        secrets: Option<SecretsFolder>,
+        secrets: Option<SecretsDirectory>,
         node: NodeId,
-        leader: watch::Receiver<Connection>,
+        leader: watch::Receiver<LeaderSessionStatus>,
     ) -> Self {
         // The engine requires absolute paths.
         let absolute = |folder: &Path| std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
         let folder = data_dir.map(|folder| absolute(folder).join(FOLDER));
-        Self { shared: Arc::new(Shared { folder, secrets, node, leader, turn: Mutex::new(()) }) }
+        Self { shared: Arc::new(MountedFilesInner { folder, secrets, node, leader, turn: Mutex::new(()) }) }
     }
 
     /// Returns the file mounts of an instance, fetching any files that are missing.
-    pub(crate) async fn of(
+    pub(crate) async fn prepare_mounts(
         &self,
         instance: InstanceId,
         mounts: &[ConfigMount],
@@ -105,8 +105,8 @@ impl Files {
         let folder = self.folder(mount).await?;
         let refused = || FileError::Fetch { name: name(), reason: "it has no id".to_owned() };
         let id = mount.id.ok_or_else(refused)?;
-        let folder = folder.join(home(instance, id, mount));
-        let path = folder.join(variant(id, mount));
+        let folder = folder.join(mount_directory_name(instance, id, mount));
+        let path = folder.join(mount_file_name(id, mount));
         if path.exists() {
             return Ok(path);
         }
@@ -154,7 +154,7 @@ impl Files {
         };
         // The call fails if the master has no credentials or runs an older version. The node's own credentials are then
         // used.
-        let content = self.ask(request, image).await.ok()?;
+        let content = self.request_from_leader(request, image).await.ok()?;
         RegistryLogin::parse(std::str::from_utf8(&content).ok()?)
     }
 
@@ -171,13 +171,17 @@ impl Files {
             template: instance.is_some_and(|(_, template)| template),
             ..v1::FetchConfigRequest::default()
         };
-        self.ask(request, name).await
+        self.request_from_leader(request, name).await
     }
 
-    async fn ask(&self, request: v1::FetchConfigRequest, name: &str) -> Result<bytes::Bytes, FileError> {
+    async fn request_from_leader(
+        &self,
+        request: v1::FetchConfigRequest,
+        name: &str,
+    ) -> Result<bytes::Bytes, FileError> {
         let connection = self.shared.leader.borrow().clone();
         let address = connection.leader.ok_or_else(|| FileError::NoLeader { name: name.to_owned() })?;
-        let leader = Master { address, trust: connection.trust };
+        let leader = MasterTarget { address, trust: connection.trust };
         let request = v1::FetchConfigRequest { node_id: self.shared.node.to_string(), ..request };
         let fetched = timeout(FETCH_LIMIT, async {
             let channel = connect(&leader).await.map_err(|error| error.to_string())?;
@@ -206,10 +210,10 @@ impl Files {
     }
 }
 
-impl Shared {
+impl MountedFilesInner {
     fn write(&self, folder: &Path, id: ConfigId, mount: &ConfigMount, content: &[u8]) -> io::Result<()> {
         let _turn = self.turn.lock();
-        let name = variant(id, mount);
+        let name = mount_file_name(id, mount);
         fs::create_dir_all(folder)?;
         // The file gets its content, owner and mode under a temporary name, so that the final name always refers to a
         // complete file.
@@ -252,12 +256,12 @@ fn remove_others(folder: &Path, homes: &BTreeSet<String>) -> io::Result<()> {
 
 /// Returns the directory of a file. There is one per config, or one per instance for secrets and instance-specific
 /// configs.
-pub(crate) fn home(instance: InstanceId, id: ConfigId, mount: &ConfigMount) -> String {
+pub(crate) fn mount_directory_name(instance: InstanceId, id: ConfigId, mount: &ConfigMount) -> String {
     if mount.template || mount.secret { instance.to_string() } else { id.to_string() }
 }
 
 /// Returns the file name. It includes the owner and mode, because the same id can be mounted with different ones.
-fn variant(id: ConfigId, mount: &ConfigMount) -> String {
+fn mount_file_name(id: ConfigId, mount: &ConfigMount) -> String {
     format!("{id}-{}-{}-{:04o}", mount.uid, mount.gid, mount.permissions())
 }
 
@@ -292,12 +296,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_secret_that_is_not_there_is_explained() {
+    async fn unavailable_secret_reports_the_cause() {
         let (disk, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let of = async |folder: &Path| {
-            let (node, leader) = (NodeId::from_random(1), watch::channel(Connection::default()).1);
-            let files = Files::new(Some(disk.path()), Some(SecretsFolder::new(folder, node)), node, leader);
-            files.of(InstanceId::from_random(1), &[secret()]).await.unwrap_err()
+            let (node, leader) = (NodeId::from_random(1), watch::channel(LeaderSessionStatus::default()).1);
+            let files =
+                MountedFiles::new(Some(disk.path()), Some(SecretsDirectory::new(folder, node)), node, leader);
+            files.prepare_mounts(InstanceId::from_random(1), &[secret()]).await.unwrap_err()
         };
         let RuntimeError::MissingFile(text) = of(memory.path()).await else { panic!("it is retried") };
         assert!(text.starts_with("secret db_password") && text.contains("reboot"), "{text}");

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use skein_security::Trust;
+use skein_security::ConnectionTrust;
 use tonic::transport::{Channel, Endpoint};
 
 /// The connect timeout. A machine that is down never responds.
@@ -17,27 +17,27 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The leader that the agent has a session with.
 #[derive(Debug, Clone, Default)]
-pub struct Connection {
+pub struct LeaderSessionStatus {
     /// API address of the leader; `None` while there is no session.
     pub leader: Option<String>,
     pub term: u64,
     /// Number of sessions since the agent started.
     pub sessions: u64,
     /// The credentials that the session was opened with.
-    pub(crate) trust: Trust,
+    pub(crate) trust: ConnectionTrust,
 }
 
 /// A master's address and the credentials for mutual authentication with it.
 #[derive(Debug, Clone)]
-pub(crate) struct Master {
+pub(crate) struct MasterTarget {
     /// `host:port` of its API.
     pub(crate) address: String,
-    pub(crate) trust: Trust,
+    pub(crate) trust: ConnectionTrust,
 }
 
 /// # Errors
 /// The address is invalid, or no master is reachable there.
-pub(crate) async fn connect(master: &Master) -> Result<Channel, tonic::transport::Error> {
+pub(crate) async fn connect(master: &MasterTarget) -> Result<Channel, tonic::transport::Error> {
     let limit = if master.trust.is_plain() { CONNECT_LIMIT } else { CONNECT_SECURELY_LIMIT };
     let endpoint = Endpoint::from_shared(format!("http://{}", master.address))?
         .connect_timeout(limit)

@@ -18,12 +18,12 @@ use std::{
 
 use rand::RngExt;
 use skein_common::{NodeId, Timestamp, access::Digest};
+use skein_os::clock::now;
 use skein_proto::{
     convert::timestamp_from_wire,
     v1::{self, join_service_client::JoinServiceClient},
 };
-use skein_security::{Trust, crypto::digest, key_pair::public_key};
-use skein_shell::clock::now;
+use skein_security::{ConnectionTrust, crypto::digest, key_pair::public_key};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, transport::Channel};
 use tonic_types::StatusExt as _;
@@ -34,10 +34,10 @@ pub use self::{
     target::{InvalidJoinTarget, JoinTarget},
 };
 use self::{
-    next_step::{Refusal, Situation, Step, next_step, renewal_time},
-    saved::{Membership, NodeKey, Saved},
+    next_step::{KeyAction, KeyRejection, KeyRenewalState, next_step, renewal_time},
+    saved::{Membership, NodeKey, SavedCredentials},
 };
-use crate::connection::{Master, connect};
+use crate::connection::{MasterTarget, connect};
 
 /// The timeout for calls that register a new key.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
@@ -88,11 +88,11 @@ pub(crate) struct Credentials {
     folder: Option<PathBuf>,
     /// `None` = there is no usable join token.
     target: Option<JoinTarget>,
-    saved: Saved,
+    saved: SavedCredentials,
     /// The new key is in use, but the old one has not been removed yet.
     uses_next: bool,
     /// Why the last session was rejected.
-    refusal: Option<Refusal>,
+    refusal: Option<KeyRejection>,
     /// The other key has already been tried after the last rejection.
     tried_other: bool,
 }
@@ -106,7 +106,7 @@ impl Credentials {
         folder: Option<&Path>,
         target: Option<JoinTarget>,
     ) -> Result<Self, OpenCredentialsError> {
-        let saved = folder.map(|folder| Saved::load(folder, target.is_some())).transpose()?;
+        let saved = folder.map(|folder| SavedCredentials::load(folder, target.is_some())).transpose()?;
         let saved = saved.unwrap_or_default();
         let is_other = |target: &JoinTarget| {
             let (own, pin) = (saved.membership.as_ref(), target.token.pin);
@@ -128,7 +128,7 @@ impl Credentials {
 
     /// Handles a join token that the masters offer over a plaintext session while the cluster migrates to TLS. Returns
     /// whether the node accepts it.
-    pub(crate) fn offered(&mut self, token: &str, masters: &[String]) -> bool {
+    pub(crate) fn accept_offered_token(&mut self, token: &str, masters: &[String]) -> bool {
         let token = token.parse().ok().filter(|_| !self.is_secure() && !masters.is_empty());
         self.target =
             self.target.take().or(token.map(|token| JoinTarget { token, masters: masters.to_vec() }));
@@ -166,9 +166,9 @@ impl Credentials {
         address: &str,
         node: NodeId,
         name: &str,
-    ) -> Result<Trust, CredentialsError> {
+    ) -> Result<ConnectionTrust, CredentialsError> {
         if !self.is_secure() {
-            return Ok(Trust::Plain);
+            return Ok(ConnectionTrust::Plain);
         }
         if self.saved.membership.is_none() {
             self.join(address, node, name).await?;
@@ -176,39 +176,39 @@ impl Credentials {
             let step = self.next_step();
             self.refusal = None;
             match step {
-                Step::Join => self.join(address, node, name).await?,
-                Step::Renew => {
-                    let master = Master { address: address.to_owned(), trust: self.trust()? };
+                KeyAction::Join => self.join(address, node, name).await?,
+                KeyAction::Renew => {
+                    let master = MasterTarget { address: address.to_owned(), trust: self.trust()? };
                     let renewed = self.renew(&master).await;
                     if let Err(CredentialsError::Refused(status)) = &renewed {
-                        self.refused(status);
+                        self.record_rejection(status);
                     }
                     renewed?;
                 }
-                Step::UseOtherKey => {
+                KeyAction::UseOtherKey => {
                     self.uses_next = !self.uses_next;
                     self.tried_other = true;
                 }
-                Step::Wait(_) => self.tried_other = false,
+                KeyAction::Wait(_) => self.tried_other = false,
             }
         }
         self.trust()
     }
 
     /// Records that a master rejected a call because of the key.
-    pub(crate) fn refused(&mut self, status: &Status) {
+    pub(crate) fn record_rejection(&mut self, status: &Status) {
         if status.code() == Code::Unauthenticated && self.saved.membership.is_some() {
             let info = status.get_details_error_info();
             let has_expired = info.is_some_and(|info| info.reason == KEY_EXPIRED);
-            self.refusal = Some(if has_expired { Refusal::Expired } else { Refusal::Unknown });
+            self.refusal = Some(if has_expired { KeyRejection::Expired } else { KeyRejection::Unknown });
         }
     }
 
     /// Records that a leader accepted the key in use, so the other key is no longer needed. `pin` is the cluster's new
     /// pin if its key was rotated.
-    pub(crate) fn welcomed(&mut self, masters: &[String], pin: Option<Digest>) {
+    pub(crate) fn record_accepted_session(&mut self, masters: &[String], pin: Option<Digest>) {
         (self.refusal, self.tried_other) = (None, false);
-        let kept = self.promote().and_then(|()| self.learn(masters, pin));
+        let kept = self.promote().and_then(|()| self.update_membership(masters, pin));
         if let Err(error) = kept {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(
@@ -220,12 +220,12 @@ impl Credentials {
 
     /// Waits until a renewal is due and the masters have registered a new key, which the next session must use. Cancel
     /// safe.
-    pub(crate) async fn renew_when_due(&mut self, master: &Master) {
+    pub(crate) async fn renew_when_due(&mut self, master: &MasterTarget) {
         if self.saved.membership.is_none() {
             return std::future::pending().await;
         }
         loop {
-            if let Step::Wait(wait) = self.next_step() {
+            if let KeyAction::Wait(wait) = self.next_step() {
                 sleep(wait.min(LONGEST_SLEEP)).await;
                 continue;
             }
@@ -236,14 +236,14 @@ impl Credentials {
                     tracing::warn!(error, "renewing the node key failed; retrying");
                 }
             }
-            sleep(RETRY_AFTER.mul_f64(1.0 + dice())).await;
+            sleep(RETRY_AFTER.mul_f64(1.0 + random_fraction())).await;
         }
     }
 
-    fn next_step(&self) -> Step {
+    fn next_step(&self) -> KeyAction {
         let is_offered = !self.uses_next && self.saved.next.is_some();
         let renew_at = if is_offered { None } else { self.key().and_then(|key| key.renew_at) };
-        next_step(&Situation {
+        next_step(&KeyRenewalState {
             refusal: self.refusal,
             has_other_key: self.saved.next.is_some() && !self.tried_other,
             has_token: self.target.is_some(),
@@ -256,7 +256,7 @@ impl Credentials {
         if self.uses_next { self.saved.next.as_ref() } else { self.saved.key.as_ref() }
     }
 
-    fn trust(&self) -> Result<Trust, CredentialsError> {
+    fn trust(&self) -> Result<ConnectionTrust, CredentialsError> {
         let pin = self.saved.membership.as_ref().map(|membership| membership.pin);
         let (Some(pin), Some(key)) = (pin, self.key()) else {
             return Err(CredentialsError::Key("it is missing".to_owned()));
@@ -282,13 +282,13 @@ impl Credentials {
                 key
             }
         };
-        let master = Master { address: address.to_owned(), trust: trust(pin, &key)? };
+        let master = MasterTarget { address: address.to_owned(), trust: trust(pin, &key)? };
         let request = v1::JoinNodeRequest {
             token: target.token.to_string(),
             node_id: node.to_string(),
             node_name: name.to_owned(),
         };
-        let answer = match answer(client(&master).await?.join_node(request)).await {
+        let answer = match await_response(client(&master).await?.join_node(request)).await {
             Err(CredentialsError::Refused(status)) if refuses_token(&status) => {
                 // The node is already a member, and was started with the token that it originally joined with.
                 if self.saved.membership.is_some() {
@@ -312,7 +312,7 @@ impl Credentials {
     }
 
     /// Registers a new key over a connection that is authenticated with the current key.
-    async fn renew(&mut self, master: &Master) -> Result<(), CredentialsError> {
+    async fn renew(&mut self, master: &MasterTarget) -> Result<(), CredentialsError> {
         // The masters know the key in use, so its predecessor can be removed.
         self.promote().map_err(CredentialsError::Save)?;
         let next = match &self.saved.next {
@@ -326,7 +326,7 @@ impl Credentials {
         };
         let key_digest = digest(&public_key(&next.key)).0.to_vec().into();
         let request = v1::RenewNodeKeyRequest { key_digest };
-        let answer = answer(client(master).await?.renew_node_key(request)).await?;
+        let answer = await_response(client(master).await?.renew_node_key(request)).await?;
         let next = NodeKey { renew_at: Some(renew_at(answer.key_expires_at)), ..next };
         saved::save_next_key(self.folder.as_deref(), &next).map_err(CredentialsError::Save)?;
         (self.saved.next, self.uses_next) = (Some(next), true);
@@ -345,7 +345,7 @@ impl Credentials {
 
     /// Saves the masters' addresses and the cluster's pin. Like all writes in this module it blocks, which is
     /// acceptable because keys and addresses change only a few times per year.
-    fn learn(&mut self, masters: &[String], pin: Option<Digest>) -> io::Result<()> {
+    fn update_membership(&mut self, masters: &[String], pin: Option<Digest>) -> io::Result<()> {
         let Some(membership) = &mut self.saved.membership else { return Ok(()) };
         let mut newest = membership.clone();
         if !masters.is_empty() {
@@ -365,18 +365,20 @@ impl Credentials {
 
 /// Whether a previous run saved the masters' addresses.
 pub(crate) fn knows_masters(folder: &Path) -> bool {
-    Saved::load(folder, false).is_ok_and(|saved| saved.membership.is_some())
+    SavedCredentials::load(folder, false).is_ok_and(|saved| saved.membership.is_some())
 }
 
-fn trust(pin: Digest, key: &NodeKey) -> Result<Trust, CredentialsError> {
-    Trust::node(pin, &key.key).map_err(|error| CredentialsError::Key(error.to_string()))
+fn trust(pin: Digest, key: &NodeKey) -> Result<ConnectionTrust, CredentialsError> {
+    ConnectionTrust::node(pin, &key.key).map_err(|error| CredentialsError::Key(error.to_string()))
 }
 
-async fn client(master: &Master) -> Result<JoinServiceClient<Channel>, CredentialsError> {
+async fn client(master: &MasterTarget) -> Result<JoinServiceClient<Channel>, CredentialsError> {
     connect(master).await.map(JoinServiceClient::new).map_err(CredentialsError::Unreachable)
 }
 
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, CredentialsError> {
+async fn await_response<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CredentialsError> {
     let answer = timeout(CALL_LIMIT, call).await.map_err(|_| CredentialsError::Late)?;
     answer.map(Response::into_inner).map_err(CredentialsError::Refused)
 }
@@ -396,9 +398,9 @@ fn refuses_token(status: &Status) -> bool {
 
 fn renew_at(expires_at: Option<prost_types::Timestamp>) -> Timestamp {
     let expires_at = expires_at.and_then(|at| timestamp_from_wire("key_expires_at", at).ok());
-    renewal_time(expires_at.unwrap_or_default(), now(), dice())
+    renewal_time(expires_at.unwrap_or_default(), now(), random_fraction())
 }
 
-fn dice() -> f64 {
+fn random_fraction() -> f64 {
     rand::rng().random_range(0.0..1.0)
 }

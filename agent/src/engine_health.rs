@@ -22,7 +22,7 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Polls the engine forever, and publishes in `answers` whether it is responsive.
-pub(crate) async fn follow(runtime: Arc<dyn ContainerRuntime>, answers: watch::Sender<bool>) {
+pub(crate) async fn monitor_engine(runtime: Arc<dyn ContainerRuntime>, answers: watch::Sender<bool>) {
     let mut last = Instant::now();
     loop {
         let left = Some(SILENT_AFTER.saturating_sub(last.elapsed())).filter(|left| !left.is_zero());
@@ -51,10 +51,10 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
 
     #[tokio::test(start_paused = true)]
-    async fn a_hanging_engine_is_noticed_and_a_restarting_one_is_left_alone() {
+    async fn hung_engine_is_detected_and_a_short_restart_is_tolerated() {
         let engine = FakeRuntime::new();
         let (sender, mut answers) = watch::channel(true);
-        let following = tokio::spawn(follow(Arc::new(engine.clone()), sender));
+        let following = tokio::spawn(monitor_engine(Arc::new(engine.clone()), sender));
         let restart = |is_away: bool| {
             engine.set_faults(|faults| faults.unavailable = is_away.then(|| "it restarts".to_owned()));
         };

@@ -24,10 +24,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Streaming, transport::Channel};
 
 use crate::{
-    connection::Master,
+    connection::MasterTarget,
     leader_streams::{Admission, LeaderStreams},
     runtime::{
-        ContainerPath, ContainerRuntime, ContainerStream, Exec, ExecCommand, ExecOutput, MainProcess,
+        ContainerPath, ContainerRuntime, ContainerStream, ExecCommand, ExecOutput, MainProcess, RunningExec,
         RuntimeError, StreamTarget, TerminalSize,
     },
     worker::WorkerHandle,
@@ -49,11 +49,11 @@ pub(crate) struct ExecServer {
     streams: LeaderStreams,
 }
 
-type Messages = mpsc::Sender<v1::ServeExecRequest>;
-type Orders = Streaming<v1::ServeExecResponse>;
+type ExecOutbox = mpsc::Sender<v1::ServeExecRequest>;
+type ExecInbound = Streaming<v1::ServeExecResponse>;
 
 /// The stream closed before the command exited, so the result cannot be delivered.
-struct GivenUp;
+struct ExecAbandoned;
 
 impl ExecServer {
     pub(crate) fn new(
@@ -66,7 +66,7 @@ impl ExecServer {
     }
 
     /// Runs a command for this master.
-    pub(crate) fn start(&self, master: &Master, start: v1::StartExec) {
+    pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartExec) {
         let (runtime, worker) = (Arc::clone(&self.runtime), self.worker.clone());
         self.streams.open(master, async move |client, admission| {
             serve(&*runtime, &worker, client, start, admission).await;
@@ -93,9 +93,9 @@ async fn serve(
         Admission::Admitted => run(runtime, worker, &start.instance_id, &messages, &mut orders).await,
     };
     let last = match served {
-        Ok(Ok(code)) => said(Said::Exit(v1::ExecExit { code })),
+        Ok(Ok(code)) => wrap_response(Said::Exit(v1::ExecExit { code })),
         Ok(Err(error)) => v1::ServeExecRequest { error, ..Default::default() },
-        Err(GivenUp) => return,
+        Err(ExecAbandoned) => return,
     };
     if messages.send(last).await.is_ok() {
         // Wait for the master to close the stream, which confirms delivery of the last message.
@@ -104,7 +104,7 @@ async fn serve(
     }
 }
 
-const fn said(message: Said) -> v1::ServeExecRequest {
+const fn wrap_response(message: Said) -> v1::ServeExecRequest {
     v1::ServeExecRequest {
         stream_id: String::new(),
         response: Some(v1::ExecResponse { message: Some(message) }),
@@ -118,12 +118,14 @@ async fn run(
     runtime: &dyn ContainerRuntime,
     worker: &WorkerHandle,
     instance: &str,
-    messages: &Messages,
-    orders: &mut Orders,
-) -> Result<Result<i32, String>, GivenUp> {
+    messages: &ExecOutbox,
+    orders: &mut ExecInbound,
+) -> Result<Result<i32, String>, ExecAbandoned> {
     let first = timeout(SAID_WITHIN, orders.message()).await;
     let first = first.ok().and_then(Result::ok).flatten().and_then(|order| order.request);
-    let Some(Input::Start(start)) = first.and_then(|request| request.message) else { return Err(GivenUp) };
+    let Some(Input::Start(start)) = first.and_then(|request| request.message) else {
+        return Err(ExecAbandoned);
+    };
     let Ok(instance) = instance.parse() else { return Ok(Err("no instance id".to_owned())) };
     let Some(container) = worker.containers(instance).await.into_iter().next() else {
         return Ok(Err("the instance has no container on this node".to_owned()));
@@ -137,28 +139,28 @@ async fn run(
         Ok(exec) => exec,
         Err(error) => return Ok(Err(error.to_string())),
     };
-    let Exec { id, output, input } = exec;
+    let RunningExec { id, output, input } = exec;
     let input = if command.stdin { Some(input) } else { None };
-    let started = said(Said::Started(v1::ExecStarted::default()));
+    let started = wrap_response(Said::Started(v1::ExecStarted::default()));
     let talk = async {
-        messages.send(started).await.map_err(|_| GivenUp)?;
+        messages.send(started).await.map_err(|_| ExecAbandoned)?;
         if let Some(size) = size {
             resize(runtime, Terminal::OfCommand(&id), size).await;
         }
         tokio::select! {
-            end = write(output, messages) => end,
-            GivenUp = read(runtime, Terminal::OfCommand(&id), (input, command.tty), orders, messages) => Err(GivenUp),
-            () = messages.closed() => Err(GivenUp),
+            end = forward_output(output, messages) => end,
+            ExecAbandoned = forward_input(runtime, Terminal::OfCommand(&id), (input, command.tty), orders, messages) => Err(ExecAbandoned),
+            () = messages.closed() => Err(ExecAbandoned),
         }
     };
     match talk.await {
         Ok(Ok(())) => Ok(runtime.exec_exit(&id).await.map_err(|error| error.to_string())),
         Ok(Err(error)) => Ok(Err(error.to_string())),
-        Err(GivenUp) => {
+        Err(ExecAbandoned) => {
             if let Err(error) = runtime.end_exec(&id).await {
                 tracing::info!(%instance, %error, "command abandoned; it may still be running in its container");
             }
-            Err(GivenUp)
+            Err(ExecAbandoned)
         }
     }
 }
@@ -168,9 +170,9 @@ async fn connect(
     runtime: &dyn ContainerRuntime,
     container: &str,
     to: ConnectTo,
-    messages: &Messages,
-    orders: &mut Orders,
-) -> Result<Result<i32, String>, GivenUp> {
+    messages: &ExecOutbox,
+    orders: &mut ExecInbound,
+) -> Result<Result<i32, String>, ExecAbandoned> {
     let to = match to {
         ConnectTo::Port(port) => StreamTarget::Port(u16::try_from(port).unwrap_or_default()),
         ConnectTo::ReadPath(path) => StreamTarget::ReadPath(path),
@@ -185,13 +187,13 @@ async fn connect(
         path.map(|ContainerPath { exists, is_folder, name }| v1::ContainerPath { exists, is_folder, name });
     let process = main_process.map(|MainProcess { tty, stdin }| v1::MainProcess { tty, stdin });
     let started = v1::ExecStarted { path, main_process: process, ..Default::default() };
-    messages.send(said(Said::Started(started))).await.map_err(|_| GivenUp)?;
+    messages.send(wrap_response(Said::Started(started))).await.map_err(|_| ExecAbandoned)?;
     let terminal = main_process.map_or(Terminal::None, |_| Terminal::OfContainer(container));
     // Do not send the EOF character when the caller's input closes, because the main process outlives the caller.
     let ended = tokio::select! {
-        ended = write(output, messages) => ended?,
-        GivenUp = read(runtime, terminal, (Some(input), false), orders, messages) => return Err(GivenUp),
-        () = messages.closed() => return Err(GivenUp),
+        ended = forward_output(output, messages) => ended?,
+        ExecAbandoned = forward_input(runtime, terminal, (Some(input), false), orders, messages) => return Err(ExecAbandoned),
+        () = messages.closed() => return Err(ExecAbandoned),
     };
     match (ended, main_process) {
         (Ok(()), Some(_)) => Ok(runtime.exit_code(container).await.map_err(|error| error.to_string())),
@@ -237,29 +239,29 @@ async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: Te
 }
 
 /// Forwards the command's output to the master until EOF.
-async fn write(
+async fn forward_output(
     mut output: BoxStream<'static, Result<ExecOutput, RuntimeError>>,
-    messages: &Messages,
-) -> Result<Result<(), RuntimeError>, GivenUp> {
+    messages: &ExecOutbox,
+) -> Result<Result<(), RuntimeError>, ExecAbandoned> {
     while let Some(piece) = output.next().await {
         let message = match piece {
-            Ok(ExecOutput { stderr: false, bytes }) => said(Said::Stdout(bytes)),
-            Ok(ExecOutput { stderr: true, bytes }) => said(Said::Stderr(bytes)),
+            Ok(ExecOutput { stderr: false, bytes }) => wrap_response(Said::Stdout(bytes)),
+            Ok(ExecOutput { stderr: true, bytes }) => wrap_response(Said::Stderr(bytes)),
             Err(error) => return Ok(Err(error)),
         };
-        messages.send(message).await.map_err(|_| GivenUp)?;
+        messages.send(message).await.map_err(|_| ExecAbandoned)?;
     }
     Ok(Ok(()))
 }
 
 /// Forwards the caller's input until the caller disconnects.
-async fn read(
+async fn forward_input(
     runtime: &dyn ContainerRuntime,
     terminal: Terminal<'_>,
     (mut input, tty): (Option<Box<dyn AsyncWrite + Send + Unpin>>, bool),
-    orders: &mut Orders,
-    messages: &Messages,
-) -> GivenUp {
+    orders: &mut ExecInbound,
+    messages: &ExecOutbox,
+) -> ExecAbandoned {
     while let Ok(Some(order)) = orders.message().await {
         match order.request.and_then(|request| request.message) {
             Some(Input::Stdin(bytes)) => {
@@ -269,8 +271,8 @@ async fn read(
                 {
                     input = None;
                 }
-                if messages.send(said(Said::StdinTaken(bytes.len() as u64))).await.is_err() {
-                    return GivenUp;
+                if messages.send(wrap_response(Said::StdinTaken(bytes.len() as u64))).await.is_err() {
+                    return ExecAbandoned;
                 }
             }
             Some(Input::StdinEnd(_)) => {
@@ -288,5 +290,5 @@ async fn read(
             Some(Input::Start(_)) | None => {}
         }
     }
-    GivenUp
+    ExecAbandoned
 }

@@ -16,14 +16,15 @@ use std::{
 };
 
 use skein_agent_core::{
-    Action, ContainerCheck, ContainerList, Finished, RuntimeError, SeenContainer, Sequence, Success,
+    ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ObservationSequence,
+    RuntimeError, SeenContainer,
 };
 use skein_common::{InstanceId, assignment::Assignment};
 use tokio::{sync::Semaphore, time};
 
-use crate::configs_and_secrets::Files;
-use crate::images::Pulls;
-use crate::runtime::{ContainerConfig, ContainerRuntime, ContainerView, Identity, Owner};
+use crate::configs_and_secrets::MountedFiles;
+use crate::images::PulledImageTracker;
+use crate::runtime::{ContainerConfig, ContainerIdentity, ContainerRuntime, ContainerView, Owner};
 
 /// Concurrent creates and starts: eight were fastest against Docker on two cores.
 const HEAVY_AT_ONCE: usize = 8;
@@ -44,12 +45,12 @@ const PULL_LIMIT: Duration = Duration::from_secs(6 * 3600);
 pub(crate) struct Executor {
     runtime: Arc<dyn ContainerRuntime>,
     owner: Owner,
-    files: Files,
-    pulled: Pulls,
-    shared: Arc<Shared>,
+    files: MountedFiles,
+    pulled: PulledImageTracker,
+    shared: Arc<ExecutorShared>,
 }
 
-struct Shared {
+struct ExecutorShared {
     sequence: AtomicU64,
     heavy: Semaphore,
     pulls: Semaphore,
@@ -59,14 +60,19 @@ struct Shared {
 }
 
 /// A finished step, and the container's state immediately after it.
-pub(crate) struct Done {
+pub(crate) struct CompletedStep {
     pub(crate) glance: Option<ContainerCheck>,
-    pub(crate) finished: Finished,
+    pub(crate) finished: FinishedAction,
 }
 
 impl Executor {
-    pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, files: Files, pulled: Pulls) -> Self {
-        let shared = Shared {
+    pub(crate) fn new(
+        runtime: Arc<dyn ContainerRuntime>,
+        owner: Owner,
+        files: MountedFiles,
+        pulled: PulledImageTracker,
+    ) -> Self {
+        let shared = ExecutorShared {
             sequence: AtomicU64::new(1),
             heavy: Semaphore::new(HEAVY_AT_ONCE),
             pulls: Semaphore::new(PULLS_AT_ONCE),
@@ -77,54 +83,56 @@ impl Executor {
         Self { runtime, owner, files, pulled, shared: Arc::new(shared) }
     }
 
-    pub(crate) fn draw(&self) -> Sequence {
-        Sequence(self.shared.sequence.fetch_add(1, Ordering::Relaxed))
+    pub(crate) fn next_sequence(&self) -> ObservationSequence {
+        ObservationSequence(self.shared.sequence.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) async fn carry_out(self, action: Action) -> Done {
+    pub(crate) async fn execute(self, action: EngineAction) -> CompletedStep {
         let outcome = self.perform(&action).await;
-        let at = self.draw();
+        let at = self.next_sequence();
         let glance = match (&action, &outcome) {
-            (Action::Start { instance, container } | Action::Stop { instance, container, .. }, Ok(_)) => {
-                self.inspect(*instance, container).await.ok()
-            }
+            (
+                EngineAction::Start { instance, container } | EngineAction::Stop { instance, container, .. },
+                Ok(_),
+            ) => self.inspect(*instance, container).await.ok(),
             _ => None,
         };
-        Done { glance, finished: Finished { action, at, outcome, look: None } }
+        CompletedStep { glance, finished: FinishedAction { action, at, outcome, look: None } }
     }
 
-    async fn perform(&self, action: &Action) -> Result<Success, RuntimeError> {
-        let Shared { heavy, pulls, removals, stops, .. } = &*self.shared;
+    async fn perform(&self, action: &EngineAction) -> Result<ActionOutput, RuntimeError> {
+        let ExecutorShared { heavy, pulls, removals, stops, .. } = &*self.shared;
         let done = match action {
-            Action::Pull { image } => {
+            EngineAction::Pull { image } => {
                 let _permit = pulls.acquire().await;
                 let login = self.files.registry_login(image).await;
-                limited(PULL_LIMIT, self.pulled.pull(&*self.runtime, image, login.as_ref())).await
+                with_timeout(PULL_LIMIT, self.pulled.pull(&*self.runtime, image, login.as_ref())).await
             }
-            Action::Create { assignment, attempt, image, exposed } => {
-                let files = self.files.of(assignment.instance, &assignment.container.configs).await?;
+            EngineAction::Create { assignment, attempt, image, exposed } => {
+                let files =
+                    self.files.prepare_mounts(assignment.instance, &assignment.container.configs).await?;
                 let exposed = assignment.is_named.then(|| exposed.clone());
                 let image = image.clone();
                 let config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
                 let _permit = heavy.acquire().await;
-                return limited(STEP_LIMIT, self.runtime.create(self.owner, &config))
+                return with_timeout(STEP_LIMIT, self.runtime.create(self.owner, &config))
                     .await
-                    .map(Success::Created);
+                    .map(ActionOutput::Created);
             }
-            Action::Start { container, .. } => {
+            EngineAction::Start { container, .. } => {
                 let _permit = heavy.acquire().await;
-                limited(STEP_LIMIT, self.runtime.start(container)).await
+                with_timeout(STEP_LIMIT, self.runtime.start(container)).await
             }
-            Action::Stop { container, grace, .. } => {
+            EngineAction::Stop { container, grace, .. } => {
                 let _permit = stops.acquire().await;
-                limited(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, *grace)).await
+                with_timeout(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, *grace)).await
             }
-            Action::Remove { container, .. } => {
+            EngineAction::Remove { container, .. } => {
                 let _permit = removals.acquire().await;
-                limited(STEP_LIMIT, self.runtime.remove(container)).await
+                with_timeout(STEP_LIMIT, self.runtime.remove(container)).await
             }
         };
-        done.map(|()| Success::Done)
+        done.map(|()| ActionOutput::Done)
     }
 
     /// Inspects one container.
@@ -134,20 +142,25 @@ impl Executor {
         container: &str,
     ) -> Result<ContainerCheck, RuntimeError> {
         let _permit = self.shared.looks.acquire().await;
-        let at = self.draw();
-        let view = limited(LOOK_LIMIT, self.runtime.inspect(self.owner, container)).await?;
-        Ok(ContainerCheck { at, instance, container: container.to_owned(), found: view.map(seen) })
+        let at = self.next_sequence();
+        let view = with_timeout(LOOK_LIMIT, self.runtime.inspect(self.owner, container)).await?;
+        Ok(ContainerCheck {
+            at,
+            instance,
+            container: container.to_owned(),
+            found: view.map(to_seen_container),
+        })
     }
 
     /// Lists all containers.
     pub(crate) async fn list(&self) -> Result<ContainerList, RuntimeError> {
-        let at = self.draw();
-        let views = limited(LOOK_LIMIT, self.runtime.list(self.owner, None)).await?;
-        Ok(ContainerList { at, only: None, containers: views.into_iter().map(seen).collect() })
+        let at = self.next_sequence();
+        let views = with_timeout(LOOK_LIMIT, self.runtime.list(self.owner, None)).await?;
+        Ok(ContainerList { at, only: None, containers: views.into_iter().map(to_seen_container).collect() })
     }
 }
 
-async fn limited<T>(
+async fn with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, RuntimeError>>,
 ) -> Result<T, RuntimeError> {
@@ -155,15 +168,15 @@ async fn limited<T>(
     time::timeout(limit, call).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
 }
 
-fn seen(view: ContainerView) -> SeenContainer {
+fn to_seen_container(view: ContainerView) -> SeenContainer {
     let ContainerView { id, identity, image, status, address, ports } = view;
-    let Identity { instance, attempt, .. } = identity;
+    let ContainerIdentity { instance, attempt, .. } = identity;
     SeenContainer { id, instance, attempt, image, status, address, ports }
 }
 
 fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
     ContainerConfig {
-        identity: Identity {
+        identity: ContainerIdentity {
             instance: assignment.instance,
             attempt,
             service: assignment.service,

@@ -13,7 +13,7 @@ use std::{
 };
 
 use skein_common::{ClusterId, NodeId};
-use skein_shell::durable_file;
+use skein_os::durable_file;
 
 const LOCK: &str = "lock";
 const FILE: &str = "identity";
@@ -31,23 +31,23 @@ pub enum OpenIdentityError {
 
 /// The identity of this node.
 #[derive(Debug)]
-pub struct Identity {
+pub struct PersistentIdentity {
     pub node: NodeId,
     /// Incremented at every start.
     pub incarnation: u64,
     /// Learned from the first Welcome.
     pub cluster: Option<ClusterId>,
-    home: Option<Home>,
+    home: Option<LockedDataDir>,
 }
 
 #[derive(Debug)]
-struct Home {
+struct LockedDataDir {
     folder: PathBuf,
     /// Held until the process exits.
     _lock: File,
 }
 
-impl Identity {
+impl PersistentIdentity {
     /// Returns the identity of an agent without a data directory.
     #[must_use]
     pub fn in_memory(node: NodeId) -> Self {
@@ -79,7 +79,7 @@ impl Identity {
             Err(source) => return Err(OpenIdentityError::Io { path, source }),
         };
         identity.incarnation += 1;
-        identity.home = Some(Home { folder: folder.to_owned(), _lock: lock });
+        identity.home = Some(LockedDataDir { folder: folder.to_owned(), _lock: lock });
         identity.save().map_err(failed)?;
         Ok(identity)
     }
@@ -123,7 +123,7 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Parses `key value` lines. The error contains the first invalid line.
-fn parse(text: &str) -> Result<Identity, (usize, String)> {
+fn parse(text: &str) -> Result<PersistentIdentity, (usize, String)> {
     let (mut node, mut incarnation, mut cluster) = (None, None, None);
     for (number, line) in (1..).zip(text.lines()) {
         let known = match line.split_once(' ') {
@@ -137,7 +137,7 @@ fn parse(text: &str) -> Result<Identity, (usize, String)> {
         }
     }
     match (node, incarnation) {
-        (Some(node), Some(incarnation)) => Ok(Identity { node, incarnation, cluster, home: None }),
+        (Some(node), Some(incarnation)) => Ok(PersistentIdentity { node, incarnation, cluster, home: None }),
         _ => Err((text.lines().count() + 1, String::new())),
     }
 }
@@ -147,26 +147,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_survives_and_counts_its_starts() {
+    fn identity_persists_and_incarnation_increments() {
         let folder = tempfile::tempdir().unwrap();
-        let mut first = Identity::open(folder.path(), 42).unwrap();
+        let mut first = PersistentIdentity::open(folder.path(), 42).unwrap();
         assert_eq!((first.node.get(), first.incarnation, first.cluster), (42, 1, None));
         first.join(ClusterId::from_random(7)).unwrap();
         drop(first);
-        let second = Identity::open(folder.path(), 43).unwrap();
+        let second = PersistentIdentity::open(folder.path(), 43).unwrap();
         assert_eq!((second.node.get(), second.incarnation), (42, 2));
         assert_eq!(second.cluster, Some(ClusterId::from_random(7)));
     }
 
     #[test]
-    fn one_process_per_folder() {
+    fn data_directory_lock_is_exclusive() {
         let folder = tempfile::tempdir().unwrap();
-        let _first = Identity::open(folder.path(), 1).unwrap();
-        assert!(matches!(Identity::open(folder.path(), 2), Err(OpenIdentityError::InUse(_))));
+        let _first = PersistentIdentity::open(folder.path(), 1).unwrap();
+        assert!(matches!(PersistentIdentity::open(folder.path(), 2), Err(OpenIdentityError::InUse(_))));
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn malformed_identity_file_reports_the_line() {
         let id = NodeId::from_random(1);
         for (text, line) in [
             (String::new(), 1),
@@ -177,7 +177,7 @@ mod tests {
         ] {
             let folder = tempfile::tempdir().unwrap();
             fs::write(folder.path().join(FILE), &text).unwrap();
-            match Identity::open(folder.path(), 1) {
+            match PersistentIdentity::open(folder.path(), 1) {
                 Err(OpenIdentityError::Malformed { line: found, .. }) => assert_eq!(found, line, "{text:?}"),
                 other => panic!("{text:?}: {other:?}"),
             }

@@ -19,7 +19,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::statvfs;
 use skein_agent_core::image_cleanup::{PulledImages, with_tag};
-use skein_shell::{
+use skein_os::{
     clock::now,
     durable_file::{self, FileFormat},
 };
@@ -40,9 +40,9 @@ const ROOM_PERCENT: u8 = 5;
 
 /// The images that this agent pulled. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Pulls(Arc<Mutex<PulledImages>>);
+pub(crate) struct PulledImageTracker(Arc<Mutex<PulledImages>>);
 
-impl Pulls {
+impl PulledImageTracker {
     /// Reads the record from disk. Without a directory, nothing is persisted. Blocks.
     pub(crate) fn open(folder: Option<&Path>) -> Self {
         let bytes = folder.and_then(|folder| std::fs::read(folder.join(FILE)).ok());
@@ -65,7 +65,7 @@ impl Pulls {
         if let Ok(Some(id)) = runtime.image_id(name).await
             && before.as_deref() != Some(&id)
         {
-            self.lock().note(&id, &with_tag(name), now());
+            self.lock().record_pull(&id, &with_tag(name), now());
         }
         Ok(())
     }
@@ -78,7 +78,7 @@ impl Pulls {
 /// The task that removes images; spawn [`ImageCleaner::run`].
 pub(crate) struct ImageCleaner {
     runtime: Arc<dyn ContainerRuntime>,
-    pulls: Pulls,
+    pulls: PulledImageTracker,
     /// Where pulled images are recorded.
     folder: PathBuf,
     /// The maximum usage of the image file system, in percent.
@@ -92,7 +92,7 @@ pub(crate) struct ImageCleaner {
 impl ImageCleaner {
     pub(crate) fn new(
         runtime: Arc<dyn ContainerRuntime>,
-        pulls: Pulls,
+        pulls: PulledImageTracker,
         folder: PathBuf,
         limit: u8,
         running: watch::Receiver<Arc<[RunningContainer]>>,
@@ -170,12 +170,12 @@ mod tests {
 
     fn cleaner(runtime: &FakeRuntime, folder: &Path, limit: u8) -> ImageCleaner {
         let running = watch::channel(Arc::from([])).1;
-        let pulls = Pulls::open(Some(folder));
+        let pulls = PulledImageTracker::open(Some(folder));
         ImageCleaner::new(Arc::new(runtime.clone()), pulls, folder.to_owned(), limit, running)
     }
 
     #[tokio::test]
-    async fn a_full_disk_loses_old_images_that_were_pulled() {
+    async fn old_pulled_images_are_removed_above_the_disk_limit() {
         let folder = tempfile::tempdir().unwrap();
         let runtime = FakeRuntime::new();
         runtime.remove_image("web:1");
@@ -186,7 +186,7 @@ mod tests {
         let long_ago = skein_common::Timestamp::from_unix_ms(1);
         let id = runtime.image_id("web:1").await.unwrap().unwrap();
         *first.pulls.lock() = PulledImages::default();
-        first.pulls.lock().note(&id, "web:1", long_ago);
+        first.pulls.lock().record_pull(&id, "web:1", long_ago);
         let mut first = first;
         first.write().await;
 

@@ -8,7 +8,7 @@ pub mod network;
 
 use std::time::Duration;
 
-use skein_common::usage::Pressure;
+use skein_common::usage::PressureStall;
 
 /// The values of `name value` and `name: value` lines, in the order of `names`.
 pub fn fields<const COUNT: usize>(text: &str, names: [&str; COUNT]) -> [Option<u64>; COUNT] {
@@ -49,12 +49,12 @@ impl Stalls {
     }
 
     /// Returns the stall times since `earlier` as fractions of `passed`.
-    pub fn pressure(&self, earlier: &Self, passed: Duration) -> Pressure {
+    pub fn pressure(&self, earlier: &Self, passed: Duration) -> PressureStall {
         let part = |earlier: Option<Stall>, later: Option<Stall>| {
             let waited = later?.waiting.saturating_sub(earlier?.waiting);
             Some(permille(waited.as_nanos(), passed.as_nanos()))
         };
-        Pressure {
+        PressureStall {
             cpu_permille: part(earlier.cpu, self.cpu),
             memory_permille: part(earlier.memory, self.memory),
             io_permille: part(earlier.io, self.io),
@@ -86,7 +86,7 @@ full avg10=0.00 avg60=0.00 avg300=0.00 total=1000000
 ";
 
     #[test]
-    fn lines_with_and_without_a_colon_are_read() {
+    fn fields_are_parsed_with_and_without_a_colon() {
         let text = "MemTotal:  4022920 kB\nnr_periods 12\nnr_periods_more 13\nbroken\nother x\n";
         assert_eq!(
             fields(text, ["nr_periods", "MemTotal", "other", "absent"]),
@@ -95,14 +95,14 @@ full avg10=0.00 avg60=0.00 avg300=0.00 total=1000000
     }
 
     #[test]
-    fn pressure_is_a_part_of_the_time_that_passed() {
+    fn pressure_is_a_fraction_of_elapsed_time() {
         let later = Stalls::read(|resource| (resource != "io").then(|| PRESSURE.to_owned()));
         assert_eq!(later.cpu.map(|stall| stall.stalled), Some(Duration::from_secs(1)));
         let earlier = Stalls { cpu: Some(Stall::default()), ..later };
         let pressure = later.pressure(&earlier, Duration::from_secs(10));
         assert_eq!(
             pressure,
-            Pressure { cpu_permille: Some(250), memory_permille: Some(0), io_permille: None }
+            PressureStall { cpu_permille: Some(250), memory_permille: Some(0), io_permille: None }
         );
         let all = later.pressure(&earlier, Duration::from_secs(1));
         assert_eq!(all.cpu_permille, Some(1_000), "never more than all");

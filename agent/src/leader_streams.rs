@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
 
-use crate::connection::{Master, connect};
+use crate::connection::{MasterTarget, connect};
 
 /// The streams of one kind.
 pub(crate) struct LeaderStreams {
@@ -40,7 +40,7 @@ impl LeaderStreams {
     /// itself reports the failure to its caller.
     pub(crate) fn open<F>(
         &self,
-        master: &Master,
+        master: &MasterTarget,
         serve: impl FnOnce(AgentServiceClient<Channel>, Admission) -> F + Send + 'static,
     ) where
         F: Future<Output = ()> + Send,

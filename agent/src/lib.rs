@@ -21,7 +21,7 @@ pub mod metrics;
 pub mod names;
 mod prober;
 pub mod runtime;
-pub mod secrets_folder;
+pub mod secrets_directory;
 mod session;
 pub mod usage;
 mod volume_tasks;

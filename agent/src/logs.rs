@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use skein_common::{
     InstanceId,
-    instance::{News, Phase},
+    instance::{InstancePhase, ReportedStatus},
 };
 use skein_proto::{
     convert::{timestamp_from_wire, timestamp_to_wire},
@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
 
 use crate::{
-    connection::Master,
+    connection::MasterTarget,
     leader_streams::{Admission, LeaderStreams},
     runtime::{ContainerRuntime, LogLine, LogQuery, RuntimeError},
     worker::WorkerHandle,
@@ -44,7 +44,7 @@ pub(crate) struct LogPusher {
 }
 
 /// One log stream.
-struct Push {
+struct LogPushStream {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     messages: mpsc::Sender<v1::PushLogsRequest>,
@@ -61,16 +61,17 @@ impl LogPusher {
     }
 
     /// Starts streaming logs to this master.
-    pub(crate) fn start(&self, master: &Master, start: v1::StartLogs) {
+    pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartLogs) {
         let (messages, outgoing) = mpsc::channel(QUEUE);
-        let push = Push { runtime: Arc::clone(&self.runtime), worker: self.worker.clone(), messages };
+        let push =
+            LogPushStream { runtime: Arc::clone(&self.runtime), worker: self.worker.clone(), messages };
         self.streams.open(master, async move |client, admission| {
             push.serve(client, outgoing, start, admission).await;
         });
     }
 }
 
-impl Push {
+impl LogPushStream {
     /// Runs until the master closes the call.
     async fn serve(
         self,
@@ -83,7 +84,8 @@ impl Push {
             match admission {
                 Admission::Admitted => self.run(start).await,
                 Admission::TooMany => {
-                    self.refuse(start.stream_id, "too many log streams are already open on this node").await;
+                    self.send_error(start.stream_id, "too many log streams are already open on this node")
+                        .await;
                 }
             }
             // Wait for the master's response, which confirms delivery of the last message.
@@ -95,7 +97,7 @@ impl Push {
         }
     }
 
-    async fn refuse(self, stream_id: String, error: &str) {
+    async fn send_error(self, stream_id: String, error: &str) {
         let last = v1::PushLogsRequest { stream_id, error: error.to_owned(), ..Default::default() };
         let _master_is_gone = self.messages.send(last).await;
     }
@@ -107,9 +109,9 @@ impl Push {
             false => (0, "the instance has no container on this node"),
             true => (1, "the instance has no previous container on this node"),
         };
-        let (instance, mut query) = match read(start) {
+        let (instance, mut query) = match parse_log_request(start) {
             Ok(read) => read,
-            Err(reason) => return self.refuse(stream_id, &reason).await,
+            Err(reason) => return self.send_error(stream_id, &reason).await,
         };
         // Sent immediately, even without any output, because the master is waiting for the stream.
         let opening = v1::PushLogsRequest { stream_id: stream_id.clone(), ..Default::default() };
@@ -120,13 +122,13 @@ impl Push {
         let mut attempt = self.newest_attempt(instance, containers.first()).saturating_sub(age);
         let Some(mut container) = containers.into_iter().nth(usize::try_from(age).unwrap_or(usize::MAX))
         else {
-            return self.refuse(stream_id, missing).await;
+            return self.send_error(stream_id, missing).await;
         };
         loop {
             match self.push(&container, attempt, query).await {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(error) => return self.refuse(stream_id, &error.to_string()).await,
+                Err(error) => return self.send_error(stream_id, &error.to_string()).await,
             }
             if !follow {
                 return;
@@ -144,11 +146,11 @@ impl Push {
     /// no container yet. 0 = unknown.
     fn newest_attempt(&self, instance: InstanceId, newest: Option<&String>) -> u32 {
         match self.worker.holdings().borrow().news.get(&instance) {
-            Some(News::Observed(observed)) => {
+            Some(ReportedStatus::Observed(observed)) => {
                 let is_present = newest.is_some_and(|id| *id == observed.container_id);
                 observed.progress.attempt.saturating_sub(u32::from(!is_present))
             }
-            Some(News::Gone) | None => 0,
+            Some(ReportedStatus::Gone) | None => 0,
         }
     }
 
@@ -178,29 +180,30 @@ impl Push {
     async fn next_container(&self, instance: InstanceId, before: &str) -> Option<(String, u32)> {
         let mut holdings = self.worker.holdings();
         let held = holdings.wait_for(|held| match held.news.get(&instance) {
-            Some(News::Observed(observed)) => {
+            Some(ReportedStatus::Observed(observed)) => {
                 // Wait until the container has started, because the engine may close the log stream of one that has
                 // not.
                 let is_other = !observed.container_id.is_empty() && observed.container_id != before;
-                is_other && observed.progress.phase >= Phase::Running || observed.progress.phase.is_terminal()
+                is_other && observed.progress.phase >= InstancePhase::Running
+                    || observed.progress.phase.is_terminal()
             }
-            Some(News::Gone) | None => true,
+            Some(ReportedStatus::Gone) | None => true,
         });
         let held = tokio::select! {
             held = held => held.ok()?,
             () = self.messages.closed() => return None,
         };
         match held.news.get(&instance)? {
-            News::Observed(observed) if observed.container_id != before => {
+            ReportedStatus::Observed(observed) if observed.container_id != before => {
                 let id = Some(observed.container_id.clone()).filter(|id| !id.is_empty());
                 id.map(|id| (id, observed.progress.attempt))
             }
-            News::Observed(_) | News::Gone => None,
+            ReportedStatus::Observed(_) | ReportedStatus::Gone => None,
         }
     }
 }
 
-fn read(start: v1::StartLogs) -> Result<(InstanceId, LogQuery), String> {
+fn parse_log_request(start: v1::StartLogs) -> Result<(InstanceId, LogQuery), String> {
     let instance = start.instance_id.parse().map_err(|error| format!("{error}"))?;
     let since = start.since.map(|since| timestamp_from_wire("since", since)).transpose();
     let since = since.map_err(|error| error.to_string())?;

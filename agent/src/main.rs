@@ -7,13 +7,13 @@ use std::{error::Error, path::Path, process::ExitCode};
 
 use skein_agent::{
     agent::Agent,
-    config::{Config, Task},
-    identity::Identity,
+    config::{AgentCommand, AgentRunConfig},
+    identity::PersistentIdentity,
     names,
-    secrets_folder::SecretsFolder,
+    secrets_directory::SecretsDirectory,
 };
 use skein_agent_balancer::SocketStore;
-use skein_shell::{
+use skein_os::{
     logs, open_files,
     settings::{EXIT_USAGE, with_causes},
     systemd,
@@ -21,8 +21,8 @@ use skein_shell::{
 use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
-    let done = match Task::parse(std::env::args_os()) {
-        Ok(Task::Run(config)) => {
+    let done = match AgentCommand::parse(std::env::args_os()) {
+        Ok(AgentCommand::Run(config)) => {
             // At a more verbose level, bollard would log entire requests, including the environment variables of
             // containers.
             logs::init(config.log_format, "info", "bollard=info".parse().ok());
@@ -31,8 +31,8 @@ fn main() -> ExitCode {
             let sockets = SocketStore::of_process();
             run(*config, sockets)
         }
-        Ok(Task::Uninstall { data_dir, secrets_dir }) => uninstall(&data_dir, &secrets_dir),
-        Err(error) => return error.tell("skein-agent").into(),
+        Ok(AgentCommand::Uninstall { data_dir, secrets_dir }) => uninstall(&data_dir, &secrets_dir),
+        Err(error) => return error.print_and_exit_code("skein-agent").into(),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -47,8 +47,8 @@ fn uninstall(folder: &Path, secrets: &Path) -> Result<(), (u8, Box<dyn Error>)> 
     if !folder.is_dir() {
         return Err((EXIT_USAGE, format!("{} is not an agent data directory", folder.display()).into()));
     }
-    let identity = Identity::open(folder, 0).map_err(|error| (1, error.into()))?;
-    SecretsFolder::new(secrets, identity.node).remove().map_err(|error| (1, error.into()))?;
+    let identity = PersistentIdentity::open(folder, 0).map_err(|error| (1, error.into()))?;
+    SecretsDirectory::new(secrets, identity.node).remove().map_err(|error| (1, error.into()))?;
     let removed = names::uninstall(identity.node).map_err(|error| (1, error.into()))?;
     println!("{removed} {} removed from this machine", if removed == 1 { "address" } else { "addresses" });
     Ok(())
@@ -56,7 +56,7 @@ fn uninstall(folder: &Path, secrets: &Path) -> Result<(), (u8, Box<dyn Error>)> 
 
 /// One thread is enough: the agent mostly waits for the engine and for masters, and this saves memory.
 #[tokio::main(flavor = "current_thread")]
-async fn run(mut config: Config, sockets: SocketStore) -> Result<(), (u8, Box<dyn Error>)> {
+async fn run(mut config: AgentRunConfig, sockets: SocketStore) -> Result<(), (u8, Box<dyn Error>)> {
     let failed = |error: std::io::Error| (1, error.into());
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;

@@ -14,16 +14,16 @@ mod process;
 use std::{net::SocketAddr, sync::Arc};
 
 use skein_agent_balancer::LoadMeter;
-use skein_common::{Timestamp, metric::Labels};
-use skein_shell::{clock::now, scrape};
+use skein_common::{Timestamp, metric::MetricLabels};
+use skein_os::{clock::now, scrape};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::page::Page;
+use self::page::ScrapePage;
 use crate::usage::UsageReport;
 
 /// The sources of the metrics.
-pub(crate) struct Sources {
+pub(crate) struct AgentMetricSources {
     /// The name of the node.
     pub(crate) node: String,
     pub(crate) usage: watch::Receiver<UsageReport>,
@@ -32,16 +32,16 @@ pub(crate) struct Sources {
 }
 
 /// Serves the metrics until `stop` is cancelled.
-pub(crate) async fn serve(address: SocketAddr, sources: Sources, stop: CancellationToken) {
+pub(crate) async fn serve(address: SocketAddr, sources: AgentMetricSources, stop: CancellationToken) {
     let (kernel, started_at) = (host::kernel(), now());
     let render = Arc::new(move || render(&sources, &kernel, started_at));
     scrape::serve(address, render, stop).await;
 }
 
 /// Renders all metrics in the exposition format.
-fn render(sources: &Sources, kernel: &Labels, started_at: Timestamp) -> String {
-    let mut page = Page::default();
-    let build = Labels::from([("version", env!("CARGO_PKG_VERSION")), ("node", &sources.node)]);
+fn render(sources: &AgentMetricSources, kernel: &MetricLabels, started_at: Timestamp) -> String {
+    let mut page = ScrapePage::default();
+    let build = MetricLabels::from([("version", env!("CARGO_PKG_VERSION")), ("node", &sources.node)]);
     page.family("skein_agent_build_info", [(&build, 1)]);
     let counters = Arc::clone(&sources.usage.borrow().counters);
     host::write(&mut page, &counters.host, kernel);

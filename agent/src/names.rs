@@ -16,13 +16,13 @@ use std::{
     time::Duration,
 };
 
-use skein_agent_balancer::{ListeningPart, Loopback, ServiceNames, SocketStore};
+use skein_agent_balancer::{ListeningPart, LoopbackInterface, ServiceNames, SocketStore};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::container_addresses::{Addresses, ContainerAddresses};
-use self::server::Server;
-use crate::runtime::{ContainerRuntime, Resolver};
+pub(crate) use self::container_addresses::{ContainerAddresses, ServiceByAddress};
+use self::server::DnsListener;
+use crate::runtime::{ContainerResolver, ContainerRuntime};
 
 /// The bridge of the containers' network. Containers reach the node at its address.
 const BRIDGE: &str = "docker0";
@@ -65,14 +65,18 @@ impl NameServer {
             match self.listen() {
                 Ok((address, server)) => {
                     tracing::info!(%address, "name server started");
-                    self.runtime.resolve_with(Resolver::Agent(address));
+                    self.runtime.resolve_with(ContainerResolver::Agent(address));
                     server.run(stop).await;
                     return;
                 }
                 Err(error) => {
                     // An engine without a network cannot create containers yet either.
                     let is_coming = error.kind() == std::io::ErrorKind::NotFound;
-                    self.runtime.resolve_with(if is_coming { Resolver::Expected } else { Resolver::Engine });
+                    self.runtime.resolve_with(if is_coming {
+                        ContainerResolver::Expected
+                    } else {
+                        ContainerResolver::Engine
+                    });
                     let text = error.to_string();
                     if text != trouble {
                         let error = &error as &dyn std::error::Error;
@@ -88,11 +92,11 @@ impl NameServer {
         }
     }
 
-    fn listen(&self) -> std::io::Result<(Ipv4Addr, Server)> {
+    fn listen(&self) -> std::io::Result<(Ipv4Addr, DnsListener)> {
         let loopback = &self.names.loopback;
         let address = match self.config.address {
             Some(address) => {
-                loopback.hold(address)?;
+                loopback.add_address(address)?;
                 address
             }
             None => loopback.address_of(BRIDGE)?.ok_or_else(|| {
@@ -100,7 +104,7 @@ impl NameServer {
             })?,
         };
         let server =
-            Server::bind(address, Arc::clone(&self.names.zone), self.containers.clone(), &self.sockets)?;
+            DnsListener::bind(address, Arc::clone(&self.names.zone), self.containers.clone(), &self.sockets)?;
         // Close inherited sockets, in case the server previously used a different address.
         self.sockets.close_unused(ListeningPart::NameServer);
         Ok((address, server))
@@ -112,9 +116,9 @@ impl NameServer {
 /// # Errors
 /// This process is not permitted to change addresses.
 pub fn uninstall(node: skein_common::NodeId) -> std::io::Result<usize> {
-    let loopback = Loopback::open(node)?;
-    let held = loopback.held()?;
-    held.iter().try_for_each(|address| loopback.release(*address))?;
+    let loopback = LoopbackInterface::open(node)?;
+    let held = loopback.own_addresses()?;
+    held.iter().try_for_each(|address| loopback.remove_address(*address))?;
     Ok(held.len())
 }
 

@@ -16,7 +16,7 @@ use skein_common::{
     InstanceId,
     service::{Probe, ProbeKind, ProbeTest},
 };
-use skein_shell::open_files;
+use skein_os::open_files;
 use tokio::{net::TcpStream, sync::Semaphore, time};
 
 use crate::runtime::ContainerRuntime;
@@ -31,25 +31,25 @@ const END_LIMIT: Duration = Duration::from_secs(3);
 const LONGEST_CAUSE: usize = 256;
 
 /// Hung exec probes, each with the engine's container id and exec id.
-type Hanging = BTreeMap<(InstanceId, ProbeKind), (String, String)>;
+type HungExecProbes = BTreeMap<(InstanceId, ProbeKind), (String, String)>;
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Prober {
     runtime: Arc<dyn ContainerRuntime>,
-    shared: Arc<Shared>,
+    shared: Arc<ProberShared>,
 }
 
-struct Shared {
+struct ProberShared {
     connections: Semaphore,
     programs: Semaphore,
     /// Exec probes that timed out. A probe is not started again while its previous command is still running.
-    hanging: Mutex<Hanging>,
+    hanging: Mutex<HungExecProbes>,
 }
 
 impl Prober {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>) -> Self {
-        let shared = Shared {
+        let shared = ProberShared {
             connections: Semaphore::new(CONNECTIONS_AT_ONCE),
             programs: Semaphore::new(PROGRAMS_AT_ONCE),
             hanging: Mutex::default(),
@@ -59,36 +59,36 @@ impl Prober {
 
     pub(crate) async fn run(self, run: ProbeRun) -> ProbeResult {
         let outcome = match run.probe() {
-            Some(probe) => self.test(probe, &run).await,
+            Some(probe) => self.run_check(probe, &run).await,
             None => ProbeOutcome::Unknown,
         };
         let outcome = match outcome {
             // A container that is paused for a backup must not be restarted for failing its probe.
             ProbeOutcome::Failed(_) if self.runtime.is_paused(&run.container) => ProbeOutcome::Unknown,
-            ProbeOutcome::Failed(cause) => ProbeOutcome::Failed(short(&cause)),
+            ProbeOutcome::Failed(cause) => ProbeOutcome::Failed(truncate_cause(&cause)),
             outcome => outcome,
         };
         let ProbeRun { instance, container, kind, .. } = run;
         ProbeResult { instance, container, kind, outcome }
     }
 
-    async fn test(&self, probe: &Probe, run: &ProbeRun) -> ProbeOutcome {
+    async fn run_check(&self, probe: &Probe, run: &ProbeRun) -> ProbeOutcome {
         if let ProbeTest::Exec(words) = &probe.test {
             let _turn = self.shared.programs.acquire().await;
-            return self.program(probe, run, words).await;
+            return self.run_exec_probe(probe, run, words).await;
         }
         let Some(target) = run.target else {
             let port = probe.test.port().unwrap_or_default();
             return ProbeOutcome::Failed(format!("no route to port {port} of the container"));
         };
         let _turn = self.shared.connections.acquire().await;
-        match time::timeout(probe.timeout, ask(&probe.test, target)).await {
+        match time::timeout(probe.timeout, run_network_probe(&probe.test, target)).await {
             Ok(outcome) => outcome,
             Err(_) => ProbeOutcome::Failed(format!("no response within {:?}", probe.timeout)),
         }
     }
 
-    async fn program(&self, probe: &Probe, run: &ProbeRun, words: &[String]) -> ProbeOutcome {
+    async fn run_exec_probe(&self, probe: &Probe, run: &ProbeRun, words: &[String]) -> ProbeOutcome {
         let key = (run.instance, run.kind);
         let known = self.hanging().get(&key).cloned();
         if let Some((_, exec)) = known.filter(|(container, _)| *container == run.container) {
@@ -102,7 +102,7 @@ impl Prober {
         }
         let exec = match self.runtime.prepare_exec(&run.container, words).await {
             Ok(exec) => exec,
-            Err(error) => return of_engine(&error),
+            Err(error) => return outcome_of_engine_error(&error),
         };
         match time::timeout(probe.timeout, self.runtime.run_exec(&exec)).await {
             Ok(Ok(end)) if end.exit_code == 0 => ProbeOutcome::Passed,
@@ -111,7 +111,7 @@ impl Prober {
                 let separator = if said.is_empty() { "" } else { ": " };
                 ProbeOutcome::Failed(format!("exit code {}{separator}{said}", end.exit_code))
             }
-            Ok(Err(error)) => of_engine(&error),
+            Ok(Err(error)) => outcome_of_engine_error(&error),
             Err(_) => {
                 // This requires permission to signal the process. Without it, the next check finds the command still
                 // running.
@@ -127,14 +127,14 @@ impl Prober {
         self.hanging().retain(|(hanging, _), _| *hanging != instance);
     }
 
-    fn hanging(&self) -> MutexGuard<'_, Hanging> {
+    fn hanging(&self) -> MutexGuard<'_, HungExecProbes> {
         self.shared.hanging.lock()
     }
 }
 
 /// A missing executable fails the probe, but an unresponsive engine does not. A missing container is detected
 /// elsewhere.
-fn of_engine(error: &RuntimeError) -> ProbeOutcome {
+fn outcome_of_engine_error(error: &RuntimeError) -> ProbeOutcome {
     match error {
         RuntimeError::Rejected(reason) | RuntimeError::Failed(reason) => ProbeOutcome::Failed(reason.clone()),
         RuntimeError::Unavailable(_)
@@ -144,7 +144,7 @@ fn of_engine(error: &RuntimeError) -> ProbeOutcome {
     }
 }
 
-async fn ask(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome {
+async fn run_network_probe(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome {
     let stream = match TcpStream::connect(target).await {
         Ok(stream) => stream,
         Err(error) if open_files::are_exhausted(&error) => return ProbeOutcome::Unknown,
@@ -168,7 +168,7 @@ async fn ask(test: &ProbeTest, target: SocketAddr) -> ProbeOutcome {
 }
 
 /// Shortens a cause to one line of bounded length.
-fn short(cause: &str) -> String {
+fn truncate_cause(cause: &str) -> String {
     let mut line: String =
         cause.chars().map(|c| if c.is_control() { ' ' } else { c }).take(LONGEST_CAUSE).collect();
     line.truncate(line.floor_char_boundary(LONGEST_CAUSE));

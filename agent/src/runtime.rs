@@ -19,7 +19,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 pub use skein_agent_core::{
-    container::{ContainerStatus, Health, RuntimeError},
+    container::{ContainerHealth, ContainerStatus, RuntimeError},
     image_cleanup::StoredImage,
 };
 use skein_common::{
@@ -40,7 +40,7 @@ pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// The labels that identify a container. In Docker, the keys are `io.skein.<field>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct ContainerIdentity {
     pub instance: InstanceId,
     pub attempt: u32,
     pub service: ServiceId,
@@ -60,7 +60,7 @@ pub struct Owner {
 /// Everything a container is created from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerConfig {
-    pub identity: Identity,
+    pub identity: ContainerIdentity,
     /// The engine's id of the previous attempt's image; empty = use the image that `container` specifies.
     pub image: String,
     pub container: ContainerSpec,
@@ -110,7 +110,7 @@ pub struct FileMount {
 pub struct ContainerView {
     /// The engine's id.
     pub id: String,
-    pub identity: Identity,
+    pub identity: ContainerIdentity,
     /// The engine's id of the container's image; empty = unknown.
     pub image: String,
     pub status: ContainerStatus,
@@ -122,7 +122,7 @@ pub struct ContainerView {
 
 /// The result of a command that was run in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecEnd {
+pub struct ExecCompletion {
     pub exit_code: i64,
     /// The beginning of its output.
     pub output: String,
@@ -172,7 +172,7 @@ pub struct ExecCommand {
 }
 
 /// A running command.
-pub struct Exec {
+pub struct RunningExec {
     /// The engine's id of the command.
     pub id: String,
     /// The command's output, until EOF. The engine's stream is read only as fast as this one.
@@ -243,7 +243,7 @@ pub struct ContainerSample {
     pub at: Timestamp,
     pub cpu: Duration,
     pub throttling: Option<Throttling>,
-    pub memory: MemoryLevels,
+    pub memory: MemoryGauges,
     pub traffic: Traffic,
     pub disk: Option<DiskBytes>,
     pub processes: Option<u64>,
@@ -256,7 +256,7 @@ pub struct ContainerSample {
 
 /// A container's memory usage, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct MemoryLevels {
+pub struct MemoryGauges {
     /// Includes the file cache.
     pub usage: u64,
     /// Usage without inactive file cache.
@@ -294,7 +294,7 @@ pub struct ImageStore {
 
 /// The name server for containers that do not configure their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Resolver {
+pub enum ContainerResolver {
     /// The engine's own.
     #[default]
     Engine,
@@ -311,7 +311,7 @@ pub enum Resolver {
 #[async_trait]
 pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the name server for containers that are created from now on.
-    fn resolve_with(&self, _resolver: Resolver) {}
+    fn resolve_with(&self, _resolver: ContainerResolver) {}
 
     /// Returns a human-readable name and version, such as `docker 20.10.24`.
     async fn version(&self) -> Result<String, RuntimeError>;
@@ -369,7 +369,7 @@ pub trait ContainerRuntime: VolumeRuntime {
 
     /// Runs the command to completion. If the caller stops waiting, the command keeps running, because the engine never
     /// kills it.
-    async fn run_exec(&self, exec: &str) -> Result<ExecEnd, RuntimeError>;
+    async fn run_exec(&self, exec: &str) -> Result<ExecCompletion, RuntimeError>;
 
     /// Whether the command is still running.
     async fn exec_runs(&self, exec: &str) -> Result<bool, RuntimeError>;
@@ -378,7 +378,7 @@ pub trait ContainerRuntime: VolumeRuntime {
     fn logs(&self, id: &str, query: LogQuery) -> BoxStream<'static, Result<LogLine, RuntimeError>>;
 
     /// Runs a command in a running container.
-    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<Exec, RuntimeError>;
+    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<RunningExec, RuntimeError>;
 
     /// Connects to a port, to files or to the main process of a running container.
     async fn connect(&self, id: &str, to: &StreamTarget) -> Result<ContainerStream, RuntimeError>;
@@ -402,6 +402,6 @@ pub trait ContainerRuntime: VolumeRuntime {
 
 /// Returns `skein-<service>-<slot>-<instance>-<attempt>`. A retried step always produces the same name.
 #[must_use]
-pub fn container_name(identity: &Identity) -> String {
+pub fn container_name(identity: &ContainerIdentity) -> String {
     format!("skein-{}-{}-{}-{}", identity.service_name, identity.slot, identity.instance, identity.attempt)
 }

@@ -23,13 +23,13 @@ use skein_proto::{ProtocolRange, convert::Hello};
 use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::stream::Parts;
+pub(crate) use self::stream::SessionComponents;
 use self::{
     dialer::{Dial, Dialer},
-    stream::End,
+    stream::DisconnectReason,
 };
 use crate::{
-    connection::{Connection, Master, connect},
+    connection::{LeaderSessionStatus, MasterTarget, connect},
     credentials::{Credentials, CredentialsError},
     runtime::ContainerRuntime,
 };
@@ -50,10 +50,10 @@ pub(crate) struct SessionConfig {
 pub(crate) struct Session {
     config: SessionConfig,
     runtime: Arc<dyn ContainerRuntime>,
-    parts: Parts,
+    parts: SessionComponents,
     dialer: Dialer,
     credentials: Credentials,
-    connection: watch::Sender<Connection>,
+    connection: watch::Sender<LeaderSessionStatus>,
     /// Set when the agent must exit because the cluster rejected its token.
     refusal: Arc<OnceLock<String>>,
     /// Why there is no session, kept so that it is logged only once.
@@ -64,11 +64,11 @@ impl Session {
     pub(crate) fn new(
         config: SessionConfig,
         runtime: Arc<dyn ContainerRuntime>,
-        parts: Parts,
+        parts: SessionComponents,
         credentials: Credentials,
-        connection: watch::Sender<Connection>,
+        connection: watch::Sender<LeaderSessionStatus>,
     ) -> Self {
-        let mut dialer = Dialer::new(credentials.masters(&config.masters), dice());
+        let mut dialer = Dialer::new(credentials.masters(&config.masters), random_fraction());
         dialer.learn(credentials.learned_masters());
         let (refusal, condition) = (Arc::default(), String::new());
         Self { config, runtime, parts, dialer, credentials, connection, refusal, condition }
@@ -98,45 +98,47 @@ impl Session {
             if self.parts.engine.wait_for(|answers| *answers).await.is_err() {
                 return;
             }
-            let Dial { address, wait } = self.dialer.next(dice());
+            let Dial { address, wait } = self.dialer.next(random_fraction());
             if !wait.is_zero() {
                 time::sleep(wait).await;
             }
             let end = self.session(&address).await;
             self.connection.send_if_modified(|connection| connection.leader.take().is_some());
             match &end {
-                End::Redirected { leader, masters } => self.dialer.redirected(leader, masters.clone()),
+                DisconnectReason::Redirected { leader, masters } => {
+                    self.dialer.redirected(leader, masters.clone());
+                }
                 // Reconnect to the same leader immediately.
-                End::NewKey => self.dialer.redirected(&address, Vec::new()),
-                End::Credentials(error @ CredentialsError::Token(_)) => {
+                DisconnectReason::NewKey => self.dialer.redirected(&address, Vec::new()),
+                DisconnectReason::Credentials(error @ CredentialsError::Token(_)) => {
                     let _is_first = self.refusal.set(error.to_string());
                     return;
                 }
-                End::Ending => return,
+                DisconnectReason::Ending => return,
                 _ => self.dialer.failed(),
             }
-            self.explain(&address, &end);
+            self.log_disconnect_reason(&address, &end);
         }
     }
 
-    async fn session(&mut self, address: &str) -> End {
+    async fn session(&mut self, address: &str) -> DisconnectReason {
         let (node, name) = (self.config.node, &self.config.description.name);
         let trust = match self.credentials.prepare(address, node, name).await {
             Ok(trust) => trust,
             Err(error) => return error.into(),
         };
-        let master = Master { address: address.to_owned(), trust };
+        let master = MasterTarget { address: address.to_owned(), trust };
         let channel = match connect(&master).await {
             Ok(channel) => channel,
-            Err(error) => return End::Unreachable(error),
+            Err(error) => return DisconnectReason::Unreachable(error),
         };
         self.learn_runtime_version().await;
         let hello = Hello { neighbours: self.neighbours().await, ..self.hello() };
         let stream = match stream::open(channel, &master, hello, &mut self.parts).await {
             Ok(stream) => stream,
             Err(end) => {
-                if let End::Refused(status) = &end {
-                    self.credentials.refused(status);
+                if let DisconnectReason::Refused(status) = &end {
+                    self.credentials.record_rejection(status);
                 }
                 return end;
             }
@@ -145,15 +147,17 @@ impl Session {
         tracing::info!(leader = address, term = welcome.term, "connected to the leader");
         self.condition.clear();
         self.dialer.welcomed(welcome.masters.clone());
-        self.credentials.welcomed(&welcome.masters, master.trust.successor());
-        if !welcome.join_token.is_empty() && self.credentials.offered(&welcome.join_token, &welcome.masters) {
-            return End::NewKey;
+        self.credentials.record_accepted_session(&welcome.masters, master.trust.successor());
+        if !welcome.join_token.is_empty()
+            && self.credentials.accept_offered_token(&welcome.join_token, &welcome.masters)
+        {
+            return DisconnectReason::NewKey;
         }
         let term = welcome.term;
         self.connection.send_modify(|connection| {
             let sessions = connection.sessions + 1;
             let (leader, trust) = (Some(address.to_owned()), master.trust.clone());
-            *connection = Connection { leader, term, sessions, trust };
+            *connection = LeaderSessionStatus { leader, term, sessions, trust };
         });
         let removing = orphans::remove(Arc::clone(&self.runtime), welcome.cluster, welcome.removed.clone());
         let removing = async {
@@ -161,9 +165,9 @@ impl Session {
             std::future::pending().await
         };
         let end = tokio::select! {
-            end = stream.serve(dice()) => end,
+            end = stream.serve(random_fraction()) => end,
             end = removing => end,
-            () = self.credentials.renew_when_due(&master) => End::NewKey,
+            () = self.credentials.renew_when_due(&master) => DisconnectReason::NewKey,
         };
         tracing::info!(leader = address, reason = %end, "the session ended");
         end
@@ -205,26 +209,28 @@ impl Session {
     }
 
     /// Logs why there is no session, if the reason has changed.
-    fn explain(&mut self, address: &str, end: &End) {
+    fn log_disconnect_reason(&mut self, address: &str, end: &DisconnectReason) {
         let error = end as &dyn Error;
         let condition = match end {
-            End::Redirected { leader, .. } if !leader.is_empty() => return,
+            DisconnectReason::Redirected { leader, .. } if !leader.is_empty() => return,
             // This may be an election, a restart or a lost leader. The next connection attempt will show which.
-            End::Redirected { .. }
-            | End::Closed
-            | End::Silent(_)
-            | End::Broken(_)
-            | End::NewKey
-            | End::Ending => {
+            DisconnectReason::Redirected { .. }
+            | DisconnectReason::Closed
+            | DisconnectReason::Silent(_)
+            | DisconnectReason::Broken(_)
+            | DisconnectReason::NewKey
+            | DisconnectReason::Ending => {
                 tracing::debug!(master = address, error, "no session");
                 return;
             }
-            End::Unreachable(_) | End::NoWelcome => "unreachable".to_owned(),
-            End::Credentials(error) if error.is_temporary() => "unreachable".to_owned(),
+            DisconnectReason::Unreachable(_) | DisconnectReason::NoWelcome => "unreachable".to_owned(),
+            DisconnectReason::Credentials(error) if error.is_temporary() => "unreachable".to_owned(),
             // Omit the address, because the agent tries each master in turn and all of them give the same reason.
-            End::Credentials(_) | End::Refused(_) => chain(end),
-            End::NotObeyed(_) | End::OtherTerm { .. } | End::Malformed(_) => {
-                format!("{address}: {}", chain(end))
+            DisconnectReason::Credentials(_) | DisconnectReason::Refused(_) => format_error_chain(end),
+            DisconnectReason::NotObeyed(_)
+            | DisconnectReason::OtherTerm { .. }
+            | DisconnectReason::Malformed(_) => {
+                format!("{address}: {}", format_error_chain(end))
             }
         };
         if self.condition == condition {
@@ -244,7 +250,7 @@ impl Session {
 }
 
 /// Formats an error and its causes on one line.
-fn chain(error: &dyn Error) -> String {
+fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -255,6 +261,6 @@ fn chain(error: &dyn Error) -> String {
     text
 }
 
-fn dice() -> f64 {
+fn random_fraction() -> f64 {
     rand::rng().random_range(0.0..1.0)
 }

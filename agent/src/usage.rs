@@ -26,10 +26,10 @@ use rand::RngExt;
 use skein_common::{
     InstanceId,
     assignment::Assignment,
-    monitoring::Monitoring,
+    monitoring::SamplingSettings,
     usage::{HostUsage, InstanceUsage},
 };
-use skein_shell::clock::now;
+use skein_os::clock::now;
 use tokio::{
     sync::watch,
     task,
@@ -38,7 +38,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{capacity::capacity, host::HostSampler};
-use self::{history::History, host::HostCounters, rounds::Rounds};
+use self::{history::History, host::HostCounters, rounds::SamplingSchedule};
 use crate::{
     kernel_stats::permille,
     runtime::{ContainerRuntime, ContainerSample, Throttling},
@@ -58,14 +58,14 @@ pub struct UsageReport {
     /// The usage of containers that have been sampled at least twice, ordered by instance.
     pub instances: Vec<InstanceUsage>,
     /// The counters that these values were computed from.
-    pub counters: Arc<Counters>,
+    pub counters: Arc<UsageCounters>,
     /// The samples of the last few minutes.
     pub history: History,
 }
 
 /// The latest readings, for code that computes its own rates (`metrics`).
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Counters {
+pub struct UsageCounters {
     pub host: HostCounters,
     /// Ordered by instance.
     pub containers: Vec<(RunningContainer, ContainerSample)>,
@@ -88,7 +88,7 @@ pub struct RunningContainer {
 /// The host is sampled on a blocking thread, because a file system may hang. While it hangs, later rounds wait for the
 /// same sample instead of starting another.
 #[derive(Debug)]
-enum Host {
+enum HostSamplerState {
     Idle(Box<HostSampler>),
     Sampling(task::JoinHandle<(Box<HostSampler>, HostReading)>),
     /// The sampling thread panicked.
@@ -101,9 +101,9 @@ type HostReading = (HostUsage, HostCounters);
 pub struct UsageSampler {
     runtime: Arc<dyn ContainerRuntime>,
     running: watch::Receiver<Arc<[RunningContainer]>>,
-    monitoring: watch::Receiver<Arc<Monitoring>>,
-    rounds: Rounds,
-    host: Host,
+    monitoring: watch::Receiver<Arc<SamplingSettings>>,
+    rounds: SamplingSchedule,
+    host: HostSamplerState,
     reports: watch::Sender<UsageReport>,
     /// The last sample of each container.
     samples: HashMap<String, ContainerSample>,
@@ -118,12 +118,12 @@ impl UsageSampler {
     pub fn new(
         runtime: Arc<dyn ContainerRuntime>,
         running: watch::Receiver<Arc<[RunningContainer]>>,
-        monitoring: watch::Receiver<Arc<Monitoring>>,
+        monitoring: watch::Receiver<Arc<SamplingSettings>>,
         host: HostSampler,
     ) -> (Self, watch::Receiver<UsageReport>) {
         let (reports, received) = watch::channel(UsageReport::default());
-        let host = Host::Idle(Box::new(host));
-        let (rounds, samples, usage) = (Rounds::default(), HashMap::new(), BTreeMap::new());
+        let host = HostSamplerState::Idle(Box::new(host));
+        let (rounds, samples, usage) = (SamplingSchedule::default(), HashMap::new(), BTreeMap::new());
         (Self { runtime, running, monitoring, rounds, host, reports, samples, usage }, received)
     }
 
@@ -198,7 +198,7 @@ impl UsageSampler {
         let containers = running.iter().filter_map(sampled).collect();
         let mut history = self.reports.borrow().history.clone();
         history.note(host, self.usage.values().copied());
-        let counters = Arc::new(Counters { host: counters, containers });
+        let counters = Arc::new(UsageCounters { host: counters, containers });
         let instances = self.usage.values().copied().collect();
         self.reports.send_replace(UsageReport { host, instances, counters, history });
     }
@@ -207,7 +207,7 @@ impl UsageSampler {
         stream::iter(containers)
             .map(|one| async {
                 let sample = time::timeout(SAMPLE_LIMIT, self.runtime.sample(&one.container)).await;
-                let sample = with_earlier_kills(sample.ok()?.ok()?, one.oom_kills);
+                let sample = with_earlier_oom_kills(sample.ok()?.ok()?, one.oom_kills);
                 Some((one, sample))
             })
             .buffer_unordered(SAMPLES_AT_ONCE)
@@ -218,17 +218,17 @@ impl UsageSampler {
 
     /// Samples the host. While a file system hangs, returns the previous reading with its original timestamp.
     async fn host(&mut self) -> HostReading {
-        let mut sampling = match std::mem::replace(&mut self.host, Host::Lost) {
-            Host::Idle(mut sampler) => task::spawn_blocking(move || {
+        let mut sampling = match std::mem::replace(&mut self.host, HostSamplerState::Lost) {
+            HostSamplerState::Idle(mut sampler) => task::spawn_blocking(move || {
                 let reading = sampler.sample(now());
                 (sampler, reading)
             }),
-            Host::Sampling(sampling) => sampling,
-            Host::Lost => return self.last_host(),
+            HostSamplerState::Sampling(sampling) => sampling,
+            HostSamplerState::Lost => return self.last_host(),
         };
         match time::timeout(SAMPLE_LIMIT, &mut sampling).await {
             Ok(Ok((sampler, reading))) => {
-                self.host = Host::Idle(sampler);
+                self.host = HostSamplerState::Idle(sampler);
                 return reading;
             }
             Ok(Err(error)) => {
@@ -237,7 +237,7 @@ impl UsageSampler {
                     "measuring the machine's usage failed; it is no longer reported"
                 );
             }
-            Err(_) => self.host = Host::Sampling(sampling),
+            Err(_) => self.host = HostSamplerState::Sampling(sampling),
         }
         self.last_host()
     }
@@ -276,7 +276,7 @@ fn usage(instance: InstanceId, earlier: &ContainerSample, later: &ContainerSampl
 }
 
 /// Adds the OOM kills of earlier attempts. An OOM kill usually stops the container, which discards the kernel's count.
-fn with_earlier_kills(sample: ContainerSample, earlier: u32) -> ContainerSample {
+fn with_earlier_oom_kills(sample: ContainerSample, earlier: u32) -> ContainerSample {
     let earlier = u64::from(earlier);
     let known = sample.oom_kills.or((earlier > 0).then_some(0));
     ContainerSample { oom_kills: known.map(|kills| kills + earlier), ..sample }
@@ -296,7 +296,7 @@ fn per_second(earlier: u64, later: u64, passed: Duration) -> u64 {
 }
 
 /// Returns a container's sampling interval: its service's, or the host's if no master has sent its assignment.
-fn interval(monitoring: &Monitoring, container: &RunningContainer) -> Duration {
+fn interval(monitoring: &SamplingSettings, container: &RunningContainer) -> Duration {
     let service = container.assignment.as_ref().map(|assignment| assignment.service);
     service.map_or(monitoring.interval, |service| monitoring.interval_of(service))
 }
@@ -307,16 +307,16 @@ mod tests {
 
     use super::*;
     use crate::{
-        kernel_stats::network::{Flow, Traffic},
-        runtime::{DiskBytes, MemoryLevels},
+        kernel_stats::network::{DirectionCounters, Traffic},
+        runtime::{DiskBytes, MemoryGauges},
     };
 
     fn sample(at: u64, cpu_ms: u64, network: u64) -> ContainerSample {
-        let flow = |bytes| Flow { bytes, ..Flow::default() };
+        let flow = |bytes| DirectionCounters { bytes, ..DirectionCounters::default() };
         ContainerSample {
             at: Timestamp::from_unix_ms(at),
             cpu: Duration::from_millis(cpu_ms),
-            memory: MemoryLevels { working_set: at, ..MemoryLevels::default() },
+            memory: MemoryGauges { working_set: at, ..MemoryGauges::default() },
             traffic: Traffic { receive: flow(network), transmit: flow(2 * network) },
             ..ContainerSample::default()
         }
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn kills_outlive_the_container_they_ended() {
+    fn oom_kills_accumulate_across_attempts() {
         for (now, earlier, expected) in [
             (None, 0, None),
             (Some(0), 0, Some(0)),
@@ -352,12 +352,12 @@ mod tests {
             (None, 1, Some(1)),
         ] {
             let sample = ContainerSample { oom_kills: now, ..sample(0, 0, 0) };
-            assert_eq!(with_earlier_kills(sample, earlier).oom_kills, expected);
+            assert_eq!(with_earlier_oom_kills(sample, earlier).oom_kills, expected);
         }
     }
 
     #[test]
-    fn what_is_not_known_is_not_zero() {
+    fn unknown_container_usage_is_none_rather_than_zero() {
         let instance = InstanceId::from_random(1);
         let (earlier, later) = (sample(0, 0, 0), sample(10_000, 0, 0));
         assert_eq!(

@@ -6,11 +6,11 @@
 //! See `agent/volumes` for the backup repository. The masters handle schedules.
 
 mod backup;
+mod container_command;
 mod copy;
 mod on_drop;
 mod pause;
 mod process;
-mod program;
 mod restore;
 mod volumes;
 
@@ -22,7 +22,7 @@ use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
     v1::{self, agent_service_client::AgentServiceClient, volume_task::Task},
 };
-use skein_volumes_protocol::{Backup, Keep, Progress, Work};
+use skein_volumes_protocol::{Backup, BackupRetentionRules, RepositoryOperation, TransferProgress};
 use tokio::{
     sync::{OnceCell, mpsc, watch},
     time::{self, Instant, timeout},
@@ -33,7 +33,7 @@ use tonic::{Streaming, transport::Channel};
 
 use self::pause::PausedContainers;
 use crate::{
-    connection::Master,
+    connection::MasterTarget,
     leader_streams::{Admission, LeaderStreams},
     runtime::{ContainerRuntime, Owner},
     worker::WorkerHandle,
@@ -49,7 +49,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// Serves volume task requests.
 pub(crate) struct VolumeTaskServer {
-    node: Arc<Node>,
+    node: Arc<VolumeTaskContext>,
     streams: LeaderStreams,
 }
 
@@ -79,7 +79,7 @@ impl From<String> for TaskFailure {
 }
 
 /// The state that all volume tasks share.
-struct Node {
+struct VolumeTaskContext {
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     id: NodeId,
@@ -105,7 +105,16 @@ impl VolumeTaskServer {
             stop.clone().run_until_cancelled_owned(paused.clone().recover(Arc::clone(&runtime))).boxed(),
         );
         let (has_recovered_copies, tasks) = (OnceCell::new(), tracker.clone());
-        let node = Node { runtime, worker, id, name, program, paused, has_recovered_copies, tracker: tasks };
+        let node = VolumeTaskContext {
+            runtime,
+            worker,
+            id,
+            name,
+            program,
+            paused,
+            has_recovered_copies,
+            tracker: tasks,
+        };
         let node = Arc::new(node);
         tracker
             .spawn(stop.clone().run_until_cancelled_owned(copy::recover_at_start(Arc::clone(&node))).boxed());
@@ -113,7 +122,7 @@ impl VolumeTaskServer {
     }
 
     /// Runs a task for this master.
-    pub(crate) fn start(&self, master: &Master, start: v1::StartVolumeTask) {
+    pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartVolumeTask) {
         let node = Arc::clone(&self.node);
         self.streams
             .open(master, async move |client, admission| serve(&node, client, start, admission).await);
@@ -121,7 +130,7 @@ impl VolumeTaskServer {
 }
 
 async fn serve(
-    node: &Node,
+    node: &VolumeTaskContext,
     mut client: AgentServiceClient<Channel>,
     start: v1::StartVolumeTask,
     admission: Admission,
@@ -161,7 +170,7 @@ async fn serve(
 
 /// Returns `None` if the stream closes first, which cancels the task.
 async fn run(
-    node: &Node,
+    node: &VolumeTaskContext,
     messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>,
     orders: &mut Streaming<v1::ServeVolumeTaskResponse>,
 ) -> Option<Result<v1::VolumeTaskResult, TaskFailure>> {
@@ -177,11 +186,14 @@ async fn run(
 }
 
 /// Sends progress reports until the master disconnects.
-async fn report(progress: &watch::Sender<Progress>, messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>) {
+async fn report(
+    progress: &watch::Sender<TransferProgress>,
+    messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>,
+) {
     let began = Instant::now();
     loop {
         time::sleep(REPORT_EVERY).await;
-        let Progress { done_bytes, total_bytes, done_files } = *progress.borrow();
+        let TransferProgress { done_bytes, total_bytes, done_files } = *progress.borrow();
         let elapsed = Some(duration_to_wire(began.elapsed()));
         let progress = Some(v1::VolumeProgress { done_bytes, total_bytes, done_files, elapsed });
         if messages.send(v1::ServeVolumeTaskRequest { progress, ..Default::default() }).await.is_err() {
@@ -191,9 +203,9 @@ async fn report(progress: &watch::Sender<Progress>, messages: &mpsc::Sender<v1::
 }
 
 async fn perform(
-    node: &Node,
+    node: &VolumeTaskContext,
     task: v1::VolumeTask,
-    progress: &watch::Sender<Progress>,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
     let v1::VolumeTask { repository, task } = task;
@@ -206,19 +218,25 @@ async fn perform(
     let work = match task {
         Task::BackUp(task) => {
             let container = node.container(&task.instance_id).await;
-            return Ok(found(backup::back_up(node, repository, task, container, progress).await?));
+            return Ok(result_with_backups(
+                backup::back_up(node, repository, task, container, progress).await?,
+            ));
         }
         Task::Restore(task) => {
             let container = node.container(&task.instance_id).await;
             let moved_aside = restore::restore(node, repository, task, container, progress).await?;
             return Ok(v1::VolumeTaskResult { moved_aside, ..Default::default() });
         }
-        Task::SaveCopy(task) => return Ok(found(copy::save(node, repository, task, progress).await?)),
+        Task::SaveCopy(task) => {
+            return Ok(result_with_backups(copy::save(node, repository, task, progress).await?));
+        }
         Task::RestoreCopy(task) => {
             copy::restore(node, repository, task, progress).await?;
             return Ok(v1::VolumeTaskResult::default());
         }
-        Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => Work::DeleteCopy { backup: backup_id },
+        Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => {
+            RepositoryOperation::DeleteCopy { backup: backup_id }
+        }
         Task::ListVolumes(v1::ListNodeVolumes { name }) => {
             let volumes = volumes::list(node, &name).await?;
             return Ok(v1::VolumeTaskResult { volumes, ..Default::default() });
@@ -228,23 +246,23 @@ async fn perform(
             return Ok(v1::VolumeTaskResult::default());
         }
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
-            Work::List { service: Some(service).filter(|name| !name.is_empty()), slot }
+            RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
         }
         Task::Prune(task) => {
-            let keep = Keep {
+            let keep = BackupRetentionRules {
                 last: task.keep_last,
                 daily: task.keep_daily,
                 weekly: task.keep_weekly,
                 monthly: task.keep_monthly,
             };
-            Work::Prune { service: task.service, keep }
+            RepositoryOperation::Prune { service: task.service, keep }
         }
     };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    Ok(found(output.finish(progress).await?))
+    Ok(result_with_backups(output.finish(progress).await?))
 }
 
-fn found(backups: Vec<Backup>) -> v1::VolumeTaskResult {
+fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
     let backups = backups.into_iter().map(|backup| v1::VolumeBackup {
         id: backup.id,
         created_at: Some(timestamp_to_wire(Timestamp::from_unix_ms(backup.created_at))),
@@ -259,7 +277,7 @@ fn found(backups: Vec<Backup>) -> v1::VolumeTaskResult {
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }
 
-impl Node {
+impl VolumeTaskContext {
     /// Returns the owner that identifies our containers and volumes.
     fn owner(&self) -> Result<Owner, String> {
         let cluster = self.worker.cluster().ok_or("this node has not joined a cluster yet")?;

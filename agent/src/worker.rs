@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use skein_agent_balancer::PortWarnings;
-use skein_agent_core::{Checkpoint, HeldInstances, NodeState, ProbeResult, UpdateOutcome};
+use skein_agent_core::{AgentCheckpoint, HeldInstances, NodeState, ProbeResult, UpdateOutcome};
 use skein_common::{
     ClusterId, InstanceId,
     assignment::{Assignment, AssignmentUpdate},
@@ -29,18 +29,18 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     checkpoint_writes::CheckpointWriter,
-    engine_watch::{EngineWatch, Sight},
-    held_instances::Publisher,
+    engine_watch::{EngineObservation, EngineWatch},
+    held_instances::InstancePublisher,
     instance_log::InstanceLog,
 };
 use crate::{
     clock::Clock,
-    configs_and_secrets::{self, Files},
-    connection::Connection,
-    executor::{Done, Executor},
-    identity::Identity,
-    images::Pulls,
-    names::Addresses,
+    configs_and_secrets::{self, MountedFiles},
+    connection::LeaderSessionStatus,
+    executor::{CompletedStep, Executor},
+    identity::PersistentIdentity,
+    images::PulledImageTracker,
+    names::ServiceByAddress,
     prober::Prober,
     runtime::{ContainerRuntime, Owner},
     usage::RunningContainer,
@@ -80,7 +80,7 @@ pub struct WorkerHandle {
     requests: mpsc::Sender<WorkerRequest>,
     holdings: watch::Receiver<HeldInstances>,
     running: watch::Receiver<Arc<[RunningContainer]>>,
-    addresses: watch::Receiver<Addresses>,
+    addresses: watch::Receiver<ServiceByAddress>,
     term: watch::Receiver<u64>,
     cluster: watch::Receiver<Option<ClusterId>>,
 }
@@ -91,25 +91,27 @@ impl WorkerHandle {
     /// # Errors
     /// [`JoinError`] if the agent must not follow this leader.
     pub async fn join(&self, cluster: ClusterId, term: u64) -> Result<(), JoinError> {
-        self.ask(|reply| WorkerRequest::Join { cluster, term, reply }).await.unwrap_or(Err(JoinError::Ending))
+        self.send_request(|reply| WorkerRequest::Join { cluster, term, reply })
+            .await
+            .unwrap_or(Err(JoinError::Ending))
     }
 
     /// Applies an update from the leader of this session; `None` = the agent is stopping.
     pub async fn assign(&self, update: AssignmentUpdate) -> Option<UpdateOutcome> {
-        self.ask(|reply| WorkerRequest::Assign { update, reply }).await
+        self.send_request(|reply| WorkerRequest::Assign { update, reply }).await
     }
 
     /// Returns the engine's ids of an instance's containers, latest attempt first.
     pub async fn containers(&self, instance: InstanceId) -> Vec<String> {
-        self.ask(|reply| WorkerRequest::Containers { instance, reply }).await.unwrap_or_default()
+        self.send_request(|reply| WorkerRequest::Containers { instance, reply }).await.unwrap_or_default()
     }
 
     /// Returns the agent's current assignments.
     pub async fn assignments(&self) -> Vec<Arc<Assignment>> {
-        self.ask(|reply| WorkerRequest::Assignments { reply }).await.unwrap_or_default()
+        self.send_request(|reply| WorkerRequest::Assignments { reply }).await.unwrap_or_default()
     }
 
-    async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> WorkerRequest) -> Option<T> {
+    async fn send_request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> WorkerRequest) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply)).await.ok()?;
         answer.await.ok()
@@ -127,7 +129,7 @@ impl WorkerHandle {
     }
 
     /// Returns a receiver for the map from container address to service.
-    pub(crate) fn addresses(&self) -> watch::Receiver<Addresses> {
+    pub(crate) fn addresses(&self) -> watch::Receiver<ServiceByAddress> {
         self.addresses.clone()
     }
 
@@ -145,24 +147,24 @@ impl WorkerHandle {
 
 pub(crate) struct Worker {
     runtime: Arc<dyn ContainerRuntime>,
-    identity: Identity,
+    identity: PersistentIdentity,
     clock: Clock,
     state: NodeState,
     requests: mpsc::Receiver<WorkerRequest>,
     /// The current leader connection.
-    connection: watch::Receiver<Connection>,
+    connection: watch::Receiver<LeaderSessionStatus>,
     /// The balancer's warnings about published ports.
     warnings: watch::Receiver<PortWarnings>,
     /// `None` until the cluster is known, because containers are selected by cluster and node.
-    engine: Option<Engine>,
+    engine: Option<EngineDriver>,
     wake_at: Option<Instant>,
     checkpoints: CheckpointWriter,
     /// Replies that wait until a version of the checkpoint is on disk.
     unanswered: Vec<(u64, oneshot::Sender<Result<(), JoinError>>)>,
-    publisher: Publisher,
+    publisher: InstancePublisher,
     instance_log: InstanceLog,
-    files: Files,
-    pulled: Pulls,
+    files: MountedFiles,
+    pulled: PulledImageTracker,
     /// The config directories that assignments refer to; `None` = no assignments are known yet.
     kept: Option<BTreeSet<String>>,
     term: watch::Sender<u64>,
@@ -171,24 +173,24 @@ pub(crate) struct Worker {
 
 /// What the rest of the agent provides to the worker.
 pub(crate) struct WorkerInputs {
-    pub(crate) files: Files,
-    pub(crate) pulled: Pulls,
-    pub(crate) connection: watch::Receiver<Connection>,
+    pub(crate) files: MountedFiles,
+    pub(crate) pulled: PulledImageTracker,
+    pub(crate) connection: watch::Receiver<LeaderSessionStatus>,
     pub(crate) warnings: watch::Receiver<PortWarnings>,
 }
 
-struct Engine {
+struct EngineDriver {
     executor: Executor,
     watch: EngineWatch,
-    steps: FuturesUnordered<BoxFuture<'static, Done>>,
+    steps: FuturesUnordered<BoxFuture<'static, CompletedStep>>,
     prober: Prober,
     tests: FuturesUnordered<BoxFuture<'static, ProbeResult>>,
 }
 
-enum Input {
-    Step(Done),
+enum WorkerEvent {
+    Step(CompletedStep),
     Probed(ProbeResult),
-    Sight(Sight),
+    Sight(EngineObservation),
     /// `None`: all handles are gone, so there will be no further request.
     Request(Option<WorkerRequest>),
     Written,
@@ -199,21 +201,26 @@ enum Input {
     Timer,
 }
 
-impl Engine {
-    fn new(runtime: &Arc<dyn ContainerRuntime>, owner: Owner, files: Files, pulled: Pulls) -> Self {
+impl EngineDriver {
+    fn new(
+        runtime: &Arc<dyn ContainerRuntime>,
+        owner: Owner,
+        files: MountedFiles,
+        pulled: PulledImageTracker,
+    ) -> Self {
         let executor = Executor::new(Arc::clone(runtime), owner, files, pulled);
         let watch = EngineWatch::new(executor.clone(), runtime.events(owner));
         let prober = Prober::new(Arc::clone(runtime));
         Self { executor, watch, steps: FuturesUnordered::new(), prober, tests: FuturesUnordered::new() }
     }
 
-    async fn next(engine: Option<&mut Self>) -> Input {
+    async fn next(engine: Option<&mut Self>) -> WorkerEvent {
         match engine {
             Some(engine) => tokio::select! {
                 biased;
-                Some(done) = engine.steps.next() => Input::Step(done),
-                sight = engine.watch.next() => Input::Sight(sight),
-                Some(result) = engine.tests.next() => Input::Probed(result),
+                Some(done) = engine.steps.next() => WorkerEvent::Step(done),
+                sight = engine.watch.next() => WorkerEvent::Sight(sight),
+                Some(result) = engine.tests.next() => WorkerEvent::Probed(result),
             },
             None => std::future::pending().await,
         }
@@ -224,14 +231,14 @@ impl Worker {
     /// Resumes from a checkpoint, if there is one.
     pub(crate) fn new(
         runtime: Arc<dyn ContainerRuntime>,
-        identity: Identity,
-        checkpoint: Option<Checkpoint>,
+        identity: PersistentIdentity,
+        checkpoint: Option<AgentCheckpoint>,
         WorkerInputs { files, pulled, connection, warnings }: WorkerInputs,
     ) -> (Self, WorkerHandle) {
         let clock = Clock::start();
         let knows = checkpoint.is_some() || identity.cluster.is_none();
         let mut state = NodeState::restore(checkpoint.unwrap_or_default(), clock.now());
-        state.set_alone(connection.borrow().leader.is_none());
+        state.set_disconnected(connection.borrow().leader.is_none());
         let (requests, received) = mpsc::channel(REQUESTS);
         let mut worker = Self {
             engine: None,
@@ -242,7 +249,7 @@ impl Worker {
             wake_at: None,
             checkpoints: CheckpointWriter::new(identity.folder()),
             unanswered: Vec::new(),
-            publisher: Publisher::new(),
+            publisher: InstancePublisher::new(),
             instance_log: InstanceLog::default(),
             files,
             pulled,
@@ -255,7 +262,7 @@ impl Worker {
         };
         worker.instance_log.remember(&worker.state);
         worker.watch_engine();
-        worker.turn();
+        worker.reconcile_and_publish();
         if knows {
             worker.publisher.complete();
         }
@@ -276,20 +283,20 @@ impl Worker {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                input = self.next() => self.take(input),
+                input = self.next() => self.handle_input(input),
             }
             for _ in 1..INPUTS_AT_ONCE {
                 let Some(input) = self.next().now_or_never() else { break };
-                self.take(input);
+                self.handle_input(input);
             }
-            self.turn();
+            self.reconcile_and_publish();
         }
         let Self { checkpoints, state, .. } = self;
         checkpoints.close(|| state.checkpoint()).await;
     }
 
     /// Returns the next input. Cancel safe.
-    async fn next(&mut self) -> Input {
+    async fn next(&mut self) -> WorkerEvent {
         let checkpoint_at = self.checkpoints.wake_at();
         let wake_at =
             self.wake_at.map_or(checkpoint_at, |at| Some(checkpoint_at.map_or(at, |other| at.min(other))));
@@ -301,61 +308,61 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            request = self.requests.recv(), if !self.requests.is_closed() => Input::Request(request),
-            input = Engine::next(self.engine.as_mut()) => input,
-            () = self.checkpoints.written() => Input::Written,
-            Ok(()) = self.connection.changed() => Input::Connected,
-            Ok(()) = self.warnings.changed() => Input::Warned,
-            () = timer => Input::Timer,
+            request = self.requests.recv(), if !self.requests.is_closed() => WorkerEvent::Request(request),
+            input = EngineDriver::next(self.engine.as_mut()) => input,
+            () = self.checkpoints.written() => WorkerEvent::Written,
+            Ok(()) = self.connection.changed() => WorkerEvent::Connected,
+            Ok(()) = self.warnings.changed() => WorkerEvent::Warned,
+            () = timer => WorkerEvent::Timer,
         }
     }
 
-    fn take(&mut self, input: Input) {
+    fn handle_input(&mut self, input: WorkerEvent) {
         match input {
-            Input::Step(done) => self.finish(done),
-            Input::Sight(sight) => self.see(sight),
-            Input::Probed(result) => self.state.probed(result, self.clock.now()),
-            Input::Request(Some(request)) => self.answer(request),
-            // `turn` handles these.
-            Input::Request(None) | Input::Written => {}
-            Input::Connected => {
+            WorkerEvent::Step(done) => self.finish(done),
+            WorkerEvent::Sight(sight) => self.apply_observation(sight),
+            WorkerEvent::Probed(result) => self.state.probed(result, self.clock.now()),
+            WorkerEvent::Request(Some(request)) => self.handle_request(request),
+            // `reconcile_and_publish` handles these.
+            WorkerEvent::Request(None) | WorkerEvent::Written => {}
+            WorkerEvent::Connected => {
                 let is_alone = self.connection.borrow_and_update().leader.is_none();
-                self.state.set_alone(is_alone);
+                self.state.set_disconnected(is_alone);
             }
-            Input::Warned => self.state.set_warnings(self.warnings.borrow_and_update().clone()),
-            Input::Timer => self.wake_at = None,
+            WorkerEvent::Warned => self.state.set_warnings(self.warnings.borrow_and_update().clone()),
+            WorkerEvent::Timer => self.wake_at = None,
         }
     }
 
-    fn finish(&mut self, done: Done) {
+    fn finish(&mut self, done: CompletedStep) {
         if let Some(glance) = done.glance {
-            self.state.glance(glance);
+            self.state.observe_container(glance);
         }
         let now = self.clock.now();
         self.state.finish(done.finished, now);
     }
 
-    fn see(&mut self, sight: Sight) {
+    fn apply_observation(&mut self, sight: EngineObservation) {
         match sight {
-            Sight::Listed(look) => self.listed(look),
-            Sight::Back(look) => {
+            EngineObservation::Listed(look) => self.listed(look),
+            EngineObservation::Back(look) => {
                 self.state.engine_is_back();
                 self.listed(look);
             }
-            Sight::Glanced(glance) => self.state.glance(glance),
-            Sight::Nothing => {}
+            EngineObservation::Glanced(glance) => self.state.observe_container(glance),
+            EngineObservation::Nothing => {}
         }
     }
 
     fn listed(&mut self, look: skein_agent_core::ContainerList) {
-        self.state.look(look);
+        self.state.observe_containers(look);
         if !self.publisher.is_complete() {
-            self.turn();
+            self.reconcile_and_publish();
             self.publisher.complete();
         }
     }
 
-    fn answer(&mut self, request: WorkerRequest) {
+    fn handle_request(&mut self, request: WorkerRequest) {
         match request {
             WorkerRequest::Join { cluster, term, reply } => match self.join(cluster, term) {
                 Ok(version) => self.unanswered.push((version, reply)),
@@ -364,9 +371,9 @@ impl Worker {
             WorkerRequest::Assign { update, reply } => {
                 let verdict = self.state.assign(update);
                 if verdict == UpdateOutcome::Accepted {
-                    self.checkpoints.note();
+                    self.checkpoints.mark_dirty();
                     self.publisher.assigned();
-                    self.keep_files();
+                    self.remove_unused_files();
                 }
                 let _gone = reply.send(verdict);
             }
@@ -381,15 +388,13 @@ impl Worker {
     }
 
     /// Removes the configs and secrets that no assignment refers to.
-    fn keep_files(&mut self) {
+    fn remove_unused_files(&mut self) {
         let mut homes = BTreeSet::new();
         for assignment in self.state.assignments().iter() {
             let mounts = assignment.container.configs.iter();
-            homes.extend(
-                mounts.filter_map(|mount| {
-                    Some(configs_and_secrets::home(assignment.instance, mount.id?, mount))
-                }),
-            );
+            homes.extend(mounts.filter_map(|mount| {
+                Some(configs_and_secrets::mount_directory_name(assignment.instance, mount.id?, mount))
+            }));
         }
         if self.kept.as_ref() != Some(&homes) {
             self.files.keep_only(homes.clone());
@@ -416,8 +421,8 @@ impl Worker {
         }
         self.term.send_replace(term);
         if term > known {
-            self.checkpoints.note();
-            return Ok(self.checkpoints.insist());
+            self.checkpoints.mark_dirty();
+            return Ok(self.checkpoints.request_immediate_write());
         }
         Ok(0)
     }
@@ -425,18 +430,20 @@ impl Worker {
     fn watch_engine(&mut self) {
         if let (None, Some(cluster)) = (&self.engine, self.identity.cluster) {
             let owner = Owner { cluster, node: self.identity.node };
-            self.engine = Some(Engine::new(&self.runtime, owner, self.files.clone(), self.pulled.clone()));
+            self.engine =
+                Some(EngineDriver::new(&self.runtime, owner, self.files.clone(), self.pulled.clone()));
         }
     }
 
     /// Reconciles the state, and starts the resulting steps.
-    fn turn(&mut self) {
+    fn reconcile_and_publish(&mut self) {
         let plan = self.state.reconcile(self.clock.now());
-        if let Some(Engine { executor, steps, prober, tests, .. }) = &self.engine {
+        if let Some(EngineDriver { executor, steps, prober, tests, .. }) = &self.engine {
             for action in plan.actions {
-                steps.push(executor.clone().carry_out(action).boxed());
+                steps.push(executor.clone().execute(action).boxed());
             }
-            for gone in plan.changed.iter().filter(|instance| self.state.news(**instance).is_none()) {
+            for gone in plan.changed.iter().filter(|instance| self.state.status_report(**instance).is_none())
+            {
                 prober.forget(*gone);
             }
             for run in plan.probes {
@@ -445,9 +452,9 @@ impl Worker {
         }
         self.wake_at = plan.wake_at.map(|at| self.clock.instant(at));
         if !plan.changed.is_empty() {
-            self.checkpoints.note();
+            self.checkpoints.mark_dirty();
             if self.publisher.hold_back(&self.state, &plan.changed, self.checkpoints.version()) {
-                self.checkpoints.insist();
+                self.checkpoints.request_immediate_write();
             }
             self.instance_log.note(&self.state, &plan.changed);
         }

@@ -19,8 +19,8 @@ use base64::{
 };
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use skein_agent::runtime::{
-    ContainerConfig, ContainerRuntime, Identity, LogQuery, Owner, RuntimeError, RuntimeEvent,
-    docker::{DockerRuntime, Limits, Logins},
+    ContainerConfig, ContainerIdentity, ContainerRuntime, LogQuery, Owner, RuntimeError, RuntimeEvent,
+    docker::{DockerCredentialStore, DockerRuntime, EngineTimeouts},
 };
 use skein_common::{
     ClusterId, InstanceId, NodeId, ServiceId,
@@ -38,14 +38,14 @@ const ID: &str = "6770164fe1d849719d72ce742727a8eba672f75ab49336f907e764233707bd
 /// A test that takes longer than this has hung.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Timeouts for a responsive daemon, long enough for a busy machine.
-const CALM: Limits = limits(Duration::from_secs(10));
+const CALM: EngineTimeouts = limits(Duration::from_secs(10));
 /// Timeouts for a daemon that responds at first and hangs later.
-const TIGHT: Limits = limits(Duration::from_secs(2));
+const TIGHT: EngineTimeouts = limits(Duration::from_secs(2));
 /// Timeouts for a daemon that is not expected to respond.
-const SHORT: Limits = limits(Duration::from_millis(300));
+const SHORT: EngineTimeouts = limits(Duration::from_millis(300));
 
-const fn limits(of_calls: Duration) -> Limits {
-    Limits {
+const fn limits(of_calls: Duration) -> EngineTimeouts {
+    EngineTimeouts {
         read: of_calls,
         change: of_calls,
         start: of_calls,
@@ -57,7 +57,7 @@ const fn limits(of_calls: Duration) -> Limits {
 
 /// The scripted response to one request.
 #[derive(Clone)]
-enum Answer {
+enum ScriptedResponse {
     Json(u16, String),
     /// Sends these chunks, each after its delay, then closes the connection.
     Stream(Vec<(Duration, Vec<u8>)>),
@@ -68,19 +68,19 @@ enum Answer {
     Bytes(&'static [u8]),
 }
 
-type Script = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
+type Script = Arc<dyn Fn(&str) -> ScriptedResponse + Send + Sync>;
 
-struct Daemon {
+struct MockDockerDaemon {
     folder: TempDir,
     /// The request line of every request, such as `GET /v1.41/…`.
     asked: Arc<Mutex<Vec<String>>>,
     /// The most recently received credentials.
     credentials: Arc<Mutex<Option<String>>>,
     server: Option<JoinHandle<()>>,
-    limits: Limits,
+    limits: EngineTimeouts,
 }
 
-impl Daemon {
+impl MockDockerDaemon {
     /// Creates a daemon that is not listening yet.
     fn new() -> Self {
         Self {
@@ -93,17 +93,17 @@ impl Daemon {
     }
 
     /// Sets the timeouts of its clients.
-    fn limited(self, limits: Limits) -> Self {
+    fn limited(self, limits: EngineTimeouts) -> Self {
         Self { limits, ..self }
     }
 
-    fn with(script: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Self {
+    fn with(script: impl Fn(&str) -> ScriptedResponse + Send + Sync + 'static) -> Self {
         let mut daemon = Self::new();
         daemon.start(script);
         daemon
     }
 
-    fn start(&mut self, script: impl Fn(&str) -> Answer + Send + Sync + 'static) {
+    fn start(&mut self, script: impl Fn(&str) -> ScriptedResponse + Send + Sync + 'static) {
         let listener = UnixListener::bind(self.folder.path().join("docker.sock")).expect("a socket");
         let script: Script = Arc::new(script);
         let (asked, credentials) = (self.asked.clone(), self.credentials.clone());
@@ -164,15 +164,15 @@ async fn serve(
     let _gone = answer(&mut stream, script(&request)).await;
 }
 
-async fn answer(stream: &mut UnixStream, answer: Answer) -> std::io::Result<()> {
+async fn answer(stream: &mut UnixStream, answer: ScriptedResponse) -> std::io::Result<()> {
     const OPEN: &[u8] = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
     match answer {
-        Answer::Json(status, body) => {
+        ScriptedResponse::Json(status, body) => {
             let head = format!("HTTP/1.1 {status} x\r\nContent-Length: {}\r\n\r\n", body.len());
             stream.write_all(head.as_bytes()).await?;
             stream.write_all(body.as_bytes()).await
         }
-        Answer::Stream(parts) => {
+        ScriptedResponse::Stream(parts) => {
             stream.write_all(OPEN).await?;
             for (pause, part) in parts {
                 tokio::time::sleep(pause).await; // polls: nothing, it is the daemon that is slow
@@ -180,14 +180,14 @@ async fn answer(stream: &mut UnixStream, answer: Answer) -> std::io::Result<()> 
             }
             stream.write_all(b"0\r\n\r\n").await
         }
-        Answer::Stall(part) => {
+        ScriptedResponse::Stall(part) => {
             stream.write_all(OPEN).await?;
             chunk(stream, &part).await?;
             std::future::pending().await
         }
-        Answer::Hang => std::future::pending().await,
-        Answer::Close => Ok(()),
-        Answer::Bytes(bytes) => stream.write_all(bytes).await,
+        ScriptedResponse::Hang => std::future::pending().await,
+        ScriptedResponse::Close => Ok(()),
+        ScriptedResponse::Bytes(bytes) => stream.write_all(bytes).await,
     }
 }
 
@@ -200,17 +200,17 @@ async fn chunk(stream: &mut UnixStream, part: &[u8]) -> std::io::Result<()> {
     stream.write_all(b"\r\n").await
 }
 
-fn json(body: &str) -> Answer {
-    Answer::Json(200, body.to_owned())
+fn json(body: &str) -> ScriptedResponse {
+    ScriptedResponse::Json(200, body.to_owned())
 }
 
-fn failure(status: u16, message: &str) -> Answer {
-    Answer::Json(status, format!("{{\"message\":{message:?}}}"))
+fn failure(status: u16, message: &str) -> ScriptedResponse {
+    ScriptedResponse::Json(status, format!("{{\"message\":{message:?}}}"))
 }
 
 /// Starts a daemon that negotiates a version and passes all other requests to `rest`.
-fn healthy_but(rest: impl Fn(&str) -> Answer + Send + Sync + 'static) -> Daemon {
-    Daemon::with(move |request| match request {
+fn healthy_but(rest: impl Fn(&str) -> ScriptedResponse + Send + Sync + 'static) -> MockDockerDaemon {
+    MockDockerDaemon::with(move |request| match request {
         "GET /version" => json(r#"{"Version":"20.10.24","ApiVersion":"1.41"}"#),
         other => rest(other),
     })
@@ -222,7 +222,7 @@ fn owner() -> Owner {
 
 fn config() -> ContainerConfig {
     ContainerConfig {
-        identity: Identity {
+        identity: ContainerIdentity {
             instance: InstanceId::from_random(3),
             attempt: 1,
             service: ServiceId::from_random(4),
@@ -258,7 +258,7 @@ async fn every_error(runtime: &DockerRuntime) -> Vec<(&'static str, RuntimeError
     ]
 }
 
-async fn all_are_unavailable(daemon: &Daemon, why: &str) {
+async fn all_are_unavailable(daemon: &MockDockerDaemon, why: &str) {
     let errors = timeout(PATIENCE, every_error(&daemon.runtime())).await.expect("every call ends");
     for (call, error) in errors {
         assert!(matches!(error, RuntimeError::Unavailable(_)), "{why}: {call}: {error:?}");
@@ -266,12 +266,12 @@ async fn all_are_unavailable(daemon: &Daemon, why: &str) {
 }
 
 #[tokio::test]
-async fn a_daemon_that_is_not_there_is_unavailable() {
-    let mut daemon = Daemon::new();
+async fn missing_daemon_is_unavailable() {
+    let mut daemon = MockDockerDaemon::new();
     all_are_unavailable(&daemon, "no socket").await;
 
     // A socket whose daemon died.
-    daemon.start(|_| Answer::Close);
+    daemon.start(|_| ScriptedResponse::Close);
     daemon.stop().await;
     all_are_unavailable(&daemon, "nobody listens").await;
     let error = daemon.runtime().version().await.expect_err("nobody listens").to_string();
@@ -279,19 +279,23 @@ async fn a_daemon_that_is_not_there_is_unavailable() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_hangs_is_unavailable_in_time() {
-    all_are_unavailable(&Daemon::with(|_| Answer::Hang).limited(SHORT), "hangs from the start").await;
+async fn calls_to_a_hung_daemon_time_out() {
+    all_are_unavailable(
+        &MockDockerDaemon::with(|_| ScriptedResponse::Hang).limited(SHORT),
+        "hangs from the start",
+    )
+    .await;
     let begun = Instant::now();
     let later = healthy_but(|request| match request {
         // A pull is limited by its progress rather than by a timeout, and reports a different error.
         pull if pull.contains("/images/create") => failure(503, "busy"),
-        _ => Answer::Hang,
+        _ => ScriptedResponse::Hang,
     })
     .limited(SHORT);
     all_are_unavailable(&later, "hangs later").await;
     let half = healthy_but(|request| match request {
         pull if pull.contains("/images/create") => failure(503, "busy"),
-        _ => Answer::Stall(b"{".to_vec()),
+        _ => ScriptedResponse::Stall(b"{".to_vec()),
     })
     .limited(SHORT);
     let runtime = half.runtime();
@@ -303,27 +307,28 @@ async fn a_daemon_that_hangs_is_unavailable_in_time() {
 /// While the engine starts a container, calls about that container block. This does not mean that the engine is
 /// unavailable.
 #[tokio::test]
-async fn a_look_at_a_container_waits_for_its_start() {
+async fn inspect_uses_the_start_timeout() {
     let started = (Duration::from_millis(100), b"{}".to_vec());
-    let daemon = healthy_but(move |_| Answer::Stream(vec![started.clone()]))
-        .limited(Limits { read: Duration::ZERO, ..CALM });
+    let daemon = healthy_but(move |_| ScriptedResponse::Stream(vec![started.clone()]))
+        .limited(EngineTimeouts { read: Duration::ZERO, ..CALM });
     assert_eq!(daemon.runtime().inspect(owner(), ID).await, Ok(None));
 }
 
 #[tokio::test]
 async fn a_connection_that_breaks_is_unavailable() {
-    all_are_unavailable(&Daemon::with(|_| Answer::Close), "closed").await;
-    all_are_unavailable(&healthy_but(|_| Answer::Close), "closed later").await;
-    all_are_unavailable(&healthy_but(|_| Answer::Bytes(b"SSH-2.0-OpenSSH\r\n\r\n")), "not HTTP").await;
+    all_are_unavailable(&MockDockerDaemon::with(|_| ScriptedResponse::Close), "closed").await;
+    all_are_unavailable(&healthy_but(|_| ScriptedResponse::Close), "closed later").await;
+    all_are_unavailable(&healthy_but(|_| ScriptedResponse::Bytes(b"SSH-2.0-OpenSSH\r\n\r\n")), "not HTTP")
+        .await;
     all_are_unavailable(&healthy_but(|_| failure(503, "restarting")), "503").await;
 
-    let cut = healthy_but(|_| Answer::Bytes(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{"));
+    let cut = healthy_but(|_| ScriptedResponse::Bytes(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{"));
     let error = cut.runtime().inspect(owner(), ID).await;
     assert!(matches!(error, Err(RuntimeError::Unavailable(_))), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_daemon_that_fails_is_believed_only_where_it_says_why() {
+async fn server_errors_are_classified_by_call() {
     let daemon = healthy_but(|_| failure(500, "no space left on device"));
     for (call, error) in every_error(&daemon.runtime()).await {
         let expected = match call {
@@ -337,7 +342,7 @@ async fn a_daemon_that_fails_is_believed_only_where_it_says_why() {
 }
 
 #[tokio::test]
-async fn an_answer_of_another_shape_is_an_error_and_no_more() {
+async fn malformed_engine_responses_do_not_panic() {
     for body in ["", "[", "null", "{\"Id\":7}", "[[[[", "\u{1F986}"] {
         let daemon = healthy_but(move |_| json(body));
         let runtime = daemon.runtime();
@@ -351,7 +356,7 @@ async fn an_answer_of_another_shape_is_an_error_and_no_more() {
 }
 
 #[tokio::test]
-async fn the_version_is_agreed_on_and_again_after_an_upgrade() {
+async fn api_version_is_renegotiated_after_an_upgrade() {
     let mut daemon = healthy_but(|_| failure(404, "no such container"));
     let runtime = daemon.runtime();
     assert_eq!(runtime.inspect(owner(), ID).await, Ok(None));
@@ -372,9 +377,10 @@ async fn the_version_is_agreed_on_and_again_after_an_upgrade() {
 }
 
 #[tokio::test]
-async fn a_pull_may_take_its_time_but_not_stand_still() {
+async fn pull_times_out_only_without_progress() {
     let step = || (Duration::from_millis(300), b"{\"status\":\"Downloading\"}\r\n".to_vec());
-    let slow = healthy_but(move |_| Answer::Stream((0..8).map(|_| step()).collect())).limited(TIGHT);
+    let slow =
+        healthy_but(move |_| ScriptedResponse::Stream((0..8).map(|_| step()).collect())).limited(TIGHT);
     assert_eq!(slow.runtime().pull("web:1").await, Ok(()), "longer than the limit, but it moved");
     assert!(
         slow.asked().last().is_some_and(|asked| asked.contains("fromImage=web%3A1")),
@@ -382,7 +388,7 @@ async fn a_pull_may_take_its_time_but_not_stand_still() {
         slow.asked()
     );
 
-    let stuck = healthy_but(move |_| Answer::Stall(step().1)).limited(TIGHT);
+    let stuck = healthy_but(move |_| ScriptedResponse::Stall(step().1)).limited(TIGHT);
     let error = timeout(PATIENCE, stuck.runtime().pull("web:1")).await.expect("it ends");
     assert!(
         matches!(&error, Err(RuntimeError::Image { reason, .. }) if reason.contains("no progress")),
@@ -390,7 +396,7 @@ async fn a_pull_may_take_its_time_but_not_stand_still() {
     );
 
     let gone = b"{\"errorDetail\":{\"message\":\"manifest unknown\"},\"error\":\"manifest unknown\"}\r\n";
-    let missing = healthy_but(|_| Answer::Stream(vec![(Duration::ZERO, gone.to_vec())]));
+    let missing = healthy_but(|_| ScriptedResponse::Stream(vec![(Duration::ZERO, gone.to_vec())]));
     let error = missing.runtime().pull("web:1").await;
     assert!(
         matches!(&error, Err(RuntimeError::Image { reason, .. }) if reason == "manifest unknown"),
@@ -399,14 +405,14 @@ async fn a_pull_may_take_its_time_but_not_stand_still() {
 }
 
 #[tokio::test]
-async fn a_pull_goes_by_the_login_of_the_node() {
+async fn pull_uses_the_registry_credentials_of_the_node() {
     let denied = "pull access denied for web";
     let refusal =
         format!("{{\"errorDetail\":{{\"message\":{denied:?}}},\"error\":{denied:?}}}\r\n").into_bytes();
-    let daemon = healthy_but(move |_| Answer::Stream(vec![(Duration::ZERO, refusal.clone())]));
+    let daemon = healthy_but(move |_| ScriptedResponse::Stream(vec![(Duration::ZERO, refusal.clone())]));
     let sent = || daemon.credentials.lock().expect("not poisoned").take();
     let home = tempfile::tempdir().expect("a folder");
-    let runtime = daemon.runtime().with_logins(Logins::in_folder(home.path()));
+    let runtime = daemon.runtime().with_logins(DockerCredentialStore::in_folder(home.path()));
     let image = "registry.example.com/team/web:1";
     let said = runtime.pull(image).await.expect_err("it is private").to_string();
     assert_eq!(sent(), None);
@@ -432,7 +438,7 @@ async fn a_pull_goes_by_the_login_of_the_node() {
 }
 
 #[tokio::test]
-async fn a_name_held_by_nothing_is_asked_for_again() {
+async fn name_conflict_without_a_container_is_retryable() {
     let daemon = healthy_but(|request| match request {
         create if create.contains("/create") => {
             failure(409, "Conflict. The container name is already in use")
@@ -444,7 +450,7 @@ async fn a_name_held_by_nothing_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_removal_that_goes_on_is_waited_for() {
+async fn remove_waits_for_a_removal_in_progress() {
     let looks = Arc::new(Mutex::new(0));
     let daemon = healthy_but(move |request| {
         let mut looks = looks.lock().expect("not poisoned");
@@ -475,12 +481,12 @@ async fn next(events: &mut BoxStream<'static, RuntimeEvent>) -> RuntimeEvent {
 }
 
 /// A daemon with one event, which keeps the stream open.
-fn eventful(request: &str) -> Answer {
+fn eventful(request: &str) -> ScriptedResponse {
     let instance = config().identity.instance;
     match request {
         "GET /version" => json(r#"{"Version":"20.10.24","ApiVersion":"1.41"}"#),
         ping if ping.ends_with("/_ping") => json("OK"),
-        _ => Answer::Stall(
+        _ => ScriptedResponse::Stall(
             format!(
                 "{{\"Type\":\"container\",\"Action\":\"die\",\"Actor\":{{\"ID\":\"{ID}\",\"Attributes\":\
                  {{\"io.skein.instance\":\"{instance}\"}}}}}}\n"
@@ -491,8 +497,8 @@ fn eventful(request: &str) -> Answer {
 }
 
 #[tokio::test]
-async fn events_say_once_that_the_daemon_is_away() {
-    let mut daemon = Daemon::new();
+async fn event_stream_reports_each_outage_once() {
+    let mut daemon = MockDockerDaemon::new();
     let mut events = daemon.runtime().events(owner());
     let changed = RuntimeEvent::Changed { instance: config().identity.instance, container: ID.to_owned() };
     for _ in 0..2 {
@@ -509,12 +515,13 @@ async fn events_say_once_that_the_daemon_is_away() {
 }
 
 #[tokio::test]
-async fn events_notice_a_daemon_that_hangs_behind_an_open_stream() {
+async fn event_stream_detects_a_hung_daemon() {
     let hangs = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&hangs);
-    let script =
-        move |request: &str| if told.load(Ordering::Relaxed) { Answer::Hang } else { eventful(request) };
-    let daemon = Daemon::with(script).limited(TIGHT);
+    let script = move |request: &str| {
+        if told.load(Ordering::Relaxed) { ScriptedResponse::Hang } else { eventful(request) }
+    };
+    let daemon = MockDockerDaemon::with(script).limited(TIGHT);
     let mut events = daemon.runtime().events(owner());
     assert_eq!(next(&mut events).await, RuntimeEvent::Reconnected);
     assert!(matches!(next(&mut events).await, RuntimeEvent::Changed { .. }));
@@ -525,7 +532,7 @@ async fn events_notice_a_daemon_that_hangs_behind_an_open_stream() {
 }
 
 #[tokio::test]
-async fn logs_of_a_daemon_that_dies_end_with_an_error() {
+async fn log_stream_tolerates_a_truncated_frame() {
     let frame = |text: &str| {
         let mut frame = vec![1, 0, 0, 0];
         frame.extend(u32::try_from(text.len()).expect("short").to_be_bytes());
@@ -533,14 +540,15 @@ async fn logs_of_a_daemon_that_dies_end_with_an_error() {
         frame
     };
     let whole = frame("2026-11-23T15:01:01.007Z one\n");
-    let daemon = healthy_but(move |_| Answer::Stall(whole.clone()));
+    let daemon = healthy_but(move |_| ScriptedResponse::Stall(whole.clone()));
     let mut lines = daemon.runtime().logs(ID, LogQuery { follow: true, ..LogQuery::default() });
     let first = timeout(PATIENCE, lines.next()).await.expect("in time").expect("no end").expect("a line");
     assert_eq!(first.line, "one");
     drop(daemon);
 
     let cut = frame("2026-11-23T15:01:01.007Z two\n");
-    let daemon = healthy_but(move |_| Answer::Stream(vec![(Duration::ZERO, cut[..cut.len() - 2].to_vec())]));
+    let daemon =
+        healthy_but(move |_| ScriptedResponse::Stream(vec![(Duration::ZERO, cut[..cut.len() - 2].to_vec())]));
     let rest: Result<Vec<_>, _> = daemon.runtime().logs(ID, LogQuery::default()).try_collect().await;
     // The daemon exited in the middle of a frame. The partial frame is not lost, and nothing panics.
     assert!(rest.is_ok_and(|lines| lines.len() <= 1));

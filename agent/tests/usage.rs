@@ -5,14 +5,14 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_agent::{
-    runtime::{ContainerConfig, ContainerRuntime, Identity, Owner, fake::FakeRuntime},
+    runtime::{ContainerConfig, ContainerIdentity, ContainerRuntime, Owner, fake::FakeRuntime},
     usage::{HostSampler, RunningContainer, UsageReport, UsageSampler},
 };
 use skein_common::{
     ClusterId, InstanceId, NodeId, ServiceId,
     assignment::{Assignment, ReportedFacts},
-    instance::Desired,
-    monitoring::Monitoring,
+    instance::DesiredState,
+    monitoring::SamplingSettings,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
@@ -20,21 +20,21 @@ use tokio_util::sync::CancellationToken;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-struct Bench {
+struct SamplerFixture {
     fake: FakeRuntime,
     running: watch::Sender<Arc<[RunningContainer]>>,
-    monitoring: watch::Sender<Arc<Monitoring>>,
+    monitoring: watch::Sender<Arc<SamplingSettings>>,
     reports: watch::Receiver<UsageReport>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Bench {
+impl SamplerFixture {
     fn start() -> Self {
         let fake = FakeRuntime::new();
         let running = watch::Sender::new(Arc::from([]));
         let host = HostSampler::new(std::env::temp_dir());
-        let monitoring = watch::Sender::new(Arc::new(Monitoring::default()));
+        let monitoring = watch::Sender::new(Arc::new(SamplingSettings::default()));
         let measured = monitoring.subscribe();
         let (sampler, reports) =
             UsageSampler::new(Arc::new(fake.clone()), running.subscribe(), measured, host);
@@ -64,7 +64,7 @@ impl Bench {
 
 fn config(number: u64) -> ContainerConfig {
     ContainerConfig {
-        identity: Identity {
+        identity: ContainerIdentity {
             instance: InstanceId::from_random(number),
             attempt: 1,
             service: ServiceId::from_random(1),
@@ -83,8 +83,8 @@ fn config(number: u64) -> ContainerConfig {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_runs_is_in_the_report_and_what_ended_is_not() {
-    let mut bench = Bench::start();
+async fn usage_report_contains_only_running_containers() {
+    let mut bench = SamplerFixture::start();
     let began = Instant::now();
     let first = bench.next().await;
     assert!(first.host.at.unix_ms() > 0 && first.host.memory_total_bytes > 0, "{first:?}");
@@ -108,7 +108,7 @@ async fn what_runs_is_in_the_report_and_what_ended_is_not() {
 
 #[tokio::test(start_paused = true)]
 async fn rounds_keep_their_interval() {
-    let mut bench = Bench::start();
+    let mut bench = SamplerFixture::start();
     bench.next().await;
     for _ in 0..20 {
         let before = Instant::now();
@@ -126,7 +126,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         stack: String::new(),
         slot: 1,
         generation: Generation(1),
-        desired: Desired::Run,
+        desired: DesiredState::Run,
         container: ContainerSpec::new("web"),
         resources: ResourceRequirements::default(),
         restart: RestartPolicy::default(),
@@ -140,13 +140,13 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_is_measured_as_often_as_it_wants() {
-    let mut bench = Bench::start();
+async fn service_is_sampled_at_its_own_interval() {
+    let mut bench = SamplerFixture::start();
     let (eager, calm) = (ServiceId::from_random(1), ServiceId::from_random(2));
     let (one, two) = (assigned(bench.run(1).await, eager), assigned(bench.run(2).await, calm));
     bench.publish(&[one.clone(), two.clone()]);
     let services = [(eager, Duration::from_secs(2))].into();
-    bench.monitoring.send_replace(Arc::new(Monitoring { services, ..Monitoring::default() }));
+    bench.monitoring.send_replace(Arc::new(SamplingSettings { services, ..SamplingSettings::default() }));
     let (mut seen, began) = ([BTreeSet::new(), BTreeSet::new()], Instant::now());
     while began.elapsed() < 4 * INTERVAL {
         for usage in bench.next().await.instances {
@@ -158,8 +158,8 @@ async fn a_service_is_measured_as_often_as_it_wants() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_hangs_costs_the_containers_not_the_host() {
-    let mut bench = Bench::start();
+async fn host_is_still_sampled_while_the_engine_hangs() {
+    let mut bench = SamplerFixture::start();
     let container = bench.run(1).await;
     bench.publish(&[container]);
     bench.next().await;
@@ -174,12 +174,12 @@ async fn an_engine_that_hangs_costs_the_containers_not_the_host() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_ends_when_told_and_when_nobody_knows_what_runs() {
-    let bench = Bench::start();
+async fn sampler_exits_on_cancellation_or_a_closed_channel() {
+    let bench = SamplerFixture::start();
     bench.stop.cancel();
     bench.task.await.expect("ended");
 
-    let bench = Bench::start();
+    let bench = SamplerFixture::start();
     drop(bench.running);
     bench.task.await.expect("ended");
 }

@@ -24,14 +24,14 @@ use skein_proto::{
 use crate::{
     connection::Connection,
     failure::Failure,
-    masters::{Masters, Repeat},
+    masters::{FailoverClient, RetrySafety},
 };
 
 /// The largest page size that the API allows.
 const PAGE: u32 = 1000;
 
-pub struct Api {
-    pub masters: Masters,
+pub struct ApiClient {
+    pub masters: FailoverClient,
     consistency: i32,
 }
 
@@ -67,7 +67,7 @@ macro_rules! pages {
         let mut request = $request;
         let mut found = Vec::new();
         loop {
-            let page = call!($api, Repeat::Read, $client.$method(request.clone()))?;
+            let page = call!($api, RetrySafety::Read, $client.$method(request.clone()))?;
             found.extend(page.$items);
             if page.next_page_token.is_empty() {
                 break Ok(found);
@@ -79,8 +79,8 @@ macro_rules! pages {
 
 mod backups;
 mod keys;
-mod people;
 mod secrets;
+mod users;
 mod volumes;
 
 /// Returns a new id for each intended write.
@@ -92,8 +92,8 @@ fn missing(what: &str) -> Failure {
     Failure::Failed(format!("the master's response has no {what}"))
 }
 
-impl Api {
-    pub fn new(masters: Masters, stale: bool) -> Self {
+impl ApiClient {
+    pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
         Self { masters, consistency: consistency.into() }
     }
@@ -109,7 +109,7 @@ impl Api {
             validate_only,
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.apply_service(request))
+        call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
     /// Returns what applying `specs` and removing services (by ID or name) would do to instances.
@@ -120,7 +120,7 @@ impl Api {
         plan_etag: &str,
     ) -> Result<v1::PlanServicesResponse, Failure> {
         let request = v1::PlanServicesRequest { specs, remove, plan_etag: plan_etag.to_owned() };
-        call!(self, Repeat::Read, services.plan_services(request))
+        call!(self, RetrySafety::Read, services.plan_services(request))
     }
 
     /// Applies the spec if the service is still at `etag`; an empty `etag` applies it to any version.
@@ -131,7 +131,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.apply_service(request))
+        call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
     /// Replaces the spec, unless the service has changed since `etag`.
@@ -143,7 +143,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.update_service(request))?
+        call!(self, RetrySafety::Write, services.update_service(request))?
             .service
             .ok_or_else(|| missing("service"))
     }
@@ -162,7 +162,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.control_rollout(request))?
+        call!(self, RetrySafety::Write, services.control_rollout(request))?
             .service
             .ok_or_else(|| missing("service"))
     }
@@ -171,7 +171,7 @@ impl Api {
     pub async fn run_job(&self, service: &str) -> Result<Service, Failure> {
         let request =
             v1::RunJobRequest { service: service.to_owned(), request_id: request_id(), ..Default::default() };
-        call!(self, Repeat::Write, services.run_job(request))?.run.ok_or_else(|| missing("run"))
+        call!(self, RetrySafety::Write, services.run_job(request))?.run.ok_or_else(|| missing("run"))
     }
 
     pub async fn control_schedule(
@@ -185,7 +185,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.control_schedule(request))?
+        call!(self, RetrySafety::Write, services.control_schedule(request))?
             .service
             .ok_or_else(|| missing("service"))
     }
@@ -205,12 +205,14 @@ impl Api {
     pub async fn generations(&self, service: &str) -> Result<Vec<v1::ServiceGeneration>, Failure> {
         let request =
             v1::ListServiceGenerationsRequest { service: service.to_owned(), consistency: self.consistency };
-        Ok(call!(self, Repeat::Read, services.list_service_generations(request))?.generations)
+        Ok(call!(self, RetrySafety::Read, services.list_service_generations(request))?.generations)
     }
 
     pub async fn service(&self, service: &str) -> Result<Service, Failure> {
         let request = v1::GetServiceRequest { service: service.to_owned(), consistency: self.consistency };
-        call!(self, Repeat::Read, services.get_service(request))?.service.ok_or_else(|| missing("service"))
+        call!(self, RetrySafety::Read, services.get_service(request))?
+            .service
+            .ok_or_else(|| missing("service"))
     }
 
     /// Returns the services that have all these labels. An empty value matches any value.
@@ -232,7 +234,9 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.scale_service(request))?.service.ok_or_else(|| missing("service"))
+        call!(self, RetrySafety::Write, services.scale_service(request))?
+            .service
+            .ok_or_else(|| missing("service"))
     }
 
     pub async fn delete_service(&self, service: &str) -> Result<Service, Failure> {
@@ -241,7 +245,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, services.delete_service(request))?
+        call!(self, RetrySafety::Write, services.delete_service(request))?
             .service
             .ok_or_else(|| missing("service"))
     }
@@ -249,13 +253,15 @@ impl Api {
     pub async fn create_config(&self, spec: v1::ConfigSpec) -> Result<v1::Config, Failure> {
         let request =
             v1::CreateConfigRequest { spec: Some(spec), request_id: request_id(), ..Default::default() };
-        call!(self, Repeat::Write, configs.create_config(request))?.config.ok_or_else(|| missing("config"))
+        call!(self, RetrySafety::Write, configs.create_config(request))?
+            .config
+            .ok_or_else(|| missing("config"))
     }
 
     /// Returns a config with its content.
     pub async fn config(&self, config: &str) -> Result<v1::Config, Failure> {
         let request = v1::GetConfigRequest { config: config.to_owned(), consistency: self.consistency };
-        call!(self, Repeat::Read, configs.get_config(request))?.config.ok_or_else(|| missing("config"))
+        call!(self, RetrySafety::Read, configs.get_config(request))?.config.ok_or_else(|| missing("config"))
     }
 
     /// Returns all configs, without their content.
@@ -271,7 +277,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, configs.delete_config(request)).map(drop)
+        call!(self, RetrySafety::Write, configs.delete_config(request)).map(drop)
     }
 
     pub async fn apply_pool(
@@ -285,16 +291,16 @@ impl Api {
             validate_only,
             ..Default::default()
         };
-        call!(self, Repeat::Write, pools.apply_pool(request))
+        call!(self, RetrySafety::Write, pools.apply_pool(request))
     }
 
     pub async fn pools(&self) -> Result<Vec<v1::Pool>, Failure> {
-        Ok(call!(self, Repeat::Read, pools.list_pools(v1::ListPoolsRequest {}))?.pools)
+        Ok(call!(self, RetrySafety::Read, pools.list_pools(v1::ListPoolsRequest {}))?.pools)
     }
 
     pub async fn pool(&self, pool: &str) -> Result<v1::Pool, Failure> {
         let request = v1::GetPoolRequest { pool: pool.to_owned() };
-        call!(self, Repeat::Read, pools.get_pool(request))?.pool.ok_or_else(|| missing("pool"))
+        call!(self, RetrySafety::Read, pools.get_pool(request))?.pool.ok_or_else(|| missing("pool"))
     }
 
     /// Fixes the pool at this number of nodes; `None` removes the override.
@@ -311,13 +317,13 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, pools.scale_pool(request))?.pool.ok_or_else(|| missing("pool"))
+        call!(self, RetrySafety::Write, pools.scale_pool(request))?.pool.ok_or_else(|| missing("pool"))
     }
 
     /// Returns the pool's actions, latest first.
     pub async fn pool_history(&self, pool: &str, limit: u32) -> Result<Vec<v1::PoolAction>, Failure> {
         let request = v1::ListPoolHistoryRequest { pool: pool.to_owned(), limit };
-        Ok(call!(self, Repeat::Read, pools.list_pool_history(request))?.actions)
+        Ok(call!(self, RetrySafety::Read, pools.list_pool_history(request))?.actions)
     }
 
     pub async fn simulate_pools(
@@ -326,7 +332,7 @@ impl Api {
         replicas: std::collections::HashMap<String, u32>,
     ) -> Result<v1::SimulatePoolsResponse, Failure> {
         let request = v1::SimulatePoolsRequest { pools: specs, replicas };
-        call!(self, Repeat::Read, pools.simulate_pools(request))
+        call!(self, RetrySafety::Read, pools.simulate_pools(request))
     }
 
     pub async fn delete_pool(&self, pool: &str, force: bool) -> Result<(), Failure> {
@@ -336,12 +342,12 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, pools.delete_pool(request)).map(drop)
+        call!(self, RetrySafety::Write, pools.delete_pool(request)).map(drop)
     }
 
     pub async fn instance(&self, instance: &str) -> Result<Instance, Failure> {
         let request = v1::GetInstanceRequest { instance: instance.to_owned(), consistency: self.consistency };
-        call!(self, Repeat::Read, instances.get_instance(request))?
+        call!(self, RetrySafety::Read, instances.get_instance(request))?
             .instance
             .ok_or_else(|| missing("instance"))
     }
@@ -350,14 +356,14 @@ impl Api {
     pub async fn instance_events(&self, instance: &str) -> Result<Vec<v1::InstanceEvent>, Failure> {
         let request =
             v1::ListInstanceEventsRequest { instance: instance.to_owned(), consistency: self.consistency };
-        Ok(call!(self, Repeat::Read, instances.list_instance_events(request))?.events)
+        Ok(call!(self, RetrySafety::Read, instances.list_instance_events(request))?.events)
     }
 
     /// Explains the placement of an instance (by ID or name), with at most `nodes` of the best nodes.
     pub async fn explain(&self, instance: &str, nodes: u32) -> Result<v1::ExplainResponse, Failure> {
         let request =
             v1::ExplainRequest { instance: instance.to_owned(), nodes, consistency: self.consistency };
-        Ok(call!(self, Repeat::Read, instances.explain(request))?)
+        Ok(call!(self, RetrySafety::Read, instances.explain(request))?)
     }
 
     /// Returns instances, filtered by service and by node (each an ID or name). An empty filter matches all.
@@ -374,7 +380,7 @@ impl Api {
 
     pub async fn node(&self, node: &str) -> Result<Node, Failure> {
         let request = v1::GetNodeRequest { node: node.to_owned(), consistency: self.consistency };
-        call!(self, Repeat::Read, nodes.get_node(request))?.node.ok_or_else(|| missing("node"))
+        call!(self, RetrySafety::Read, nodes.get_node(request))?.node.ok_or_else(|| missing("node"))
     }
 
     pub async fn nodes(&self) -> Result<Vec<Node>, Failure> {
@@ -396,7 +402,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
+        call!(self, RetrySafety::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
     }
 
     /// Replaces all labels set through the API, unless the node has changed since `etag`.
@@ -412,7 +418,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
+        call!(self, RetrySafety::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
     }
 
     pub async fn delete_node(&self, node: &str, force: bool) -> Result<(), Failure> {
@@ -422,7 +428,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, nodes.delete_node(request)).map(|_| ())
+        call!(self, RetrySafety::Write, nodes.delete_node(request)).map(|_| ())
     }
 
     /// Returns the latest `limit` events for a subject, or for all subjects if it is empty, in chronological order.
@@ -435,7 +441,7 @@ impl Api {
         };
         let mut found = Vec::new();
         while found.len() < limit {
-            let page = call!(self, Repeat::Read, events.list_events(request.clone()))?;
+            let page = call!(self, RetrySafety::Read, events.list_events(request.clone()))?;
             found.extend(page.events);
             if page.next_page_token.is_empty() {
                 break;
@@ -449,17 +455,17 @@ impl Api {
 
     pub async fn alerts(&self, matchers: Vec<String>) -> Result<Vec<v1::Alert>, Failure> {
         let request = v1::ListAlertsRequest { matchers, consistency: self.consistency };
-        Ok(call!(self, Repeat::Read, alerts.list_alerts(request))?.alerts)
+        Ok(call!(self, RetrySafety::Read, alerts.list_alerts(request))?.alerts)
     }
 
     pub async fn alert_rules(&self) -> Result<v1::ListRulesResponse, Failure> {
-        call!(self, Repeat::Read, alerts.list_rules(v1::ListRulesRequest {}))
+        call!(self, RetrySafety::Read, alerts.list_rules(v1::ListRulesRequest {}))
     }
 
     /// Returns the alert configuration and its etag.
     pub async fn alert_config(&self) -> Result<(v1::AlertConfig, String), Failure> {
         let request = v1::GetAlertConfigRequest { consistency: self.consistency };
-        let got = call!(self, Repeat::Read, alerts.get_alert_config(request))?;
+        let got = call!(self, RetrySafety::Read, alerts.get_alert_config(request))?;
         Ok((got.config.unwrap_or_default(), got.etag))
     }
 
@@ -472,7 +478,7 @@ impl Api {
     ) -> Result<String, Failure> {
         let (config, request_id) = (Some(config), request_id());
         let request = v1::SetAlertConfigRequest { config, etag, request_id, validate_only };
-        Ok(call!(self, Repeat::Write, alerts.set_alert_config(request))?.etag)
+        Ok(call!(self, RetrySafety::Write, alerts.set_alert_config(request))?.etag)
     }
 
     pub async fn create_silence(
@@ -482,39 +488,41 @@ impl Api {
     ) -> Result<v1::Silence, Failure> {
         let request =
             v1::CreateSilenceRequest { silence: Some(silence), lasts: Some(lasts), request_id: request_id() };
-        call!(self, Repeat::Write, alerts.create_silence(request))?.silence.ok_or_else(|| missing("silence"))
+        call!(self, RetrySafety::Write, alerts.create_silence(request))?
+            .silence
+            .ok_or_else(|| missing("silence"))
     }
 
     pub async fn silences(&self) -> Result<Vec<v1::Silence>, Failure> {
         let request = v1::ListSilencesRequest { consistency: self.consistency };
-        Ok(call!(self, Repeat::Read, alerts.list_silences(request))?.silences)
+        Ok(call!(self, RetrySafety::Read, alerts.list_silences(request))?.silences)
     }
 
     pub async fn expire_silence(&self, id: &str) -> Result<(), Failure> {
         let request = v1::ExpireSilenceRequest { id: id.to_owned(), request_id: request_id() };
-        call!(self, Repeat::Write, alerts.expire_silence(request)).map(drop)
+        call!(self, RetrySafety::Write, alerts.expire_silence(request)).map(drop)
     }
 
     /// Sends a test alert and returns the delivery error, or an empty string on success. The call is never retried,
     /// because that could notify the receiver twice.
     pub async fn test_receiver(&self, receiver: &str) -> Result<String, Failure> {
         let request = v1::TestReceiverRequest { receiver: receiver.to_owned() };
-        Ok(call!(self, Repeat::WhenNotDone, alerts.test_receiver(request))?.problem)
+        Ok(call!(self, RetrySafety::WhenNotDone, alerts.test_receiver(request))?.problem)
     }
 
     pub async fn node_usage(&self) -> Result<Vec<v1::NodeUsage>, Failure> {
         let request = v1::ListNodeUsageRequest {};
-        Ok(call!(self, Repeat::Read, usage.list_node_usage(request))?.nodes)
+        Ok(call!(self, RetrySafety::Read, usage.list_node_usage(request))?.nodes)
     }
 
     pub async fn service_usage(&self) -> Result<Vec<v1::ServiceUsage>, Failure> {
         let request = v1::ListServiceUsageRequest {};
-        Ok(call!(self, Repeat::Read, usage.list_service_usage(request))?.services)
+        Ok(call!(self, RetrySafety::Read, usage.list_service_usage(request))?.services)
     }
 
     pub async fn instance_usage(&self, service: &str) -> Result<Vec<v1::InstanceUsage>, Failure> {
         let request = v1::ListInstanceUsageRequest { service: service.to_owned() };
-        Ok(call!(self, Repeat::Read, usage.list_instance_usage(request))?.instances)
+        Ok(call!(self, RetrySafety::Read, usage.list_instance_usage(request))?.instances)
     }
 
     /// Evaluates an expression over a time range. Without `step`, the master uses its default number of points.
@@ -526,11 +534,11 @@ impl Api {
     ) -> Result<v1::QueryMetricsResponse, Failure> {
         let (range, step) = (Some(duration_to_wire(range)), step.map(duration_to_wire));
         let request = v1::QueryMetricsRequest { expression: expression.to_owned(), range, step };
-        call!(self, Repeat::Read, metrics.query_metrics(request))
+        call!(self, RetrySafety::Read, metrics.query_metrics(request))
     }
 
     pub async fn metric_names(&self) -> Result<Vec<v1::MetricName>, Failure> {
-        Ok(call!(self, Repeat::Read, metrics.list_metrics(v1::ListMetricsRequest {}))?.metrics)
+        Ok(call!(self, RetrySafety::Read, metrics.list_metrics(v1::ListMetricsRequest {}))?.metrics)
     }
 
     pub async fn balance(
@@ -541,18 +549,18 @@ impl Api {
     ) -> Result<Vec<v1::PortBalance>, Failure> {
         let window = Some(duration_to_wire(window));
         let request = v1::GetBalanceRequest { service: service.to_owned(), window, by_node };
-        Ok(call!(self, Repeat::Read, balance.get_balance(request))?.ports)
+        Ok(call!(self, RetrySafety::Read, balance.get_balance(request))?.ports)
     }
 
     /// Returns the autoscaling status of one service, or of all services with a policy if `service` is empty.
     pub async fn autoscale_status(&self, service: &str) -> Result<Vec<v1::AutoscaleStatus>, Failure> {
         let request = v1::AutoscaleStatusRequest { service: service.to_owned() };
-        Ok(call!(self, Repeat::Read, autoscale.status(request))?.services)
+        Ok(call!(self, RetrySafety::Read, autoscale.status(request))?.services)
     }
 
     pub async fn autoscale_decisions(&self, service: &str) -> Result<v1::ListDecisionsResponse, Failure> {
         let request = v1::ListDecisionsRequest { service: service.to_owned(), consistency: self.consistency };
-        call!(self, Repeat::Read, autoscale.list_decisions(request))
+        call!(self, RetrySafety::Read, autoscale.list_decisions(request))
     }
 
     pub async fn explain_autoscale(
@@ -561,16 +569,16 @@ impl Api {
         last_change: bool,
     ) -> Result<v1::ExplainAutoscaleResponse, Failure> {
         let request = v1::ExplainAutoscaleRequest { service: service.to_owned(), last_change };
-        call!(self, Repeat::Read, autoscale.explain(request))
+        call!(self, RetrySafety::Read, autoscale.explain(request))
     }
 
     pub async fn status(&self) -> Result<GetStatusResponse, Failure> {
-        call!(self, Repeat::Read, cluster.get_status(v1::GetStatusRequest {}))
+        call!(self, RetrySafety::Read, cluster.get_status(v1::GetStatusRequest {}))
     }
 
     pub async fn cluster_config(&self) -> Result<v1::GetClusterConfigResponse, Failure> {
         let request = v1::GetClusterConfigRequest { consistency: self.consistency };
-        call!(self, Repeat::Read, cluster.get_cluster_config(request))
+        call!(self, RetrySafety::Read, cluster.get_cluster_config(request))
     }
 
     /// Replaces all settings, unless they have changed since `etag`.
@@ -585,7 +593,7 @@ impl Api {
             request_id: request_id(),
             ..Default::default()
         };
-        call!(self, Repeat::Write, cluster.update_cluster_config(request))
+        call!(self, RetrySafety::Write, cluster.update_cluster_config(request))
     }
 
     /// Rebalances one service, given by ID or name, or all services if `service` is empty.
@@ -601,26 +609,26 @@ impl Api {
             goal: goal.into(),
             request_id: request_id(),
         };
-        call!(self, Repeat::Write, cluster.rebalance(request))
+        call!(self, RetrySafety::Write, cluster.rebalance(request))
     }
 
     /// Stops the rebalance and returns whether one was in progress.
     pub async fn stop_rebalance(&self) -> Result<bool, Failure> {
         let request = v1::StopRebalanceRequest { request_id: request_id() };
-        Ok(call!(self, Repeat::Write, cluster.stop_rebalance(request))?.stopped)
+        Ok(call!(self, RetrySafety::Write, cluster.stop_rebalance(request))?.stopped)
     }
 
     pub async fn add_master(&self, request: v1::AddMasterRequest) -> Result<Vec<v1::Member>, Failure> {
-        Ok(call!(self, Repeat::Resumable, cluster.add_master(request))?.members)
+        Ok(call!(self, RetrySafety::Resumable, cluster.add_master(request))?.members)
     }
 
     pub async fn remove_master(&self, name: &str) -> Result<Vec<v1::Member>, Failure> {
         let request = v1::RemoveMasterRequest { name: name.to_owned() };
-        Ok(call!(self, Repeat::Resumable, cluster.remove_master(request))?.members)
+        Ok(call!(self, RetrySafety::Resumable, cluster.remove_master(request))?.members)
     }
 
     pub async fn transfer_leadership(&self, to: &str) -> Result<String, Failure> {
         let request = v1::TransferLeadershipRequest { to: to.to_owned() };
-        Ok(call!(self, Repeat::WhenNotDone, cluster.transfer_leadership(request))?.leader)
+        Ok(call!(self, RetrySafety::WhenNotDone, cluster.transfer_leadership(request))?.leader)
     }
 }

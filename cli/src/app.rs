@@ -5,14 +5,14 @@
 
 use std::{cell::RefCell, collections::BTreeMap, io, path::PathBuf, rc::Rc};
 
-use skein_output::{self as output, Format, Row};
+use skein_output::{self as output, OutputFormat, TableRow};
 
-use crate::{api::Api, failure::Failure, terminal::Terminal};
+use crate::{api::ApiClient, failure::Failure, terminal::Terminal};
 
 pub struct App {
-    pub api: Api,
+    pub api: ApiClient,
     pub terminal: Rc<Terminal>,
-    pub format: Format,
+    pub format: OutputFormat,
     /// Environment variables of the process.
     pub environment: BTreeMap<String, String>,
     /// Base directory for relative paths.
@@ -24,9 +24,9 @@ pub struct App {
 
 impl App {
     pub fn new(
-        api: Api,
+        api: ApiClient,
         terminal: Rc<Terminal>,
-        format: Format,
+        format: OutputFormat,
         environment: BTreeMap<String, String>,
         folder: PathBuf,
         context: Option<String>,
@@ -47,9 +47,12 @@ impl App {
     ///
     /// # Errors
     /// When standard output is closed.
-    pub fn print_list<T: Row>(&self, items: &[T]) -> Result<(), Failure> {
-        let format =
-            if self.terminal.quiet && self.format == Format::Table { Format::Name } else { self.format };
+    pub fn print_list<T: TableRow>(&self, items: &[T]) -> Result<(), Failure> {
+        let format = if self.terminal.quiet && self.format == OutputFormat::Table {
+            OutputFormat::Name
+        } else {
+            self.format
+        };
         Ok(self.terminal.print_list(items, format)?)
     }
 
@@ -57,7 +60,7 @@ impl App {
     ///
     /// # Errors
     /// When standard output is closed.
-    pub fn print_one<T: Row>(&self, item: &T) -> Result<(), Failure> {
+    pub fn print_one<T: TableRow>(&self, item: &T) -> Result<(), Failure> {
         Ok(self.terminal.print(&output::render_one(item, self.format))?)
     }
 
@@ -65,11 +68,13 @@ impl App {
     ///
     /// # Errors
     /// When standard output cannot be written, unless the reader closed the pipe.
-    pub fn print_done<T: Row>(&self, item: &T, sentence: &str) -> Result<(), Failure> {
+    pub fn print_done<T: TableRow>(&self, item: &T, sentence: &str) -> Result<(), Failure> {
         match self.format {
-            Format::Table | Format::Wide if self.terminal.quiet => Ok(()),
-            Format::Table | Format::Wide => self.report(&format!("{sentence}\n")),
-            Format::Json | Format::Yaml | Format::Name => self.report(&output::render_one(item, self.format)),
+            OutputFormat::Table | OutputFormat::Wide if self.terminal.quiet => Ok(()),
+            OutputFormat::Table | OutputFormat::Wide => self.report(&format!("{sentence}\n")),
+            OutputFormat::Json | OutputFormat::Yaml | OutputFormat::Name => {
+                self.report(&output::render_one(item, self.format))
+            }
         }
     }
 
@@ -89,7 +94,7 @@ impl App {
     ///
     /// # Errors
     /// When `reading` fails or standard output is closed.
-    pub async fn while_read<T>(
+    pub async fn until_stdout_closes<T>(
         &self,
         reading: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 use clap_complete::ArgValueCompleter;
-use skein_output::Format;
+use skein_output::OutputFormat;
 
 use crate::{command::Command, completion};
 
@@ -62,14 +62,14 @@ Exit codes:
 )]
 pub struct Cli {
     #[command(flatten)]
-    pub global: Global,
+    pub global: GlobalOptions,
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
-pub struct Global {
+pub struct GlobalOptions {
     /// Master addresses, tried in order; the default port is 7070 [env: SKEIN_MASTERS]
     ///
     /// Without this option, skein uses SKEIN_MASTERS, then the current context (see skein context), then the master on
@@ -96,7 +96,7 @@ pub struct Global {
         value_name = "FORMAT",
         hide_possible_values = false
     )]
-    pub output: Format,
+    pub output: OutputFormat,
     /// How long to retry when the masters are unreachable or have no leader
     #[arg(long, global = true, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
@@ -123,7 +123,7 @@ mod tests {
 
     /// Every command has a help text and, unless it is trivial, an example.
     #[test]
-    fn every_command_teaches() {
+    fn every_command_has_help_and_examples() {
         let mut open = vec![Cli::command()];
         while let Some(command) = open.pop() {
             let name = command.get_name().to_owned();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_in_documents_can_be_typed() {
+    fn documented_commands_parse() {
         let refusal = |shown: &ShownCommand| {
             let error = match shown.is_complete {
                 true => Cli::try_parse_from(&shown.words).err()?,
@@ -163,7 +163,7 @@ mod tests {
 
     /// Compares the help output with the reviewed version in `help.txt`; `BLESS=1` rewrites that file.
     #[test]
-    fn help_is_as_it_was_agreed() {
+    fn help_matches_the_snapshot() {
         let mut text = format!("$ skein\n{OVERVIEW}\n");
         let mut root = Cli::command().term_width(100);
         root.build();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_typed_of_pools() {
+    fn parses_pool_commands() {
         let is_read = |line: &str| Cli::try_parse_from(line.split_whitespace()).is_ok();
         for line in [
             "skein pool apply -f pools.yaml --dry-run",
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_typed_of_access() {
+    fn parses_access_commands() {
         let is_read = |line: &str| Cli::try_parse_from(line.split_whitespace()).is_ok();
         for line in [
             "skein cluster join-token node --uses 3 --valid-for 2h",
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_typed_of_alerts() {
+    fn parses_alert_commands() {
         let fits = |line: &&str| Cli::try_parse_from(line.split_whitespace()).is_ok();
         let lines = [
             "skein alert ls --firing severity=critical",
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_typed_of_volumes() {
+    fn parses_volume_commands() {
         let fits = |line: &&str| Cli::try_parse_from(line.split_whitespace()).is_ok();
         let lines = [
             "skein volumes ls --node n1",
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::too_many_lines)] // A table.
-    fn what_can_be_typed() {
+    fn parses_valid_command_lines_and_rejects_invalid_ones() {
         for line in [
             "skein",
             "skein apply -f compose.yaml",

@@ -47,7 +47,7 @@ use skein_compose::suggest;
 use crate::{
     app::App,
     failure::Failure,
-    names::{self, Kind},
+    names::{self, NameKind},
 };
 
 /// Time limit for fetching the names. After it the failure is shown without a suggestion.
@@ -55,66 +55,66 @@ const SUGGEST_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    Apply(apply::Args),
-    Plan(plan::Args),
+    Apply(apply::ApplyStackArgs),
+    Plan(plan::PlanArgs),
     #[command(subcommand, visible_alias = "services")]
-    Service(service::Command),
+    Service(service::ServiceCommand),
     #[command(subcommand)]
-    Stack(stack::Command),
+    Stack(stack::StackCommand),
     #[command(subcommand, visible_alias = "jobs")]
-    Job(job::Command),
+    Job(job::JobCommand),
     #[command(subcommand, visible_alias = "nodes")]
-    Node(node::Command),
+    Node(node::NodeCommand),
     #[command(subcommand, visible_alias = "pools")]
-    Pool(pool::Command),
+    Pool(pool::PoolCommand),
     #[command(subcommand, visible_alias = "instances")]
-    Instance(instance::Command),
+    Instance(instance::InstanceCommand),
     #[command(subcommand, visible_alias = "configs")]
-    Config(config::Command),
+    Config(config::ConfigCommand),
     #[command(subcommand, visible_alias = "secrets")]
-    Secret(secret::Command),
-    Logs(logs::Args),
-    Exec(exec::Args),
-    Attach(attach::Args),
-    Cp(cp::Args),
-    PortForward(port_forward::Args),
-    Events(events::Args),
+    Secret(secret::SecretCommand),
+    Logs(logs::LogsArgs),
+    Exec(exec::ExecArgs),
+    Attach(attach::AttachArgs),
+    Cp(cp::CpArgs),
+    PortForward(port_forward::PortForwardArgs),
+    Events(events::ClusterEventsArgs),
     #[command(subcommand)]
-    Explain(explain::Command),
+    Explain(explain::ExplainCommand),
     #[command(subcommand, visible_alias = "alerts")]
-    Alert(alert::Command),
+    Alert(alert::AlertCommand),
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(cluster::ClusterCommand),
     #[command(subcommand, visible_alias = "backups")]
-    Backup(backup::Command),
+    Backup(backup::BackupCommand),
     #[command(subcommand)]
-    Recovery(recovery::Command),
+    Recovery(recovery::RecoverySubcommand),
     #[command(subcommand, visible_alias = "volumes")]
-    Volume(volume::Command),
-    Rebalance(rebalance::Args),
-    Top(top::Args),
+    Volume(volume::VolumeSubcommand),
+    Rebalance(rebalance::RebalanceArgs),
+    Top(top::TopArgs),
     #[command(subcommand)]
-    Metrics(metrics::Command),
-    Balance(balance::Args),
+    Metrics(metrics::MetricsCommand),
+    Balance(balance::BalanceArgs),
     #[command(subcommand)]
-    Autoscale(autoscale::Command),
+    Autoscale(autoscale::AutoscaleCommand),
     Up(up::UpArgs),
     Down(up::DownArgs),
     Login(login::LoginArgs),
     Logout(login::LogoutArgs),
     Whoami(login::WhoamiArgs),
     #[command(subcommand, visible_alias = "users")]
-    User(user::Command),
+    User(user::UserSubcommand),
     #[command(subcommand, visible_alias = "tokens")]
-    Token(token::Command),
+    Token(token::TokenCommand),
     #[command(subcommand)]
-    Context(context::Command),
-    Completions(completions::Args),
+    Context(context::ContextCommand),
+    Completions(completions::CompletionsArgs),
     #[command(hide = true)]
-    Manual(manual::Args),
+    Manual(manual::ManualArgs),
     #[command(subcommand)]
-    Simulate(simulate::Command),
-    Version(version::Args),
+    Simulate(simulate::SimulateCommand),
+    Version(version::VersionArgs),
 }
 
 /// Runs a command that needs the cluster.
@@ -171,7 +171,7 @@ pub async fn with_suggestion(app: &App, failure: Failure) -> Failure {
     let Failure::Refused(mut refusal) = failure else { return failure };
     if let Some(missing) = &mut refusal.missing
         && missing.suggestion.is_none()
-        && let Some(kind) = Kind::of_object(&missing.kind)
+        && let Some(kind) = NameKind::of_object(&missing.kind)
     {
         missing.suggestion = suggestion(app, kind, &missing.name).await;
     }
@@ -179,20 +179,20 @@ pub async fn with_suggestion(app: &App, failure: Failure) -> Failure {
 }
 
 /// Returns `did you mean shop_web?` when an object of this kind has a similar name.
-pub async fn suggestion(app: &App, kind: Kind, typed: &str) -> Option<String> {
+pub async fn suggestion(app: &App, kind: NameKind, typed: &str) -> Option<String> {
     // For an instance such as `shop_wbe.3`, only the name of the service is compared.
     let (typed, rest) = match (kind, typed.rsplit_once('.')) {
-        (Kind::Service | Kind::Instance, Some((service, slot))) => (service, format!(".{slot}")),
+        (NameKind::Service | NameKind::Instance, Some((service, slot))) => (service, format!(".{slot}")),
         _ => (typed, String::new()),
     };
-    let kind = if kind == Kind::Instance { Kind::Service } else { kind };
+    let kind = if kind == NameKind::Instance { NameKind::Service } else { kind };
     let names = tokio::time::timeout(SUGGEST_WITHIN, names::all(&app.api, kind)).await.ok()?.ok()?;
     let meant = suggest::closest(typed, names.iter().map(String::as_str))?;
     (meant != typed).then(|| format!("did you mean {meant}{rest}?"))
 }
 
 /// Returns the failure for an object that a command did not find.
-pub async fn not_found(app: &App, kind: Kind, name: &str) -> Failure {
+pub async fn not_found(app: &App, kind: NameKind, name: &str) -> Failure {
     let suggestion = suggestion(app, kind, name).await;
     let suggestion = suggestion.map(|question| format!("\n{question}")).unwrap_or_default();
     let what = kind.word();
@@ -220,7 +220,7 @@ where
         return Err(failures.swap_remove(0).1);
     }
     for (name, failure) in &failures {
-        app.terminal.say(&format!("{name}: {failure}"));
+        app.terminal.print_stderr(&format!("{name}: {failure}"));
     }
     match failures.len() {
         0 => Ok(done),

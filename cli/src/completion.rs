@@ -11,10 +11,10 @@ use std::{collections::BTreeMap, env, ffi::OsStr, time::Duration};
 use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
 
 use crate::{
-    api::Api,
+    api::ApiClient,
     contexts,
-    masters::Masters,
-    names::{self, Kind},
+    masters::FailoverClient,
+    names::{self, NameKind},
     target,
 };
 
@@ -24,7 +24,7 @@ const VARIABLE: &str = "SKEIN_COMPLETE";
 const PATIENCE: Duration = Duration::from_millis(1_500);
 
 /// Prints the candidates and exits the process if a shell requested completion. Otherwise returns.
-pub fn answer_shell(skein: fn() -> clap::Command) {
+pub fn complete_if_requested(skein: fn() -> clap::Command) {
     CompleteEnv::with_factory(skein).var(VARIABLE).complete();
 }
 
@@ -47,7 +47,7 @@ pub fn script(shell: Shell) -> Option<String> {
 macro_rules! completers {
     ($($function:ident $kind:ident),* $(,)?) => {
         $(pub fn $function(typed: &OsStr) -> Vec<CompletionCandidate> {
-            matching(typed, of_cluster(&[Kind::$kind]))
+            matching(typed, of_cluster(&[NameKind::$kind]))
         })*
     };
 }
@@ -58,17 +58,17 @@ completers!(
 
 /// Completes the arguments of `skein logs` and `skein exec`.
 pub fn services_and_instances(typed: &OsStr) -> Vec<CompletionCandidate> {
-    matching(typed, of_cluster(&[Kind::Service, Kind::Instance]))
+    matching(typed, of_cluster(&[NameKind::Service, NameKind::Instance]))
 }
 
 /// Completes the subjects of events.
 pub fn subjects(typed: &OsStr) -> Vec<CompletionCandidate> {
-    matching(typed, of_cluster(&[Kind::Service, Kind::Node, Kind::Instance]))
+    matching(typed, of_cluster(&[NameKind::Service, NameKind::Node, NameKind::Instance]))
 }
 
 /// Completes `shop_web=` for SERVICE=N.
 pub fn services_to_scale(typed: &OsStr) -> Vec<CompletionCandidate> {
-    matching(typed, of_cluster(&[Kind::Service]).into_iter().map(|name| name + "=").collect())
+    matching(typed, of_cluster(&[NameKind::Service]).into_iter().map(|name| name + "=").collect())
 }
 
 /// Completes the names of contexts, which are stored in a file on this machine.
@@ -88,15 +88,15 @@ fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-fn of_cluster(kinds: &[Kind]) -> Vec<String> {
+fn of_cluster(kinds: &[NameKind]) -> Vec<String> {
     let words: Vec<String> = env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let environment = environment();
     let given = value_of(&words, &["-m", "--master"]).unwrap_or_default();
     let given = given.split(',').filter(|master| !master.is_empty()).map(str::to_owned).collect();
     let (given, context) = target::named(given, value_of(&words, &["--context"]), &environment);
     let Ok(target) = target::choose(&given, context.as_deref(), &environment) else { return Vec::new() };
-    let masters = Masters::new(target.addresses, target.access, PATIENCE, Box::new(|_| {}));
-    let api = Api::new(masters, true);
+    let masters = FailoverClient::new(target.addresses, target.access, PATIENCE, Box::new(|_| {}));
+    let api = ApiClient::new(masters, true);
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return Vec::new();
     };
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_found_in_an_unfinished_line() {
+    fn option_values_are_found_in_a_partial_command_line() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         for (line, value) in [
             ("skein -m a:1 service ps ", Some("a:1")),

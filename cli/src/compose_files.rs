@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use skein_common::constraint::ROLE_LABEL;
-use skein_compose::{self as compose, Roles, Source, Stack, encoding};
+use skein_compose::{self as compose, ComposeSource, RoleCounts, Stack, encoding};
 use skein_proto::v1::Node;
 
 use crate::{app::App, failure::Failure, files};
@@ -24,7 +24,7 @@ pub fn read(app: &App, files: &[PathBuf], stack: Option<&str>) -> Result<Stack, 
     let folder = folder.unwrap_or_else(|| app.folder.clone());
     // The directory name may become the stack name, so `.` must be resolved.
     let folder = folder.canonicalize().unwrap_or(folder);
-    let input = compose::Input {
+    let input = compose::ComposeInput {
         files: &sources,
         folder: &folder,
         stack,
@@ -51,12 +51,12 @@ fn is_standard_input(file: &Path) -> bool {
     file == Path::new("-")
 }
 
-fn source(app: &App, file: &Path) -> Result<Source, Failure> {
+fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
     let name = if is_standard_input(file) { "standard input".to_owned() } else { file.display().to_string() };
     let bytes = files::read_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = bytes.map_err(|error| error.to_string());
     let text = text.and_then(|bytes| encoding::decode(bytes).map_err(|error| error.to_string()));
-    text.map(|text| Source { name: name.clone(), text })
+    text.map(|text| ComposeSource { name: name.clone(), text })
         .map_err(|error| Failure::Usage(format!("{name}: {error}")))
 }
 
@@ -65,7 +65,7 @@ fn source(app: &App, file: &Path) -> Result<Source, Failure> {
 /// # Errors
 /// When the nodes cannot be listed.
 pub async fn settle_roles(app: &App, stack: &mut Stack) -> Result<(), Failure> {
-    if !stack.asks_for_roles() {
+    if !stack.has_role_constraints() {
         return Ok(());
     }
     let nodes = app.api.nodes().await?;
@@ -74,8 +74,8 @@ pub async fn settle_roles(app: &App, stack: &mut Stack) -> Result<(), Failure> {
         node.labels.get(ROLE_LABEL).or(of_agent).cloned()
     };
     let labels: Vec<Option<String>> = nodes.iter().map(label).collect();
-    for warning in stack.settle_roles(Roles::count(labels.iter().map(Option::as_deref))) {
-        app.terminal.say(&warning.to_string());
+    for warning in stack.drop_unmatched_roles(RoleCounts::count(labels.iter().map(Option::as_deref))) {
+        app.terminal.print_stderr(&warning.to_string());
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use skein_common::access::Digest;
-use skein_security::{TokenText, Trust};
+use skein_security::{ConnectionTrust, TokenText};
 use tokio::time::timeout;
 use tonic::{
     Request, Status,
@@ -25,13 +25,13 @@ const SOCKET: &str = "unix:/";
 const OTHER_CLUSTER: &str = "UnknownIssuer";
 
 /// A connection whose calls carry the user's token.
-pub type Connection = InterceptedService<Channel, Bearer>;
+pub type Connection = InterceptedService<Channel, BearerInterceptor>;
 
 /// Adds the token to each call.
 #[derive(Clone, Default)]
-pub struct Bearer(Option<MetadataValue<Ascii>>);
+pub struct BearerInterceptor(Option<MetadataValue<Ascii>>);
 
-impl Interceptor for Bearer {
+impl Interceptor for BearerInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.0 {
             request.metadata_mut().insert("authorization", token.clone());
@@ -42,25 +42,25 @@ impl Interceptor for Bearer {
 
 /// The credentials that a command uses to authenticate its user and verify the cluster.
 #[derive(Clone, Default)]
-pub struct Access {
+pub struct ClientCredentials {
     pin: Option<Digest>,
-    trust: Trust,
-    bearer: Bearer,
+    trust: ConnectionTrust,
+    bearer: BearerInterceptor,
 }
 
-impl Access {
+impl ClientCredentials {
     /// Uses encrypted connections to the cluster with this pin. Without a token, only public calls succeed.
     ///
     /// # Errors
     /// When the TLS library rejects the settings.
     pub fn encrypted(pin: Digest, token: Option<&TokenText>) -> Result<Self, String> {
-        let trust = Trust::cluster(pin).map_err(|error| error.to_string())?;
+        let trust = ConnectionTrust::cluster(pin).map_err(|error| error.to_string())?;
         let header = token.map(|token| MetadataValue::try_from(format!("Bearer {token}")));
         let mut header = header.transpose().map_err(|error| error.to_string())?;
         if let Some(header) = &mut header {
             header.set_sensitive(true);
         }
-        Ok(Self { pin: Some(pin), trust, bearer: Bearer(header) })
+        Ok(Self { pin: Some(pin), trust, bearer: BearerInterceptor(header) })
     }
 
     /// Whether calls over the network carry a token.
@@ -91,7 +91,7 @@ impl Access {
     pub async fn connect(&self, address: &str) -> Result<Connection, String> {
         // A master treats anyone who can open its socket as root.
         let (uri, trust, bearer) = if is_socket(address) {
-            (address.to_owned(), &Trust::Plain, Bearer::default())
+            (address.to_owned(), &ConnectionTrust::Plain, BearerInterceptor::default())
         } else {
             (format!("http://{address}"), &self.trust, self.bearer.clone())
         };
@@ -118,7 +118,7 @@ pub fn is_socket(address: &str) -> bool {
 /// Whether the master at this address accepts only encrypted connections.
 pub async fn expects_encryption(address: &str) -> bool {
     // No cluster has this pin, so a TLS port presents a certificate that is then rejected.
-    let Ok(trust) = Trust::cluster(Digest([0; 32])) else { return false };
+    let Ok(trust) = ConnectionTrust::cluster(Digest([0; 32])) else { return false };
     let Ok(endpoint) = Endpoint::from_shared(format!("http://{address}")) else { return false };
     match timeout(CONNECT_TIMEOUT, trust.connect(&endpoint)).await {
         Ok(Err(error)) => last_source(&error).contains(OTHER_CLUSTER),

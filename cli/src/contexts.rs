@@ -13,24 +13,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_common::{Timestamp, access::Digest};
 use skein_compose::suggest;
-use skein_output::{Column, Row, column};
-use skein_shell::durable_file::StagedFile;
+use skein_os::durable_file::StagedFile;
+use skein_output::{Column, TableRow, column};
 
 use crate::{failure::Failure, files, masters::parse_address};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Contexts {
+pub struct ContextsFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     current: Option<String>,
     #[serde(default)]
-    contexts: BTreeMap<String, Context>,
+    contexts: BTreeMap<String, ClusterContext>,
 }
 
 /// The connection settings for one cluster.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Context {
+pub struct ClusterContext {
     pub masters: Vec<String>,
     /// The cluster's pin in hexadecimal. Without it, connections are not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,7 +40,7 @@ pub struct Context {
     pub token: Option<String>,
 }
 
-impl Context {
+impl ClusterContext {
     fn has_one_of(&self, masters: &[String]) -> bool {
         self.masters.iter().filter_map(|text| parse_address(text).ok()).any(|one| masters.contains(&one))
     }
@@ -63,27 +63,27 @@ pub fn path(environment: &BTreeMap<String, String>) -> PathBuf {
 ///
 /// # Errors
 /// When the file cannot be read or is invalid.
-pub fn load(path: &Path) -> Result<Contexts, Failure> {
+pub fn load(path: &Path) -> Result<ContextsFile, Failure> {
     let text = match files::read_text(path, files::MAX_TEXT_BYTES) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contexts::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ContextsFile::default()),
         Err(error) => return Err(Failure::Usage(format!("{}: {error}", path.display()))),
     };
     toml::from_str(&text).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))
 }
 
-impl Contexts {
+impl ContextsFile {
     /// Returns the named context, or the current one. Returns `None` if there is no current context.
     ///
     /// # Errors
     /// When the context is not in the file.
-    pub fn get(&self, name: Option<&str>) -> Result<Option<&Context>, Failure> {
+    pub fn get(&self, name: Option<&str>) -> Result<Option<&ClusterContext>, Failure> {
         let Some(name) = name.or(self.current.as_deref()) else { return Ok(None) };
         self.contexts.get(name).map(Some).ok_or_else(|| self.unknown(name))
     }
 
     /// Returns a context that contains one of these masters, preferring the current context.
-    pub fn with_master(&self, masters: &[String]) -> Option<Context> {
+    pub fn with_master(&self, masters: &[String]) -> Option<ClusterContext> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
         let mut all = current.into_iter().chain(self.contexts.values());
         all.find(|context| context.has_one_of(masters)).cloned()
@@ -101,7 +101,7 @@ impl Contexts {
     /// same cluster keeps its credentials.
     pub fn add(&mut self, name: &str, masters: Vec<String>) {
         let known = self.contexts.remove(name).filter(|known| known.has_one_of(&masters));
-        self.contexts.insert(name.to_owned(), Context { masters, ..known.unwrap_or_default() });
+        self.contexts.insert(name.to_owned(), ClusterContext { masters, ..known.unwrap_or_default() });
         self.current.get_or_insert_with(|| name.to_owned());
     }
 
@@ -115,8 +115,8 @@ impl Contexts {
 
     /// Stores credentials and makes their context current. Returns the context's name: the given name, or the name of
     /// an existing context for the same cluster, or the host or address of the first master.
-    pub fn log_in(&mut self, name: Option<&str>, context: Context) -> String {
-        let find = |is_same: &dyn Fn(&Context) -> bool| {
+    pub fn log_in(&mut self, name: Option<&str>, context: ClusterContext) -> String {
+        let find = |is_same: &dyn Fn(&ClusterContext) -> bool| {
             self.contexts.iter().find(|(_, known)| is_same(known)).map(|(name, _)| name.clone())
         };
         let known = find(&|known| known.pin == context.pin)
@@ -133,7 +133,7 @@ impl Contexts {
     }
 
     /// Replaces a cluster's old pin with its new one. Returns whether any context had the old pin.
-    pub fn follow(&mut self, former: Digest, new: Digest) -> bool {
+    pub fn replace_pin(&mut self, former: Digest, new: Digest) -> bool {
         let (former, mut found) = (former.to_string(), false);
         for context in self.contexts.values_mut() {
             if context.pin.as_deref().is_some_and(|pin| pin.eq_ignore_ascii_case(&former)) {
@@ -163,7 +163,7 @@ impl Contexts {
         } else {
             format!("; available contexts are {}", known.join(", "))
         };
-        let meant = suggest::question(name, known).map(|question| format!("\n{question}"));
+        let meant = suggest::did_you_mean(name, known).map(|question| format!("\n{question}"));
         Failure::Usage(format!(
             "there is no context {name}{existing}{}\nnext: skein context add {name} HOST:PORT,...",
             meant.unwrap_or_default()
@@ -175,7 +175,7 @@ impl Contexts {
     }
 
     pub fn rows(&self) -> Vec<ContextRow> {
-        let row = |(name, context): (&String, &Context)| ContextRow {
+        let row = |(name, context): (&String, &ClusterContext)| ContextRow {
             name: name.clone(),
             current: self.current.as_ref() == Some(name),
             context: context.clone(),
@@ -188,7 +188,7 @@ impl Contexts {
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn save(path: &Path, contexts: &Contexts) -> Result<(), Failure> {
+pub fn save(path: &Path, contexts: &ContextsFile) -> Result<(), Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::Failed(format!("{}: {error}", path.display()));
     let text = toml::to_string(contexts).map_err(|error| wrong(&error))?;
     if let Some(folder) = path.parent() {
@@ -205,10 +205,10 @@ pub fn save(path: &Path, contexts: &Contexts) -> Result<(), Failure> {
 pub struct ContextRow {
     name: String,
     current: bool,
-    context: Context,
+    context: ClusterContext,
 }
 
-impl Row for ContextRow {
+impl TableRow for ContextRow {
     const COLUMNS: &'static [Column] =
         &[column("CURRENT"), column("NAME"), column("LOGIN"), column("MASTERS")];
 
@@ -227,7 +227,7 @@ impl Row for ContextRow {
     }
 
     fn json(&self) -> Value {
-        let Context { masters, pin, token } = &self.context;
+        let ClusterContext { masters, pin, token } = &self.context;
         json!({
             "name": self.name, "current": self.current, "masters": masters, "pin": pin, "loggedIn": token.is_some()
         })
@@ -240,13 +240,13 @@ mod tests {
 
     use super::*;
 
-    fn context(master: &str, pin: Option<&str>, token: Option<&str>) -> Context {
+    fn context(master: &str, pin: Option<&str>, token: Option<&str>) -> ClusterContext {
         let text = |text: Option<&str>| text.map(str::to_owned);
-        Context { masters: vec![master.to_owned()], pin: text(pin), token: text(token) }
+        ClusterContext { masters: vec![master.to_owned()], pin: text(pin), token: text(token) }
     }
 
     #[test]
-    fn only_the_user_reads_a_file_with_a_token() {
+    fn file_with_a_token_is_readable_only_by_its_owner() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("contexts.toml");
         let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
@@ -265,21 +265,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_key_changes_all_contexts_of_the_cluster() {
+    fn key_rotation_updates_all_contexts_of_the_cluster() {
         let [first, second, other] = [1, 2, 3].map(|byte| Digest([byte; 32]));
-        let mut contexts = Contexts::default();
+        let mut contexts = ContextsFile::default();
         for (name, pin) in [("a", first), ("b", other), ("c", first)] {
             contexts.log_in(Some(name), context("m1:7070", Some(&pin.to_string()), Some("skt_x")));
         }
-        assert!(contexts.follow(first, second));
+        assert!(contexts.replace_pin(first, second));
         let pins: Vec<_> = contexts.contexts.values().map(|context| context.pin.clone().unwrap()).collect();
         assert_eq!(pins, [second, other, second].map(|pin| pin.to_string()));
-        assert!(!contexts.follow(first, second));
+        assert!(!contexts.replace_pin(first, second));
     }
 
     #[test]
     fn a_login_finds_the_context_of_its_cluster() {
-        let mut contexts = Contexts::default();
+        let mut contexts = ContextsFile::default();
         for (name, master, pin, expected) in [
             (None, "m1:7070", "01", "m1"),
             (None, "10.0.0.9:7070", "01", "m1"),

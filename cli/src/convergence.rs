@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use skein_output::{
-    instance::{NOT_READY, is_over, is_ready, is_wanted, message, phase},
+    instance::{NOT_READY, has_terminated, is_ready, is_wanted, message, phase},
     service::rollout,
     text::{self, with_reason},
 };
@@ -15,7 +15,7 @@ use skein_proto::v1::{
     Instance, JobPhase, JobRun, LocalVolume, Phase, RolloutPhase, Service, service_spec::Mode,
 };
 
-use crate::failure::{Obstacle, Unreached};
+use crate::failure::{UnmetGoal, UnmetGoalReason};
 
 /// The progress of one goal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct GoalStatus {
     /// The goal is met only because no instances are planned, which can also mean that planning has not started.
     pub doubtful: bool,
     /// Set when the goal cannot be reached without action by the user.
-    pub stuck: Option<Unreached>,
+    pub stuck: Option<UnmetGoal>,
 }
 
 impl GoalStatus {
@@ -41,7 +41,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     }
     let desired = desired(service);
     if let Some(schedule) = &service.schedule {
-        let next = text::instant(schedule.next.as_ref()).map(text::second);
+        let next = text::instant(schedule.next.as_ref()).map(text::rfc3339_seconds);
         let next = next.map_or_else(|| "suspended".to_owned(), |next| format!("next run at {next}"));
         return GoalStatus::new(format!("{name} scheduled ({next})"), true);
     }
@@ -58,7 +58,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     let wanted: Vec<&Instance> = here.iter().copied().filter(|i| is_wanted(i)).collect();
     let (new, old): (Vec<&Instance>, Vec<&Instance>) = wanted.iter().partition(current);
     let ready = new.iter().filter(|instance| is_ready(instance)).count();
-    let ending = here.iter().filter(|i| !is_wanted(i) && !is_over(i)).count();
+    let ending = here.iter().filter(|i| !is_wanted(i) && !has_terminated(i)).count();
     let away = if is_global(service) { nodes_of(&lost) } else { Vec::new() };
     // A rollout does not wait for nodes that accept no new instances. They keep their old instance until they accept
     // new ones again.
@@ -73,7 +73,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
         let why = service.status.as_ref().map(|status| status.message.as_str()).unwrap_or_default();
         parts.push(with_reason(&format!("{missing} not created yet"), why));
     }
-    let stuck = stuck(name, generation, service).or_else(|| waits_in_vain(name, service, instances));
+    let stuck = stuck(name, generation, service).or_else(|| failed_dependency(name, service, instances));
     let rollout = rollout(service);
     let is_updating = old.len() > kept.len() || rollout.is_some();
     parts.extend(rollout);
@@ -88,7 +88,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service, instances: &[&
     } else {
         format!("{ready}/{desired} ready")
     };
-    let text = format!("{name} {progress}{detail}{}", follow(&away, &nodes_of(kept)));
+    let text = format!("{name} {progress}{detail}{}", deferred_nodes_note(&away, &nodes_of(kept)));
     GoalStatus { doubtful: desired == 0 && is_global(service), stuck, ..GoalStatus::new(text, reached) }
 }
 
@@ -98,9 +98,9 @@ fn waits_for_recovery(name: &str, service: &Service) -> Option<GoalStatus> {
     if readiness.reason != "RecoveryOpen" {
         return None;
     }
-    let stuck = Some(Unreached {
+    let stuck = Some(UnmetGoal {
         name: name.to_owned(),
-        obstacle: Obstacle::RecoveryOpen,
+        obstacle: UnmetGoalReason::RecoveryOpen,
         message: format!("{name}: {}", readiness.message),
         next: "skein recovery ls, then skein recovery finish".to_owned(),
     });
@@ -118,7 +118,7 @@ fn nodes_of(instances: &[&Instance]) -> Vec<String> {
 }
 
 /// `; n3 is down and will follow`.
-fn follow(down: &[String], closed: &[String]) -> String {
+fn deferred_nodes_note(down: &[String], closed: &[String]) -> String {
     let describe = |nodes: &[String], one: &str, several: &str| match nodes {
         [] => String::new(),
         [node] => format!("; {node} {one} and will catch up later"),
@@ -136,38 +136,38 @@ fn has_completed(service: &Service) -> bool {
 }
 
 /// Explains why a rollout does not continue automatically, and suggests the command that continues it.
-fn stuck(name: &str, generation: u64, service: &Service) -> Option<Unreached> {
+fn stuck(name: &str, generation: u64, service: &Service) -> Option<UnmetGoal> {
     let rollout = service.rollout.as_ref()?;
     let (obstacle, message, next) = match rollout.phase() {
         RolloutPhase::AwaitingPromotion => (
-            Obstacle::AwaitingPromotion,
+            UnmetGoalReason::AwaitingPromotion,
             format!("{name}: the canaries are ready, and the rollout is waiting for promotion"),
             format!("skein service promote {name}, or skein service rollback {name}"),
         ),
         RolloutPhase::Paused => (
-            Obstacle::RolloutPaused,
+            UnmetGoalReason::RolloutPaused,
             with_reason(&format!("{name}: the rollout is paused"), &rollout.reason),
             format!(
                 "skein service ps {name}, then skein service resume {name} or skein service rollback {name}"
             ),
         ),
         RolloutPhase::Completed if rollout.is_rollback && service.generation > generation => (
-            Obstacle::RolledBack,
+            UnmetGoalReason::RolledBack,
             with_reason(&format!("{name}: the rollout failed and was rolled back"), &rollout.reason),
             format!("skein events --subject {name}"),
         ),
         _ => return None,
     };
-    Some(Unreached { name: name.to_owned(), obstacle, message, next })
+    Some(UnmetGoal { name: name.to_owned(), obstacle, message, next })
 }
 
 /// Reports a failed dependency, which only the user can fix.
-fn waits_in_vain(name: &str, service: &Service, instances: &[&Instance]) -> Option<Unreached> {
+fn failed_dependency(name: &str, service: &Service, instances: &[&Instance]) -> Option<UnmetGoal> {
     let explained = instances.iter().filter(|_| service.waits_for_dependencies).map(|i| &i.explanation);
     let reason = explained.into_iter().find(|text| text.ends_with("which has failed"))?;
-    Some(Unreached {
+    Some(UnmetGoal {
         name: name.to_owned(),
-        obstacle: Obstacle::DependencyFailed,
+        obstacle: UnmetGoalReason::DependencyFailed,
         message: format!("{name} {reason}"),
         next: "skein job ls, then skein logs JOB".to_owned(),
     })
@@ -184,16 +184,17 @@ fn of_job(name: &str, service: &Service, run: &JobRun, instances: &[&Instance]) 
         }
         JobPhase::Failed => {
             let text = format!("{name} failed: {}", run.reason);
-            let stuck = Some(Unreached {
+            let stuck = Some(UnmetGoal {
                 name: name.to_owned(),
-                obstacle: Obstacle::JobFailed,
+                obstacle: UnmetGoalReason::JobFailed,
                 message: text.clone(),
                 next: format!("skein service ps {name}, then skein logs {name}"),
             });
             GoalStatus { stuck, ..GoalStatus::new(text, false) }
         }
         JobPhase::Running | JobPhase::Unspecified => {
-            let alive: Vec<_> = instances.iter().copied().filter(|i| is_wanted(i) && !is_over(i)).collect();
+            let alive: Vec<_> =
+                instances.iter().copied().filter(|i| is_wanted(i) && !has_terminated(i)).collect();
             let parts = parts(&alive);
             let detail = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
             GoalStatus::new(format!("{name} {completed}/{wanted} completed{detail}"), false)
@@ -237,7 +238,7 @@ pub fn of_removed(name: &str, service: Option<&Service>, instances: &[&Instance]
     if let Some(waiting) = service.and_then(|service| waits_for_recovery(name, service)) {
         return waiting;
     }
-    let left = instances.iter().filter(|instance| !is_over(instance) && !instance.lost).count();
+    let left = instances.iter().filter(|instance| !has_terminated(instance) && !instance.lost).count();
     match (service, left) {
         (None, _) => GoalStatus::new(format!("{name} removed"), true),
         (Some(_), 0) => GoalStatus::new(format!("{name} stopped, its record is being removed"), false),
@@ -249,7 +250,7 @@ pub fn of_removed(name: &str, service: Option<&Service>, instances: &[&Instance]
 pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) -> GoalStatus {
     let left: Vec<&str> = instances
         .iter()
-        .filter(|instance| !is_over(instance))
+        .filter(|instance| !has_terminated(instance))
         .map(|instance| instance.name.as_str())
         .collect();
     if left.is_empty() {
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_missing() {
+    fn status_describes_why_a_service_has_not_converged() {
         use Desired::{Remove, Run, Stop};
         use Phase::{Failed, Pending, Pulling, Ready, Stopped, Stopping};
         let run = |phase| instance(1, Run, phase, "");
@@ -339,13 +340,13 @@ mod tests {
         let ready = instance(1, Desired::Run, Phase::Ready, "");
         for status in [of_running("web", 1, &service, &[&ready]), of_removed("web", Some(&service), &[])] {
             let stuck = status.stuck.unwrap();
-            assert!(!status.reached && stuck.obstacle == Obstacle::RecoveryOpen, "{stuck}");
+            assert!(!status.reached && stuck.obstacle == UnmetGoalReason::RecoveryOpen, "{stuck}");
             assert!(stuck.next.contains("skein recovery finish"), "{stuck}");
         }
     }
 
     #[test]
-    fn a_global_service_counts_what_the_cluster_counts() {
+    fn global_service_uses_the_desired_count_from_the_cluster() {
         let mut global = service(0, 1);
         global.spec.as_mut().unwrap().mode = Some(Mode::Global(Default::default()));
         assert!(of_running("web", 1, &global, &[]).doubtful);
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_shows_its_progress_and_may_need_a_user() {
+    fn rollout_status_shows_progress_and_required_action() {
         let ready = |generation| instance(generation, Desired::Run, Phase::Ready, "");
         let look = |phase: RolloutPhase, is_rollback, reason: &str, instances: &[Instance]| {
             let mut service = service(2, 3);
@@ -426,23 +427,29 @@ mod tests {
         let status = look(RolloutPhase::Paused, false, "web.1 failed", &[ready(3), ready(2)]);
         assert_eq!(status.text, "web 2 serving, 1 of 2 updated (rollout paused: web.1 failed)");
         let stuck = status.stuck.unwrap();
-        assert!(stuck.obstacle == Obstacle::RolloutPaused && stuck.next.contains("skein service resume web"));
+        assert!(
+            stuck.obstacle == UnmetGoalReason::RolloutPaused
+                && stuck.next.contains("skein service resume web")
+        );
         let status = look(RolloutPhase::AwaitingPromotion, false, "", &[ready(3), ready(2)]);
         let stuck = status.stuck.unwrap();
-        assert!(stuck.obstacle == Obstacle::AwaitingPromotion && stuck.next.contains("service promote web"));
+        assert!(
+            stuck.obstacle == UnmetGoalReason::AwaitingPromotion
+                && stuck.next.contains("service promote web")
+        );
         // Instances of an earlier generation with the same spec count as current.
         let status = look(RolloutPhase::Completed, false, "", &[ready(3), ready(1)]);
         assert_eq!((status.text.as_str(), status.reached), ("web 2/2 ready", true));
         let status = look(RolloutPhase::Completed, true, "it failed", &[ready(3), ready(1)]);
         let stuck = status.stuck.unwrap();
-        assert!(!status.reached && stuck.obstacle == Obstacle::RolledBack, "{stuck}");
+        assert!(!status.reached && stuck.obstacle == UnmetGoalReason::RolledBack, "{stuck}");
         assert_eq!(stuck.message, "web: the rollout failed and was rolled back: it failed");
         let status = look(RolloutPhase::Running, false, "", &[ready(3), ready(1)]);
         assert!(!status.reached, "it is still being watched");
     }
 
     #[test]
-    fn removing_and_draining() {
+    fn reports_removal_and_drain_progress() {
         let service = service(1, 1);
         let stopping = instance(1, Desired::Remove, Phase::Stopping, "");
         assert_eq!(of_removed("web", Some(&service), &[&stopping]).text, "web stopping (1 left)");

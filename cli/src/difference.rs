@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_each_field_once() {
+    fn each_changed_field_is_reported_once() {
         let from = json!({
             "name": "web", "replicated": { "replicas": 2 },
             "container": {

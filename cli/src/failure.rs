@@ -26,15 +26,15 @@ pub enum Failure {
     /// A Compose file is invalid.
     File(Vec<Diagnostic>),
     /// No master responded.
-    Unreachable(Vec<Attempt>),
+    Unreachable(Vec<FailedMasterAttempt>),
     /// The master that responded does not belong to a cluster yet.
     NotFormed { address: String, name: String },
     /// Masters responded, but none could complete the request within the timeout.
-    GaveUp { after: Duration, last: Attempt, is_read: bool, outcome_unknown: bool },
+    GaveUp { after: Duration, last: FailedMasterAttempt, is_read: bool, outcome_unknown: bool },
     /// The cluster rejected the request.
-    Refused(Refusal),
+    Refused(ApiRejection),
     /// The cluster accepted the request, but did not reach the desired state.
-    NotConverged(Vec<Unreached>),
+    NotConverged(Vec<UnmetGoal>),
     /// Some of several actions failed. Each failure was already shown; this is the summary.
     Failed(String),
     /// The plan contains changes, and was already shown.
@@ -49,14 +49,14 @@ pub enum Failure {
 
 /// A master that was tried, and why the attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attempt {
+pub struct FailedMasterAttempt {
     pub address: String,
     pub reason: String,
 }
 
 /// Why the cluster did not reach a state that it accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum UnmetGoalReason {
     /// The command stopped waiting. The state may still be reached.
     TimedOut,
     RolloutPaused,
@@ -67,7 +67,7 @@ pub enum Obstacle {
     RecoveryOpen,
 }
 
-impl Obstacle {
+impl UnmetGoalReason {
     /// Returns the stable name that scripts can rely on.
     pub const fn name(self) -> &'static str {
         match self {
@@ -84,15 +84,15 @@ impl Obstacle {
 
 /// One service or node that did not reach its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unreached {
+pub struct UnmetGoal {
     pub name: String,
-    pub obstacle: Obstacle,
+    pub obstacle: UnmetGoalReason,
     pub message: String,
     /// The next command to run.
     pub next: String,
 }
 
-impl Unreached {
+impl UnmetGoal {
     pub fn json(&self) -> Value {
         json!({
             "name": self.name,
@@ -103,16 +103,16 @@ impl Unreached {
     }
 }
 
-impl fmt::Display for Unreached {
+impl fmt::Display for UnmetGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let timed_out = if self.obstacle == Obstacle::TimedOut { "timed out: " } else { "" };
+        let timed_out = if self.obstacle == UnmetGoalReason::TimedOut { "timed out: " } else { "" };
         write!(f, "{timed_out}{}\nnext: {}", self.message, self.next)
     }
 }
 
 /// An error status of the API, split into its parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ApiRejection {
     pub code: Code,
     pub message: String,
     /// `ErrorInfo.reason`; empty when there is none.
@@ -120,12 +120,12 @@ pub struct Refusal {
     /// Field paths, each with its error.
     pub fields: Vec<(String, String)>,
     /// The object that does not exist, when that is the reason.
-    pub missing: Option<Box<Missing>>,
+    pub missing: Option<Box<MissingObject>>,
 }
 
 /// An object that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingObject {
     /// The kind as spelled by the API, such as `service`.
     pub kind: String,
     pub name: String,
@@ -133,13 +133,13 @@ pub struct Missing {
     pub suggestion: Option<String>,
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for ApiRejection {
     fn from(status: Status) -> Self {
         let details = status.get_error_details();
         let info = details.error_info();
         let missing = info.filter(|_| status.code() == Code::NotFound).and_then(|info| {
             let (kind, name) = (info.metadata.get("kind")?.clone(), info.metadata.get("id")?.clone());
-            Some(Box::new(Missing { kind, name, suggestion: None }))
+            Some(Box::new(MissingObject { kind, name, suggestion: None }))
         });
         Self {
             code: status.code(),
@@ -159,7 +159,7 @@ impl From<Status> for Refusal {
     }
 }
 
-impl Refusal {
+impl ApiRejection {
     /// The error for a master that closed a plaintext connection.
     pub fn needs_encryption() -> Self {
         let message = "the master expects an encrypted connection: log in with skein login";
@@ -201,7 +201,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ApiRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let message = if self.message.is_empty() { self.code.description() } else { &self.message };
         // A summary that only repeats the field errors is omitted.
@@ -227,7 +227,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl fmt::Display for Attempt {
+impl fmt::Display for FailedMasterAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.address, self.reason)
     }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_file_is_refused_before_it_is_read() {
+    fn oversized_file_is_rejected_before_reading() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("large");
         // A sparse file without blocks on the disk; reading it would take 3 GiB of memory.
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_size_ends_at_the_limit() {
+    fn unsized_input_is_read_only_up_to_the_limit() {
         let error = read(Path::new("/dev/zero"), 1 << 20).unwrap_err();
         assert_eq!(error.to_string(), "the file is larger; the limit is 1 MiB");
         assert_eq!(read_from(&b"1234"[..], 4).unwrap(), b"1234");

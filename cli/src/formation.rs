@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use skein_proto::v1::{GetStatusRequest, GetStatusResponse};
 use tokio::time::{sleep, timeout};
 
-use crate::{api, connection::Access, failure::Failure, masters::Masters};
+use crate::{api, connection::ClientCredentials, failure::Failure, masters::FailoverClient};
 
 /// The masters are queried only if the command takes longer than this.
 const ASK_AFTER: Duration = Duration::from_millis(300);
@@ -17,19 +17,20 @@ const ASK_AFTER: Duration = Duration::from_millis(300);
 const ANSWER_WITHIN: Duration = Duration::from_millis(900);
 
 /// What one master reports about itself.
-enum Answer {
+enum MembershipProbe {
     WaitsToBeAdded { address: String, name: String },
     Unreachable,
     Other,
 }
 
 /// Returns why the masters cannot serve requests. Never completes while they still might.
-pub async fn is_missing(masters: &Masters) -> Failure {
+pub async fn detect_unformed_cluster(masters: &FailoverClient) -> Failure {
     sleep(ASK_AFTER).await;
-    let answers = join_all(masters.addresses().iter().map(|address| ask(masters.access(), address))).await;
-    if answers.iter().all(|answer| !matches!(answer, Answer::Other)) {
+    let answers =
+        join_all(masters.addresses().iter().map(|address| probe_membership(masters.access(), address))).await;
+    if answers.iter().all(|answer| !matches!(answer, MembershipProbe::Other)) {
         for answer in answers {
-            if let Answer::WaitsToBeAdded { address, name } = answer {
+            if let MembershipProbe::WaitsToBeAdded { address, name } = answer {
                 return Failure::NotFormed { address, name };
             }
         }
@@ -37,15 +38,15 @@ pub async fn is_missing(masters: &Masters) -> Failure {
     std::future::pending().await
 }
 
-async fn ask(access: &Access, address: &str) -> Answer {
+async fn probe_membership(access: &ClientCredentials, address: &str) -> MembershipProbe {
     let status = async {
-        let Ok(channel) = access.connect(address).await else { return Answer::Unreachable };
+        let Ok(channel) = access.connect(address).await else { return MembershipProbe::Unreachable };
         match api::cluster(channel).get_status(GetStatusRequest {}).await.map(tonic::Response::into_inner) {
             Ok(GetStatusResponse { waits_to_be_added: true, name, .. }) => {
-                Answer::WaitsToBeAdded { address: address.to_owned(), name }
+                MembershipProbe::WaitsToBeAdded { address: address.to_owned(), name }
             }
-            Ok(_) | Err(_) => Answer::Other,
+            Ok(_) | Err(_) => MembershipProbe::Other,
         }
     };
-    timeout(ANSWER_WITHIN, status).await.unwrap_or(Answer::Other)
+    timeout(ANSWER_WITHIN, status).await.unwrap_or(MembershipProbe::Other)
 }

@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
-use skein_output::{self as output, Format, Row, table, text};
+use skein_output::{self as output, OutputFormat, TableRow, table, text};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     failure::Failure,
-    watch::{Instances, Nodes, Services, Subject, Watch},
+    watch::{InstancesSubject, NodesSubject, ResumableWatch, ServicesSubject, WatchSubject},
 };
 
 /// Minimum time between two fetches.
@@ -21,7 +21,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// What triggers the next fetch of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum RefreshTrigger {
     Services,
     Instances,
     Nodes,
@@ -33,9 +33,9 @@ pub enum Source {
 ///
 /// # Errors
 /// When fetching or printing fails.
-pub async fn list<T, F, Fut>(app: &App, watch: bool, source: Source, fetch: F) -> Result<(), Failure>
+pub async fn list<T, F, Fut>(app: &App, watch: bool, source: RefreshTrigger, fetch: F) -> Result<(), Failure>
 where
-    T: Row,
+    T: TableRow,
     F: Fn() -> Fut,
     Fut: Future<Output = Result<Vec<T>, Failure>>,
 {
@@ -44,35 +44,35 @@ where
     }
     // Boxed, because the watches are large and would otherwise enlarge the future of every list.
     let showing = Box::pin(async {
-        let mut signals = Signals::new(app, source);
-        let mut screen = Screen::default();
+        let mut signals = RefreshWatches::new(app, source);
+        let mut screen = LiveTable::default();
         loop {
             let fetched = Instant::now();
             screen.show(app, &fetch().await?)?;
             signals.changed(fetched).await?;
         }
     });
-    app.while_read(showing).await
+    app.until_stdout_closes(showing).await
 }
 
-struct Signals<'a> {
-    services: Option<Watch<'a, Services>>,
-    instances: Option<Watch<'a, Instances>>,
-    nodes: Option<Watch<'a, Nodes>>,
+struct RefreshWatches<'a> {
+    services: Option<ResumableWatch<'a, ServicesSubject>>,
+    instances: Option<ResumableWatch<'a, InstancesSubject>>,
+    nodes: Option<ResumableWatch<'a, NodesSubject>>,
     longest: Duration,
 }
 
-impl<'a> Signals<'a> {
-    fn new(app: &'a App, source: Source) -> Self {
+impl<'a> RefreshWatches<'a> {
+    fn new(app: &'a App, source: RefreshTrigger) -> Self {
         let masters = &app.api.masters;
-        let has = |wanted: &[Source]| wanted.contains(&source);
+        let has = |wanted: &[RefreshTrigger]| wanted.contains(&source);
         Self {
-            services: has(&[Source::Services]).then(|| Watch::new(masters, Services)),
-            instances: has(&[Source::Services, Source::Instances, Source::Nodes])
-                .then(|| Watch::new(masters, Instances::default())),
-            nodes: has(&[Source::Nodes]).then(|| Watch::new(masters, Nodes)),
+            services: has(&[RefreshTrigger::Services]).then(|| ResumableWatch::new(masters, ServicesSubject)),
+            instances: has(&[RefreshTrigger::Services, RefreshTrigger::Instances, RefreshTrigger::Nodes])
+                .then(|| ResumableWatch::new(masters, InstancesSubject::default())),
+            nodes: has(&[RefreshTrigger::Nodes]).then(|| ResumableWatch::new(masters, NodesSubject)),
             longest: match source {
-                Source::Every(pause) => pause,
+                RefreshTrigger::Every(pause) => pause,
                 _ => LONGEST_PAUSE,
             },
         }
@@ -93,13 +93,16 @@ impl<'a> Signals<'a> {
     }
 }
 
-async fn skip_until<S: Subject>(watch: &mut Option<Watch<'_, S>>, deadline: Instant) -> Result<(), Failure> {
+async fn skip_until<S: WatchSubject>(
+    watch: &mut Option<ResumableWatch<'_, S>>,
+    deadline: Instant,
+) -> Result<(), Failure> {
     let Some(watch) = watch else { return Ok(()) };
     while watch.next_until(deadline).await?.is_some() {}
     Ok(())
 }
 
-async fn next<S: Subject>(watch: &mut Option<Watch<'_, S>>) -> Result<(), Failure> {
+async fn next<S: WatchSubject>(watch: &mut Option<ResumableWatch<'_, S>>) -> Result<(), Failure> {
     match watch {
         Some(watch) => watch.next().await.map(|_| ()),
         None => std::future::pending().await,
@@ -108,29 +111,31 @@ async fn next<S: Subject>(watch: &mut Option<Watch<'_, S>>) -> Result<(), Failur
 
 /// What has been written so far.
 #[derive(Default)]
-struct Screen {
+struct LiveTable {
     drawn: usize,
     rows: BTreeMap<String, String>,
     widths: Vec<usize>,
 }
 
-impl Screen {
-    fn show<T: Row>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+impl LiveTable {
+    fn show<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
         match app.format {
-            Format::Table | Format::Wide if app.terminal.out_is_terminal => self.redraw(app, items),
-            Format::Table | Format::Wide => self.append(app, items),
-            Format::Json => {
-                let value = serde_json::Value::Array(items.iter().map(Row::json).collect());
+            OutputFormat::Table | OutputFormat::Wide if app.terminal.out_is_terminal => {
+                self.redraw(app, items)
+            }
+            OutputFormat::Table | OutputFormat::Wide => self.append(app, items),
+            OutputFormat::Json => {
+                let value = serde_json::Value::Array(items.iter().map(TableRow::json).collect());
                 Ok(app.terminal.print_line(&value.to_string())?)
             }
-            Format::Yaml => Ok(app
+            OutputFormat::Yaml => Ok(app
                 .terminal
                 .print(&format!("---\n{}", output::render(items, app.format, text::now(), None)))?),
-            Format::Name => app.print_list(items),
+            OutputFormat::Name => app.print_list(items),
         }
     }
 
-    fn redraw<T: Row>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+    fn redraw<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
         let width = app.terminal.width.unwrap_or(80);
         let room = app.terminal.height.unwrap_or(24).saturating_sub(2).max(2);
         let full = output::render(items, app.format, text::now(), Some(width));
@@ -148,8 +153,8 @@ impl Screen {
         Ok(app.terminal.print(&text)?)
     }
 
-    fn append<T: Row>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
-        let wide = app.format == Format::Wide;
+    fn append<T: TableRow>(&mut self, app: &App, items: &[T]) -> Result<(), Failure> {
+        let wide = app.format == OutputFormat::Wide;
         let rows = table::rows(items, wide, text::now());
         let mut text = String::new();
         if self.widths.is_empty() {
@@ -162,7 +167,7 @@ impl Screen {
             let key = item.json().get("id").map_or_else(|| item.name(), ToString::to_string);
             let line = table::line(row, &self.widths, None);
             // A row in which only an age differs has not changed.
-            let essence = essence(&line);
+            let essence = without_ages(&line);
             if self.rows.get(&key) != Some(&essence) {
                 text.push_str(&line);
             }
@@ -174,7 +179,7 @@ impl Screen {
 }
 
 /// Removes the ages from a line.
-fn essence(line: &str) -> String {
+fn without_ages(line: &str) -> String {
     let is_age = |word: &&str| {
         let digits = word.trim_end_matches(['s', 'm', 'h', 'd']);
         word.len() == digits.len() + 1

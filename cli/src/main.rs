@@ -13,7 +13,7 @@ mod connection;
 mod contexts;
 mod convergence;
 mod difference;
-mod docker;
+mod docker_compat;
 mod failure;
 mod files;
 mod formation;
@@ -37,7 +37,7 @@ use clap::CommandFactory as _;
 use crate::args::Cli;
 
 fn main() -> ExitCode {
-    completion::answer_shell(Cli::command);
+    completion::complete_if_requested(Cli::command);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -19,8 +19,8 @@ use tonic::{Code, Response, Status, transport::Endpoint};
 use tonic_types::StatusExt as _;
 
 use crate::{
-    connection::{Access, Connection, expects_encryption, is_socket, last_source},
-    failure::{Attempt, Failure, Refusal},
+    connection::{ClientCredentials, Connection, expects_encryption, is_socket, last_source},
+    failure::{ApiRejection, FailedMasterAttempt, Failure},
 };
 
 pub const DEFAULT_PORT: u16 = 7070;
@@ -37,7 +37,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Whether a request may be retried after its connection was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
+pub enum RetrySafety {
     /// The request changes nothing.
     Read,
     /// A write that carries a `request_id`.
@@ -49,19 +49,19 @@ pub enum Repeat {
 }
 
 /// Shows the user why the command is waiting.
-pub type Notice = Box<dyn Fn(&str)>;
+pub type NoticeCallback = Box<dyn Fn(&str)>;
 
-pub struct Masters {
+pub struct FailoverClient {
     addresses: Vec<String>,
     current: Cell<usize>,
-    access: Access,
+    access: ClientCredentials,
     channels: RefCell<BTreeMap<usize, Connection>>,
     /// Masters that accepted a plaintext connection, and whether they may still turn out to expect an encrypted one.
     plain: RefCell<BTreeMap<String, bool>>,
     /// Whether any master has responded since the command started.
     reached: Cell<bool>,
     patience: Duration,
-    notice: Notice,
+    notice: NoticeCallback,
 }
 
 /// Parses `host`, `host:port` or `http://host:port`, and returns `host:port`. `unix:/path` is returned unchanged.
@@ -100,7 +100,7 @@ enum NextStep {
     Again { reason: String, outcome_unknown: bool, connection_lost: bool, pause: Option<Duration> },
 }
 
-fn judge(status: &Status, repeat: Repeat) -> NextStep {
+fn classify_error(status: &Status, repeat: RetrySafety) -> NextStep {
     let details = status.get_error_details();
     let reason = details.error_info().map(|info| info.reason.clone()).unwrap_or_default();
     let is_local = std::error::Error::source(status).is_some();
@@ -112,7 +112,7 @@ fn judge(status: &Status, repeat: Repeat) -> NextStep {
         || unknown
         || connection_lost
         || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
-    if !passing || (repeat == Repeat::WhenNotDone && !not_done) {
+    if !passing || (repeat == RetrySafety::WhenNotDone && !not_done) {
         return NextStep::Final;
     }
     NextStep::Again {
@@ -123,10 +123,15 @@ fn judge(status: &Status, repeat: Repeat) -> NextStep {
     }
 }
 
-impl Masters {
+impl FailoverClient {
     /// # Panics
     /// Never. An empty list is a usage error of the caller, and every call then fails as unreachable.
-    pub fn new(addresses: Vec<String>, access: Access, patience: Duration, notice: Notice) -> Self {
+    pub fn new(
+        addresses: Vec<String>,
+        access: ClientCredentials,
+        patience: Duration,
+        notice: NoticeCallback,
+    ) -> Self {
         Self {
             addresses,
             access,
@@ -139,11 +144,11 @@ impl Masters {
         }
     }
 
-    pub fn addresses(&self) -> &[String] {
+    pub fn parses_master_addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    pub const fn access(&self) -> &Access {
+    pub const fn access(&self) -> &ClientCredentials {
         &self.access
     }
 
@@ -155,10 +160,10 @@ impl Masters {
     ///
     /// # Errors
     /// When this master is not reachable. The next call tries the next master.
-    pub async fn connect(&self) -> Result<(String, Connection), Attempt> {
+    pub async fn connect(&self) -> Result<(String, Connection), FailedMasterAttempt> {
         let index = self.current.get();
         let Some(address) = self.addresses.get(index) else {
-            return Err(Attempt {
+            return Err(FailedMasterAttempt {
                 address: "no address".to_owned(),
                 reason: "no master is configured".to_owned(),
             });
@@ -175,14 +180,14 @@ impl Masters {
                 Ok((address.clone(), channel))
             }
             Err(reason) => {
-                self.move_on();
-                Err(Attempt { address: address.clone(), reason })
+                self.fail_over();
+                Err(FailedMasterAttempt { address: address.clone(), reason })
             }
         }
     }
 
     /// Switches to the next master after the current one has failed.
-    pub fn move_on(&self) {
+    pub fn fail_over(&self) {
         let index = self.current.get();
         self.channels.borrow_mut().remove(&index);
         self.current.set((index + 1) % self.addresses.len().max(1));
@@ -192,7 +197,7 @@ impl Masters {
     async fn check_encryption(&self, address: &str) -> Result<(), Failure> {
         let may_be = !self.reached.get() && self.plain.borrow_mut().get_mut(address).is_some_and(mem::take);
         if may_be && expects_encryption(address).await {
-            return Err(Failure::Refused(Refusal::needs_encryption()));
+            return Err(Failure::Refused(ApiRejection::needs_encryption()));
         }
         Ok(())
     }
@@ -201,7 +206,7 @@ impl Masters {
     ///
     /// # Errors
     /// When the cluster rejects the request, or no master is reachable.
-    pub async fn call<T, F, Fut>(&self, repeat: Repeat, ask: F) -> Result<T, Failure>
+    pub async fn call<T, F, Fut>(&self, repeat: RetrySafety, ask: F) -> Result<T, Failure>
     where
         F: Fn(Connection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -222,20 +227,20 @@ impl Masters {
     /// Not generic, so that it is compiled once instead of once per API call.
     async fn retry<'a>(
         &self,
-        repeat: Repeat,
+        repeat: RetrySafety,
         ask: &dyn Fn(Connection) -> LocalBoxFuture<'a, Result<(), Status>>,
     ) -> Result<(), Failure> {
-        let mut search = Search::begin(self, repeat);
+        let mut search = RequestRetry::begin(self, repeat);
         loop {
             let (attempt, verdict) = match self.connect().await {
                 Err(attempt) => (attempt, None),
                 Ok((address, channel)) => {
                     let limit = match repeat {
-                        Repeat::Read => ATTEMPT_TIMEOUT.min(search.left()),
+                        RetrySafety::Read => ATTEMPT_TIMEOUT.min(search.left()),
                         // A write that started near the end of the timeout still gets this time, so that its outcome is
                         // known.
-                        Repeat::Write => ATTEMPT_TIMEOUT.min(search.left().max(LAST_WRITE)),
-                        Repeat::Resumable | Repeat::WhenNotDone => search.left(),
+                        RetrySafety::Write => ATTEMPT_TIMEOUT.min(search.left().max(LAST_WRITE)),
+                        RetrySafety::Resumable | RetrySafety::WhenNotDone => search.left(),
                     };
                     let status = match timeout(limit, ask(channel)).await {
                         Ok(Ok(())) => {
@@ -247,20 +252,20 @@ impl Masters {
                             Status::deadline_exceeded(format!("no response within {}", exact_duration(limit)))
                         }
                     };
-                    match judge(&status, repeat) {
+                    match classify_error(&status, repeat) {
                         NextStep::Final => {
                             if std::error::Error::source(&status).is_some() {
                                 self.check_encryption(&address).await?;
                             }
-                            return Err(Failure::Refused(Refusal::from(status)));
+                            return Err(Failure::Refused(ApiRejection::from(status)));
                         }
                         NextStep::Again { reason, outcome_unknown, connection_lost, pause } => {
                             if !connection_lost {
                                 self.reached.set(true);
                             }
-                            search.outcome_unknown |= outcome_unknown && repeat != Repeat::Read;
-                            self.move_on();
-                            (Attempt { address, reason }, pause)
+                            search.outcome_unknown |= outcome_unknown && repeat != RetrySafety::Read;
+                            self.fail_over();
+                            (FailedMasterAttempt { address, reason }, pause)
                         }
                     }
                 }
@@ -271,9 +276,9 @@ impl Masters {
 }
 
 /// The retry state of one request.
-pub struct Search<'a> {
-    masters: &'a Masters,
-    repeat: Repeat,
+pub struct RequestRetry<'a> {
+    masters: &'a FailoverClient,
+    repeat: RetrySafety,
     began: Instant,
     tried: BTreeMap<String, String>,
     failures: usize,
@@ -282,8 +287,8 @@ pub struct Search<'a> {
     outcome_unknown: bool,
 }
 
-impl<'a> Search<'a> {
-    pub fn begin(masters: &'a Masters, repeat: Repeat) -> Self {
+impl<'a> RequestRetry<'a> {
+    pub fn begin(masters: &'a FailoverClient, repeat: RetrySafety) -> Self {
         Self {
             masters,
             repeat,
@@ -304,13 +309,17 @@ impl<'a> Search<'a> {
     ///
     /// # Errors
     /// When the timeout has expired, or the master expects an encrypted connection.
-    pub async fn pause(&mut self, attempt: Attempt, asked: Option<Duration>) -> Result<(), Failure> {
+    pub async fn pause(
+        &mut self,
+        attempt: FailedMasterAttempt,
+        asked: Option<Duration>,
+    ) -> Result<(), Failure> {
         self.masters.check_encryption(&attempt.address).await?;
         let cut_short = self.left().is_zero() && self.tried.contains_key(&attempt.address);
         if !cut_short {
             self.tried.insert(attempt.address.clone(), attempt.reason.clone());
         }
-        let attempt = Attempt { reason: self.tried[&attempt.address].clone(), ..attempt };
+        let attempt = FailedMasterAttempt { reason: self.tried[&attempt.address].clone(), ..attempt };
         self.failures += 1;
         let round_is_over = self.failures.is_multiple_of(self.masters.addresses.len().max(1));
         let nobody = !self.masters.reached.get();
@@ -328,19 +337,19 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn give_up(&self, last: Attempt, nobody: bool) -> Failure {
+    fn give_up(&self, last: FailedMasterAttempt, nobody: bool) -> Failure {
         if nobody {
             let order = self.masters.addresses.iter();
             let attempts = order.filter_map(|address| {
                 let reason = self.tried.get(address)?.clone();
-                Some(Attempt { address: address.clone(), reason })
+                Some(FailedMasterAttempt { address: address.clone(), reason })
             });
             return Failure::Unreachable(attempts.collect());
         }
         Failure::GaveUp {
             after: self.began.elapsed(),
             last,
-            is_read: self.repeat == Repeat::Read,
+            is_read: self.repeat == RetrySafety::Read,
             outcome_unknown: self.outcome_unknown,
         }
     }
@@ -351,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn parses_master_addresses() {
         for (text, address) in [
             ("m1", "m1:7070"),
             ("m1:80", "m1:80"),

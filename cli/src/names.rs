@@ -6,11 +6,11 @@ use skein_output::{
     service::{self, StackSummary, is_run},
 };
 
-use crate::{api::Api, failure::Failure};
+use crate::{api::ApiClient, failure::Failure};
 
 /// The kind of object that a name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum NameKind {
     Service,
     /// A service that runs to completion.
     Job,
@@ -25,7 +25,7 @@ pub enum Kind {
     Token,
 }
 
-impl Kind {
+impl NameKind {
     /// Returns the name of the kind, which is also the command that lists it.
     pub const fn word(self) -> &'static str {
         match self {
@@ -62,30 +62,30 @@ impl Kind {
 ///
 /// # Errors
 /// When they cannot be listed.
-pub async fn all(api: &Api, kind: Kind) -> Result<Vec<String>, Failure> {
+pub async fn all(api: &ApiClient, kind: NameKind) -> Result<Vec<String>, Failure> {
     let mut names: Vec<String> = match kind {
-        Kind::Service => {
+        NameKind::Service => {
             let services = api.services(&[]).await?;
             services.iter().filter(|one| !is_run(one)).map(|one| service::name(one).to_owned()).collect()
         }
-        Kind::Job => {
+        NameKind::Job => {
             let services = api.services(&[]).await?;
             let jobs =
                 services.iter().filter(|one| !is_run(one) && (one.job.is_some() || one.schedule.is_some()));
             jobs.map(|one| service::name(one).to_owned()).collect()
         }
-        Kind::Instance => api.instances("", "").await?.into_iter().map(|one| one.name).collect(),
-        Kind::Node => api.nodes().await?.iter().map(|one| node::name(one).to_owned()).collect(),
-        Kind::Stack => {
+        NameKind::Instance => api.instances("", "").await?.into_iter().map(|one| one.name).collect(),
+        NameKind::Node => api.nodes().await?.iter().map(|one| node::name(one).to_owned()).collect(),
+        NameKind::Stack => {
             let services = api.services(&[(STACK_LABEL, "")]).await?;
             StackSummary::of(&services).into_iter().map(|stack| stack.name).collect()
         }
-        Kind::Config => api.configs().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
-        Kind::Pool => api.pools().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
-        Kind::Master => api.status().await?.members.into_iter().map(|member| member.name).collect(),
-        Kind::Secret => api.secrets().await?.into_iter().map(|secret| secret.name).collect(),
-        Kind::User => api.users().await?.into_iter().map(|user| user.name).collect(),
-        Kind::Token => api.tokens("").await?.into_iter().map(|token| token.id).collect(),
+        NameKind::Config => api.configs().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
+        NameKind::Pool => api.pools().await?.into_iter().filter_map(|one| Some(one.spec?.name)).collect(),
+        NameKind::Master => api.status().await?.members.into_iter().map(|member| member.name).collect(),
+        NameKind::Secret => api.secrets().await?.into_iter().map(|secret| secret.name).collect(),
+        NameKind::User => api.users().await?.into_iter().map(|user| user.name).collect(),
+        NameKind::Token => api.tokens("").await?.into_iter().map(|token| token.id).collect(),
     };
     names.sort();
     names.dedup();

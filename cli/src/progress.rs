@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
 use skein_output::{
-    self as output, Format,
-    instance::{is_over, is_wanted},
+    self as output, OutputFormat,
+    instance::{has_terminated, is_wanted},
     service::name,
     text::shorten,
 };
@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     app::App,
     convergence::{GoalStatus, of_drained, of_removed, of_running},
-    failure::{Failure, Obstacle, Unreached},
-    watch::{Instances, News, Watch},
+    failure::{Failure, UnmetGoal, UnmetGoalReason},
+    watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
 /// Minimum time between two checks of the services while instances change.
@@ -33,7 +33,7 @@ const PLANNING_TIME: Duration = Duration::from_secs(2);
 
 /// A state to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Goal {
+pub enum WaitGoal {
     /// The service with this id runs the spec of this generation or a later one.
     Running { id: String, name: String, generation: u64 },
     /// The service with this id no longer exists.
@@ -42,7 +42,7 @@ pub enum Goal {
     Drained { id: String, name: String },
 }
 
-impl Goal {
+impl WaitGoal {
     /// Waits until the service runs its current spec.
     pub fn running(service: &Service) -> Self {
         Self::Running {
@@ -83,18 +83,18 @@ pub struct WaitArgs {
 ///
 /// # Errors
 /// `NotConverged` after the timeout, or when the user must act first.
-pub async fn wait(app: &App, goals: Vec<Goal>, args: &WaitArgs) -> Result<(), Failure> {
+pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<(), Failure> {
     if args.detach || goals.is_empty() {
         return Ok(());
     }
     app.on_interrupt(format!(
         "no longer waiting; the operation continues in the background\nnext: {}",
-        goals.first().map(follow_up).unwrap_or_default()
+        goals.first().map(next_command).unwrap_or_default()
     ));
-    let mut view = View::new(app, goals);
+    let mut view = GoalTracker::new(app, goals);
     let began = Instant::now();
     let deadline = began + args.wait_timeout;
-    let mut printer = Printer::new(app);
+    let mut printer = ProgressPrinter::new(app);
     // The watches must be complete first. Otherwise existing instances would look as if they were missing.
     tokio::select! {
         () = sleep_until(deadline) => {}
@@ -102,7 +102,7 @@ pub async fn wait(app: &App, goals: Vec<Goal>, args: &WaitArgs) -> Result<(), Fa
     }
     loop {
         let looked = Instant::now();
-        let standings = view.look(app).await?;
+        let standings = view.check_goals(app).await?;
         let reached = standings.iter().all(|standing| standing.reached) && !is_too_early(&standings, began);
         printer.show(&standings, reached);
         if reached {
@@ -115,29 +115,29 @@ pub async fn wait(app: &App, goals: Vec<Goal>, args: &WaitArgs) -> Result<(), Fa
             return Err(not_converged(app, unreached));
         }
         tokio::select! {
-            () = sleep_until(deadline) => return Err(not_converged(app, view.too_late(&standings))),
+            () = sleep_until(deadline) => return Err(not_converged(app, view.timed_out_goals(&standings))),
             changed = view.changed(looked) => changed?,
         }
     }
 }
 
 /// Returns the goals that cannot be reached without action by the user, once all others are reached.
-fn stuck(standings: &[GoalStatus]) -> Option<Vec<Unreached>> {
+fn stuck(standings: &[GoalStatus]) -> Option<Vec<UnmetGoal>> {
     if standings.iter().any(|standing| !standing.reached && standing.stuck.is_none()) {
         return None;
     }
-    let unreached: Vec<Unreached> = standings.iter().filter_map(|standing| standing.stuck.clone()).collect();
+    let unreached: Vec<UnmetGoal> = standings.iter().filter_map(|standing| standing.stuck.clone()).collect();
     (!unreached.is_empty()).then_some(unreached)
 }
 
 /// Returns the failure. With `-o json` or `-o yaml` it also prints the reasons as the last value on standard output,
 /// for scripts.
-pub fn not_converged(app: &App, unreached: Vec<Unreached>) -> Failure {
-    let value = json!({ "notConverged": unreached.iter().map(Unreached::json).collect::<Vec<Value>>() });
+pub fn not_converged(app: &App, unreached: Vec<UnmetGoal>) -> Failure {
+    let value = json!({ "notConverged": unreached.iter().map(UnmetGoal::json).collect::<Vec<Value>>() });
     let text = match app.format {
-        Format::Json => output::pretty(&value),
-        Format::Yaml => format!("---\n{}", output::yaml::render(&value)),
-        Format::Table | Format::Wide | Format::Name => String::new(),
+        OutputFormat::Json => output::pretty(&value),
+        OutputFormat::Yaml => format!("---\n{}", output::yaml::render(&value)),
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => String::new(),
     };
     match app.report(&text) {
         Ok(()) => Failure::NotConverged(unreached),
@@ -150,11 +150,11 @@ fn is_too_early(standings: &[GoalStatus], began: Instant) -> bool {
     began.elapsed() < PLANNING_TIME && standings.iter().any(|standing| standing.doubtful)
 }
 
-fn follow_up(goal: &Goal) -> String {
+fn next_command(goal: &WaitGoal) -> String {
     match goal {
-        Goal::Running { name, .. } => format!("skein service ps {name} --watch"),
-        Goal::Removed { .. } => "skein service ls".to_owned(),
-        Goal::Drained { name, .. } => format!(
+        WaitGoal::Running { name, .. } => format!("skein service ps {name} --watch"),
+        WaitGoal::Removed { .. } => "skein service ls".to_owned(),
+        WaitGoal::Drained { name, .. } => format!(
             "skein node drain {name} --force stops the remaining instances (--deadline 10m does so later); \
              skein node activate {name} cancels the drain"
         ),
@@ -163,7 +163,7 @@ fn follow_up(goal: &Goal) -> String {
 
 /// Explains why instances stay on a node that is being drained: another instance of their service cannot be placed.
 async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>, Failure> {
-    let Some(left) = on_node.iter().find(|instance| !is_over(instance)) else { return Ok(None) };
+    let Some(left) = on_node.iter().find(|instance| !has_terminated(instance)) else { return Ok(None) };
     let service = found(app.api.service(&left.service_id).await)?;
     if service.and_then(|service| service.status).is_none_or(|status| status.pending == 0) {
         return Ok(None);
@@ -174,39 +174,39 @@ async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>, Fa
 }
 
 /// What the watches have reported so far.
-struct View<'a> {
-    goals: Vec<Goal>,
-    watch: Watch<'a, Instances>,
+struct GoalTracker<'a> {
+    goals: Vec<WaitGoal>,
+    watch: ResumableWatch<'a, InstancesSubject>,
     instances: BTreeMap<String, Instance>,
 }
 
-impl<'a> View<'a> {
-    fn new(app: &'a App, goals: Vec<Goal>) -> Self {
+impl<'a> GoalTracker<'a> {
+    fn new(app: &'a App, goals: Vec<WaitGoal>) -> Self {
         let subject = match goals.as_slice() {
-            [Goal::Running { id, .. } | Goal::Removed { id, .. }] => {
-                Instances { service: id.clone(), node: String::new() }
+            [WaitGoal::Running { id, .. } | WaitGoal::Removed { id, .. }] => {
+                InstancesSubject { service: id.clone(), node: String::new() }
             }
-            [Goal::Drained { id, .. }] => Instances { service: String::new(), node: id.clone() },
-            _ => Instances::default(),
+            [WaitGoal::Drained { id, .. }] => InstancesSubject { service: String::new(), node: id.clone() },
+            _ => InstancesSubject::default(),
         };
-        Self { goals, watch: Watch::new(&app.api.masters, subject), instances: BTreeMap::new() }
+        Self { goals, watch: ResumableWatch::new(&app.api.masters, subject), instances: BTreeMap::new() }
     }
 
-    async fn look(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
-                Goal::Running { id, name, generation } => {
+                WaitGoal::Running { id, name, generation } => {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
                     of_running(name, *generation, &service, &self.of_service(id))
                 }
-                Goal::Removed { id, name } => {
+                WaitGoal::Removed { id, name } => {
                     let service = found(app.api.service(id).await)?;
                     of_removed(name, service.as_ref(), &self.of_service(id))
                 }
-                Goal::Drained { id, name } => {
+                WaitGoal::Drained { id, name } => {
                     let on_node: Vec<&Instance> =
                         self.instances.values().filter(|i| i.node_id == *id).collect();
                     let node = app.api.node(id).await?;
@@ -226,8 +226,8 @@ impl<'a> View<'a> {
     /// Returns node-level problems of healthy instances, such as a published port that another process uses.
     fn warnings(&self) -> Vec<String> {
         let ids = self.goals.iter().filter_map(|goal| match goal {
-            Goal::Running { id, .. } => Some(id.as_str()),
-            Goal::Removed { .. } | Goal::Drained { .. } => None,
+            WaitGoal::Running { id, .. } => Some(id.as_str()),
+            WaitGoal::Removed { .. } | WaitGoal::Drained { .. } => None,
         });
         let instances = ids.flat_map(|id| self.of_service(id));
         let warned =
@@ -269,28 +269,28 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    fn take(&mut self, news: News<Instance>) {
+    fn take(&mut self, news: WatchUpdate<Instance>) {
         match news {
-            News::All(all) => {
+            WatchUpdate::All(all) => {
                 self.instances = all.into_iter().map(|instance| (instance.id.clone(), instance)).collect();
             }
-            News::Changed(instance) => {
+            WatchUpdate::Changed(instance) => {
                 self.instances.insert(instance.id.clone(), instance);
             }
-            News::Gone(instance) => {
+            WatchUpdate::Gone(instance) => {
                 self.instances.remove(&instance.id);
             }
         }
     }
 
-    fn too_late(&self, standings: &[GoalStatus]) -> Vec<Unreached> {
+    fn timed_out_goals(&self, standings: &[GoalStatus]) -> Vec<UnmetGoal> {
         let open = self.goals.iter().zip(standings).filter(|(_, standing)| !standing.reached);
-        let unreached = |(goal, standing): (&Goal, &GoalStatus)| {
-            standing.stuck.clone().unwrap_or_else(|| Unreached {
+        let unreached = |(goal, standing): (&WaitGoal, &GoalStatus)| {
+            standing.stuck.clone().unwrap_or_else(|| UnmetGoal {
                 name: goal.name().to_owned(),
-                obstacle: Obstacle::TimedOut,
+                obstacle: UnmetGoalReason::TimedOut,
                 message: standing.text.clone(),
-                next: follow_up(goal),
+                next: next_command(goal),
             })
         };
         open.map(unreached).collect()
@@ -307,14 +307,14 @@ fn found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
 }
 
 /// Redraws the progress on a terminal, and otherwise writes only changed lines.
-struct Printer<'a> {
+struct ProgressPrinter<'a> {
     app: &'a App,
     drawn: usize,
     last: Vec<String>,
     last_at: Option<Instant>,
 }
 
-impl<'a> Printer<'a> {
+impl<'a> ProgressPrinter<'a> {
     const fn new(app: &'a App) -> Self {
         Self { app, drawn: 0, last: Vec::new(), last_at: None }
     }
@@ -329,7 +329,7 @@ impl<'a> Printer<'a> {
             let width = terminal.width.unwrap_or(80);
             let shown: Vec<String> = lines.iter().map(|line| shorten(line, width) + "\n").collect();
             let up = if self.drawn == 0 { String::new() } else { format!("\x1b[{}A", self.drawn) };
-            terminal.say_raw(&format!("{up}\x1b[J{}", shown.concat()));
+            terminal.print_stderr_raw(&format!("{up}\x1b[J{}", shown.concat()));
             self.drawn = shown.len();
         } else {
             if !is_last && self.last_at.is_some_and(|at| at.elapsed() < LINE_PAUSE) {

@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, env, ffi::OsString, rc::Rc};
 use clap::{CommandFactory as _, Parser as _};
 
 use crate::{
-    api::Api,
+    api::ApiClient,
     app::App,
-    args::{Cli, Global, OVERVIEW},
+    args::{Cli, GlobalOptions, OVERVIEW},
     command::{self, Command, cluster, completions, context, login, manual, simulate, up},
-    contexts, docker,
+    contexts, docker_compat,
     failure::{EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
     formation,
-    masters::Masters,
+    masters::FailoverClient,
     target,
     terminal::Terminal,
 };
@@ -79,13 +79,13 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
             login::follow_cluster_key(app);
             finish(result, &app.terminal)
         }
-        failure = formation::is_missing(&app.api.masters) => finish(Err(failure), &app.terminal),
+        failure = formation::detect_unformed_cluster(&app.api.masters) => finish(Err(failure), &app.terminal),
         () = ctrl_c() => {
             let note = app.interrupt_note();
             if note.is_empty() {
                 return EXIT_INTERRUPTED;
             }
-            app.terminal.say(&note);
+            app.terminal.print_stderr(&note);
             EXIT_NOT_CONVERGED
         }
     }
@@ -105,9 +105,11 @@ fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> 
         let text = error.render().to_string();
         let words: Vec<String> =
             arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-        match docker::hint(&words) {
-            Some(hint) => terminal.say(&format!("{}\n{hint}", text.lines().next().unwrap_or_default())),
-            None => terminal.say(text.trim_end()),
+        match docker_compat::hint(&words) {
+            Some(hint) => {
+                terminal.print_stderr(&format!("{}\n{hint}", text.lines().next().unwrap_or_default()))
+            }
+            None => terminal.print_stderr(text.trim_end()),
         }
         return EXIT_USAGE;
     }
@@ -122,7 +124,7 @@ fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
                 let is_about_files = matches!(&failure, Failure::File(_))
                     || matches!(&failure, Failure::NoPlan(why) if matches!(**why, Failure::File(_)));
                 let prefix = if is_about_files { "" } else { "skein: " };
-                terminal.say(&format!("{prefix}{failure}"));
+                terminal.print_stderr(&format!("{prefix}{failure}"));
             }
             failure.exit_code()
         }
@@ -130,7 +132,7 @@ fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
 }
 
 fn connect(
-    global: &Global,
+    global: &GlobalOptions,
     command: &Command,
     environment: BTreeMap<String, String>,
     terminal: &Rc<Terminal>,
@@ -138,13 +140,15 @@ fn connect(
     let target = match command {
         Command::Login(args) => args.target()?,
         // A locked master responds only on its local socket.
-        Command::Cluster(cluster::Command::Unlock(_)) if global.master.is_empty() => target::this_machine(),
+        Command::Cluster(cluster::ClusterCommand::Unlock(_)) if global.master.is_empty() => {
+            target::this_machine()
+        }
         _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };
     let speaker = Rc::clone(terminal);
     let notice = Box::new(move |text: &str| speaker.note(&format!("skein: {text}")));
-    let masters = Masters::new(target.addresses, target.access, global.timeout, notice);
-    let api = Api::new(masters, global.stale);
+    let masters = FailoverClient::new(target.addresses, target.access, global.timeout, notice);
+    let api = ApiClient::new(masters, global.stale);
     let context = global.context.clone();
     let folder = env::current_dir().unwrap_or_default();
     Ok(App::new(api, Rc::clone(terminal), global.output, environment, folder, context))

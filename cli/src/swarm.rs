@@ -14,7 +14,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value as Json, json};
 use skein_compose::foreign_labels;
 
-use self::json::{Section, text};
+use self::json::{NonEmptyMap, text};
 
 /// The label that `docker stack deploy` sets on all objects of a stack.
 const NAMESPACE: &str = "com.docker.stack.namespace";
@@ -34,15 +34,15 @@ pub struct SwarmStack {
 
 /// The top-level sections that a stack's services refer to, and the manual steps left for the user.
 #[derive(Default)]
-struct Shared {
-    volumes: Section,
-    configs: Section,
+struct SharedSections {
+    volumes: NonEmptyMap,
+    configs: NonEmptyMap,
     secrets: BTreeSet<String>,
     notes: Vec<String>,
 }
 
 /// The configs of the Swarm by name.
-type Configs<'a> = BTreeMap<&'a str, &'a Json>;
+type SwarmConfigs<'a> = BTreeMap<&'a str, &'a Json>;
 
 /// Returns one file for each stack, sorted by name.
 ///
@@ -50,7 +50,7 @@ type Configs<'a> = BTreeMap<&'a str, &'a Json>;
 /// When an object is not a Swarm service, config, secret or network.
 pub fn stacks(objects: &[Json]) -> Result<Vec<SwarmStack>, String> {
     let mut services = BTreeMap::<&str, Vec<&Json>>::new();
-    let mut configs = Configs::new();
+    let mut configs = SwarmConfigs::new();
     for (number, object) in (1..).zip(objects) {
         let spec = &object["Spec"];
         if spec["TaskTemplate"].is_object() {
@@ -64,15 +64,15 @@ pub fn stacks(objects: &[Json]) -> Result<Vec<SwarmStack>, String> {
     Ok(services.into_iter().map(|(name, services)| stack(name, services, &configs)).collect())
 }
 
-fn stack(name: &str, mut services: Vec<&Json>, configs: &Configs<'_>) -> SwarmStack {
+fn stack(name: &str, mut services: Vec<&Json>, configs: &SwarmConfigs<'_>) -> SwarmStack {
     services.sort_by_key(|service| text(&service["Spec"]["Name"]));
-    let mut shared = Shared::default();
+    let mut shared = SharedSections::default();
     let mut written = Map::new();
     for object in services {
         let key = short(name, text(&object["Spec"]["Name"]));
         written.insert(key.to_owned(), service(name, key, object, configs, &mut shared));
     }
-    let mut document = Section::default();
+    let mut document = NonEmptyMap::default();
     document.put("services", escaped(Json::Object(written)));
     document.put("volumes", shared.volumes.into());
     document.put("configs", escaped(shared.configs.into()));
@@ -85,7 +85,13 @@ fn stack(name: &str, mut services: Vec<&Json>, configs: &Configs<'_>) -> SwarmSt
     SwarmStack { name: name.to_owned(), document: document.into(), notes: shared.notes }
 }
 
-fn service(stack: &str, key: &str, object: &Json, configs: &Configs<'_>, shared: &mut Shared) -> Json {
+fn service(
+    stack: &str,
+    key: &str,
+    object: &Json,
+    configs: &SwarmConfigs<'_>,
+    shared: &mut SharedSections,
+) -> Json {
     let spec = &object["Spec"];
     let mut labels = labels(&spec["Labels"]);
     let translation = foreign_labels::translate(&mut labels);
@@ -113,7 +119,12 @@ fn short<'a>(stack: &str, name: &'a str) -> &'a str {
 }
 
 /// Declares a config, with its content if it is known. Returns the name for services.
-fn config<'a>(stack: &str, name: &'a str, configs: &Configs<'_>, shared: &mut Shared) -> &'a str {
+fn config<'a>(
+    stack: &str,
+    name: &'a str,
+    configs: &SwarmConfigs<'_>,
+    shared: &mut SharedSections,
+) -> &'a str {
     let known = configs.get(name);
     let content = known.and_then(|spec| String::from_utf8(STANDARD.decode(text(&spec["Data"])).ok()?).ok());
     let Some(content) = content else {
@@ -124,7 +135,7 @@ fn config<'a>(stack: &str, name: &'a str, configs: &Configs<'_>, shared: &mut Sh
         return name;
     };
     let key = short(stack, name);
-    let mut declared = Section::default();
+    let mut declared = NonEmptyMap::default();
     declared.put("content", Json::from(content));
     let driver = known.map(|spec| spec["Templating"]["Name"].clone()).unwrap_or_default();
     declared.put("template_driver", driver);

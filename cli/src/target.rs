@@ -5,11 +5,11 @@
 use std::{collections::BTreeMap, os::unix::net::UnixStream, path::Path};
 
 use skein_common::access::Digest;
-use skein_security::{Purpose, TokenText};
+use skein_security::{TokenPurpose, TokenText};
 
 use crate::{
-    connection::{Access, is_socket},
-    contexts::{self, Context},
+    connection::{ClientCredentials, is_socket},
+    contexts::{self, ClusterContext},
     failure::Failure,
     masters::{DEFAULT_PORT, parse_address},
 };
@@ -20,9 +20,9 @@ pub const PIN: &str = "SKEIN_CLUSTER_PIN";
 const TOKEN: &str = "SKEIN_TOKEN";
 
 /// The masters that a command uses, and how it connects to them.
-pub struct Target {
+pub struct ConnectionTarget {
     pub addresses: Vec<String>,
-    pub access: Access,
+    pub access: ClientCredentials,
 }
 
 /// Returns the masters or the context specified by `--master` and `--context`, or otherwise by environment variables.
@@ -51,13 +51,13 @@ pub fn choose(
     masters: &[String],
     context: Option<&str>,
     environment: &BTreeMap<String, String>,
-) -> Result<Target, Failure> {
+) -> Result<ConnectionTarget, Failure> {
     let given: Vec<String> = masters.iter().filter(|text| !text.is_empty()).cloned().collect();
     let path = contexts::path(environment);
     let (addresses, known) = if given.is_empty() {
         match contexts::load(&path)?.get(context)? {
             Some(context) => (parse(&context.masters)?, context.clone()),
-            None => (vec![of_this_machine(Path::new(SOCKETS))], Context::default()),
+            None => (vec![of_this_machine(Path::new(SOCKETS))], ClusterContext::default()),
         }
     } else {
         let addresses = parse(&given)?;
@@ -66,16 +66,19 @@ pub fn choose(
         (addresses, known.unwrap_or_default())
     };
     let access = if addresses.iter().all(|address| is_socket(address)) {
-        Access::default()
+        ClientCredentials::default()
     } else {
         access(&known, environment)?
     };
-    Ok(Target { addresses, access })
+    Ok(ConnectionTarget { addresses, access })
 }
 
 /// A master on this machine.
-pub fn this_machine() -> Target {
-    Target { addresses: vec![of_this_machine(Path::new(SOCKETS))], access: Access::default() }
+pub fn this_machine() -> ConnectionTarget {
+    ConnectionTarget {
+        addresses: vec![of_this_machine(Path::new(SOCKETS))],
+        access: ClientCredentials::default(),
+    }
 }
 
 /// # Errors
@@ -95,14 +98,17 @@ fn of_this_machine(folder: &Path) -> String {
     usable.map_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"), |path| format!("unix:{}", path.display()))
 }
 
-fn access(known: &Context, environment: &BTreeMap<String, String>) -> Result<Access, Failure> {
+fn access(
+    known: &ClusterContext,
+    environment: &BTreeMap<String, String>,
+) -> Result<ClientCredentials, Failure> {
     let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty()).cloned();
     let pin = variable(PIN).or_else(|| known.pin.clone());
     let stored = known.token.clone().filter(|_| pin == known.pin);
     let token = variable(TOKEN).or(stored);
     let Some(pin) = pin else {
         return match token {
-            None => Ok(Access::default()),
+            None => Ok(ClientCredentials::default()),
             Some(_) => Err(Failure::Usage(format!(
                 "a token is set without a cluster pin, so it would be sent unencrypted\n\
                  next: also set {PIN}; skein context ls -o json shows the pin on a machine where you are logged \
@@ -113,14 +119,14 @@ fn access(known: &Context, environment: &BTreeMap<String, String>) -> Result<Acc
     let pin =
         pin.trim().parse::<Digest>().map_err(|error| Failure::Usage(format!("cluster pin: {error}")))?;
     let token = token.map(|text| api_token(&text)).transpose()?;
-    Access::encrypted(pin, token.as_ref()).map_err(Failure::Failed)
+    ClientCredentials::encrypted(pin, token.as_ref()).map_err(Failure::Failed)
 }
 
 fn api_token(text: &str) -> Result<TokenText, Failure> {
     let token = text
         .parse::<TokenText>()
         .map_err(|error| Failure::Usage(format!("token from {TOKEN} or skein login: {error}")))?;
-    if token.purpose == Purpose::Api {
+    if token.purpose == TokenPurpose::Api {
         return Ok(token);
     }
     Err(Failure::Usage(format!(
@@ -135,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_option_wins_over_a_variable() {
+    fn flags_override_environment_variables() {
         let variables = |names: &[&str]| -> BTreeMap<String, String> {
             names.iter().map(|name| ((*name).to_owned(), format!("{name}1,b"))).collect()
         };
@@ -161,10 +167,10 @@ mod tests {
     }
 
     #[test]
-    fn the_login_belongs_to_the_masters() {
+    fn credentials_are_selected_by_master_address() {
         let folder = tempfile::tempdir().unwrap();
         let (pin, other) = ("07".repeat(32), "08".repeat(32));
-        let token = TokenText::generate(Purpose::Api, Digest([7; 32])).to_string();
+        let token = TokenText::generate(TokenPurpose::Api, Digest([7; 32])).to_string();
         let text = format!(
             "current = \"old\"\n[contexts.old]\nmasters = [\"o1:7070\"]\n\
              [contexts.new]\nmasters = [\"n1:7070\", \"n2:7070\"]\npin = \"{pin}\"\ntoken = \"{token}\"\n"

@@ -5,7 +5,7 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use rustix::io::Errno;
-use skein_output::{self as output, Format, Row, text};
+use skein_output::{self as output, OutputFormat, TableRow, text};
 use tokio::{io::Interest, net::unix::pipe};
 
 pub struct Terminal {
@@ -58,7 +58,7 @@ impl Terminal {
     ///
     /// # Errors
     /// When standard output is closed or full.
-    pub fn print_list<T: Row>(&self, items: &[T], format: Format) -> io::Result<()> {
+    pub fn print_list<T: TableRow>(&self, items: &[T], format: OutputFormat) -> io::Result<()> {
         self.print(&output::render(items, format, text::now(), self.width.filter(|_| self.out_is_terminal)))
     }
 
@@ -76,17 +76,17 @@ impl Terminal {
     /// Writes progress and hints, unless `quiet` is set. A closed standard error is ignored.
     pub fn note(&self, text: &str) {
         if !self.quiet {
-            self.say(text);
+            self.print_stderr(text);
         }
     }
 
     /// Writes a failure or a warning.
-    pub fn say(&self, text: &str) {
-        self.say_raw(&format!("{text}\n"));
+    pub fn print_stderr(&self, text: &str) {
+        self.print_stderr_raw(&format!("{text}\n"));
     }
 
     /// Writes text to standard error unchanged.
-    pub fn say_raw(&self, text: &str) {
+    pub fn print_stderr_raw(&self, text: &str) {
         let _ = io::stderr().write_all(text.as_bytes());
     }
 }

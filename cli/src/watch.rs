@@ -18,8 +18,8 @@ use tonic_types::StatusExt as _;
 use crate::{
     api,
     connection::Connection,
-    failure::{Attempt, Failure},
-    masters::{Masters, Repeat, Search},
+    failure::{FailedMasterAttempt, Failure},
+    masters::{FailoverClient, RequestRetry, RetrySafety},
 };
 
 /// One message of any kind of watch.
@@ -34,7 +34,7 @@ pub enum WatchMessage<T> {
 }
 
 /// The kind of object that a watch follows.
-pub trait Subject {
+pub trait WatchSubject {
     type Item;
     type Message;
     fn open(
@@ -47,7 +47,7 @@ pub trait Subject {
 
 /// A change that a watch delivers.
 #[derive(Debug, PartialEq, Eq)]
-pub enum News<T> {
+pub enum WatchUpdate<T> {
     /// A complete snapshot, which replaces everything received before.
     All(Vec<T>),
     /// An object in its new state.
@@ -56,20 +56,20 @@ pub enum News<T> {
     Gone(T),
 }
 
-pub struct Watch<'a, S: Subject> {
-    masters: &'a Masters,
+pub struct ResumableWatch<'a, S: WatchSubject> {
+    masters: &'a FailoverClient,
     subject: S,
     stream: Option<Streaming<S::Message>>,
     /// The last revision that was delivered; 0 before the first one.
     revision: u64,
     snapshot: Vec<S::Item>,
-    ready: VecDeque<News<S::Item>>,
-    search: Option<Search<'a>>,
+    ready: VecDeque<WatchUpdate<S::Item>>,
+    search: Option<RequestRetry<'a>>,
     address: String,
 }
 
-impl<'a, S: Subject> Watch<'a, S> {
-    pub fn new(masters: &'a Masters, subject: S) -> Self {
+impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
+    pub fn new(masters: &'a FailoverClient, subject: S) -> Self {
         Self {
             masters,
             subject,
@@ -86,7 +86,7 @@ impl<'a, S: Subject> Watch<'a, S> {
     ///
     /// # Errors
     /// When the cluster rejects the watch, or no master is reachable within the timeout.
-    pub async fn next(&mut self) -> Result<News<S::Item>, Failure> {
+    pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
         loop {
             if let Some(news) = self.ready.pop_front() {
                 return Ok(news);
@@ -119,7 +119,7 @@ impl<'a, S: Subject> Watch<'a, S> {
     ///
     /// # Errors
     /// As [`Self::next`].
-    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<News<S::Item>>, Failure> {
+    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<WatchUpdate<S::Item>>, Failure> {
         timeout_at(deadline, self.next()).await.ok().transpose()
     }
 
@@ -155,16 +155,22 @@ impl<'a, S: Subject> Watch<'a, S> {
             | Code::Unauthenticated
             | Code::Unimplemented => Err(Failure::Refused(status.clone().into())),
             _ => {
-                self.masters.move_on();
-                self.wait(Attempt { address: self.address.clone(), reason: status.message().to_owned() })
-                    .await
+                self.masters.fail_over();
+                self.wait(FailedMasterAttempt {
+                    address: self.address.clone(),
+                    reason: status.message().to_owned(),
+                })
+                .await
             }
         }
     }
 
-    async fn wait(&mut self, attempt: Attempt) -> Result<(), Failure> {
+    async fn wait(&mut self, attempt: FailedMasterAttempt) -> Result<(), Failure> {
         let masters = self.masters;
-        self.search.get_or_insert_with(|| Search::begin(masters, Repeat::Read)).pause(attempt, None).await
+        self.search
+            .get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read))
+            .pause(attempt, None)
+            .await
     }
 
     fn take(&mut self, message: WatchMessage<S::Item>) {
@@ -173,14 +179,15 @@ impl<'a, S: Subject> Watch<'a, S> {
             WatchMessage::Synced(revision) => {
                 // Only a watch that starts from the beginning delivers a snapshot.
                 if self.revision == 0 {
-                    self.ready.push_back(News::All(std::mem::take(&mut self.snapshot)));
+                    self.ready.push_back(WatchUpdate::All(std::mem::take(&mut self.snapshot)));
                 }
                 self.revision = self.revision.max(revision);
             }
             WatchMessage::Changes(revision, _) if revision <= self.revision => {}
             WatchMessage::Changes(revision, changes) => {
                 self.revision = revision;
-                let news = |(gone, item)| if gone { News::Gone(item) } else { News::Changed(item) };
+                let news =
+                    |(gone, item)| if gone { WatchUpdate::Gone(item) } else { WatchUpdate::Changed(item) };
                 self.ready.extend(changes.into_iter().map(news));
             }
             WatchMessage::Bookmark(revision) => self.revision = self.revision.max(revision),
@@ -194,21 +201,21 @@ fn is_gone(change: i32) -> bool {
 }
 
 /// All services.
-pub struct Services;
+pub struct ServicesSubject;
 /// Instances, filtered by service and by node. An empty filter matches all.
 #[derive(Debug, Clone, Default)]
-pub struct Instances {
+pub struct InstancesSubject {
     pub service: String,
     pub node: String,
 }
 /// All nodes.
-pub struct Nodes;
+pub struct NodesSubject;
 /// Events about a subject. Empty means all.
-pub struct Events {
+pub struct EventsSubject {
     pub subject: String,
 }
 
-impl Subject for Services {
+impl WatchSubject for ServicesSubject {
     type Item = Service;
     type Message = v1::WatchServicesResponse;
 
@@ -236,7 +243,7 @@ impl Subject for Services {
     }
 }
 
-impl Subject for Instances {
+impl WatchSubject for InstancesSubject {
     type Item = Instance;
     type Message = v1::WatchInstancesResponse;
 
@@ -265,7 +272,7 @@ impl Subject for Instances {
     }
 }
 
-impl Subject for Nodes {
+impl WatchSubject for NodesSubject {
     type Item = Node;
     type Message = v1::WatchNodesResponse;
 
@@ -292,7 +299,7 @@ impl Subject for Nodes {
     }
 }
 
-impl Subject for Events {
+impl WatchSubject for EventsSubject {
     type Item = Event;
     type Message = v1::WatchEventsResponse;
 

@@ -12,8 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::service::{Mode, MountKind, Publish, ServiceSpec};
-use skein_compose::{Input, Source, Stack, StackService, read};
+use skein_common::service::{MountKind, PortPublishing, ServiceMode, ServiceSpec};
+use skein_compose::{ComposeInput, ComposeSource, Stack, StackService, read};
 
 fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus")
@@ -38,14 +38,14 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-fn told(path: &Path) -> String {
+fn render_result(path: &Path) -> String {
     let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    let source = Source {
+    let source = ComposeSource {
         name: format!("{name}.yaml"),
         text: std::fs::read_to_string(path).expect("a readable file"),
     };
     let environment = BTreeMap::from([("DB_ROOT_PASSWORD".to_owned(), "root".to_owned())]);
-    let input = Input {
+    let input = ComposeInput {
         files: &[source],
         folder: Path::new("/srv"),
         stack: Some(&name),
@@ -67,10 +67,10 @@ fn told(path: &Path) -> String {
 fn describe(stack: &Stack, text: &mut String) {
     for StackService { spec, .. } in &stack.services {
         let mode = match spec.mode {
-            Mode::Replicated { replicas } => format!("x{replicas}"),
-            Mode::Global => "on every node".to_owned(),
-            Mode::Job { completions, .. } => format!("{completions} runs"),
-            Mode::GlobalJob => "once on every node".to_owned(),
+            ServiceMode::Replicated { replicas } => format!("x{replicas}"),
+            ServiceMode::Global => "on every node".to_owned(),
+            ServiceMode::Job { completions, .. } => format!("{completions} runs"),
+            ServiceMode::GlobalJob => "once on every node".to_owned(),
         };
         writeln!(text, "\n{} {mode} {}", spec.name, spec.container.image).expect("a string");
         for line in lines(spec) {
@@ -119,9 +119,9 @@ fn lines(spec: &ServiceSpec) -> Vec<String> {
     }
     for port in &spec.ports {
         let published = match port.publish {
-            Publish::Ingress { port: None } => "any".to_owned(),
-            Publish::Ingress { port: Some(port) } => port.to_string(),
-            Publish::Host { port } => format!("{port} of the node"),
+            PortPublishing::Ingress { port: None } => "any".to_owned(),
+            PortPublishing::Ingress { port: Some(port) } => port.to_string(),
+            PortPublishing::Host { port } => format!("{port} of the node"),
         };
         add("port", format!("{published} -> {}/{}", port.container_port, port.protocol));
     }
@@ -166,11 +166,11 @@ fn placement(spec: &ServiceSpec) -> String {
 }
 
 #[test]
-fn what_is_made_of_them() {
+fn corpus_matches_the_snapshots() {
     let (mut wrong, files) = (String::new(), files());
     assert!(files.len() >= 12, "{}", files.len());
     for path in files {
-        let (told, agreed) = (told(&path), path.with_extension("txt"));
+        let (told, agreed) = (render_result(&path), path.with_extension("txt"));
         if std::env::var_os("BLESS").is_some() {
             std::fs::write(&agreed, &told).expect("a writable source tree");
         }
@@ -183,7 +183,7 @@ fn what_is_made_of_them() {
 
 /// The example files cause no errors or warnings.
 #[test]
-fn the_examples_are_right() {
+fn examples_parse_without_warnings() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     let text = |name: &String| std::fs::read_to_string(folder.join(name)).expect("a readable file");
     let entries = std::fs::read_dir(&folder).expect("the examples");
@@ -197,8 +197,8 @@ fn the_examples_are_right() {
         parts(&["configs/compose.yaml"]),
     ];
     for names in alone.chain(others) {
-        let source = |name: &String| Source { name: name.clone(), text: text(name) };
-        let input = Input {
+        let source = |name: &String| ComposeSource { name: name.clone(), text: text(name) };
+        let input = ComposeInput {
             files: &names.iter().map(source).collect::<Vec<_>>(),
             folder: &folder,
             stack: Some("example"),
@@ -215,9 +215,9 @@ fn the_examples_are_right() {
 
 /// Only the file that tests rejections is rejected.
 #[test]
-fn what_is_refused() {
+fn only_the_invalid_corpus_file_is_rejected() {
     for path in files() {
-        let told = told(&path);
+        let told = render_result(&path);
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let is_refused = !told.lines().any(|line| line.starts_with(&format!("{name}_")));
         assert_eq!(is_refused, name.ends_with("refused"), "{told}");

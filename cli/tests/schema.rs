@@ -11,7 +11,7 @@ use std::{
 };
 
 use serde_json::{Map, Value, json};
-use skein_compose::{Input, Source, read};
+use skein_compose::{ComposeInput, ComposeSource, read};
 
 /// A schema, from which example values are generated: one for each nested key and for each syntax.
 struct Schema(Value);
@@ -57,9 +57,9 @@ impl Schema {
 }
 
 /// Returns the path and message of each diagnostic for a file.
-fn said(file: &Value) -> Vec<String> {
-    let input = Input {
-        files: &[Source { name: "f".to_owned(), text: file.to_string() }],
+fn diagnostics_for(file: &Value) -> Vec<String> {
+    let input = ComposeInput {
+        files: &[ComposeSource { name: "f".to_owned(), text: file.to_string() }],
         folder: Path::new("/srv"),
         stack: Some("s"),
         environment: &BTreeMap::new(),
@@ -91,7 +91,8 @@ fn check(name: &str, least: usize) {
     let schema = Schema(serde_json::from_str(&text).expect("a schema is JSON"));
     let examples = schema.examples(&schema.0);
     assert!(examples.len() > least, "{} examples", examples.len());
-    let findings: BTreeSet<String> = examples.iter().flat_map(|example| said(&whole(example))).collect();
+    let findings: BTreeSet<String> =
+        examples.iter().flat_map(|example| diagnostics_for(&whole(example))).collect();
     let unknown: Vec<&String> = findings.iter().filter(|finding| finding.contains("unknown key")).collect();
     assert!(unknown.is_empty(), "{unknown:#?}");
 }

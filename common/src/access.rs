@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_users_are_named_by_field() {
+    fn invalid_users_are_reported_by_field() {
         let fields = |user: &User| user.violations().0.into_iter().map(|one| one.field).collect::<Vec<_>>();
         assert!(fields(&user(Role::Deployer, &["shop"])).is_empty());
         assert_eq!(fields(&user(Role::Deployer, &[])), ["user.stacks"]);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_read_as_they_are_written() {
+    fn digests_round_trip() {
         let digest = Digest(std::array::from_fn(|at| u8::try_from(at * 7 % 256).unwrap()));
         assert_eq!(digest.to_string().parse(), Ok(digest));
         assert_eq!(digest.short(), "00070e151c23");

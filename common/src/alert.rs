@@ -35,9 +35,9 @@ pub struct AlertConfig {
     pub disabled: Vec<String>,
     /// A rule with the name of a default rule replaces it.
     pub rules: Vec<AlertRule>,
-    pub route: Route,
-    pub receivers: Vec<Receiver>,
-    pub inhibit: Vec<Inhibition>,
+    pub route: AlertRouteSpec,
+    pub receivers: Vec<AlertReceiverSpec>,
+    pub inhibit: Vec<InhibitionRule>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct AlertRule {
 /// Selects the receiver of an alert. The first matching child route is used, or this route if no child matches.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Route {
+pub struct AlertRouteSpec {
     /// For example `severity="critical"` or `team=~"web|db"`. All must match. The root route has none.
     pub matchers: Vec<String>,
     /// Empty = inherited from the parent route.
@@ -73,10 +73,10 @@ pub struct Route {
     pub repeat_interval: Option<Duration>,
     /// The following sibling routes are tried as well (`continue` in Alertmanager).
     pub goes_on: bool,
-    pub routes: Vec<Route>,
+    pub routes: Vec<AlertRouteSpec>,
 }
 
-impl Route {
+impl AlertRouteSpec {
     pub const GROUP_WAIT: Duration = Duration::from_secs(30);
     pub const GROUP_INTERVAL: Duration = Duration::from_mins(5);
     pub const REPEAT_INTERVAL: Duration = Duration::from_hours(4);
@@ -84,7 +84,7 @@ impl Route {
 
 /// A destination of notifications.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receiver {
+pub struct AlertReceiverSpec {
     pub name: String,
     pub kind: ReceiverKind,
     /// Also notify when an alert is resolved.
@@ -94,7 +94,7 @@ pub struct Receiver {
     pub timeout: Option<Duration>,
 }
 
-impl Receiver {
+impl AlertReceiverSpec {
     pub const TIMEOUT: Duration = Duration::from_secs(10);
 }
 
@@ -144,7 +144,7 @@ pub enum EmailSecurity {
 /// While a source alert fires, no notification is sent for target alerts with the same values of the `equal` labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Inhibition {
+pub struct InhibitionRule {
     pub source: Vec<String>,
     pub target: Vec<String>,
     pub equal: Vec<String>,

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn parses_durations() {
         for (text, millis) in [
             ("1m30s", 90_000),
             ("1.5h", 5_400_000),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn parses_sizes() {
         for (text, bytes) in [
             ("512M", 512 << 20),
             ("512mb", 512 << 20),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn parts() {
+    fn parses_ratios_as_permille() {
         for (text, permille) in [
             ("0", Some(0)),
             ("0.25", Some(250)),
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn processors() {
+    fn parses_cpu_counts() {
         for (text, millis) in [
             ("0.5", 500),
             ("2", 2000),

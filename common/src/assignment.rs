@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     InstanceId, ServiceId,
-    instance::{Desired, PortBinding, Readiness, Restarts},
+    instance::{DesiredState, PortBinding, ReadinessCounter, ReportedRestarts},
     placement::DeviceShare,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
@@ -24,7 +24,7 @@ pub struct Assignment {
     /// Number of the replica; 0 for a global service.
     pub slot: u32,
     pub generation: Generation,
-    pub desired: Desired,
+    pub desired: DesiredState,
     pub container: ContainerSpec,
     pub resources: ResourceRequirements,
     pub restart: RestartPolicy,
@@ -47,8 +47,8 @@ pub struct Assignment {
 pub struct ReportedFacts {
     /// The attempt has been Ready.
     pub was_ready: bool,
-    pub readiness: Readiness,
-    pub restarts: Restarts,
+    pub readiness: ReadinessCounter,
+    pub restarts: ReportedRestarts,
 }
 
 /// A message from the leader to an agent: all assignments, or only the changes.

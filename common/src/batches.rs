@@ -28,7 +28,7 @@ mod tests {
     use super::by_size;
 
     #[test]
-    fn groups_are_as_large_as_they_may_be_and_keep_the_order() {
+    fn batches_are_maximal_and_preserve_order() {
         for (sizes, expected) in [
             (vec![], vec![]),
             (vec![3, 7, 1], vec![vec![3, 7], vec![1]]),

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_hold_their_addresses_and_no_others() {
+    fn ranges_contain_exactly_their_addresses() {
         for (range, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.0"),
             ("0.0.0.0/0", "255.0.0.1", "::1"),

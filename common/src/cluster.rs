@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::config::{
     ClusterConfig, MAX_MIN_GAIN_PERCENT, MIN_REBALANCE_INTERVAL, MonitoringConfig, NetworkingConfig,
-    RebalanceConfig, SchedulingConfig, ScoreWeights, Weight,
+    RebalanceConfig, SchedulingConfig, ScoreWeight, ScoreWeights,
 };
 pub use self::rebalance::{RebalanceGoal, RebalanceRun};
 pub use self::volume_backups::VolumeBackupConfig;

@@ -29,7 +29,7 @@ pub struct ConfigSpec {
     pub name: String,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    pub content: Content,
+    pub content: ConfigBytes,
 }
 
 /// A config as it is stored.
@@ -160,58 +160,58 @@ fn wrong_name(name: &str) -> Option<String> {
 
 /// Immutable bytes. Clones share them.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Content(Arc<Vec<u8>>);
+pub struct ConfigBytes(Arc<Vec<u8>>);
 
-impl From<Vec<u8>> for Content {
+impl From<Vec<u8>> for ConfigBytes {
     fn from(bytes: Vec<u8>) -> Self {
         Self(Arc::new(bytes))
     }
 }
 
-impl std::ops::Deref for Content {
+impl std::ops::Deref for ConfigBytes {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for ConfigBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.len())
     }
 }
 
-impl Serialize for Content {
+impl Serialize for ConfigBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Content {
+impl<'de> Deserialize<'de> for ConfigBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_byte_buf(Bytes)
+        deserializer.deserialize_byte_buf(ContentVisitor)
     }
 }
 
-struct Bytes;
+struct ContentVisitor;
 
-impl<'de> de::Visitor<'de> for Bytes {
-    type Value = Content;
+impl<'de> de::Visitor<'de> for ContentVisitor {
+    type Value = ConfigBytes;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("bytes")
     }
 
-    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Content, E> {
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<ConfigBytes, E> {
         Ok(bytes.to_vec().into())
     }
 
-    fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Content, E> {
+    fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<ConfigBytes, E> {
         Ok(bytes.into())
     }
 
     /// Text formats write bytes as a sequence of numbers.
-    fn visit_seq<A: de::SeqAccess<'de>>(self, mut seq: A) -> Result<Content, A::Error> {
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut seq: A) -> Result<ConfigBytes, A::Error> {
         let mut bytes = Vec::new();
         while let Some(byte) = seq.next_element()? {
             bytes.push(byte);
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_named_by_field() {
+    fn violations_are_reported_by_field() {
         let spec = |name: &str, size| ConfigSpec {
             name: name.to_owned(),
             labels: BTreeMap::new(),

@@ -28,7 +28,7 @@ pub const MANAGER: &str = "manager";
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Constraint {
     pub key: ConstraintKey,
-    pub test: Test,
+    pub test: ConstraintTest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -47,28 +47,28 @@ pub enum ConstraintKey {
 
 /// The condition that the value must meet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Test {
-    Equal(Operand),
-    NotEqual(Operand),
-    In(Vec<Operand>),
-    NotIn(Vec<Operand>),
+pub enum ConstraintTest {
+    Equal(ConstraintOperand),
+    NotEqual(ConstraintOperand),
+    In(Vec<ConstraintOperand>),
+    NotIn(Vec<ConstraintOperand>),
     Exists,
     NotExists,
     /// Matches anywhere in the value unless it is anchored.
-    Regex(Pattern),
-    Compare(Comparison, Number),
+    Regex(ConstraintPattern),
+    Compare(ComparisonOp, NumberLiteral),
     Version(VersionRange),
 }
 
 /// A string, or a network if the key is an address.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Operand {
+pub enum ConstraintOperand {
     Text(String),
     Network { address: IpAddr, prefix: u8 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Comparison {
+pub enum ComparisonOp {
     Less,
     LessOrEqual,
     Greater,
@@ -77,11 +77,11 @@ pub enum Comparison {
 
 /// A compiled regular expression. Two patterns are equal if their source strings are equal.
 #[derive(Debug, Clone)]
-pub struct Pattern(Arc<regex_lite::Regex>);
+pub struct ConstraintPattern(Arc<regex_lite::Regex>);
 
 /// A decimal number as the user wrote it. Two numbers are equal if their strings are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Number(String);
+pub struct NumberLiteral(String);
 
 /// The properties of a node that constraints can test.
 #[derive(Debug, Clone, Copy)]
@@ -121,26 +121,26 @@ impl Constraint {
     #[must_use]
     pub fn holds(&self, node: ConstraintSubject<'_>) -> bool {
         let actual = node.value(&self.key);
-        let is = |operand: &Operand| actual.is_some_and(|actual| operand.is(actual, &self.key));
+        let is = |operand: &ConstraintOperand| actual.is_some_and(|actual| operand.is(actual, &self.key));
         match &self.test {
-            Test::Equal(operand) => is(operand),
-            Test::NotEqual(operand) => !is(operand),
-            Test::In(operands) => operands.iter().any(is),
-            Test::NotIn(operands) => !operands.iter().any(is),
-            Test::Exists => actual.is_some(),
-            Test::NotExists => actual.is_none(),
-            Test::Regex(pattern) => actual.is_some_and(|actual| pattern.0.is_match(actual)),
-            Test::Compare(comparison, number) => {
+            ConstraintTest::Equal(operand) => is(operand),
+            ConstraintTest::NotEqual(operand) => !is(operand),
+            ConstraintTest::In(operands) => operands.iter().any(is),
+            ConstraintTest::NotIn(operands) => !operands.iter().any(is),
+            ConstraintTest::Exists => actual.is_some(),
+            ConstraintTest::NotExists => actual.is_none(),
+            ConstraintTest::Regex(pattern) => actual.is_some_and(|actual| pattern.0.is_match(actual)),
+            ConstraintTest::Compare(comparison, number) => {
                 actual.and_then(parse_number).is_some_and(|actual| comparison.holds(actual, number.value()))
             }
-            Test::Version(range) => {
+            ConstraintTest::Version(range) => {
                 actual.and_then(|text| text.parse().ok()).is_some_and(|version| range.contains(&version))
             }
         }
     }
 }
 
-impl Operand {
+impl ConstraintOperand {
     fn is(&self, actual: &str, key: &ConstraintKey) -> bool {
         match self {
             Self::Text(text) if *key == ConstraintKey::PlatformArch => architecture::is_same(text, actual),
@@ -172,13 +172,13 @@ fn parse_number(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-impl Number {
+impl NumberLiteral {
     fn value(&self) -> f64 {
         parse_number(&self.0).unwrap_or(f64::NAN)
     }
 }
 
-impl Comparison {
+impl ComparisonOp {
     fn holds(self, left: f64, right: f64) -> bool {
         match self {
             Self::Less => left < right,
@@ -189,15 +189,15 @@ impl Comparison {
     }
 }
 
-impl PartialEq for Pattern {
+impl PartialEq for ConstraintPattern {
     fn eq(&self, other: &Self) -> bool {
         self.0.as_str() == other.0.as_str()
     }
 }
 
-impl Eq for Pattern {}
+impl Eq for ConstraintPattern {}
 
-impl hash::Hash for Pattern {
+impl hash::Hash for ConstraintPattern {
     fn hash<H: hash::Hasher>(&self, state: &mut H) {
         self.0.as_str().hash(state);
     }
@@ -217,7 +217,7 @@ impl fmt::Display for ConstraintKey {
     }
 }
 
-impl fmt::Display for Operand {
+impl fmt::Display for ConstraintOperand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
@@ -226,7 +226,7 @@ impl fmt::Display for Operand {
     }
 }
 
-impl fmt::Display for Comparison {
+impl fmt::Display for ComparisonOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Less => "<",
@@ -239,21 +239,21 @@ impl fmt::Display for Comparison {
 
 impl fmt::Display for Constraint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |operands: &[Operand]| {
+        let list = |operands: &[ConstraintOperand]| {
             let operands: Vec<_> = operands.iter().map(ToString::to_string).collect();
             format!("({})", operands.join(", "))
         };
         write!(f, "{} ", self.key)?;
         match &self.test {
-            Test::Equal(operand) => write!(f, "== {operand}"),
-            Test::NotEqual(operand) => write!(f, "!= {operand}"),
-            Test::In(operands) => write!(f, "in {}", list(operands)),
-            Test::NotIn(operands) => write!(f, "notin {}", list(operands)),
-            Test::Exists => f.write_str("exists"),
-            Test::NotExists => f.write_str("!exists"),
-            Test::Regex(pattern) => write!(f, "regex {}", pattern.0.as_str()),
-            Test::Compare(comparison, number) => write!(f, "{comparison} {}", number.0),
-            Test::Version(range) => write!(f, "version {range}"),
+            ConstraintTest::Equal(operand) => write!(f, "== {operand}"),
+            ConstraintTest::NotEqual(operand) => write!(f, "!= {operand}"),
+            ConstraintTest::In(operands) => write!(f, "in {}", list(operands)),
+            ConstraintTest::NotIn(operands) => write!(f, "notin {}", list(operands)),
+            ConstraintTest::Exists => f.write_str("exists"),
+            ConstraintTest::NotExists => f.write_str("!exists"),
+            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.0.as_str()),
+            ConstraintTest::Compare(comparison, number) => write!(f, "{comparison} {}", number.0),
+            ConstraintTest::Version(range) => write!(f, "version {range}"),
         }
     }
 }

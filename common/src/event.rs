@@ -16,10 +16,10 @@ pub struct Event {
     pub revision: Revision,
     /// The proposer's clock.
     pub at: Timestamp,
-    pub severity: Severity,
+    pub severity: EventSeverity,
     /// Short CamelCase name of the kind, stable for scripts: `NodeDown`, `InstanceRestarted`.
     pub reason: Cow<'static, str>,
-    pub subject: Subject,
+    pub subject: EventSubject,
     /// A sentence for the user.
     pub message: String,
     /// What caused the event: `user`, `planner`, `node n1`.
@@ -27,14 +27,14 @@ pub struct Event {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Severity {
+pub enum EventSeverity {
     Info,
     Warning,
 }
 
 /// The object that an event is about, with its name at that time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Subject {
+pub enum EventSubject {
     Cluster,
     Service { id: ServiceId, name: String },
     Instance { id: InstanceId, service: ServiceId, name: String },

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_refused() {
+    fn invalid_ids_are_rejected() {
         for text in ["", "0", "0000000000000", "000000000000i", "zzzzzzzzzzzzz", "ABCDEFGHJKMNP"] {
             assert_eq!(text.parse::<NodeId>(), Err(ParseIdError(text.to_owned())));
         }

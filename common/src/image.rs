@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_names_its_registry() {
+    fn registry_is_extracted_from_the_image_name() {
         for (image, name, secret) in [
             ("nginx:1.27", HUB, "registry.docker.io"),
             ("team/web@sha256:0123", HUB, "registry.docker.io"),

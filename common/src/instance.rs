@@ -1,6 +1,6 @@
 //! An instance: one placement of one slot of a service on one node.
 //!
-//! Invariant: only masters write `desired`, and only agents write `observed`. `Observed::clock` is monotonic, so
+//! Invariant: only masters write `desired`, and only agents write `observed`. `ObservedState::clock` is monotonic, so
 //! duplicate and reordered reports are harmless (SwarmKit's task model).
 
 mod history;
@@ -15,7 +15,7 @@ use crate::{
     service::{Generation, Protocol},
 };
 
-pub use self::history::{Author, History, MAX_TRANSITIONS, Transition};
+pub use self::history::{InstanceHistory, InstanceTransition, MAX_TRANSITIONS, TransitionAuthor};
 
 /// Which replica of its service an instance is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub enum Slot {
 
 /// The progress of one attempt. The variants are in the order in which an attempt passes through them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Phase {
+pub enum InstancePhase {
     /// No node has been chosen.
     Pending,
     /// A node has been chosen. The agent has not started the attempt yet, or is waiting for the backoff to expire.
@@ -54,28 +54,28 @@ pub enum Phase {
 
 /// A Lamport clock of one instance: attempt first, then phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Progress {
+pub struct AttemptProgress {
     /// The n-th container of the instance, from 1.
     pub attempt: u32,
-    pub phase: Phase,
+    pub phase: InstancePhase,
 }
 
 /// Counts how often a Ready attempt stopped serving or resumed. It grows within an attempt. Even: the instance serves.
 /// Odd: it does not serve at the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Readiness(pub u32);
+pub struct ReadinessCounter(pub u32);
 
 /// Restarts of one instance on its node, for its restart policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Restarts {
+pub struct ReportedRestarts {
     /// Since the instance was created.
     pub total: u32,
     /// Consecutive restarts without a long run between them. This sets the backoff.
     pub streak: u32,
     /// Restarts within the policy's window, when it has one.
     pub in_window: u32,
-    /// The most recent restarts in the window, oldest first; at most [`Restarts::KEPT`].
+    /// The most recent restarts in the window, oldest first; at most [`ReportedRestarts::KEPT`].
     pub recent: Vec<Timestamp>,
     /// End of the backoff before the current attempt, by the agent's clock.
     pub not_before: Timestamp,
@@ -89,13 +89,13 @@ pub struct Restarts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{from} cannot become {to}")]
 pub struct InvalidTransition {
-    pub from: Progress,
-    pub to: Progress,
+    pub from: AttemptProgress,
+    pub to: AttemptProgress,
 }
 
 /// The state that the masters request for an instance. The value never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Desired {
+pub enum DesiredState {
     Run,
     /// Stop the instance, but keep the record and the container for logs.
     Stop,
@@ -105,11 +105,11 @@ pub enum Desired {
 
 /// The last report of the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Observed {
-    pub progress: Progress,
+pub struct ObservedState {
+    pub progress: AttemptProgress,
     /// Whether a Ready attempt serves at the moment.
     #[serde(default)]
-    pub readiness: Readiness,
+    pub readiness: ReadinessCounter,
     /// Time of the observation, by the agent's clock.
     pub at: Timestamp,
     /// Docker's id of the attempt's container; empty when there is none.
@@ -120,7 +120,7 @@ pub struct Observed {
     pub message: String,
     /// The counts for the restart policy. The masters return them to an agent that lost its data.
     #[serde(default)]
-    pub restarts: Restarts,
+    pub restarts: ReportedRestarts,
     /// Ports that the image exposes and the spec does not list, as bound by the engine. They belong to the current
     /// attempt's container, or to the previous one until a new container exists.
     #[serde(default)]
@@ -135,12 +135,12 @@ pub struct Observed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceReport {
     pub instance: InstanceId,
-    pub news: News,
+    pub news: ReportedStatus,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum News {
-    Observed(Observed),
+pub enum ReportedStatus {
+    Observed(ObservedState),
     /// Nothing of the instance is left on the node.
     Gone,
 }
@@ -170,8 +170,8 @@ pub struct Instance {
     /// The node's generic resources that are allocated to the instance.
     #[serde(default)]
     pub devices: Vec<DeviceShare>,
-    pub desired: Desired,
-    pub observed: Observed,
+    pub desired: DesiredState,
+    pub observed: ObservedState,
     /// The masters marked the instance as lost while its node was down. It may still be running there.
     pub lost: bool,
     /// Why no node was found, or why the instance was replaced; empty when there is no reason to report.
@@ -192,7 +192,7 @@ pub struct Instance {
     pub ready_since: Option<Timestamp>,
     /// The history of the instance.
     #[serde(default)]
-    pub history: History,
+    pub history: InstanceHistory,
     /// Revision of the last failed attempt; zero = none has failed.
     #[serde(default)]
     pub failed_revision: Revision,
@@ -201,7 +201,7 @@ pub struct Instance {
     pub modified_revision: Revision,
 }
 
-impl Phase {
+impl InstancePhase {
     /// In the order in which an attempt passes through them.
     pub const ALL: [Self; 12] = [
         Self::Pending,
@@ -231,9 +231,9 @@ impl Phase {
     }
 }
 
-impl Progress {
+impl AttemptProgress {
     /// The first state of every instance.
-    pub const FIRST: Self = Self { attempt: 1, phase: Phase::Pending };
+    pub const FIRST: Self = Self { attempt: 1, phase: InstancePhase::Pending };
 
     /// The later of two states of one instance.
     ///
@@ -244,7 +244,7 @@ impl Progress {
     }
 }
 
-impl Readiness {
+impl ReadinessCounter {
     #[must_use]
     pub const fn is_serving(self) -> bool {
         self.0.is_multiple_of(2)
@@ -263,7 +263,7 @@ impl Readiness {
     }
 }
 
-impl Restarts {
+impl ReportedRestarts {
     /// Maximum number of restart times that are sent. Further restarts within a window are only counted.
     pub const KEPT: usize = 16;
 
@@ -279,24 +279,24 @@ const fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-impl Observed {
+impl ObservedState {
     /// The observation of an instance that has not been reported yet.
     #[must_use]
     pub fn first(at: Timestamp) -> Self {
-        Self::of(Progress::FIRST, at)
+        Self::of(AttemptProgress::FIRST, at)
     }
 
     /// An observation without further details.
     #[must_use]
-    pub fn of(progress: Progress, at: Timestamp) -> Self {
+    pub fn of(progress: AttemptProgress, at: Timestamp) -> Self {
         Self {
             progress,
-            readiness: Readiness::default(),
+            readiness: ReadinessCounter::default(),
             at,
             container_id: String::new(),
             exit_code: None,
             message: String::new(),
-            restarts: Restarts::default(),
+            restarts: ReportedRestarts::default(),
             exposed: Vec::new(),
             warns: false,
         }
@@ -305,7 +305,7 @@ impl Observed {
     /// Whether the instance may receive traffic.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.progress.phase == Phase::Ready && self.readiness.is_serving()
+        self.progress.phase == InstancePhase::Ready && self.readiness.is_serving()
     }
 
     /// Failed attempts before the current one. An interrupted attempt is not a failure.
@@ -316,7 +316,7 @@ impl Observed {
 
     /// Orders two reports on one instance.
     #[must_use]
-    pub const fn clock(&self) -> (Progress, Readiness) {
+    pub const fn clock(&self) -> (AttemptProgress, ReadinessCounter) {
         (self.progress, self.readiness)
     }
 }
@@ -337,13 +337,13 @@ impl Instance {
     /// Whether it holds its slot: it should run, has not terminated, and was not written off with a lost node.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.desired == Desired::Run && !self.observed.progress.phase.is_terminal() && !self.lost
+        self.desired == DesiredState::Run && !self.observed.progress.phase.is_terminal() && !self.lost
     }
 
     /// Whether it terminated although it should be running.
     #[must_use]
     pub const fn has_failed(&self) -> bool {
-        matches!(self.observed.progress.phase, Phase::Failed | Phase::Rejected)
+        matches!(self.observed.progress.phase, InstancePhase::Failed | InstancePhase::Rejected)
     }
 
     /// The node whose resources it uses. `None` if it is not placed, or is known to have terminated.
@@ -353,13 +353,13 @@ impl Instance {
     }
 }
 
-impl fmt::Display for Phase {
+impl fmt::Display for InstancePhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for AttemptProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "attempt {} {}", self.attempt, self.phase)
     }

@@ -12,7 +12,7 @@ mod latencies;
 
 use std::{collections::BTreeMap, ops::AddAssign, time::Duration};
 
-pub use self::latencies::{BUCKETS, Latencies, bucket_of, bucket_start};
+pub use self::latencies::{BUCKETS, LatencyHistogram, bucket_of, bucket_start};
 use crate::{InstanceId, NodeId, ServiceId, Timestamp, service::Protocol};
 
 /// The activity of a node's balancer since its last report.
@@ -57,18 +57,18 @@ pub struct InstanceLoad {
     /// Requests in flight; in mode tcp, open connections.
     pub in_flight: u32,
     /// Set while the node sends no requests to the instance.
-    pub out: Option<Out>,
-    pub counts: Counts,
+    pub out: Option<EjectionStatus>,
+    pub counts: RequestCounts,
 }
 
 /// The events of an interval.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Counts {
+pub struct RequestCounts {
     /// Attempts sent to the instance, including those that did not reach it.
     pub tries: u64,
     /// Attempts for requests that had failed on another instance.
     pub retries: u64,
-    pub endings: Endings,
+    pub endings: ResultCounts,
     /// Bytes from and to clients: bodies of HTTP requests and responses, or all bytes of connections.
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -76,12 +76,12 @@ pub struct Counts {
     pub ejections: u64,
     /// Time from the choice of the instance to the head of its response (mode tcp: to the connection). Only attempts
     /// with a response count.
-    pub latencies: Latencies,
+    pub latencies: LatencyHistogram,
 }
 
 /// Results of attempts. In mode tcp, a connection counts as `ok`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Endings {
+pub struct ResultCounts {
     /// Status below 400.
     pub ok: u64,
     /// 4xx.
@@ -100,15 +100,15 @@ pub struct Endings {
 
 /// Why a node sends no requests to an instance, and for how long after the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Out {
-    pub cause: OutCause,
+pub struct EjectionStatus {
+    pub cause: EjectionCause,
     /// Zero = until a health check succeeds.
     pub remaining: Duration,
 }
 
 /// Why the instance was ejected: the last of the consecutive failures, or the active health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OutCause {
+pub enum EjectionCause {
     ServerErrors,
     Unreachable,
     Late,
@@ -140,12 +140,12 @@ pub struct LoadSums {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct InstanceSum {
     pub in_flight: u32,
-    pub counts: Counts,
+    pub counts: RequestCounts,
     /// The nodes that send it no requests at the moment.
-    pub out: BTreeMap<NodeId, Out>,
+    pub out: BTreeMap<NodeId, EjectionStatus>,
 }
 
-impl Counts {
+impl RequestCounts {
     #[must_use]
     pub fn is_zero(&self) -> bool {
         *self == Self::default()
@@ -158,7 +158,7 @@ impl Counts {
         Self {
             tries: self.tries.saturating_sub(earlier.tries),
             retries: self.retries.saturating_sub(earlier.retries),
-            endings: Endings {
+            endings: ResultCounts {
                 ok: ends.ok.saturating_sub(before.ok),
                 client_errors: ends.client_errors.saturating_sub(before.client_errors),
                 server_errors: ends.server_errors.saturating_sub(before.server_errors),
@@ -175,7 +175,7 @@ impl Counts {
     }
 }
 
-impl Endings {
+impl ResultCounts {
     /// Failures that the instance caused. Without a retry, the client would have seen them as errors of the service.
     #[must_use]
     pub const fn failures(&self) -> u64 {
@@ -210,7 +210,7 @@ const fn add(sum: &mut u64, more: u64) {
     *sum = sum.saturating_add(more);
 }
 
-impl AddAssign<&Self> for Counts {
+impl AddAssign<&Self> for RequestCounts {
     fn add_assign(&mut self, other: &Self) {
         add(&mut self.tries, other.tries);
         add(&mut self.retries, other.retries);
@@ -222,7 +222,7 @@ impl AddAssign<&Self> for Counts {
     }
 }
 
-impl AddAssign for Endings {
+impl AddAssign for ResultCounts {
     fn add_assign(&mut self, other: Self) {
         add(&mut self.ok, other.ok);
         add(&mut self.client_errors, other.client_errors);
@@ -286,8 +286,8 @@ impl ServiceLoad {
 
     /// The counts of all instances together.
     #[must_use]
-    pub fn counts(&self) -> Counts {
-        let mut counts = Counts::default();
+    pub fn counts(&self) -> RequestCounts {
+        let mut counts = RequestCounts::default();
         self.instances.values().for_each(|sum| counts += &sum.counts);
         counts
     }
@@ -364,7 +364,7 @@ mod tests {
     use super::*;
 
     fn report(seconds: u64, tries: u64, retries: u64, in_flight: u32, waiting: u32) -> LoadReport {
-        let counts = Counts { tries, retries, ..Counts::default() };
+        let counts = RequestCounts { tries, retries, ..RequestCounts::default() };
         let instance = InstanceLoad { instance: InstanceId::from_random(1), in_flight, out: None, counts };
         LoadReport {
             at: Timestamp::from_unix_ms(seconds * 1_000),
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_both_protocols_is_two_and_adds_up() {
+    fn tcp_and_udp_load_are_separate_and_can_be_summed() {
         let mut both = report(2, 100, 0, 7, 9);
         both.ports.push(PortLoad { protocol: Protocol::Udp, ..both.ports[0].clone() });
         for (port, expected) in [(None, (14, 200, 18)), (Some((80, Protocol::Udp)), (7, 100, 9))] {
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_add_up_and_gauges_are_of_now() {
+    fn counts_are_summed_and_gauges_use_the_latest_report() {
         let (one, two, idle) = (report(2, 100, 10, 7, 9), report(2, 60, 0, 1, 2), LoadReport::default());
         let node = NodeId::from_random;
         let service = ServiceId::from_random(1);
@@ -410,7 +410,10 @@ mod tests {
         assert_eq!(sums.service(service), &sum);
         let other = ServiceId::from_random(2);
         assert_eq!(sums.service(other), &ServiceLoad::sum(other, None, nodes.clone()));
-        assert_eq!(ServiceLoad::sum(service, Some((81, Protocol::Tcp)), nodes).counts(), Counts::default());
+        assert_eq!(
+            ServiceLoad::sum(service, Some((81, Protocol::Tcp)), nodes).counts(),
+            RequestCounts::default()
+        );
         let nobody = ServiceLoad::sum(service, None, Vec::<(NodeId, Vec<&LoadReport>)>::new());
         assert_eq!((nobody.nodes, nobody.rate().to_bits()), (0, 0));
     }

@@ -11,15 +11,15 @@ mod selector;
 
 use std::{fmt, sync::Arc};
 
-pub use self::selector::{MatchOp, Matcher, NAME_LABEL, ParseSelectorError, Selector};
+pub use self::selector::{LabelMatcher, MatchOp, NAME_LABEL, ParseSelectorError, SeriesSelector};
 
 /// Sorted label names and values. Clones share them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Labels(Arc<[(String, String)]>);
+pub struct MetricLabels(Arc<[(String, String)]>);
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum MetricType {
     /// Only grows, or is reset to zero.
     Counter,
     Gauge,
@@ -28,7 +28,7 @@ pub enum Kind {
     Summary,
 }
 
-impl Kind {
+impl MetricType {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,7 +40,7 @@ impl Kind {
     }
 }
 
-impl Labels {
+impl MetricLabels {
     /// The value of a label.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -77,7 +77,7 @@ impl Labels {
 }
 
 /// If a name occurs more than once, its last value is used.
-impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Labels {
+impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for MetricLabels {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(labels: I) -> Self {
         let labels: std::collections::BTreeMap<String, String> =
             labels.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
@@ -85,21 +85,21 @@ impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Labels {
     }
 }
 
-impl<N: Into<String>, V: Into<String>, const LEN: usize> From<[(N, V); LEN]> for Labels {
+impl<N: Into<String>, V: Into<String>, const LEN: usize> From<[(N, V); LEN]> for MetricLabels {
     fn from(labels: [(N, V); LEN]) -> Self {
         labels.into_iter().collect()
     }
 }
 
 /// For example `{node="n1",service="web"}`; empty when there are no labels.
-impl fmt::Display for Labels {
+impl fmt::Display for MetricLabels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {
             return Ok(());
         }
         for (at, (name, value)) in self.iter().enumerate() {
             let before = if at == 0 { '{' } else { ',' };
-            write!(f, "{before}{name}=\"{}\"", exposition::Escaped(value))?;
+            write!(f, "{before}{name}=\"{}\"", exposition::EscapedLabelValue(value))?;
         }
         f.write_str("}")
     }
@@ -110,13 +110,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_sorted_and_each_is_there_once() {
-        let labels = Labels::from([("b", "1"), ("a", "x\"y"), ("b", "2")]);
+    fn labels_are_sorted_and_unique() {
+        let labels = MetricLabels::from([("b", "1"), ("a", "x\"y"), ("b", "2")]);
         assert_eq!(labels.to_string(), "{a=\"x\\\"y\",b=\"2\"}");
         assert_eq!((labels.get("b"), labels.get("c")), (Some("2"), None));
         assert_eq!(labels.with("c", "3").len(), 3);
         assert_eq!(labels.with("a", "z").get("a"), Some("z"));
-        assert_eq!(labels.without("a"), Labels::from([("b", "2")]));
-        assert_eq!(Labels::default().to_string(), "");
+        assert_eq!(labels.without("a"), MetricLabels::from([("b", "2")]));
+        assert_eq!(MetricLabels::default().to_string(), "");
     }
 }

@@ -15,7 +15,7 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How measurements are spread over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Sampling {
+pub enum SamplingMode {
     /// At the interval, with a small jitter, so that nodes do not measure at the same time.
     #[default]
     Periodic,
@@ -26,20 +26,20 @@ pub enum Sampling {
 
 /// The sampling intervals for an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Monitoring {
+pub struct SamplingSettings {
     pub interval: Duration,
-    pub sampling: Sampling,
+    pub sampling: SamplingMode,
     /// Services that override the interval.
     pub services: BTreeMap<ServiceId, Duration>,
 }
 
-impl Default for Monitoring {
+impl Default for SamplingSettings {
     fn default() -> Self {
-        Self { interval: DEFAULT_INTERVAL, sampling: Sampling::default(), services: BTreeMap::new() }
+        Self { interval: DEFAULT_INTERVAL, sampling: SamplingMode::default(), services: BTreeMap::new() }
     }
 }
 
-impl Monitoring {
+impl SamplingSettings {
     /// The interval for the containers of a service.
     #[must_use]
     pub fn interval_of(&self, service: ServiceId) -> Duration {
@@ -54,7 +54,7 @@ pub fn check_interval(field: &str, interval: Option<Duration>, found: &mut Viola
     }
 }
 
-impl fmt::Display for Sampling {
+impl fmt::Display for SamplingMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Periodic => "periodic",
@@ -67,7 +67,7 @@ impl fmt::Display for Sampling {
 #[error("{0:?}: use periodic or random")]
 pub struct ParseSamplingError(String);
 
-impl FromStr for Sampling {
+impl FromStr for SamplingMode {
     type Err = ParseSamplingError;
 
     fn from_str(text: &str) -> Result<Self, ParseSamplingError> {

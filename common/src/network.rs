@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_shows_ranges() {
+    fn ranges_are_parsed_and_displayed() {
         for (text, hosts) in [
             ("10.254.0.0/16", Some(65_534)),
             ("10.0.0.8/29", Some(6)),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_counted_around() {
+    fn host_numbers_wrap_around() {
         let network: Ipv4Network = "10.0.0.8/29".parse().unwrap();
         let hosts: Vec<_> = [0, 5, 6].map(|number| network.host(number).octets()[3]).to_vec();
         assert_eq!(hosts, [9, 14, 9]);

@@ -21,9 +21,9 @@ thread_local! {
 }
 
 /// Restores the previous setting, even after a panic.
-struct Before(Option<OldestReader>);
+struct RestoreReaderGuard(Option<OldestReader>);
 
-impl Drop for Before {
+impl Drop for RestoreReaderGuard {
     fn drop(&mut self) {
         READER.set(self.0);
     }
@@ -32,7 +32,7 @@ impl Drop for Before {
 /// Runs `encode`, omitting the default values that `reader` fills in automatically.
 #[must_use]
 pub fn without_defaults<T>(reader: OldestReader, encode: impl FnOnce() -> T) -> T {
-    let _before = Before(READER.replace(Some(reader)));
+    let _before = RestoreReaderGuard(READER.replace(Some(reader)));
     encode()
 }
 

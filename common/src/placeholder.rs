@@ -32,7 +32,7 @@ const NODE_LABELS: &str = ".Node.Labels";
 
 /// The names of one instance and of its node.
 #[derive(Debug, Clone, Copy)]
-pub struct Names<'a> {
+pub struct PlaceholderValues<'a> {
     pub node: &'a Node,
     pub service: ServiceId,
     pub spec: &'a ServiceSpec,
@@ -40,7 +40,7 @@ pub struct Names<'a> {
     pub slot: Slot,
 }
 
-impl Names<'_> {
+impl PlaceholderValues<'_> {
     fn value(&self, name: &str) -> Option<String> {
         let (service, node) = (&self.spec.name, &self.node.description);
         let slot = match self.slot {
@@ -107,11 +107,11 @@ impl Names<'_> {
 #[must_use]
 pub fn unknown(text: &str) -> Option<&str> {
     let ours = [".Node.", ".Service.", ".Task.", ".Instance."];
-    foreign(text).find(|name| ours.iter().any(|ours| name.starts_with(ours)))
+    unsupported_placeholders(text).find(|name| ours.iter().any(|ours| name.starts_with(ours)))
 }
 
 /// All placeholders that are not supported.
-pub fn foreign(text: &str) -> impl Iterator<Item = &str> {
+pub fn unsupported_placeholders(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     let names = std::iter::from_fn(move || {
         let (_, name, after) = next(rest)?;
@@ -192,12 +192,18 @@ mod tests {
         spec
     }
 
-    fn names<'a>(node: &'a Node, spec: &'a ServiceSpec, slot: Slot) -> Names<'a> {
-        Names { node, service: ServiceId::from_random(2), spec, instance: InstanceId::from_random(3), slot }
+    fn names<'a>(node: &'a Node, spec: &'a ServiceSpec, slot: Slot) -> PlaceholderValues<'a> {
+        PlaceholderValues {
+            node,
+            service: ServiceId::from_random(2),
+            spec,
+            instance: InstanceId::from_random(3),
+            slot,
+        }
     }
 
     #[test]
-    fn fills_what_it_knows() {
+    fn expands_known_placeholders() {
         let (node, spec) = (node(), spec());
         for (text, filled) in [
             ("", ""),
@@ -232,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_filled_where_swarm_fills_it() {
+    fn placeholders_are_expanded_in_the_same_fields_as_in_swarm() {
         let (node, mut spec) = (node(), spec());
         spec.container.hostname = "{{.Node.Hostname}}".to_owned();
         spec.container.environment = labels("WHO", "{{.Service.Name}}.{{.Task.Slot}}");
@@ -252,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_nobody_fills_in() {
+    fn reports_unsupported_placeholders() {
         for (text, ours, any) in [
             ("{{.Task.Slot}}", None, None),
             ("{{.State}} {{range}}", None, Some(".State")),
             ("{{.Node.Hostname}} {{.Node.Memory}}", Some(".Node.Memory"), Some(".Node.Memory")),
             ("{{env \"HOME\"}} {{.Node.Labels.zone}}", None, Some("env \"HOME\"")),
         ] {
-            assert_eq!((unknown(text), foreign(text).next()), (ours, any), "{text}");
+            assert_eq!((unknown(text), unsupported_placeholders(text).next()), (ours, any), "{text}");
         }
     }
 }

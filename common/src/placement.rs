@@ -36,7 +36,7 @@ pub struct PlacementPolicy {
     pub priority: u8,
     /// `None` = the strategy of the cluster.
     #[serde(skip_serializing_if = "is_left_out")]
-    pub strategy: Option<Strategy>,
+    pub strategy: Option<PlacementStrategy>,
     /// `None` = no bound.
     #[serde(skip_serializing_if = "is_left_out")]
     pub max_replicas_per_node: Option<u32>,
@@ -58,7 +58,7 @@ pub struct PlacementPolicy {
 
 /// Which node is chosen when several are suitable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub enum Strategy {
+pub enum PlacementStrategy {
     /// The node with the fewest instances of the service, then the one with the most free resources.
     #[default]
     Spread,
@@ -94,13 +94,13 @@ pub struct Affinity {
     /// Name of the other service. The service's own name refers to its own instances.
     pub service: String,
     pub key: TopologyKey,
-    pub direction: Direction,
+    pub direction: AffinityKind,
     /// `None` = required; 1 to 100 = preferred with this weight.
     pub weight: Option<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Direction {
+pub enum AffinityKind {
     /// In a domain where the other service has an instance.
     Near,
     /// In a domain where it has none. If required, the rule also applies to new instances of the other service.
@@ -127,7 +127,7 @@ impl PlacementPolicy {
     /// Whether instances placed under `self` can keep running under `other`, because the policies differ only in what
     /// matters for the choice of a node.
     #[must_use]
-    pub fn holds_like(&self, other: &Self) -> bool {
+    pub fn has_same_hard_rules(&self, other: &Self) -> bool {
         self.constraints == other.constraints
             && self.max_replicas_per_node == other.max_replicas_per_node
             && self.spread == other.spread
@@ -150,7 +150,7 @@ impl PlacementPolicy {
 impl Affinity {
     #[must_use]
     pub fn is_required_away(&self) -> bool {
-        self.direction == Direction::Away && self.weight.is_none()
+        self.direction == AffinityKind::Away && self.weight.is_none()
     }
 }
 
@@ -187,7 +187,7 @@ impl fmt::Display for TopologyKey {
     }
 }
 
-impl fmt::Display for Strategy {
+impl fmt::Display for PlacementStrategy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Spread => "spread",
@@ -197,7 +197,7 @@ impl fmt::Display for Strategy {
     }
 }
 
-impl FromStr for Strategy {
+impl FromStr for PlacementStrategy {
     type Err = ParseStrategyError;
 
     fn from_str(text: &str) -> Result<Self, ParseStrategyError> {

@@ -209,7 +209,7 @@ impl PoolPhase {
     }
 
     #[must_use]
-    pub const fn is_on_its_way(self) -> bool {
+    pub const fn is_provisioning(self) -> bool {
         matches!(self, Self::Asked | Self::Arriving)
     }
 }
@@ -363,7 +363,7 @@ impl Pool {
 
     /// The size that a user has set, while it applies.
     #[must_use]
-    pub fn held_at(&self, now: Timestamp) -> Option<u32> {
+    pub fn manual_size_at(&self, now: Timestamp) -> Option<u32> {
         self.manual.filter(|manual| manual.until > now).map(|manual| manual.nodes)
     }
 

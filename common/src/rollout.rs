@@ -104,12 +104,12 @@ impl Rollout {
 
     /// Whether the rollout waits for a user before it replaces more instances.
     #[must_use]
-    pub const fn is_held_up(&self) -> bool {
+    pub const fn is_waiting_for_user(&self) -> bool {
         matches!(self.phase, RolloutPhase::Paused | RolloutPhase::AwaitingPromotion)
     }
 
     #[must_use]
-    pub const fn is_under_way(&self) -> bool {
+    pub const fn is_in_progress(&self) -> bool {
         !matches!(self.phase, RolloutPhase::Completed)
     }
 }

@@ -28,20 +28,21 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub use self::autoscale::{
-    AutoscaleMode, AutoscalePolicy, BurstPolicy, Combination, DEFAULT_RATE_PERIOD, ForecastPolicy, Metric,
-    MetricSource, READINESS_DELAY, RateAmount, RatePolicy, RateSelect, ScaleRules, ScheduledFloor, Side,
-    Spread, Target,
+    AutoscaleMetric, AutoscaleMode, AutoscalePolicy, BurstPolicy, DEFAULT_RATE_PERIOD, ExternalTargetType,
+    ForecastPolicy, MetricCombination, MetricGroup, MetricSource, MetricTarget, READINESS_DELAY, RateAmount,
+    RatePolicy, RateSelect, ScaleRules, ScheduledFloor,
 };
 pub use self::backup::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 pub use self::balance::{
-    ActiveCheck, Algorithm, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, DEFAULT_WEIGHT,
-    DEFAULT_ZONE_LABEL, Ejection, HashBy, MAX_HOLD, MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_TRUSTED,
-    MAX_WEIGHTS, MIN_CHECK_INTERVAL, NodeWeight, Prefer, Upstream,
+    ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
+    DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference, MAX_HOLD,
+    MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, NodeWeight,
+    UpstreamProtocol,
 };
 pub use self::depends_on::{Dependency, DependencyCondition};
-pub use self::image::wrong_image;
+pub use self::image::image_reference_error;
 pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, ScheduleState};
-pub use self::logging::Logging;
+pub use self::logging::LoggingConfig;
 pub use self::mount::{Mount, MountKind, MountOptions, PROPAGATIONS, is_volume_name};
 pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
@@ -49,12 +50,12 @@ pub use self::probe::{
 };
 pub use self::route::{HTTP_PORT, HTTPS_PORT, Route, RouteKey, RouteTls};
 pub use self::schedule::{
-    Calendar, Concurrency, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, DEFAULT_TOLERANCE,
+    ConcurrencyPolicy, CronCalendar, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, DEFAULT_TOLERANCE,
     MAX_SCHEDULED_NAME, MissedRuns, Schedule,
 };
 pub use self::update::{
-    DEFAULT_MONITOR, DEFAULT_PROGRESS_DEADLINE, Disruption, FailureAction, KEPT_GENERATIONS, UpdateOrder,
-    UpdatePolicy,
+    DEFAULT_MONITOR, DEFAULT_PROGRESS_DEADLINE, DisruptionBudget, FailureAction, KEPT_GENERATIONS,
+    UpdateOrder, UpdatePolicy,
 };
 pub use crate::placement::PlacementPolicy;
 use crate::{
@@ -88,7 +89,7 @@ pub struct ServiceSpec {
     /// The service's labels. Changing them does not restart instances.
     #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub labels: BTreeMap<String, String>,
-    pub mode: Mode,
+    pub mode: ServiceMode,
     pub container: ContainerSpec,
     #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub resources: ResourceRequirements,
@@ -106,7 +107,7 @@ pub struct ServiceSpec {
     pub rollback: Option<UpdatePolicy>,
     /// `None` = as many as a rollout replaces at a time.
     #[serde(default, skip_serializing_if = "is_left_out")]
-    pub disruption: Option<Disruption>,
+    pub disruption: Option<DisruptionBudget>,
     /// Used only by jobs.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub job: JobPolicy,
@@ -140,7 +141,7 @@ pub struct ServiceSpec {
 
 /// How many instances run, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
+pub enum ServiceMode {
     /// This many instances, numbered from 1, on any nodes.
     Replicated { replicas: u32 },
     /// One instance on every node that meets the constraints.
@@ -151,7 +152,7 @@ pub enum Mode {
     GlobalJob,
 }
 
-impl Mode {
+impl ServiceMode {
     /// Whether instances run to completion.
     #[must_use]
     pub const fn is_job(self) -> bool {
@@ -255,7 +256,7 @@ pub struct ContainerSpec {
     pub configs: Vec<ConfigMount>,
     /// `None` = the engine stores at most 30 MB.
     #[serde(default, skip_serializing_if = "is_left_out")]
-    pub logging: Option<Logging>,
+    pub logging: Option<LoggingConfig>,
     /// Which processes the kernel kills first when the node is out of memory: -1000 (last) to 1000.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub oom_score_adj: i32,
@@ -373,12 +374,12 @@ impl Default for RestartPolicy {
 pub struct PortSpec {
     pub container_port: u16,
     pub protocol: Protocol,
-    pub publish: Publish,
+    pub publish: PortPublishing,
 }
 
 /// How a container port is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Publish {
+pub enum PortPublishing {
     /// The balancer of every node listens on `port` (`None` = not published outside the cluster). Each instance gets a
     /// host port from the dynamic range.
     Ingress { port: Option<u16> },
@@ -448,7 +449,7 @@ impl ContainerSpec {
 
     /// Whether the tag can refer to a newer image for each new instance.
     #[must_use]
-    pub fn is_pulled_anew(&self) -> bool {
+    pub fn is_pulled_per_instance(&self) -> bool {
         match self.pull {
             PullPolicy::Always => true,
             PullPolicy::Missing | PullPolicy::Never => false,
@@ -467,7 +468,7 @@ impl ServiceSpec {
         Self {
             name: name.into(),
             labels: BTreeMap::new(),
-            mode: Mode::Replicated { replicas: DEFAULT_REPLICAS },
+            mode: ServiceMode::Replicated { replicas: DEFAULT_REPLICAS },
             container,
             resources: ResourceRequirements::default(),
             restart: RestartPolicy::default(),
@@ -492,8 +493,8 @@ impl ServiceSpec {
     #[must_use]
     pub const fn replicas(&self) -> Option<u32> {
         match self.mode {
-            Mode::Replicated { replicas } => Some(replicas),
-            Mode::Global | Mode::Job { .. } | Mode::GlobalJob => None,
+            ServiceMode::Replicated { replicas } => Some(replicas),
+            ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => None,
         }
     }
 
@@ -528,20 +529,27 @@ impl ServiceSpec {
     /// Whether balancers forward requests to the service. They count these requests, and hold them while the service is
     /// scaled to zero. Ports published in host mode bypass the balancers.
     #[must_use]
-    pub fn can_be_asked(&self) -> bool {
-        let is_balanced = |port: &PortSpec| matches!(port.publish, Publish::Ingress { .. });
+    pub fn is_load_balanced(&self) -> bool {
+        let is_balanced = |port: &PortSpec| matches!(port.publish, PortPublishing::Ingress { .. });
         !self.routes.is_empty() || self.ports.iter().any(is_balanced)
     }
 
     /// Whether instances of `self` can continue as instances of `other`, because nothing that affects their container,
     /// restarts or placement differs.
     #[must_use]
-    pub fn runs_like(&self, other: &Self) -> bool {
-        self.container == other.container
-            && self.resources == other.resources
-            && self.restart == other.restart
-            && self.placement.holds_like(&other.placement)
-            && self.ports == other.ports
-            && (!self.mode.is_job() || self.mode == other.mode)
+    pub fn can_reuse_instances(&self, other: &Self) -> bool {
+        // Every field is listed, so that a new one does not compile until it is decided here.
+        #[rustfmt::skip]
+        let Self {
+            container, resources, restart, placement, ports, mode,
+            name: _, labels: _, update: _, rollback: _, disruption: _, job: _, schedule: _, depends_on: _, balance: _,
+            routes: _, autoscale: _, aliases: _, monitoring_interval: _, backup: _,
+        } = self;
+        *container == other.container
+            && *resources == other.resources
+            && *restart == other.restart
+            && placement.has_same_hard_rules(&other.placement)
+            && *ports == other.ports
+            && (!mode.is_job() || *mode == other.mode)
     }
 }

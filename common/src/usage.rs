@@ -32,13 +32,13 @@ pub struct HostUsage {
     pub pids: Option<u64>,
     /// Processes that the kernel killed because of a lack of memory, since the machine started.
     pub oom_kills: Option<u64>,
-    pub pressure: Pressure,
+    pub pressure: PressureStall,
 }
 
 /// Pressure stall information: the time since the last sample in which at least one process waited for a resource, in
 /// thousandths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Pressure {
+pub struct PressureStall {
     pub cpu_permille: Option<u16>,
     pub memory_permille: Option<u16>,
     pub io_permille: Option<u16>,
@@ -63,7 +63,7 @@ pub struct InstanceUsage {
     pub pids: Option<u64>,
     /// Processes that the kernel killed because of a lack of memory, since the container started.
     pub oom_kills: Option<u64>,
-    pub pressure: Pressure,
+    pub pressure: PressureStall,
 }
 
 impl InstanceUsage {
@@ -82,7 +82,7 @@ impl InstanceUsage {
             throttled_permille: None,
             pids: None,
             oom_kills: None,
-            pressure: Pressure::default(),
+            pressure: PressureStall::default(),
         }
     }
 }

@@ -17,9 +17,9 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     current_call,
-    sessions::registry::{Mailbox, Registry},
+    sessions::registry::{Mailbox, SessionRegistry},
     status::SessionError,
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
 };
 
 /// Timeout for the agent to open its stream.
@@ -27,7 +27,7 @@ const OPENED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why an agent opened no stream. The text completes a sentence about its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotOpened {
+pub enum StreamOpenError {
     #[error("is not connected")]
     NotConnected,
     #[error("has too many concurrent {what}")]
@@ -41,15 +41,15 @@ pub enum NotOpened {
 pub struct AgentStreams<S> {
     /// Plural noun that describes the streams in error messages.
     what: &'static str,
-    pub sessions: Arc<Registry>,
-    pub tasks: TermTasks,
+    pub sessions: Arc<SessionRegistry>,
+    pub tasks: TermTaskGroup,
     /// Pending requests by ID, each with the node that must open the stream and the channel that delivers it.
     awaited: Mutex<HashMap<String, (NodeId, oneshot::Sender<S>)>>,
 }
 
 impl<S> AgentStreams<S> {
     #[must_use]
-    pub fn new(what: &'static str, sessions: Arc<Registry>, tasks: TermTasks) -> Self {
+    pub fn new(what: &'static str, sessions: Arc<SessionRegistry>, tasks: TermTaskGroup) -> Self {
         Self { what, sessions, tasks, awaited: Mutex::default() }
     }
 
@@ -66,13 +66,13 @@ impl<S> AgentStreams<S> {
         self: &Arc<Self>,
         node: Option<NodeId>,
         ask: impl FnOnce(&Mailbox, String) -> bool,
-    ) -> Result<AwaitedStream<S>, NotOpened> {
-        let session = node.and_then(|node| self.sessions.of(node)).ok_or(NotOpened::NotConnected)?;
+    ) -> Result<AwaitedStream<S>, StreamOpenError> {
+        let session = node.and_then(|node| self.sessions.of(node)).ok_or(StreamOpenError::NotConnected)?;
         let id = format!("{:016x}", rand::random::<u64>());
         let (sender, opened) = oneshot::channel();
         self.awaited().insert(id.clone(), (session.node, sender));
         let stream = AwaitedStream { streams: self.clone(), id: id.clone(), opened };
-        if ask(&session, id) { Ok(stream) } else { Err(NotOpened::TooMany { what: self.what }) }
+        if ask(&session, id) { Ok(stream) } else { Err(StreamOpenError::TooMany { what: self.what }) }
     }
 
     /// Hands a stream that an agent has opened to the call that waits for it.
@@ -108,9 +108,9 @@ impl<S> AwaitedStream<S> {
     ///
     /// # Errors
     /// When the agent does not open it in time.
-    pub async fn opened(mut self) -> Result<S, NotOpened> {
+    pub async fn opened(mut self) -> Result<S, StreamOpenError> {
         let opened = timeout(OPENED_WITHIN, &mut self.opened).await;
-        opened.ok().and_then(Result::ok).ok_or(NotOpened::Late)
+        opened.ok().and_then(Result::ok).ok_or(StreamOpenError::Late)
     }
 }
 
@@ -126,16 +126,16 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::current_call::Call;
+    use crate::current_call::CallContext;
 
     const NODE: u64 = 1;
 
     /// Creates streams with `u32` as their payload, and one connected agent.
     fn streams() -> Arc<AgentStreams<u32>> {
-        let sessions = Arc::new(Registry::default());
+        let sessions = Arc::new(SessionRegistry::default());
         let (session, node) = (SessionId::from_random(1), NodeId::from_random(NODE));
         sessions.enter(Arc::new(Mailbox::new(session, node, 1, false))).unwrap();
-        Arc::new(AgentStreams::new("numbers", sessions, TermTasks::default()))
+        Arc::new(AgentStreams::new("numbers", sessions, TermTaskGroup::default()))
     }
 
     fn request(streams: &Arc<AgentStreams<u32>>) -> (AwaitedStream<u32>, String) {
@@ -163,12 +163,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_cannot_answer_for_another_one() {
+    async fn a_stream_from_another_node_is_rejected() {
         let streams = streams();
         let (stream, id) = request(&streams);
         let answered_by = async |node| {
-            let call = Call::new(Caller::Node(NodeId::from_random(node)));
-            current_call::answer(call, async { streams.deliver(&id, 1) }).await
+            let call = CallContext::new(Caller::Node(NodeId::from_random(node)));
+            current_call::run_in_call_context(call, async { streams.deliver(&id, 1) }).await
         };
         assert_eq!(answered_by(NODE + 1).await, unknown(&id));
         assert_eq!(answered_by(NODE).await, Ok(()));
@@ -176,23 +176,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_stream_is_refused() {
+    async fn a_stream_opened_after_the_timeout_is_rejected() {
         let streams = streams();
         let (stream, id) = request(&streams);
         let began = Instant::now();
-        assert_eq!(stream.opened().await, Err(NotOpened::Late));
+        assert_eq!(stream.opened().await, Err(StreamOpenError::Late));
         assert_eq!(began.elapsed(), OPENED_WITHIN);
         assert_eq!(streams.deliver(&id, 1), unknown(&id));
     }
 
     #[tokio::test]
-    async fn a_request_that_reaches_no_agent_leaves_nothing_behind() {
+    async fn a_failed_request_leaves_no_pending_entry() {
         let streams = streams();
         let node = Some(NodeId::from_random(NODE));
         let refused = streams.request(node, |_, _| false).unwrap_err();
         assert_eq!(refused.to_string(), "has too many concurrent numbers");
         let stranger = streams.request(Some(NodeId::from_random(2)), |_, _| true).unwrap_err();
-        assert_eq!(stranger, NotOpened::NotConnected);
+        assert_eq!(stranger, StreamOpenError::NotConnected);
         assert!(streams.awaited().is_empty());
     }
 }

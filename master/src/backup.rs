@@ -8,7 +8,7 @@
 pub mod bucket;
 mod folder;
 pub mod restore;
-mod restore_test;
+mod restore_verification;
 mod stored;
 mod target;
 
@@ -22,7 +22,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     Timestamp,
-    service::{Calendar, Schedule},
+    service::{CronCalendar, Schedule},
 };
 use skein_master_backup::{BackupError, Header, Master, file};
 use skein_master_consensus::store::Store;
@@ -30,9 +30,9 @@ use skein_master_metrics::catalogue::BackupFacts;
 use skein_master_state::ClusterState;
 use tokio::task::spawn_blocking;
 
-use self::bucket::{BucketError, BucketFolder};
+use self::bucket::{BucketError, BucketPrefix};
 pub use self::{
-    restore_test::{RestoreTest, RestoreTestError},
+    restore_verification::{RestoreTest, RestoreTestError},
     stored::StoredBackup,
     target::{BackupTarget, ReadError},
 };
@@ -45,7 +45,7 @@ pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 #[derive(Debug, Clone)]
 pub struct BackupPlan {
     pub target: BackupTarget,
-    pub calendar: Calendar,
+    pub calendar: CronCalendar,
 }
 
 impl BackupPlan {
@@ -54,7 +54,7 @@ impl BackupPlan {
     /// # Errors
     /// Describes why the expression is invalid.
     pub fn new(target: impl Into<BackupTarget>, schedule: &str) -> Result<Self, String> {
-        let calendar = Calendar::of(&Schedule::new(schedule)).map_err(|error| error.to_string())?;
+        let calendar = CronCalendar::of(&Schedule::new(schedule)).map_err(|error| error.to_string())?;
         Ok(Self { target: target.into(), calendar })
     }
 
@@ -97,10 +97,10 @@ struct BackupHistory {
 
 /// Takes backups of one master's state. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Backups(Arc<Inner>);
+pub struct BackupManager(Arc<BackupManagerInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct BackupManagerInner {
     store: Store,
     security: Security,
     plan: Option<BackupPlan>,
@@ -109,10 +109,16 @@ struct Inner {
     saving: Mutex<()>,
 }
 
-impl Backups {
+impl BackupManager {
     #[must_use]
     pub fn new(store: Store, security: Security, plan: Option<BackupPlan>) -> Self {
-        Self(Arc::new(Inner { store, security, plan, history: Mutex::default(), saving: Mutex::default() }))
+        Self(Arc::new(BackupManagerInner {
+            store,
+            security,
+            plan,
+            history: Mutex::default(),
+            saving: Mutex::default(),
+        }))
     }
 
     #[must_use]
@@ -154,7 +160,7 @@ impl Backups {
     }
 
     /// Looks up the latest backup when this master becomes the leader.
-    pub async fn begin(&self, plan: &BackupPlan) {
+    pub async fn load_history(&self, plan: &BackupPlan) {
         let cluster = self.0.store.snapshot().cluster_id();
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
         let last = stored.find(|one| one.is_scheduled_for(cluster)).map(|one| one.header.created_at);
@@ -190,7 +196,7 @@ impl Backups {
         let saved = match &plan.target {
             BackupTarget::Folder(folder) => {
                 let folder = folder.clone();
-                self.aside(move |backups| Ok(backups.save_to_folder(&folder)))
+                self.run_blocking(move |backups| Ok(backups.save_to_folder(&folder)))
                     .await
                     .map_err(SaveError::Make)
                     .flatten()
@@ -204,13 +210,13 @@ impl Backups {
                 tracing::info!(folder = %plan.target, file, revision = header.revision.0, "backup written");
                 (history.last, history.problem) = (Some(header.created_at), None);
             }
-            Err(error) => history.problem = Some(skein_shell::settings::with_causes(error)),
+            Err(error) => history.problem = Some(skein_os::settings::with_causes(error)),
         }
         saved.map(drop)
     }
 
     /// Runs `work` on a blocking thread. A panic becomes an error, because the leader must keep running.
-    async fn aside<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -225,8 +231,8 @@ impl Backups {
         let key = self.0.security.key_of(state.access());
         let key = key.as_deref();
         let failed = |source| SaveError::Folder { folder: folder.to_owned(), source };
-        let partial = folder::Partial::write(folder, &header, key, &state).map_err(failed)?;
-        note_broken(partial.verify(key)?);
+        let partial = folder::TemporaryBackupFile::write(folder, &header, key, &state).map_err(failed)?;
+        warn_of_violations(partial.verify(key)?);
         partial.finish(&header).map_err(failed)?;
         if let Err(error) = folder::delete_expired(folder, header.cluster) {
             let folder = folder.display();
@@ -235,10 +241,10 @@ impl Backups {
         Ok(header)
     }
 
-    async fn save_to_bucket(&self, folder: &BucketFolder) -> Result<Header, SaveError> {
+    async fn save_to_bucket(&self, folder: &BucketPrefix) -> Result<Header, SaveError> {
         // Listing first exposes invalid settings, credentials or permissions before a new file is uploaded.
         let mut stored = folder.list().await?;
-        let made = self.aside(|backups| {
+        let made = self.run_blocking(|backups| {
             let state = backups.0.store.snapshot();
             let (header, mut content) = (backups.header(&state, true), Vec::new());
             let key = backups.0.security.key_of(state.access());
@@ -249,9 +255,9 @@ impl Backups {
         let (file, bytes) = (header.file_name(), content.len() as u64);
         folder.write(&file, content.into()).await?;
         let content = folder.read_all(&file, bytes).await?;
-        let checked = self.aside(move |_| Ok(stored::verify(Cursor::new(content), key.as_deref())));
+        let checked = self.run_blocking(move |_| Ok(stored::verify(Cursor::new(content), key.as_deref())));
         match checked.await.map_err(BackupError::from).flatten() {
-            Ok(broken) => note_broken(broken),
+            Ok(broken) => warn_of_violations(broken),
             Err(error) => {
                 // Otherwise the corrupt file would count as the latest backup.
                 if let Err(error) = folder.delete(&file).await {
@@ -283,9 +289,9 @@ impl Backups {
     /// # Errors
     /// Why it cannot be restored.
     pub async fn test_restore(&self, plan: &BackupPlan) -> Result<(), RestoreTestError> {
-        let Inner { store, security, .. } = &*self.0;
+        let BackupManagerInner { store, security, .. } = &*self.0;
         let cluster = store.snapshot().cluster_id();
-        let tested = restore_test::run(&plan.target, cluster, security, store.now()).await;
+        let tested = restore_verification::run(&plan.target, cluster, security, store.now()).await;
         self.history().restore_test = Some(RestoreTest::of(&tested, store.now()));
         tested
     }
@@ -301,7 +307,7 @@ impl Backups {
     }
 }
 
-fn note_broken(broken: usize) {
+fn warn_of_violations(broken: usize) {
     if broken > 0 {
         // The masters are running with this state, so it is still worth backing up.
         tracing::warn!(broken, "the replicated state violates invariants: skein backup verify lists them");
@@ -313,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_due_by_schedule_and_overdue_when_two_are_missing() {
+    fn a_backup_is_due_on_schedule_and_overdue_after_two_missed_runs() {
         let plan = BackupPlan::new(PathBuf::from("/backups"), "0 3 * * mon-fri").unwrap();
         // 2026-11-06 was a Friday.
         let friday = Timestamp::from_unix_ms(1_793_934_000_000);

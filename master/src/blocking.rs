@@ -5,7 +5,7 @@
 use std::{any::Any, future, panic};
 
 /// Type-erased, so that tokio's task code is compiled once rather than for each caller.
-type Outcome = Box<dyn Any + Send>;
+type ErasedOutput = Box<dyn Any + Send>;
 
 /// Returns the result of `work`. Work that has started continues if this future is dropped.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -15,7 +15,7 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     }
 }
 
-async fn on_thread(work: Box<dyn FnOnce() -> Outcome + Send>) -> Outcome {
+async fn on_thread(work: Box<dyn FnOnce() -> ErasedOutput + Send>) -> ErasedOutput {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(error) if error.is_panic() => panic::resume_unwind(error.into_panic()),
@@ -31,13 +31,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_result_comes_from_another_thread() {
+    async fn blocking_work_runs_on_another_thread() {
         assert_ne!(run(|| thread::current().id()).await, thread::current().id());
     }
 
     #[tokio::test]
     #[should_panic = "in the work"]
-    async fn a_panic_reaches_the_caller() {
+    async fn a_panic_in_blocking_work_propagates_to_the_caller() {
         run::<()>(|| panic!("in the work")).await;
     }
 }

@@ -16,11 +16,11 @@ use skein_master_metrics::{
 };
 
 use crate::{
-    backup::Backups,
+    backup::BackupManager,
     controllers::{alerts::LeaderAlerts, liveness::NodeContacts},
     load,
     measurements::Measurements,
-    sessions::registry::Registry,
+    sessions::registry::SessionRegistry,
 };
 
 /// The inputs from which cluster metrics are computed.
@@ -28,10 +28,10 @@ use crate::{
 pub struct ClusterMetrics {
     pub store: Store,
     pub measurements: Measurements,
-    pub sessions: Arc<Registry>,
+    pub sessions: Arc<SessionRegistry>,
     pub heard: Arc<NodeContacts>,
     pub alerts: Arc<LeaderAlerts>,
-    pub backups: Backups,
+    pub backups: BackupManager,
 }
 
 impl ClusterMetrics {

@@ -16,13 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection whose first write after each flush lets the other runnable tasks run before it.
 #[derive(Debug)]
-pub struct Gathered<S> {
+pub struct WriteCoalescingStream<S> {
     stream: S,
     /// This stream has already yielded to other tasks since the last flush.
     writing: bool,
 }
 
-impl<S> Gathered<S> {
+impl<S> WriteCoalescingStream<S> {
     #[must_use]
     pub const fn new(stream: S) -> Self {
         Self { stream, writing: false }
@@ -39,7 +39,7 @@ impl<S> Gathered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteCoalescingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -49,7 +49,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteCoalescingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -90,11 +90,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_write_lets_others_go_first_once() {
+    async fn the_first_write_after_a_flush_yields_once() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (accepted, connected) =
             tokio::join!(listener.accept(), TcpStream::connect(listener.local_addr().unwrap()));
-        let (mut peer, mut gathered) = (accepted.unwrap().0, Gathered::new(connected.unwrap()));
+        let (mut peer, mut gathered) = (accepted.unwrap().0, WriteCoalescingStream::new(connected.unwrap()));
         let mut context = Context::from_waker(Waker::noop());
         for text in [&b"one"[..], b"two"] {
             assert!(Pin::new(&mut gathered).poll_write(&mut context, text).is_pending());

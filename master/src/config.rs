@@ -14,12 +14,12 @@ use std::{
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Deserialize;
-use skein_master_consensus::store::Timing;
-use skein_security::TokenText;
-use skein_shell::{
+use skein_master_consensus::store::RaftTiming;
+use skein_os::{
     logs::LogFormat,
     settings::{self, ConfigError, check_name},
 };
+use skein_security::TokenText;
 
 use crate::{
     backup::restore::RestoreOptions,
@@ -27,7 +27,7 @@ use crate::{
     security::{KEY_FILE, TLS_ONLY_FILE},
     server::{
         MasterConfig,
-        joining::{Join, KeySource},
+        joining::{KeySource, MasterJoinTarget},
     },
 };
 
@@ -45,13 +45,13 @@ const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(10), Duration::fr
 #[command(name = "skein-master", version, about)]
 struct CommandLine {
     #[command(subcommand)]
-    command: Verb,
+    command: MasterSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum MasterSubcommand {
     /// Run a master until it receives SIGTERM or SIGINT.
-    Run(Box<Run>),
+    Run(Box<MasterRunArgs>),
     /// Create a single-master cluster from this master's data after quorum is permanently lost.
     ///
     /// Stop the master first. Its old data is preserved next to the data directory.
@@ -77,7 +77,7 @@ enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-struct Run {
+struct MasterRunArgs {
     /// TOML configuration file; its keys have the same names as the flags.
     #[arg(long, env = "SKEIN_MASTER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -114,16 +114,16 @@ struct Settings {
     /// Election timeout; a follower starts an election after 1.7 to 2 times this duration without a message from the
     /// leader [default: 600ms]
     #[arg(long, env = "SKEIN_MASTER_ELECTION_TIMEOUT", value_name = "DURATION")]
-    election_timeout: Option<Span>,
+    election_timeout: Option<DurationSetting>,
     /// Interval between leader heartbeats [default: 150ms]
     #[arg(long, env = "SKEIN_MASTER_HEARTBEAT_INTERVAL", value_name = "DURATION")]
-    heartbeat_interval: Option<Span>,
+    heartbeat_interval: Option<DurationSetting>,
     /// How long a node can be unresponsive before it is marked as down and its instances are replaced [default: 10s]
     #[arg(long, env = "SKEIN_MASTER_NODE_DOWN_AFTER", value_name = "DURATION")]
-    node_down_after: Option<Span>,
+    node_down_after: Option<DurationSetting>,
     /// Interval at which the autoscaler evaluates all services [default: 5s]
     #[arg(long, env = "SKEIN_MASTER_AUTOSCALE_PERIOD", value_name = "DURATION")]
-    autoscale_period: Option<Span>,
+    autoscale_period: Option<DurationSetting>,
     /// Directory of provider executables that node pools can run to create and delete machines; install the same
     /// executables on every master [default: disabled]
     #[arg(long, env = "SKEIN_MASTER_PROVIDER_DIR", value_name = "DIR")]
@@ -152,7 +152,7 @@ struct Settings {
     /// How long all masters must run a new version before its features are enabled. Until then, you can downgrade to
     /// the previous version [default: 10m]
     #[arg(long, env = "SKEIN_MASTER_UPGRADE_DELAY", value_name = "DURATION")]
-    upgrade_delay: Option<Span>,
+    upgrade_delay: Option<DurationSetting>,
     /// Log format [default: text]
     #[arg(long, env = "SKEIN_MASTER_LOG_FORMAT", value_enum)]
     log_format: Option<LogFormat>,
@@ -181,16 +181,16 @@ struct Settings {
 }
 
 /// How this master participates in a secured cluster.
-struct Joining {
+struct JoinSettings {
     key: KeySource,
-    join: Option<Join>,
+    join: Option<MasterJoinTarget>,
 }
 
 /// A human-readable duration: `150ms`, `10s`, `2m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Span(Duration);
+struct DurationSetting(Duration);
 
-impl FromStr for Span {
+impl FromStr for DurationSetting {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         humantime::parse_duration(text)
@@ -199,7 +199,7 @@ impl FromStr for Span {
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
+impl<'de> Deserialize<'de> for DurationSetting {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
@@ -207,21 +207,21 @@ impl<'de> Deserialize<'de> for Span {
 
 /// The validated configuration for `skein-master run`.
 #[derive(Debug)]
-pub struct Config {
+pub struct MasterRunConfig {
     pub master: MasterConfig,
     pub log_format: LogFormat,
 }
 
 /// The command given on the command line.
 #[derive(Debug)]
-pub enum Task {
-    Run(Box<Config>),
+pub enum MasterInvocation {
+    Run(Box<MasterRunConfig>),
     Recover { data_dir: PathBuf },
     Restore(Box<RestoreOptions>),
     NewKey { file: PathBuf },
 }
 
-impl Task {
+impl MasterInvocation {
     /// Parses the arguments, the environment and the configuration file that they specify.
     ///
     /// # Errors
@@ -230,11 +230,13 @@ impl Task {
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Self, ConfigError> {
         let run = match CommandLine::try_parse_from(arguments)?.command {
-            Verb::Run(run) => run,
-            Verb::Recover { data_dir } => return Ok(Self::Recover { data_dir }),
-            Verb::Restore(options) => return Ok(Self::Restore(options)),
-            Verb::NewKey { file } => return Ok(Self::NewKey { file }),
-            Verb::Manual { folder } => return Err(settings::write_manual(CommandLine::command(), folder)),
+            MasterSubcommand::Run(run) => run,
+            MasterSubcommand::Recover { data_dir } => return Ok(Self::Recover { data_dir }),
+            MasterSubcommand::Restore(options) => return Ok(Self::Restore(options)),
+            MasterSubcommand::NewKey { file } => return Ok(Self::NewKey { file }),
+            MasterSubcommand::Manual { folder } => {
+                return Err(settings::write_manual(CommandLine::command(), folder));
+            }
         };
         let settings = match run.config {
             Some(file) => run.settings.or(settings::read(file)?),
@@ -278,7 +280,7 @@ impl Settings {
         }
     }
 
-    fn check(self) -> Result<Config, ConfigError> {
+    fn check(self) -> Result<MasterRunConfig, ConfigError> {
         let mut wrong = Vec::new();
         let name = self.name.clone().unwrap_or_default();
         check_name("name", &name, &mut wrong);
@@ -309,13 +311,14 @@ impl Settings {
         master.timing = self.check_timing(&mut wrong);
         master.backup = self.check_backup(&mut wrong);
         master.liveness.down_after = self.check_down_after(master.liveness.down_after, &mut wrong);
-        if let Some(Span(period)) = self.autoscale_period {
+        if let Some(DurationSetting(period)) = self.autoscale_period {
             if period < AUTOSCALE.0 || period > AUTOSCALE.1 {
                 wrong.push(format!("autoscale-period: {period:?} is not between 500ms and 1m"));
             }
             master.autoscale_period = period;
         }
-        master.upgrade_delay = self.upgrade_delay.map_or(master.upgrade_delay, |Span(delay)| delay);
+        master.upgrade_delay =
+            self.upgrade_delay.map_or(master.upgrade_delay, |DurationSetting(delay)| delay);
         master.alert_programs = check_folder("alert-programs", self.alert_programs, &mut wrong);
         master.advertise_api_address = self.advertise_api_address;
         master.provider_dir = check_folder("provider-dir", self.provider_dir, &mut wrong);
@@ -324,7 +327,7 @@ impl Settings {
         };
         (master.api_address, master.cluster_address) = (api, cluster);
         master.metrics_address = metrics;
-        Ok(Config { master, log_format: self.log_format.unwrap_or_default() })
+        Ok(MasterRunConfig { master, log_format: self.log_format.unwrap_or_default() })
     }
 
     /// Returns `given` if it is set, or else `default` with its host replaced by `--address`.
@@ -337,7 +340,7 @@ impl Settings {
         given.cloned().or_else(|| Some(format!("{}:{port}", host?))).unwrap_or_else(|| default.to_owned())
     }
 
-    fn check_joining(&self, wrong: &mut Vec<String>) -> Joining {
+    fn check_joining(&self, wrong: &mut Vec<String>) -> JoinSettings {
         let credential = |name: &str| {
             let file = PathBuf::from(std::env::var_os("CREDENTIALS_DIRECTORY")?).join(name);
             Some(file).filter(|file| file.exists())
@@ -357,7 +360,7 @@ impl Settings {
                 let addresses: Vec<_> =
                     addresses.split(',').map(|address| address.trim().to_owned()).collect();
                 let are_valid = addresses.iter().all(|address| is_host_port(address));
-                Some(Join { token: token.parse().ok()?, addresses }).filter(|_| are_valid)
+                Some(MasterJoinTarget { token: token.parse().ok()?, addresses }).filter(|_| are_valid)
             });
             if parsed.is_none() {
                 wrong.push(
@@ -374,10 +377,10 @@ impl Settings {
                     .to_owned(),
             );
         }
-        Joining { key: KeySource { file, create, unlock }, join }
+        JoinSettings { key: KeySource { file, create, unlock }, join }
     }
 
-    fn is_secured(&self, joining: &Joining) -> bool {
+    fn is_secured(&self, joining: &JoinSettings) -> bool {
         // A master that has lost its key still counts as secured, and reports the loss at startup.
         let files = [KEY_FILE, TLS_ONLY_FILE];
         let saved =
@@ -417,15 +420,15 @@ impl Settings {
         masters
     }
 
-    fn check_timing(&self, wrong: &mut Vec<String>) -> Timing {
-        let mut timing = Timing::default();
-        if let Some(Span(heartbeat)) = self.heartbeat_interval {
+    fn check_timing(&self, wrong: &mut Vec<String>) -> RaftTiming {
+        let mut timing = RaftTiming::default();
+        if let Some(DurationSetting(heartbeat)) = self.heartbeat_interval {
             if heartbeat < HEARTBEAT.0 || heartbeat > HEARTBEAT.1 {
                 wrong.push(format!("heartbeat-interval: {heartbeat:?} is not between 10ms and 10s"));
             }
             timing.heartbeat_ms = millis(heartbeat);
         }
-        if let Some(Span(election)) = self.election_timeout {
+        if let Some(DurationSetting(election)) = self.election_timeout {
             timing.election_min_ms = millis(election);
             timing.election_max_ms = timing.election_min_ms.saturating_mul(2);
         }
@@ -461,7 +464,7 @@ impl Settings {
     }
 
     fn check_down_after(&self, default: Duration, wrong: &mut Vec<String>) -> Duration {
-        let Some(Span(after)) = self.node_down_after else { return default };
+        let Some(DurationSetting(after)) = self.node_down_after else { return default };
         if after < Duration::from_secs(1) {
             wrong.push(format!("node-down-after: {after:?} is less than 1s"));
         }
@@ -514,10 +517,12 @@ mod tests {
 
     use super::*;
 
-    fn parse(arguments: &[&str]) -> Result<Config, ConfigError> {
-        match Task::parse(["skein-master", "run"].iter().chain(arguments))? {
-            Task::Run(config) => Ok(*config),
-            Task::Recover { .. } | Task::Restore(_) | Task::NewKey { .. } => {
+    fn parse(arguments: &[&str]) -> Result<MasterRunConfig, ConfigError> {
+        match MasterInvocation::parse(["skein-master", "run"].iter().chain(arguments))? {
+            MasterInvocation::Run(config) => Ok(*config),
+            MasterInvocation::Recover { .. }
+            | MasterInvocation::Restore(_)
+            | MasterInvocation::NewKey { .. } => {
                 panic!("this is another command")
             }
         }
@@ -526,16 +531,16 @@ mod tests {
     const FINE: &[&str] = &["--name", "m1", "--data-dir", "d"];
 
     #[test]
-    fn defaults_are_on_the_loopback() {
+    fn default_addresses_are_on_loopback() {
         let config = parse(FINE).unwrap();
         assert_eq!(config.master.api_address.to_string(), DEFAULT_API);
         assert_eq!(config.master.cluster_address.to_string(), DEFAULT_CLUSTER);
-        assert_eq!(config.master.timing, Timing::default());
+        assert_eq!(config.master.timing, RaftTiming::default());
         assert_eq!(config.log_format, LogFormat::Text);
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_what_is_allowed() {
+    fn errors_show_the_invalid_setting_and_its_allowed_values() {
         for (arguments, key, allowed) in [
             (&["--api-address", "0.0.0.0:7070"][..], "api-address", "--insecure"),
             (&["--cluster-address", "nowhere"], "cluster-address", "HOST:PORT"),
@@ -576,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_is_wrong_is_said_at_once() {
+    fn all_invalid_master_settings_are_reported_together() {
         let error = parse(&["--name", "m 1", "--initial-masters", "x"]).unwrap_err().to_string();
         for key in ["name", "data-dir", "initial-masters"] {
             assert!(error.lines().any(|line| line.starts_with(key)), "{error}");
@@ -584,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_file_and_the_file_has_no_unknown_keys() {
+    fn flags_override_the_config_file_and_unknown_keys_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("master.toml");
         fs::write(&file, "name = 'm9'\nnode-down-after = '30s'\nlog-format = 'json'\n").unwrap();

@@ -9,18 +9,18 @@ use parking_lot::Mutex;
 use skein_common::{NodeId, access::Caller};
 
 tokio::task_local! {
-    static CALL: Arc<Call>;
+    static CALL: Arc<CallContext>;
 }
 
 /// The context of one call.
 #[derive(Debug)]
-pub struct Call {
+pub struct CallContext {
     pub caller: Caller,
     /// The object that it changes, for the audit log.
     object: Mutex<String>,
 }
 
-impl Call {
+impl CallContext {
     #[must_use]
     pub fn new(caller: Caller) -> Arc<Self> {
         Arc::new(Self { caller, object: Mutex::default() })
@@ -34,7 +34,7 @@ impl Call {
 }
 
 /// Runs the handler of a call.
-pub fn answer<F: Future>(call: Arc<Call>, handler: F) -> impl Future<Output = F::Output> {
+pub fn run_in_call_context<F: Future>(call: Arc<CallContext>, handler: F) -> impl Future<Output = F::Output> {
     CALL.scope(call, handler)
 }
 
@@ -54,7 +54,7 @@ pub fn node() -> Option<NodeId> {
 }
 
 /// Records what the current call changes.
-pub fn changes(object: impl FnOnce() -> String) {
+pub fn record_changed_object(object: impl FnOnce() -> String) {
     let _outside = CALL.try_with(|call| {
         *call.object.lock() = object();
     });

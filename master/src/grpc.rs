@@ -42,44 +42,44 @@ mod volume;
 pub mod watch;
 pub mod write;
 
-use skein_master_consensus::{shared::Shared, store::Store};
+use skein_master_consensus::{shared::ErasedArc, store::Store};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::security::Security;
-use crate::{backup::Backups, blocking, leadership::LeaderHandle};
+use crate::{backup::BackupManager, blocking, leadership::LeaderHandle};
 use exec::ExecCalls;
 use forward_to_leader::Forwarder;
 use logs::LogCalls;
-use watch::Watches;
+use watch::WatchSpawner;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// Like [`blocking::run`], for cancelable work. When the caller disconnects or the deadline passes, the call's future
-/// is dropped, which `work` can detect with [`Caller::is_waiting`].
-async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&Caller) -> T + Send + 'static) -> T {
-    let caller = Caller(CancellationToken::new());
+/// is dropped, which `work` can detect with [`CallerPresence::is_waiting`].
+async fn run_for_caller<T: Send + 'static>(work: impl FnOnce(&CallerPresence) -> T + Send + 'static) -> T {
+    let caller = CallerPresence(CancellationToken::new());
     let _gone = caller.0.clone().drop_guard();
     blocking::run(move || work(&caller)).await
 }
 
 /// Indicates whether the caller is still waiting for the response.
-struct Caller(CancellationToken);
+struct CallerPresence(CancellationToken);
 
-impl Caller {
+impl CallerPresence {
     fn is_waiting(&self) -> bool {
         !self.0.is_cancelled()
     }
 }
 
-/// Implements all services of the API. [`Shared`], because the future of every call holds it.
+/// Implements all services of the API. [`ErasedArc`], because the future of every call holds it.
 #[derive(Debug, Clone)]
-pub struct Api(Shared<ApiParts>);
+pub struct Api(ErasedArc<ApiParts>);
 
 impl Api {
     #[must_use]
     pub fn new(parts: ApiParts) -> Self {
-        Self(Shared::new(parts))
+        Self(ErasedArc::new(parts))
     }
 }
 
@@ -96,13 +96,13 @@ impl std::ops::Deref for Api {
 pub struct ApiParts {
     store: Store,
     leader: LeaderHandle,
-    watches: Watches,
+    watches: WatchSpawner,
     forwarder: Forwarder,
     logs: LogCalls,
     exec: ExecCalls,
     security: Security,
-    backups: Backups,
-    backup_senders: backup::Senders,
+    backups: BackupManager,
+    backup_senders: backup::BackupStreamLimiter,
 }
 
 impl ApiParts {
@@ -110,14 +110,14 @@ impl ApiParts {
     pub fn new(
         store: Store,
         leader: LeaderHandle,
-        watches: Watches,
+        watches: WatchSpawner,
         security: Security,
-        backups: Backups,
+        backups: BackupManager,
     ) -> Self {
         let forwarder = Forwarder::new(store.clone(), leader.clone(), security.clone());
         let logs = LogCalls::new(store.clone(), forwarder.clone());
         let exec = ExecCalls::new(store.clone(), forwarder.clone());
-        let backup_senders = backup::Senders::default();
+        let backup_senders = backup::BackupStreamLimiter::default();
         Self { store, leader, watches, forwarder, logs, exec, security, backups, backup_senders }
     }
 }

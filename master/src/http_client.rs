@@ -1,6 +1,6 @@
 //! The masters' only HTTP client, for user-configured addresses: metric sources, alert receivers and backup buckets.
 //!
-//! Invariant: a call completes or fails within its [`Bounds`], regardless of what the server does. It uses one
+//! Invariant: a call completes or fails within its [`HttpLimits`], regardless of what the server does. It uses one
 //! connection for one request, and limits the body size. Redirects are not followed, so a master contacts only the
 //! configured server.
 //!
@@ -34,33 +34,33 @@ const SAID_BYTES: usize = 200;
 
 /// The limits of one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct HttpLimits {
     /// The timeout, measured from the DNS lookup to the end of the body.
     pub within: Duration,
     /// Maximum size of the response body.
     pub body_bytes: usize,
 }
 
-impl Default for Bounds {
+impl Default for HttpLimits {
     fn default() -> Self {
         Self { within: Duration::from_secs(5), body_bytes: 1024 * 1024 }
     }
 }
 
-/// An HTTP request. The constructors are named after the method, such as [`Call::get`].
+/// An HTTP request. The constructors are named after the method, such as [`HttpCall::get`].
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct HttpCall {
     method: Method,
     url: String,
     headers: Vec<(String, String)>,
     body: Bytes,
-    bounds: Bounds,
+    bounds: HttpLimits,
 }
 
-impl Call {
+impl HttpCall {
     #[must_use]
     pub fn get(url: impl Into<String>) -> Self {
-        let (headers, body, bounds) = (Vec::new(), Bytes::new(), Bounds::default());
+        let (headers, body, bounds) = (Vec::new(), Bytes::new(), HttpLimits::default());
         Self { method: Method::GET, url: url.into(), headers, body, bounds }
     }
 
@@ -90,7 +90,7 @@ impl Call {
     }
 
     #[must_use]
-    pub const fn with_bounds(mut self, bounds: Bounds) -> Self {
+    pub const fn with_bounds(mut self, bounds: HttpLimits) -> Self {
         self.bounds = bounds;
         self
     }
@@ -98,14 +98,14 @@ impl Call {
 
 /// A server's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpReply {
     pub status: u16,
     /// Empty if the server sends none.
     pub content_type: String,
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpReply {
     #[must_use]
     pub const fn is_success(&self) -> bool {
         matches!(self.status, 200..=299)
@@ -147,7 +147,7 @@ pub enum HttpError {
 impl HttpError {
     /// Whether a retry of the same call may succeed. A 4xx response other than 408 and 429 is final.
     #[must_use]
-    pub const fn may_pass(&self) -> bool {
+    pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Url { .. } | Self::Header { .. } | Self::Redirect { .. } => false,
             Self::Status { status, .. } => matches!(*status, 408 | 429 | 500..),
@@ -158,7 +158,7 @@ impl HttpError {
 
 /// The parts of a URL that are needed to connect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
+struct ParsedUrl {
     is_tls: bool,
     host: String,
     port: u16,
@@ -168,11 +168,11 @@ struct Target {
 
 /// Validates a URL. Returns the problem, or `None` if the URL is usable.
 #[must_use]
-pub fn wrong_url(url: &str) -> Option<String> {
+pub fn url_problem(url: &str) -> Option<String> {
     target(url).err()
 }
 
-fn target(url: &str) -> Result<Target, String> {
+fn target(url: &str) -> Result<ParsedUrl, String> {
     if !url.contains("://") {
         return Err("http:// or https:// is missing".to_owned());
     }
@@ -198,15 +198,15 @@ fn target(url: &str) -> Result<Target, String> {
     };
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    Ok(Target { is_tls, host, port, authority: authority.as_str().to_owned(), path })
+    Ok(ParsedUrl { is_tls, host, port, authority: authority.as_str().to_owned(), path })
 }
 
 /// Sends the request.
 ///
 /// # Errors
 /// Any result other than a 2xx response within the limits.
-pub async fn send(call: Call) -> Result<Answer, HttpError> {
-    let answer = ask(call).await?;
+pub async fn send(call: HttpCall) -> Result<HttpReply, HttpError> {
+    let answer = send_any_status(call).await?;
     if answer.is_success() {
         return Ok(answer);
     }
@@ -217,12 +217,12 @@ pub async fn send(call: Call) -> Result<Answer, HttpError> {
 ///
 /// # Errors
 /// Any result other than a complete response within the limits, and redirects.
-pub async fn ask(call: Call) -> Result<Answer, HttpError> {
+pub async fn send_any_status(call: HttpCall) -> Result<HttpReply, HttpError> {
     let within = call.bounds.within;
     timeout(within, exchange(call)).await.unwrap_or(Err(HttpError::Late { within }))
 }
 
-async fn exchange(call: Call) -> Result<Answer, HttpError> {
+async fn exchange(call: HttpCall) -> Result<HttpReply, HttpError> {
     let target = target(&call.url).map_err(|reason| HttpError::Url { reason })?;
     let bounds = call.bounds;
     let request = request(call, &target)?;
@@ -231,16 +231,16 @@ async fn exchange(call: Call) -> Result<Answer, HttpError> {
     let stream = TcpStream::connect((target.host.as_str(), target.port)).await.map_err(failed)?;
     let _ = stream.set_nodelay(true);
     if !target.is_tls {
-        return speak(stream, request, &target, bounds).await;
+        return exchange_on_stream(stream, request, &target, bounds).await;
     }
     let failed = |source| HttpError::Tls { authority: authority.clone(), source };
     let name = ServerName::try_from(target.host.clone())
         .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidInput, error)))?;
     let stream = TlsConnector::from(trust()?).connect(name, stream).await.map_err(failed)?;
-    speak(stream, request, &target, bounds).await
+    exchange_on_stream(stream, request, &target, bounds).await
 }
 
-fn request(call: Call, target: &Target) -> Result<Request<Full<Bytes>>, HttpError> {
+fn request(call: HttpCall, target: &ParsedUrl) -> Result<Request<Full<Bytes>>, HttpError> {
     let wrong_path = |_| HttpError::Url { reason: "its path is not valid in a request".to_owned() };
     let mut request = Request::new(Full::new(call.body));
     *request.method_mut() = call.method;
@@ -263,12 +263,12 @@ fn request(call: Call, target: &Target) -> Result<Request<Full<Bytes>>, HttpErro
     Ok(request)
 }
 
-async fn speak(
+async fn exchange_on_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Full<Bytes>>,
-    target: &Target,
-    bounds: Bounds,
-) -> Result<Answer, HttpError> {
+    target: &ParsedUrl,
+    bounds: HttpLimits,
+) -> Result<HttpReply, HttpError> {
     let authority = || target.authority.clone();
     let failed = |source| HttpError::Exchange { authority: authority(), source };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
@@ -289,7 +289,7 @@ async fn read(
     answer: hyper::Response<Incoming>,
     limit: usize,
     authority: impl Fn() -> String,
-) -> Result<Answer, HttpError> {
+) -> Result<HttpReply, HttpError> {
     let status = answer.status();
     let header = |name| answer.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     if status.is_redirection() && status != StatusCode::NOT_MODIFIED {
@@ -299,7 +299,7 @@ async fn read(
     let body = collect(answer.into_body(), limit, authority).await;
     // For an error response, the status is sufficient; an unreadable body is ignored.
     let body = if status.is_success() { body? } else { body.unwrap_or_default() };
-    Ok(Answer { status: status.as_u16(), content_type, body })
+    Ok(HttpReply { status: status.as_u16(), content_type, body })
 }
 
 async fn collect(body: Incoming, limit: usize, authority: impl Fn() -> String) -> Result<Bytes, HttpError> {

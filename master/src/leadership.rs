@@ -1,6 +1,6 @@
 //! Runs the leader-only tasks, and gives the rest of the process access to them.
 //!
-//! Invariant: leader-only tasks exist only inside [`Role::Leader`], and leaving that variant waits for them to finish.
+//! Invariant: leader-only tasks exist only inside [`LeadershipRole::LeaderTerm`], and leaving that variant waits for them to finish.
 //! They see a state at least as recent as the first entry of their term, because no task starts and no agent or caller
 //! is admitted until a linearizable read has completed. Leadership is not a lock; only the log is authoritative.
 //!
@@ -10,11 +10,11 @@ use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::ClusterId;
 use skein_master_consensus::{
-    shared::Shared,
+    shared::ErasedArc,
     store::{MemberNode, MembershipError, Store},
 };
 use skein_master_planner::liveness::LivenessConfig;
-use skein_master_state::{Command, CommandKind, Outcome, access::AccessCommand, command::Actor};
+use skein_master_state::{Command, CommandKind, CommandOutcome, access::AccessCommand, command::Actor};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     agent_streams::{exec::ExecStreams, logs::LogStreams},
-    backup::Backups,
+    backup::BackupManager,
     cluster_metrics::{ClusterMetrics, recorder},
     controllers::{
         alerts::{self, LeaderAlerts},
@@ -31,15 +31,15 @@ use crate::{
         backups, liveness,
         observer::Observer,
         planner::Planner,
-        pools::{LeaderPools, Pools},
+        pools::{LeaderPools, PoolLoop},
         sources, state_comparison, upgrade,
     },
-    join_tokens::JoinTokens,
     measurements::Measurements,
     notify::Notifier,
+    pool_join_tokens::PoolJoinTokens,
     security::Security,
-    sessions::{Dispatch, Receivers, SessionContext, dispatcher::Dispatcher},
-    term_tasks::TermTasks,
+    sessions::{DispatchState, ReportSinks, SessionContext, dispatcher::Dispatcher},
+    term_task_group::TermTaskGroup,
     volumes::{self, LeaderVolumes, VolumeStreams},
 };
 
@@ -72,13 +72,13 @@ pub struct LeaderServices {
 #[derive(Debug, Clone)]
 pub struct LeaderHandle {
     store: Store,
-    services: watch::Receiver<Option<Shared<LeaderServices>>>,
+    services: watch::Receiver<Option<ErasedArc<LeaderServices>>>,
 }
 
 impl LeaderHandle {
     /// Returns the leader's services, or `None` when this master is not the leader. Waits briefly if it has just been
     /// elected.
-    pub async fn services(&self) -> Option<Shared<LeaderServices>> {
+    pub async fn services(&self) -> Option<ErasedArc<LeaderServices>> {
         if !self.store.leadership().borrow().is_self {
             return None;
         }
@@ -89,7 +89,7 @@ impl LeaderHandle {
 
     /// Like [`LeaderHandle::services`], without waiting.
     #[must_use]
-    pub fn try_services(&self) -> Option<Shared<LeaderServices>> {
+    pub fn try_services(&self) -> Option<ErasedArc<LeaderServices>> {
         self.services.borrow().clone().filter(|_| self.store.leadership().borrow().is_self)
     }
 }
@@ -104,38 +104,38 @@ struct LeaderConfig {
     provider_dir: Option<PathBuf>,
     notifier: Notifier,
     security: Security,
-    backups: Backups,
+    backups: BackupManager,
     /// Publishes the services to [`LeaderHandle`].
-    services: watch::Sender<Option<Shared<LeaderServices>>>,
+    services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
 }
 
 /// The Raft role of this master, with its tasks.
 #[derive(Debug)]
-enum Role {
+enum LeadershipRole {
     Follower,
-    Leader(Leader),
+    Leader(LeaderTerm),
 }
 
 #[derive(Debug)]
-struct Leader {
+struct LeaderTerm {
     term: u64,
-    services: watch::Sender<Option<Shared<LeaderServices>>>,
-    tasks: TermTasks,
+    services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
+    tasks: TermTaskGroup,
 }
 
 /// Starts and stops the leader's tasks when this master's role changes.
 #[derive(Debug)]
-pub struct RoleKeeper {
+pub struct LeadershipSupervisor {
     config: LeaderConfig,
 }
 
-impl RoleKeeper {
+impl LeadershipSupervisor {
     /// Creates the keeper, and the [`LeaderHandle`] through which others reach the leader's services.
     #[must_use]
     pub fn new(store: Store, liveness: LivenessConfig) -> (Self, LeaderHandle) {
         let (sender, receiver) = watch::channel(None);
         let handle = LeaderHandle { store: store.clone(), services: receiver };
-        let backups = Backups::new(store.clone(), Security::default(), None);
+        let backups = BackupManager::new(store.clone(), Security::default(), None);
         let config = LeaderConfig {
             store,
             liveness,
@@ -172,7 +172,7 @@ impl RoleKeeper {
 
     /// Sets how this master takes scheduled backups.
     #[must_use]
-    pub fn with_backups(mut self, backups: Backups) -> Self {
+    pub fn with_backups(mut self, backups: BackupManager) -> Self {
         self.config.backups = backups;
         self
     }
@@ -187,7 +187,7 @@ impl RoleKeeper {
     /// Runs until `stop`, and returns once the leader's tasks have finished.
     pub async fn run(self, stop: CancellationToken) {
         let mut leadership = self.config.store.leadership();
-        let mut role = Role::Follower;
+        let mut role = LeadershipRole::Follower;
         loop {
             let (term, is_self) = {
                 let seen = leadership.borrow_and_update();
@@ -203,7 +203,7 @@ impl RoleKeeper {
     }
 }
 
-impl Role {
+impl LeadershipRole {
     /// Switches to the role for `term` (`None`: not the leader). First waits for the previous term's tasks to finish.
     async fn follow(self, config: &LeaderConfig, term: Option<u64>) -> Self {
         let kept = match self {
@@ -214,15 +214,15 @@ impl Role {
             role => role,
         };
         match (kept, term) {
-            (Self::Follower, Some(term)) => Self::Leader(Leader::start(config.clone(), term)),
+            (Self::Follower, Some(term)) => Self::Leader(LeaderTerm::start(config.clone(), term)),
             (role, _) => role,
         }
     }
 }
 
-impl Leader {
+impl LeaderTerm {
     fn start(config: LeaderConfig, term: u64) -> Self {
-        let tasks = TermTasks::default();
+        let tasks = TermTaskGroup::default();
         let (services, running) = (config.services.clone(), tasks.clone());
         tasks.spawn(async move {
             tokio::select! {
@@ -243,7 +243,7 @@ impl Leader {
 }
 
 /// Waits for a state of this term, then starts the leader's tasks.
-async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTasks) {
+async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
     while let Err(error) = config.store.linearize().await {
         tracing::info!(error = &error as &dyn Error, "elected; waiting for a quorum");
         sleep(RETRY_AFTER).await;
@@ -258,8 +258,8 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTasks) {
         store: config.store.clone(),
         security: config.security.clone(),
         liveness: config.liveness.clone(),
-        dispatch: Dispatch::default(),
-        receivers: Receivers {
+        dispatch: DispatchState::default(),
+        receivers: ReportSinks {
             heard: Arc::default(),
             observer: reports,
             measurements: Measurements::default(),
@@ -267,7 +267,7 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTasks) {
         },
         tasks,
     };
-    let services = Shared::new(services(&config, sessions));
+    let services = ErasedArc::new(services(&config, sessions));
     start_controllers(&config, &services);
     tracing::info!(term, "this master is the leader");
     config.services.send_replace(Some(services));
@@ -302,7 +302,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
 
 /// Starts the control loops, which stop with the leader's term. Loops that change what runs do not start until an open
 /// recovery has finished.
-fn start_controllers(config: &LeaderConfig, services: &Shared<LeaderServices>) {
+fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
     let LeaderServices { sessions, measurements, metrics, alerts, .. } = &**services;
     let (store, tasks) = (&config.store, &sessions.tasks);
     let dispatcher = Dispatcher::new(store.clone(), sessions.dispatch.clone());
@@ -341,8 +341,8 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
     tasks.spawn_vital("autoscaler", |stop| autoscaler::run(store.clone(), usage, autoscaling, period, stop));
     tasks.spawn_vital("sources", |stop| sources::run(store.clone(), autoscaler.clone(), period, stop));
     let grace = config.liveness.grace + config.liveness.heartbeat(store.snapshot().node_count());
-    let tokens = JoinTokens::new(store.clone(), config.security.clone());
-    let pools = Pools::new(store.clone(), pools.clone(), config.provider_dir.clone(), tokens, grace);
+    let tokens = PoolJoinTokens::new(store.clone(), config.security.clone());
+    let pools = PoolLoop::new(store.clone(), pools.clone(), config.provider_dir.clone(), tokens, grace);
     tasks.spawn_vital("pools", |stop| pools.run(stop));
     let planner = Planner::new(store.clone(), measurements.clone());
     tasks.spawn_vital("planner", |stop| planner.run(stop));
@@ -351,7 +351,7 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
 }
 
 /// Records that the cluster requires TLS, for a new cluster that has had a cluster key from the start.
-async fn record_tls(config: &LeaderConfig, tasks: &TermTasks) {
+async fn record_tls(config: &LeaderConfig, tasks: &TermTaskGroup) {
     let store = config.store.clone();
     if config.security.accepts_plain() || store.snapshot().access().requires_tls {
         return;
@@ -392,7 +392,7 @@ async fn form_cluster(store: &Store) -> ClusterId {
         let actor = Actor::Controller("leader".to_owned());
         let command = Command::by(actor, kind);
         match store.propose(command).await.map(|committed| committed.outcome) {
-            Ok(Ok(Outcome::Cluster(id))) => return id,
+            Ok(Ok(CommandOutcome::Cluster(id))) => return id,
             Ok(other) => tracing::error!(?other, "cannot initialize the cluster"),
             Err(error) => tracing::warn!(error = &error as &dyn Error, "the cluster is not initialized yet"),
         }

@@ -50,14 +50,14 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The incoming connections of one port. Dropping this closes the port immediately.
 pub struct Incoming {
-    links: mpsc::Receiver<Link>,
+    links: mpsc::Receiver<AcceptedConnection>,
     /// Owns the listener. A separate task could keep the port open after the master has stopped.
     accepting: BoxFuture<'static, Infallible>,
 }
 
 impl Incoming {
     /// Accepts connections until one is ready to be served. Cancel-safe.
-    pub async fn next(&mut self) -> Link {
+    pub async fn next(&mut self) -> AcceptedConnection {
         tokio::select! {
             biased;
             Some(link) = self.links.recv() => link,
@@ -89,8 +89,8 @@ pub enum PeerKind {
 
 /// A connection that is ready for HTTP/2.
 #[derive(Debug)]
-pub struct Link {
-    stream: Stream,
+pub struct AcceptedConnection {
+    stream: TransportStream,
     peer: Peer,
     /// Set only for connections between masters.
     key_end: Option<KeyEnd>,
@@ -124,7 +124,7 @@ impl fmt::Debug for KeyEnd {
 }
 
 #[derive(Debug)]
-enum Stream {
+enum TransportStream {
     Tcp(TcpStream),
     Tls(Box<TlsStream<BufReader<TcpStream>>>),
     Unix(UnixStream),
@@ -132,15 +132,15 @@ enum Stream {
 
 /// Counts each client's unfinished handshakes, so that one client cannot lock out the others.
 #[derive(Debug, Clone, Default)]
-struct Handshakes(Arc<Mutex<HashMap<IpAddr, usize>>>);
+struct HandshakeLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// An unfinished handshake.
 struct UnfinishedHandshake {
     client: IpAddr,
-    handshakes: Handshakes,
+    handshakes: HandshakeLimiter,
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
         self.0.lock()
     }
@@ -170,7 +170,7 @@ impl Drop for UnfinishedHandshake {
 
 /// Which clients a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Port {
+pub enum PortKind {
     /// Agents, users and API clients.
     Api,
     /// Other masters.
@@ -178,10 +178,10 @@ pub enum Port {
 }
 
 /// Accepts connections on a TCP port.
-pub fn accept(listener: TcpListener, port: Port, security: Security) -> Incoming {
+pub fn accept(listener: TcpListener, port: PortKind, security: Security) -> Incoming {
     let (accepted, links) = mpsc::channel(ACCEPTED);
     let accepting = Box::pin(async move {
-        let handshakes = Handshakes::default();
+        let handshakes = HandshakeLimiter::default();
         loop {
             let (stream, address) = match listener.accept().await {
                 Ok(connection) => connection,
@@ -218,7 +218,11 @@ pub fn accept_local(listener: UnixListener) -> Incoming {
                 sleep(RETRY_AFTER).await;
                 continue;
             };
-            let link = Link { stream: Stream::Unix(stream), peer: peer.clone(), key_end: None };
+            let link = AcceptedConnection {
+                stream: TransportStream::Unix(stream),
+                peer: peer.clone(),
+                key_end: None,
+            };
             drop(accepted.send(link).await);
         }
     });
@@ -228,27 +232,33 @@ pub fn accept_local(listener: UnixListener) -> Incoming {
 async fn shake_hands(
     stream: TcpStream,
     address: SocketAddr,
-    port: Port,
+    port: PortKind,
     security: &Security,
-) -> io::Result<Link> {
+) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
-    let link = |stream, kind| Link { stream, peer: Peer { address: Some(address), kind }, key_end: None };
+    let link = |stream, kind| AcceptedConnection {
+        stream,
+        peer: Peer { address: Some(address), kind },
+        key_end: None,
+    };
     let is_tls = security.has_key() && begins_with_tls(&stream).await?;
     match (port, security.api()) {
-        (Port::Api, Some(api)) if is_tls => {
-            let stream = for_clients(stream, &api).await?;
+        (PortKind::Api, Some(api)) if is_tls => {
+            let stream = accept_client_tls(stream, &api).await?;
             let key = stream.get_ref().1.peer_certificates().and_then(|chain| key_digest(chain.first()?));
-            Ok(link(Stream::Tls(Box::new(stream)), PeerKind::Tls { key }))
+            Ok(link(TransportStream::Tls(Box::new(stream)), PeerKind::Tls { key }))
         }
-        (Port::Cluster, _) if is_tls => {
-            let (stream, replaced) = for_masters(stream, security).await?;
-            let link = link(Stream::Tls(Box::new(stream)), PeerKind::Master);
-            Ok(Link { key_end: Some(KeyEnd::new(replaced)), ..link })
+        (PortKind::Cluster, _) if is_tls => {
+            let (stream, replaced) = accept_master_tls(stream, security).await?;
+            let link = link(TransportStream::Tls(Box::new(stream)), PeerKind::Master);
+            Ok(AcceptedConnection { key_end: Some(KeyEnd::new(replaced)), ..link })
         }
         // The API responds to plaintext clients with an error that explains what to do.
-        (Port::Api, _) => Ok(link(Stream::Tcp(stream), PeerKind::Plain)),
-        (Port::Cluster, _) if security.accepts_plain() => Ok(link(Stream::Tcp(stream), PeerKind::Plain)),
-        (Port::Cluster, _) => {
+        (PortKind::Api, _) => Ok(link(TransportStream::Tcp(stream), PeerKind::Plain)),
+        (PortKind::Cluster, _) if security.accepts_plain() => {
+            Ok(link(TransportStream::Tcp(stream), PeerKind::Plain))
+        }
+        (PortKind::Cluster, _) => {
             Err(io::Error::new(io::ErrorKind::PermissionDenied, "the peer does not have the cluster key"))
         }
     }
@@ -260,7 +270,10 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
 }
 
 /// The server name (SNI) in the client's first message determines whether a client certificate is requested.
-async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream<BufReader<TcpStream>>> {
+async fn accept_client_tls(
+    stream: TcpStream,
+    api: &ApiServer,
+) -> io::Result<TlsStream<BufReader<TcpStream>>> {
     // Every read bypasses a buffer this small. There can be thousands of clients, and their messages are small.
     let stream = BufReader::with_capacity(1, stream);
     let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -270,7 +283,7 @@ async fn for_clients(stream: TcpStream, api: &ApiServer) -> io::Result<TlsStream
 
 /// The server name (SNI) identifies the peer's cluster key, because two keys are valid during a rotation. Also returns
 /// a token that is canceled when this key is replaced.
-async fn for_masters(
+async fn accept_master_tls(
     stream: TcpStream,
     security: &Security,
 ) -> io::Result<(TlsStream<BufReader<TcpStream>>, CancellationToken)> {
@@ -281,14 +294,14 @@ async fn for_masters(
     Ok((start.into_stream(masters.server).await?, replaced))
 }
 
-impl Link {
+impl AcceptedConnection {
     #[must_use]
     pub const fn peer(&self) -> &Peer {
         &self.peer
     }
 }
 
-impl AsyncRead for Link {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -299,39 +312,39 @@ impl AsyncRead for Link {
             return Poll::Ready(Ok(()));
         }
         match &mut self.stream {
-            Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
+            TransportStream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            TransportStream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
 
-impl AsyncWrite for Link {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match &mut self.stream {
-            Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
+            TransportStream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            TransportStream::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Unix(stream) => Pin::new(stream).poll_flush(context),
+            TransportStream::Tcp(stream) => Pin::new(stream).poll_flush(context),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            TransportStream::Unix(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Unix(stream) => Pin::new(stream).poll_shutdown(context),
+            TransportStream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
+            TransportStream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            TransportStream::Unix(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }
@@ -341,10 +354,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_is_closed_without_waiting_for_another_task() {
+    async fn dropping_the_listener_closes_the_port_immediately() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut incoming = accept(listener, Port::Api, Security::default());
+        let mut incoming = accept(listener, PortKind::Api, Security::default());
         let client = TcpStream::connect(address).await.unwrap();
         assert_eq!(incoming.next().await.peer().address, client.local_addr().ok());
         drop(incoming);
@@ -354,8 +367,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_take_the_turns_of_others() {
-        let handshakes = Handshakes::default();
+    fn the_handshake_limit_applies_per_client() {
+        let handshakes = HandshakeLimiter::default();
         let client = |last| IpAddr::from([10, 0, 0, last]);
         let mut turns: Vec<_> = (0..HANDSHAKES).map(|_| handshakes.begin(client(1)).unwrap()).collect();
         assert!(handshakes.begin(client(1)).is_none());

@@ -24,13 +24,13 @@ const REPORTS_MAX: usize = 128;
 
 /// The reports of the last minute, by node.
 #[derive(Debug, Default)]
-pub struct LoadStore(Mutex<HashMap<NodeId, Reports>>);
+pub struct LoadStore(Mutex<HashMap<NodeId, NodeLoadReports>>);
 
 /// Oldest first.
-type Reports = VecDeque<Arc<LoadReport>>;
+type NodeLoadReports = VecDeque<Arc<LoadReport>>;
 
 impl LoadStore {
-    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, Reports>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<NodeId, NodeLoadReports>> {
         self.0.lock()
     }
 
@@ -98,7 +98,7 @@ impl LoadStore {
 }
 
 /// The latest reports that cover the window, newest first.
-fn within(reports: &Reports, window: Duration) -> impl Iterator<Item = &Arc<LoadReport>> {
+fn within(reports: &NodeLoadReports, window: Duration) -> impl Iterator<Item = &Arc<LoadReport>> {
     let mut covered = Duration::ZERO;
     reports.iter().rev().take_while(move |report| {
         let is_wanted = covered.is_zero() || covered < window;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_of_reports_and_a_minute_is_kept() {
+    fn windows_sum_whole_reports_and_retention_is_one_minute() {
         let (store, node) = (LoadStore::default(), NodeId::from_random(1));
         let refused = |window| {
             store.service(ServiceId::from_random(1), None, Duration::from_secs(window)).front.refused

@@ -9,11 +9,11 @@ use std::{error::Error, path::Path, process::ExitCode};
 use mimalloc::MiMalloc;
 use skein_master::{
     backup::restore,
-    config::{Config, Task},
+    config::{MasterInvocation, MasterRunConfig},
     server::{Master, StartError, joining},
 };
 use skein_master_consensus::raft::recover;
-use skein_shell::{
+use skein_os::{
     logs::{self, LogFormat},
     open_files,
     settings::with_causes,
@@ -29,24 +29,24 @@ fn main() -> ExitCode {
     // Huge pages more than doubled an idle master's memory use, with no benefit under load. Disable them first, because
     // pages that are already huge stay huge. Older kernels cannot disable them.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let done = match Task::parse(std::env::args_os()) {
-        Ok(Task::Run(config)) => {
+    let done = match MasterInvocation::parse(std::env::args_os()) {
+        Ok(MasterInvocation::Run(config)) => {
             // openraft logs a warning for every heartbeat to a dead peer. The store logs that once, and logs all fatal
             // errors.
             logs::init(config.log_format, "info,openraft=off", None);
             open_files::raise_limit();
             run(*config)
         }
-        Ok(Task::Recover { data_dir }) => {
+        Ok(MasterInvocation::Recover { data_dir }) => {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
             recover(&data_dir)
         }
-        Ok(Task::Restore(options)) => {
+        Ok(MasterInvocation::Restore(options)) => {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
             restore(&options)
         }
-        Ok(Task::NewKey { file }) => joining::new_key(&file).map_err(|error| (74, error.into())),
-        Err(error) => return error.tell("skein-master").into(),
+        Ok(MasterInvocation::NewKey { file }) => joining::new_key(&file).map_err(|error| (74, error.into())),
+        Err(error) => return error.print_and_exit_code("skein-master").into(),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -72,7 +72,7 @@ async fn restore(options: &restore::RestoreOptions) -> Result<(), (u8, Box<dyn E
 }
 
 #[tokio::main]
-async fn run(config: Config) -> Result<(), (u8, Box<dyn Error>)> {
+async fn run(config: MasterRunConfig) -> Result<(), (u8, Box<dyn Error>)> {
     let failed = |error: std::io::Error| (1, error.into());
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;

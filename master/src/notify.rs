@@ -14,12 +14,12 @@ use std::{error::Error, path::PathBuf};
 use futures_util::future::BoxFuture;
 use skein_common::{
     Timestamp,
-    alert::{Receiver, ReceiverKind},
+    alert::{AlertReceiverSpec, ReceiverKind},
 };
-use skein_master_metrics::alerting::Notice;
+use skein_master_metrics::alerting::DueNotification;
 use tokio::time::timeout;
 
-use crate::http_client::{self, Bounds, Call, HttpError};
+use crate::http_client::{self, HttpCall, HttpError, HttpLimits};
 
 /// Maximum size of a receiver's response body, which is ignored.
 const MAX_ANSWER: usize = 64 * 1024;
@@ -42,7 +42,7 @@ pub enum NotifyError {
 impl NotifyError {
     /// Whether the receiver may have accepted the notification anyway: it was sent, but no response arrived.
     #[must_use]
-    pub fn may_be_taken(&self) -> bool {
+    pub fn may_have_been_delivered(&self) -> bool {
         use HttpError::{BrokenOff, Exchange, Late, Status, TooLong};
         match self {
             Self::Http { source, .. } => {
@@ -77,22 +77,26 @@ impl Notifier {
     ///
     /// # Errors
     /// When the receiver did not accept it.
-    pub fn tell<'a>(&'a self, notice: &'a Notice, now: Timestamp) -> BoxFuture<'a, Result<(), NotifyError>> {
+    pub fn send_notification<'a>(
+        &'a self,
+        notice: &'a DueNotification,
+        now: Timestamp,
+    ) -> BoxFuture<'a, Result<(), NotifyError>> {
         Box::pin(async move {
             if notice.alerts.is_empty() {
                 return Ok(());
             }
-            let within = notice.receiver.timeout.unwrap_or(Receiver::TIMEOUT);
+            let within = notice.receiver.timeout.unwrap_or(AlertReceiverSpec::TIMEOUT);
             let told = self.dispatch(notice, now);
             timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within }))
         })
     }
 
-    async fn dispatch(&self, notice: &Notice, now: Timestamp) -> Result<(), NotifyError> {
-        let within = notice.receiver.timeout.unwrap_or(Receiver::TIMEOUT);
+    async fn dispatch(&self, notice: &DueNotification, now: Timestamp) -> Result<(), NotifyError> {
+        let within = notice.receiver.timeout.unwrap_or(AlertReceiverSpec::TIMEOUT);
         let post = |url: &str, headers: &std::collections::BTreeMap<String, String>, body: Vec<u8>| {
-            let call = Call::post(url, "application/json", body)
-                .with_bounds(Bounds { within, body_bytes: MAX_ANSWER });
+            let call = HttpCall::post(url, "application/json", body)
+                .with_bounds(HttpLimits { within, body_bytes: MAX_ANSWER });
             headers.iter().fold(call, |call, (name, value)| call.with_header(name, value))
         };
         match &notice.receiver.kind {
@@ -117,7 +121,7 @@ impl Notifier {
     }
 }
 
-async fn send(url: &str, call: Call) -> Result<(), NotifyError> {
+async fn send(url: &str, call: HttpCall) -> Result<(), NotifyError> {
     let failed = |source| NotifyError::Http { url: without_query(url), source };
     http_client::send(call).await.map(drop).map_err(failed)
 }

@@ -18,21 +18,21 @@ use tonic::Status;
 
 use crate::status::CallError;
 
-type LastWord = Arc<Mutex<Option<Status>>>;
+type FinalStatus = Arc<Mutex<Option<Status>>>;
 
 /// The sending side.
 #[derive(Debug)]
 pub struct Outbox<T> {
     /// Boxed, so that an empty slot does not take the size of the largest message.
     queue: mpsc::Sender<Box<T>>,
-    last_word: LastWord,
+    last_word: FinalStatus,
 }
 
 /// The stream from which tonic sends.
 #[derive(Debug)]
-pub struct Delivery<T> {
+pub struct OutboxStream<T> {
     queue: mpsc::Receiver<Box<T>>,
-    last_word: LastWord,
+    last_word: FinalStatus,
 }
 
 /// Why something could not be queued.
@@ -46,10 +46,10 @@ pub enum NotQueued {
 
 /// A queue of at most `length` messages.
 #[must_use]
-pub fn outbox<T>(length: usize) -> (Outbox<T>, Delivery<T>) {
+pub fn outbox<T>(length: usize) -> (Outbox<T>, OutboxStream<T>) {
     let (sender, receiver) = mpsc::channel(length);
-    let last_word = LastWord::default();
-    (Outbox { queue: sender, last_word: last_word.clone() }, Delivery { queue: receiver, last_word })
+    let last_word = FinalStatus::default();
+    (Outbox { queue: sender, last_word: last_word.clone() }, OutboxStream { queue: receiver, last_word })
 }
 
 impl<T: Send> Outbox<T> {
@@ -78,7 +78,7 @@ impl<T: Send> Outbox<T> {
     }
 }
 
-impl<T> Stream for Delivery<T> {
+impl<T> Stream for OutboxStream<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {

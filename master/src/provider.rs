@@ -12,10 +12,10 @@ pub mod r#static;
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::pool::{PoolSpec, ProviderSpec};
-use skein_master_planner::node_pools::{Call, Failures, Listing};
+use skein_master_planner::node_pools::{NodeFailures, ProviderCall, ProviderListing};
 
-use self::{exec::Exec, externalgrpc::ExternalGrpc, r#static::Static};
-use crate::join_tokens::JoinTokens;
+use self::{exec::ExecutableProvider, externalgrpc::ExternalGrpc, r#static::StaticPoolProvider};
+use crate::pool_join_tokens::PoolJoinTokens;
 
 /// Maximum number of machines of one provider; a longer list is treated as an error.
 const MAX_MACHINES: usize = 10_000;
@@ -47,11 +47,11 @@ pub enum ProviderError {
 #[tonic::async_trait]
 pub trait Provider: fmt::Debug + Send + Sync {
     /// Lists the existing machines. The caller fills in `at`.
-    async fn list(&self) -> Result<Listing, ProviderError>;
+    async fn list(&self) -> Result<ProviderListing, ProviderError>;
     /// Creates the nodes of the call that do not exist yet, and returns those that could not be created.
-    async fn create(&self, call: &Call) -> Failures;
+    async fn create(&self, call: &ProviderCall) -> NodeFailures;
     /// Deletes the nodes of the call. A node that does not exist is not a failure.
-    async fn delete(&self, call: &Call) -> Failures;
+    async fn delete(&self, call: &ProviderCall) -> NodeFailures;
 }
 
 /// What providers need to know about this master.
@@ -62,15 +62,15 @@ pub struct ProviderContext {
     /// API addresses of the masters, for new nodes.
     pub masters: Vec<String>,
     /// Issues the join token that each new node of a secured cluster needs.
-    pub tokens: Option<JoinTokens>,
+    pub tokens: Option<PoolJoinTokens>,
 }
 
 /// Creates the provider of a pool.
 #[must_use]
 pub fn of(spec: &PoolSpec, context: &ProviderContext) -> Arc<dyn Provider> {
     match &spec.provider {
-        ProviderSpec::Static => Arc::new(Static),
-        ProviderSpec::Exec(commands) => Arc::new(Exec::new(spec, commands, context)),
+        ProviderSpec::Static => Arc::new(StaticPoolProvider),
+        ProviderSpec::Exec(commands) => Arc::new(ExecutableProvider::new(spec, commands, context)),
         ProviderSpec::ExternalGrpc(server) => Arc::new(ExternalGrpc::new(spec, server)),
     }
 }

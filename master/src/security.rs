@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use skein_common::{Timestamp, access::Digest};
 use skein_master_state::access::AccessState;
-use skein_security::{ClusterKey, TokenText, Trust, connect::TlsClients, sealing, tls::ApiServer};
-use skein_shell::clock::{self, Beginning};
+use skein_os::clock::{self, ClockAnchor};
+use skein_security::{ClusterKey, ConnectionTrust, TokenText, connect::TlsClients, sealing, tls::ApiServer};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -80,10 +80,10 @@ pub enum KeyChangeError {
 
 /// Keys and TLS settings of this master. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Security(Option<Arc<Keys>>);
+pub struct Security(Option<Arc<KeyMaterial>>);
 
 #[derive(Debug)]
-struct Keys {
+struct KeyMaterial {
     ring: ArcSwap<KeyRing>,
     /// Locked while the ring changes, so that the files match it.
     files: Mutex<KeyFiles>,
@@ -108,7 +108,15 @@ impl Security {
         let clients = Arc::new(ArcSwap::from_pointee(ring.clients()));
         let (accepts_plain, plain_clients) = (Arc::default(), Mutex::default());
         let (ring, files) = (ArcSwap::from_pointee(ring), Mutex::new(files));
-        Ok(Self(Some(Arc::new(Keys { ring, files, clients, api, names, accepts_plain, plain_clients }))))
+        Ok(Self(Some(Arc::new(KeyMaterial {
+            ring,
+            files,
+            clients,
+            api,
+            names,
+            accepts_plain,
+            plain_clients,
+        }))))
     }
 
     /// Whether the cluster has a cluster key.
@@ -173,15 +181,17 @@ impl Security {
 
     /// How this master connects to others.
     #[must_use]
-    pub fn trust(&self) -> Trust {
+    pub fn trust(&self) -> ConnectionTrust {
         let keys = self.0.as_ref();
-        keys.map_or(Trust::Plain, |keys| Trust::masters(keys.clients.clone(), keys.accepts_plain.clone()))
+        keys.map_or(ConnectionTrust::Plain, |keys| {
+            ConnectionTrust::masters(keys.clients.clone(), keys.accepts_plain.clone())
+        })
     }
 
     /// Like [`Security::trust`], but connects only to masters that have the cluster key.
     #[must_use]
-    pub fn trust_with_key(&self) -> Option<Trust> {
-        self.0.as_ref().map(|keys| Trust::masters(keys.clients.clone(), Arc::default()))
+    pub fn trust_with_key(&self) -> Option<ConnectionTrust> {
+        self.0.as_ref().map(|keys| ConnectionTrust::masters(keys.clients.clone(), Arc::default()))
     }
 
     /// Stores a candidate for the next key, and accepts it from now on.
@@ -252,7 +262,7 @@ impl Security {
 
     /// Disables plaintext connections, before any is accepted, if the state requires TLS. This happens when a backup of
     /// such a cluster is restored.
-    pub fn heed(&self, access: &AccessState) {
+    pub fn enforce_tls_requirement(&self, access: &AccessState) {
         if access.requires_tls {
             self.accept_plain(false);
         }
@@ -283,12 +293,12 @@ impl Security {
     /// period is then wrong. Open connections keep their certificate.
     pub async fn renew(self, stop: CancellationToken) {
         let Some(keys) = self.0 else { return };
-        let mut made = Beginning::now();
+        let mut made = ClockAnchor::now();
         while stop.run_until_cancelled(sleep(LOOK_EVERY)).await.is_some() {
             if made.elapsed() < RENEW_EVERY && made.clock_set().is_none() {
                 continue;
             }
-            made = Beginning::now();
+            made = ClockAnchor::now();
             match ApiServer::new(&keys.ring.load().present.key, &keys.names, SystemTime::now()) {
                 Ok(newer) => keys.api.store(Arc::new(newer)),
                 Err(error) => {

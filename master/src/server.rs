@@ -19,9 +19,12 @@ use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use skein_master_consensus::{
     raft::identity::IdentityError,
-    store::{FatalHandler, MasterVersion, MemberNode, OpenError, Store, StoreOptions, Timing, UPGRADE_DELAY},
+    store::{
+        FatalHandler, MasterVersion, MemberNode, OpenError, RaftTiming, Store, StoreOptions, UPGRADE_DELAY,
+    },
 };
 use skein_master_planner::liveness::LivenessConfig;
+use skein_os::{scrape, settings::EXIT_USAGE};
 use skein_proto::v1::{
     access_service_server::AccessServiceServer, agent_service_server::AgentServiceServer,
     alert_service_server::AlertServiceServer, autoscale_service_server::AutoscaleServiceServer,
@@ -35,7 +38,6 @@ use skein_proto::v1::{
     volume_service_server::VolumeServiceServer,
 };
 use skein_security::cluster_key::ClusterKeyError;
-use skein_shell::{scrape, settings::EXIT_USAGE};
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{codec::CompressionEncoding, server::NamedService};
@@ -43,18 +45,18 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 
 pub use self::ports::serve_raft;
 use self::{
-    audit::Audit,
-    joining::{Join, JoinError, KeySource},
-    ports::{Serving, drain},
+    audit::AuditLog,
+    joining::{JoinError, KeySource, MasterJoinTarget},
+    ports::{ServerContext, drain},
     routes::Routes,
 };
 
 use crate::{
-    backup::{BackupPlan, Backups},
+    backup::{BackupManager, BackupPlan},
     cluster_metrics,
     controllers::autoscaler::DEFAULT_PERIOD,
-    grpc::{Api, ApiParts, watch::Watches},
-    leadership::{self, LeaderHandle, RoleKeeper},
+    grpc::{Api, ApiParts, watch::WatchSpawner},
+    leadership::{self, LeaderHandle, LeadershipSupervisor},
     notify::{Notifier, leaderless},
     security::{KeyFiles, KeyRing, Security},
 };
@@ -67,7 +69,7 @@ const REQUEST_BYTES: usize = 2 * 1024 * 1024;
 
 /// Limits for a single caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Limits {
+pub struct ApiLimits {
     /// Maximum size of a user's request.
     pub request_bytes: usize,
     /// Concurrent watches.
@@ -76,7 +78,7 @@ pub struct Limits {
     pub watch_patience: Duration,
 }
 
-impl Default for Limits {
+impl Default for ApiLimits {
     fn default() -> Self {
         Self { request_bytes: REQUEST_BYTES, watches: 4096, watch_patience: Duration::from_secs(10) }
     }
@@ -99,7 +101,7 @@ pub struct MasterConfig {
     /// Names and cluster addresses of all masters of a new cluster, including this one. If empty, this master waits to
     /// be added.
     pub initial_masters: Vec<(String, String)>,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
     /// How long all masters must have run a new version before its features are enabled.
@@ -107,7 +109,7 @@ pub struct MasterConfig {
     pub liveness: LivenessConfig,
     /// Interval between autoscaler passes.
     pub autoscale_period: Duration,
-    pub limits: Limits,
+    pub limits: ApiLimits,
     /// Directory of the executables that pools may run; `None` allows none.
     pub provider_dir: Option<PathBuf>,
     /// Where and when backups are taken while this master is the leader; `None` disables scheduled backups.
@@ -115,7 +117,7 @@ pub struct MasterConfig {
     /// Where the cluster key comes from. Without one, nothing is encrypted.
     pub cluster_key: KeySource,
     /// The cluster to join on first start.
-    pub join: Option<Join>,
+    pub join: Option<MasterJoinTarget>,
     /// Additional hostnames and addresses for the API certificate.
     pub api_names: Vec<String>,
     /// This master's local socket, which gives root full access; `None` disables it.
@@ -137,12 +139,12 @@ impl MasterConfig {
             alert_programs: None,
             advertise_api_address: None,
             initial_masters: Vec::new(),
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             version: MasterVersion::of_this_build(),
             upgrade_delay: UPGRADE_DELAY,
             liveness: LivenessConfig::default(),
             autoscale_period: DEFAULT_PERIOD,
-            limits: Limits::default(),
+            limits: ApiLimits::default(),
             provider_dir: None,
             backup: None,
             cluster_key: KeySource::default(),
@@ -291,17 +293,17 @@ impl BoundMaster {
         let (security, others) = self.security().await?;
         let is_listed = self.config.initial_masters.iter().any(|(name, _)| *name == self.config.name);
         let store = Store::open(self.store_options(&me, &security)).await?;
-        security.heed(store.snapshot().access());
+        security.enforce_tls_requirement(store.snapshot().access());
         let [stop_roles, stop_servers, stop_cluster] = [(); 3].map(|()| CancellationToken::new());
         let tracker = TaskTracker::new();
         let notifier = Notifier { programs: self.config.alert_programs.clone() };
-        let backups = Backups::new(store.clone(), security.clone(), self.config.backup.clone());
+        let backups = BackupManager::new(store.clone(), security.clone(), self.config.backup.clone());
         let (keeper, leader) = self.role_keeper(&store, &notifier, &security, &backups);
         tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
         let roles = tokio::spawn(keeper.run(stop_roles.clone()).boxed());
         let is_joining = !others.is_empty();
         if store.status().waits_to_be_added && is_joining {
-            let joining = joining::take_part(me.clone(), others, security.trust());
+            let joining = joining::request_membership(me.clone(), others, security.trust());
             tracker.spawn(run_until(joining, stop_servers.clone()).boxed());
         }
         tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()).boxed());
@@ -310,7 +312,7 @@ impl BoundMaster {
             tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()));
         }
         let limits = &self.config.limits;
-        let watches = Watches::new(
+        let watches = WatchSpawner::new(
             store.clone(),
             limits.watches,
             limits.watch_patience,
@@ -321,7 +323,7 @@ impl BoundMaster {
         let (health, health_service) = tonic_health::server::health_reporter();
         let routes = api_routes(&Arc::new(api), limits, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
-        let serving = Serving {
+        let serving = ServerContext {
             routes,
             store: store.clone(),
             audit: self.audit(&security)?,
@@ -362,9 +364,9 @@ impl BoundMaster {
         store: &Store,
         notifier: &Notifier,
         security: &Security,
-        backups: &Backups,
-    ) -> (RoleKeeper, LeaderHandle) {
-        let (keeper, leader) = RoleKeeper::new(store.clone(), self.config.liveness.clone());
+        backups: &BackupManager,
+    ) -> (LeadershipSupervisor, LeaderHandle) {
+        let (keeper, leader) = LeadershipSupervisor::new(store.clone(), self.config.liveness.clone());
         let keeper = keeper
             .with_autoscale_period(self.config.autoscale_period)
             .with_provider_dir(self.config.provider_dir.clone())
@@ -396,12 +398,12 @@ impl BoundMaster {
     }
 
     /// Without a cluster key, callers cannot be identified, so there is no audit log.
-    fn audit(&self, security: &Security) -> Result<Audit, StartError> {
+    fn audit(&self, security: &Security) -> Result<AuditLog, StartError> {
         if !security.has_key() {
-            return Ok(Audit::default());
+            return Ok(AuditLog::default());
         }
         let path = self.config.data_dir.clone();
-        Audit::open(&path).map_err(|source| StartError::File { path, source })
+        AuditLog::open(&path).map_err(|source| StartError::File { path, source })
     }
 
     fn store_options(&self, me: &MemberNode, security: &Security) -> StoreOptions {
@@ -425,7 +427,7 @@ impl BoundMaster {
 
 /// The services of the API port, which also accept compressed requests. The size limit applies to the decompressed
 /// message.
-fn api_routes(api: &Arc<Api>, limits: &Limits, health: HealthServer<impl Health>) -> Routes {
+fn api_routes(api: &Arc<Api>, limits: &ApiLimits, health: HealthServer<impl Health>) -> Routes {
     let bytes = limits.request_bytes;
     let mut routes = Routes::default();
     macro_rules! serve {

@@ -16,7 +16,7 @@ mod succession;
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{ClusterId, NodeId, monitoring::Monitoring};
+use skein_common::{ClusterId, NodeId, monitoring::SamplingSettings};
 use skein_master_consensus::store::Store;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_proto::v1::{self, session_response::Message};
@@ -24,38 +24,38 @@ use tokio::sync::watch;
 use tonic::Streaming;
 
 use crate::{
-    controllers::{autoscaler::LeaderAutoscaling, liveness::NodeContacts, observer::Reports},
+    controllers::{autoscaler::LeaderAutoscaling, liveness::NodeContacts, observer::ReportSender},
     measurements::Measurements,
     outbox::Outbox,
     security::Security,
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
 };
 use drains::DrainProgress;
 use endpoints::EndpointVersions;
 use held_instances::HeldInstances;
-use registry::Registry;
-use session::End;
+use registry::SessionRegistry;
+use session::SessionCloseReason;
 
 /// Messages buffered for an agent. A full set of assignments is one message.
 pub const SESSION_QUEUE: usize = 16;
 
 /// What the dispatcher and the sessions share: which agents are connected, and what is sent to them.
 #[derive(Debug, Clone, Default)]
-pub struct Dispatch {
-    pub registry: Arc<Registry>,
+pub struct DispatchState {
+    pub registry: Arc<SessionRegistry>,
     pub endpoints: Arc<EndpointVersions>,
     pub drains: Arc<DrainProgress>,
     /// The agents' sampling intervals. Sessions forward changes to the agents.
-    pub monitoring: Arc<watch::Sender<Arc<Monitoring>>>,
+    pub monitoring: Arc<watch::Sender<Arc<SamplingSettings>>>,
     /// The instances that agents have while a recovery is open.
     pub holdings: Arc<HeldInstances>,
 }
 
 /// The destinations to which sessions forward agent reports.
 #[derive(Debug, Clone)]
-pub struct Receivers {
+pub struct ReportSinks {
     pub heard: Arc<NodeContacts>,
-    pub observer: Reports,
+    pub observer: ReportSender,
     pub measurements: Measurements,
     pub autoscaler: Arc<LeaderAutoscaling>,
 }
@@ -68,9 +68,9 @@ pub struct SessionContext {
     pub store: Store,
     pub security: Security,
     pub liveness: LivenessConfig,
-    pub dispatch: Dispatch,
-    pub receivers: Receivers,
-    pub tasks: TermTasks,
+    pub dispatch: DispatchState,
+    pub receivers: ReportSinks,
+    pub tasks: TermTaskGroup,
 }
 
 /// Serves one agent's stream until it closes, as a leader task. `node` is the node that the agent authenticated as.
@@ -90,7 +90,7 @@ pub fn start(
                 Ok(())
             }
         };
-        if let Err(End::Failed(error)) = end {
+        if let Err(SessionCloseReason::Failed(error)) = end {
             tracing::info!(error = &error as &dyn std::error::Error, "agent session ended");
             outbox.finish(error);
         }

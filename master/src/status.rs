@@ -12,7 +12,7 @@ use std::{collections::HashMap, time::Duration};
 use hyper::HeaderMap;
 use skein_common::{Revision, Violations};
 use skein_master_consensus::store::{Compacted, MembershipError, ProposeError, ReadError};
-use skein_master_state::{Rejection, authorization::Denied, command::Precondition};
+use skein_master_state::{Rejection, authorization::AuthorizationDenied, command::Precondition};
 use skein_proto::{InvalidMessage, ProtocolRange, v1::Access};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, PreconditionViolation, StatusExt as _};
@@ -76,7 +76,7 @@ pub enum CallError {
     #[error(transparent)]
     Access(#[from] AccessError),
     #[error(transparent)]
-    Denied(#[from] Denied),
+    Denied(#[from] AuthorizationDenied),
     #[error(
         "this cluster has no cluster key, so it has no users, tokens or secrets: see docs/security.md to \
          secure it"
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn details_say_what_to_do_next() {
+    fn error_details_contain_violations_etags_and_revisions() {
         let status = Status::from(CallError::from(violations()));
         let named = status.get_details_bad_request().unwrap().field_violations;
         assert_eq!((named[0].field.as_str(), named[0].description.as_str()), ("spec.name", "is required"));
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_fits_into_headers_whatever_it_says() {
+    fn long_errors_are_truncated_to_fit_the_header_limit() {
         // Very long strings of the characters that take the most space when encoded, and many short strings.
         for (count, text) in [(10_000, "ü".repeat(1000)), (10_000, "?".to_owned()), (100, "x y".repeat(20))]
         {
@@ -625,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_precondition_says_which() {
+    fn a_failed_precondition_includes_its_type() {
         let of = |error: CallError| {
             let failure = Status::from(error).get_details_precondition_failure().expect("there is one");
             failure.violations.into_iter().map(|one| (one.r#type, one.description)).collect::<Vec<_>>()
@@ -639,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_broke_off_is_told_apart_from_one_that_cannot_be_read() {
+    fn a_broken_stream_is_distinguished_from_a_malformed_one() {
         assert!(end_of_stream(Status::cancelled("gone")).is_none());
         assert!(end_of_stream(Status::unknown("connection reset")).is_none());
         let undecodable = end_of_stream(Status::internal("failed to decode")).unwrap();

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_go_and_absent_ones_change_nothing() {
+    fn old_samples_expire_and_empty_heartbeats_change_nothing() {
         let (store, node) = (UsageStore::default(), NodeId::from_random(1));
         let host = HostUsage { cpu_millis: 7, ..HostUsage::default() };
         store.record(node, Some(host), vec![usage(1, 0), usage(2, 50_000)]);

@@ -122,12 +122,12 @@ pub struct LeaderVolumes {
 
 /// An exclusive lock on a replica's volumes, released on drop.
 #[derive(Debug)]
-struct Turn<'a> {
+struct ReplicaVolumeGuard<'a> {
     volumes: &'a LeaderVolumes,
     replica: (ServiceId, Slot),
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ReplicaVolumeGuard<'_> {
     fn drop(&mut self) {
         self.volumes.busy.lock().remove(&self.replica);
     }
@@ -141,12 +141,16 @@ impl LeaderVolumes {
     }
 
     /// `node` is the node that runs the task.
-    fn turn(&self, replica: &Replica, node: Option<NodeId>) -> Result<Turn<'_>, VolumeError> {
+    fn lock_replica(
+        &self,
+        replica: &Replica,
+        node: Option<NodeId>,
+    ) -> Result<ReplicaVolumeGuard<'_>, VolumeError> {
         match self.busy.lock().entry(replica.key()) {
             Entry::Occupied(_) => Err(VolumeError::Busy { name: replica.name.clone() }),
             Entry::Vacant(free) => {
                 free.insert(node);
-                Ok(Turn { volumes: self, replica: replica.key() })
+                Ok(ReplicaVolumeGuard { volumes: self, replica: replica.key() })
             }
         }
     }

@@ -18,17 +18,17 @@ mod strangers;
 
 use std::collections::BTreeSet;
 
-use gate::Door;
-use harness::{Cluster, patiently, register, register_as};
+use gate::LinkState;
+use harness::{StoreTestCluster, register, register_as, retry_until_some};
 use skein_common::Revision;
 use skein_master_consensus::store::{
     Compacted, FeedEnd, MasterVersion, MembershipError, ProposeError, Role, StoreOptions,
 };
-use skein_master_state::{Command, CommandKind, Level, command::Actor};
+use skein_master_state::{Command, CommandKind, FeatureLevel, command::Actor};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_forwards_writes_and_reads_linearly() {
-    let cluster = Cluster::start(3).await;
+async fn follower_forwards_writes_and_serves_linearizable_reads() {
+    let cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (one, other) = cluster.two_others(leader);
     let mut last = Revision(0);
@@ -52,7 +52,7 @@ async fn a_follower_forwards_writes_and_reads_linearly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rejection_reaches_the_caller_through_the_leader() {
-    let cluster = Cluster::start(3).await;
+    let cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (follower, _) = cluster.two_others(leader);
     cluster.store(follower).propose(register_as(1, "same")).await.unwrap();
@@ -67,8 +67,8 @@ async fn a_rejection_reaches_the_caller_through_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_masters_stop_and_come_back_with_everything() {
-    let mut cluster = Cluster::start(3).await;
+async fn state_survives_a_full_cluster_restart() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..50).await;
     let term = cluster.store(0).status().term;
     for node in 0..3 {
@@ -88,7 +88,7 @@ async fn all_masters_stop_and_come_back_with_everything() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_catches_up_from_the_log_and_from_a_snapshot() {
-    let mut cluster = Cluster::start_with(3, |options| {
+    let mut cluster = StoreTestCluster::start_with(3, |options| {
         options.timing.snapshot_every = 100;
         options.timing.keep_entries = 10;
     })
@@ -103,14 +103,14 @@ async fn a_member_catches_up_from_the_log_and_from_a_snapshot() {
 
     cluster.kill(away).await;
     cluster.write(20..400).await;
-    let purged = async |cluster: &Cluster| cluster.store(cluster.leader().await).status().purged;
+    let purged = async |cluster: &StoreTestCluster| cluster.store(cluster.leader().await).status().purged;
     while purged(&cluster).await < 100 {
         tokio::task::yield_now().await;
     }
     cluster.restart(away).await;
     cluster.until(away, |state| state.node_count() == 400).await;
     let snapshot = async || (cluster.store(away).status().snapshot >= 100).then_some(());
-    patiently("this was a snapshot", snapshot).await;
+    retry_until_some("this was a snapshot", snapshot).await;
     // Changes before a received snapshot can no longer be followed.
     let oldest = match cluster.store(away).feed(Revision(5)) {
         Err(Compacted { oldest }) => oldest,
@@ -128,8 +128,8 @@ async fn a_member_catches_up_from_the_log_and_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_is_shortened_by_its_size() {
-    let mut cluster = Cluster::start_with(3, |options| {
+async fn log_is_compacted_by_size() {
+    let mut cluster = StoreTestCluster::start_with(3, |options| {
         options.timing.snapshot_bytes = 20_000;
         options.timing.keep_bytes = 5_000;
     })
@@ -139,7 +139,7 @@ async fn the_log_is_shortened_by_its_size() {
     // Far fewer entries than between two snapshots.
     cluster.write(0..200).await;
     let leader = cluster.leader().await;
-    patiently("only the newest entries are left", async || {
+    retry_until_some("only the newest entries are left", async || {
         let status = cluster.store(leader).status();
         (status.purged > 100 && status.purged <= status.snapshot).then_some(())
     })
@@ -151,7 +151,7 @@ async fn the_log_is_shortened_by_its_size() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_master_joins_and_the_leader_is_removed() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..10).await;
     let follower = cluster.two_others(cluster.leader().await).0;
     let fourth = cluster.add_waiting().await;
@@ -163,11 +163,11 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
         cluster.store(follower).add_master(cluster.member(fourth)).await.unwrap();
     }
     cluster.until(fourth, |state| state.node_count() == 10).await;
-    let roles = |cluster: &Cluster, node| {
+    let roles = |cluster: &StoreTestCluster, node| {
         let members = cluster.store(node).status().members;
         members.into_iter().map(|member| (member.name, member.role == Role::Voter)).collect::<BTreeSet<_>>()
     };
-    patiently("four voters", async || {
+    retry_until_some("four voters", async || {
         let roles = roles(&cluster, follower);
         (roles.len() == 4 && roles.iter().all(|(_, voter)| *voter)).then_some(())
     })
@@ -177,12 +177,12 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
     let asked = cluster.two_others(leader).0;
     let removed = cluster.name(leader);
     cluster.store(asked).remove_master(&removed).await.unwrap();
-    patiently("asked again", async || cluster.store(asked).remove_master(&removed).await.ok()).await;
+    retry_until_some("asked again", async || cluster.store(asked).remove_master(&removed).await.ok()).await;
     let after = cluster.leader_without(leader).await;
     assert_ne!(after, leader);
     cluster.store(fourth).propose(register(10)).await.unwrap();
     cluster.until(asked, |state| state.node_count() == 11).await;
-    patiently("it is no member", async || {
+    retry_until_some("it is no member", async || {
         roles(&cluster, asked).iter().all(|(name, _)| *name != removed).then_some(())
     })
     .await;
@@ -190,14 +190,14 @@ async fn a_fourth_master_joins_and_the_leader_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_master_must_know_the_commands_of_the_cluster() {
+async fn new_master_must_support_the_cluster_level() {
     let earlier = |options: &mut StoreOptions| {
         if options.me.name == "m2" {
             options.version = MasterVersion::default();
         }
     };
-    let mut cluster = Cluster::start_with(1, earlier).await;
-    let raise = CommandKind::RaiseLevel { level: Level::SECOND };
+    let mut cluster = StoreTestCluster::start_with(1, earlier).await;
+    let raise = CommandKind::RaiseLevel { level: FeatureLevel::SECOND };
     cluster.store(0).propose(Command::by(Actor::User, raise)).await.unwrap();
     let new = cluster.add_waiting().await;
     let refused = cluster.store(0).add_master(cluster.member(new)).await.unwrap_err();
@@ -210,20 +210,20 @@ async fn a_new_master_must_know_the_commands_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_is_added_although_the_leader_dies_meanwhile() {
-    let mut cluster = Cluster::start(3).await;
+async fn add_master_survives_leader_failure() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let asked = cluster.two_others(leader).0;
     let fourth = cluster.add_waiting().await;
     // Prevents it from catching up yet.
-    cluster.door(fourth, Door::Stuck).await;
+    cluster.set_link_state(fourth, LinkState::Stuck).await;
     let (store, member) = (cluster.store(asked).clone(), cluster.member(fourth));
     let adding = tokio::spawn(async move { store.add_master(member).await });
     let is_learner = async || (cluster.store(asked).status().members.len() == 4).then_some(());
-    patiently("the leader adds it", is_learner).await;
+    retry_until_some("the leader adds it", is_learner).await;
     cluster.kill(leader).await;
-    cluster.door(fourth, Door::Open).await;
+    cluster.set_link_state(fourth, LinkState::Open).await;
     adding.await.unwrap().unwrap();
     let status = cluster.store(asked).status();
     let voters = status.members.iter().filter(|member| member.role == Role::Voter);
@@ -233,7 +233,7 @@ async fn a_master_is_added_although_the_leader_dies_meanwhile() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_is_not_removed_when_the_others_have_no_quorum() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let (dead, alive) = cluster.two_others(leader);
@@ -252,8 +252,8 @@ async fn a_master_is_not_removed_when_the_others_have_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_contradict_each_other_are_refused() {
-    let cluster = Cluster::start(3).await;
+async fn conflicting_member_addresses_are_rejected() {
+    let cluster = StoreTestCluster::start(3).await;
     cluster.leader().await;
     let mut moved = cluster.member(1);
     moved.cluster_address = "127.0.0.1:1".to_owned();
@@ -262,7 +262,7 @@ async fn members_that_contradict_each_other_are_refused() {
     let mut known = cluster.member(1);
     known.api_address = "127.0.0.1:4711".to_owned();
     cluster.store(0).add_master(known).await.unwrap();
-    patiently("its API moved", async || {
+    retry_until_some("its API moved", async || {
         let members = cluster.store(0).status().members;
         members.iter().any(|member| member.api_address == "127.0.0.1:4711").then_some(())
     })
@@ -276,7 +276,7 @@ async fn members_that_contradict_each_other_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_masters_move_to_other_addresses() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..10).await;
     for node in 0..3 {
         cluster.kill(node).await;
@@ -289,8 +289,10 @@ async fn all_masters_move_to_other_addresses() {
     // Each master announces its current address, until the membership contains it.
     for node in 0..3 {
         let member = cluster.member(node);
-        patiently("it is announced", async || cluster.store(node).add_master(member.clone()).await.ok())
-            .await;
+        retry_until_some("it is announced", async || {
+            cluster.store(node).add_master(member.clone()).await.ok()
+        })
+        .await;
         cluster.until_member(node, &member).await;
     }
     cluster.write(20..30).await;
@@ -301,12 +303,13 @@ async fn all_masters_move_to_other_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_on_request() {
-    let cluster = Cluster::start(3).await;
+async fn leadership_is_transferred_on_request() {
+    let cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (heir, asked) = cluster.two_others(leader);
     cluster.store(asked).transfer_leadership(Some(&cluster.name(heir))).await.unwrap();
-    patiently("it leads", async || cluster.store(heir).leadership().borrow().is_self.then_some(())).await;
+    retry_until_some("it leads", async || cluster.store(heir).leadership().borrow().is_self.then_some(()))
+        .await;
     assert!(cluster.store(asked).transfer_leadership(Some("nobody")).await.is_err());
     cluster.write(0..5).await;
     cluster.stop().await;
@@ -314,7 +317,7 @@ async fn leadership_is_handed_over_on_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_feed_gives_every_change_once_and_in_order() {
-    let cluster = Cluster::start(3).await;
+    let cluster = StoreTestCluster::start(3).await;
     let follower = cluster.two_others(cluster.leader().await).0;
     let mut feed = cluster.store(follower).feed(Revision(0)).unwrap();
     cluster.write(0..30).await;

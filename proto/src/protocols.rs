@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_use_the_newest_version_that_they_share() {
+    fn negotiation_picks_the_highest_common_version() {
         for (masters, agent, common) in [
             (range(1, 1), range(1, 1), Some(1)),
             (range(3, 5), range(1, 3), Some(3)),
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn this_build_speaks_the_two_versions_before_its_own() {
+    fn this_build_supports_the_two_previous_versions() {
         let ProtocolRange { oldest, newest } = ProtocolRange::OURS;
         assert_eq!(oldest, newest.saturating_sub(2).max(ProtocolRange::FIRST));
     }

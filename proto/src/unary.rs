@@ -29,9 +29,9 @@ use tonic::{
 use crate::codec::{buffers, decode};
 
 /// The codec for messages that are already encoded.
-struct Unchanged;
+struct PassthroughCodec;
 
-impl Codec for Unchanged {
+impl Codec for PassthroughCodec {
     type Encode = Vec<u8>;
     type Decode = Bytes;
     type Encoder = Self;
@@ -46,7 +46,7 @@ impl Codec for Unchanged {
     }
 }
 
-impl Encoder for Unchanged {
+impl Encoder for PassthroughCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -60,7 +60,7 @@ impl Encoder for Unchanged {
     }
 }
 
-impl Decoder for Unchanged {
+impl Decoder for PassthroughCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -104,7 +104,7 @@ where
     // This extension identifies the call to interceptors.
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     request.extensions_mut().insert(GrpcMethod::new(service, method));
-    client.unary(request, PathAndQuery::from_static(path), Unchanged).await
+    client.unary(request, PathAndQuery::from_static(path), PassthroughCodec).await
 }
 
 /// A method of the trait that a server implements.
@@ -131,7 +131,7 @@ impl Server {
     where
         B: HttpBody<Error: Into<StdError> + Send> + Send + 'static,
     {
-        let mut server = tonic::server::Grpc::new(Unchanged)
+        let mut server = tonic::server::Grpc::new(PassthroughCodec)
             .apply_compression_config(self.accept_compression, self.send_compression)
             .apply_max_message_size_config(self.max_decoding_size, self.max_encoding_size);
         Box::pin(async move { Ok(server.unary(handler, request).await) })

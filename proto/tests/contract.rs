@@ -84,7 +84,7 @@ fn methods(service: &ServiceDescriptorProto, lines: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn nothing_of_the_last_release_has_changed() {
+fn released_api_is_unchanged() {
     let mut present = BTreeSet::new();
     for file in files() {
         file.message_type.iter().for_each(|one| message(one, "", &mut present));

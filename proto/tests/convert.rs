@@ -11,10 +11,16 @@ use skein_common::{
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     endpoint::{BalancedPort, Endpoint, EndpointPlace, EndpointsUpdate, ServiceEndpoints},
     id::{InstanceId, NodeId, ServiceId},
-    instance::{Desired, InstanceReport, News, Observed, Phase, PortBinding, Progress, Readiness, Restarts},
-    load::{Counts, Endings, FrontLoad, InstanceLoad, Latencies, LoadReport, Out, OutCause, PortLoad},
+    instance::{
+        AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, PortBinding,
+        ReadinessCounter, ReportedRestarts, ReportedStatus,
+    },
+    load::{
+        EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad,
+        RequestCounts, ResultCounts,
+    },
     node::{NodeDescription, Platform},
-    placement::{Affinity, DeviceShare, Direction, GenericRequest, TopologyKey, TopologySpread},
+    placement::{Affinity, AffinityKind, DeviceShare, GenericRequest, TopologyKey, TopologySpread},
     service::*,
 };
 use skein_proto::{InvalidMessage, ProtocolRange, convert::Hello, v1};
@@ -83,7 +89,7 @@ prop_compose! {
                 config: "app".into(), target: "/etc/app".into(), uid: 7, gid: 8,
                 id: read_only.then(|| skein_common::ConfigId::from_random(9)), mode: read_only.then_some(0o440), template: read_only, secret: read_only,
             }],
-            logging: read_only.then(|| Logging { driver: "local".into(), options: [("max-size".into(), "1m".into())].into() }),
+            logging: read_only.then(|| LoggingConfig { driver: "local".into(), options: [("max-size".into(), "1m".into())].into() }),
             oom_score_adj: if read_only { -500 } else { 0 },
             pull: if read_only { PullPolicy::Always } else { PullPolicy::Never },
         }
@@ -121,9 +127,9 @@ fn probes() -> impl Strategy<Value = Probes> {
     })
 }
 
-fn restarts(total: u32) -> Restarts {
+fn restarts(total: u32) -> ReportedRestarts {
     let at = Timestamp::from_unix_ms(1_700_000_000_000);
-    Restarts { total, streak: 2, in_window: 3, recent: vec![at; 2], not_before: at, interrupted: 1 }
+    ReportedRestarts { total, streak: 2, in_window: 3, recent: vec![at; 2], not_before: at, interrupted: 1 }
 }
 
 fn mount_options(some: bool) -> MountOptions {
@@ -139,10 +145,10 @@ fn mount_options(some: bool) -> MountOptions {
     if some { options } else { MountOptions::default() }
 }
 
-fn publish() -> impl Strategy<Value = Publish> {
+fn publish() -> impl Strategy<Value = PortPublishing> {
     prop_oneof![
-        prop::option::of(1..u16::MAX).prop_map(|port| Publish::Ingress { port }),
-        (1..u16::MAX).prop_map(|port| Publish::Host { port }),
+        prop::option::of(1..u16::MAX).prop_map(|port| PortPublishing::Ingress { port }),
+        (1..u16::MAX).prop_map(|port| PortPublishing::Host { port }),
     ]
 }
 
@@ -162,7 +168,7 @@ prop_compose! {
 fn schedule() -> Schedule {
     Schedule {
         time_zone: "Europe/Berlin".into(),
-        concurrency: Concurrency::Replace,
+        concurrency: ConcurrencyPolicy::Replace,
         missed: MissedRuns::Skip,
         starting_deadline: Some(Duration::from_secs(30)),
         suspend: true,
@@ -184,15 +190,19 @@ fn dependencies() -> Vec<Dependency> {
 /// `dice` selects among all algorithms.
 fn balance(dice: u16) -> BalancePolicy {
     let by = [HashBy::Source, HashBy::Path, HashBy::Header("X-User".into()), HashBy::Cookie("user".into())];
-    let hash = |by: &HashBy| Algorithm::ConsistentHash { by: by.clone() };
-    let mut algorithms =
-        vec![Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive];
+    let hash = |by: &HashBy| BalancingAlgorithm::ConsistentHash { by: by.clone() };
+    let mut algorithms = vec![
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+    ];
     algorithms.extend(by.iter().map(hash));
     let dice = usize::from(dice);
     BalancePolicy {
         mode: BalanceMode::Http,
         algorithm: algorithms.swap_remove(dice % 8),
-        ejection: Ejection { failures: 3, time: Duration::from_secs(7) },
+        ejection: EjectionPolicy { failures: 3, time: Duration::from_secs(7) },
         slow_start: Duration::from_millis(1500),
         limits: BalanceLimits { in_flight: 9, pending: 0, connections: 7, body_bytes: Some(5) },
         retries: 1,
@@ -201,7 +211,7 @@ fn balance(dice: u16) -> BalancePolicy {
             hold: Some(Duration::from_secs(30)),
             ..BalanceTimeouts::default()
         },
-        upstream: if dice.is_multiple_of(2) { Upstream::H2c } else { Upstream::Http1 },
+        upstream: if dice.is_multiple_of(2) { UpstreamProtocol::H2c } else { UpstreamProtocol::Http1 },
         send_proxy: false,
         proxy_from: vec!["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()],
         forwarded_from: vec!["192.0.2.0/24".parse().unwrap()],
@@ -224,12 +234,12 @@ fn autoscale(dice: u16) -> AutoscalePolicy {
     ];
     let selects = [RateSelect::Max, RateSelect::Min, RateSelect::Disabled];
     let alpha_permille = u32::from(dice) % 1001;
-    let weighted = Combination::Weighted { alpha_permille, beta_permille: 1001 - alpha_permille };
+    let weighted = MetricCombination::Weighted { alpha_permille, beta_permille: 1001 - alpha_permille };
     let mut policy = AutoscalePolicy {
         min: 0,
         mode: AutoscaleMode::ALL[usize::from(dice) % 5],
         capacity_milli: Some(12_500),
-        combination: if dice.is_multiple_of(2) { Combination::Largest } else { weighted },
+        combination: if dice.is_multiple_of(2) { MetricCombination::Largest } else { weighted },
         tolerance_up_permille: 50,
         tolerance_down_permille: dice % 1000,
         up: ScaleRules {
@@ -251,18 +261,23 @@ fn autoscale(dice: u16) -> AutoscalePolicy {
         forecast: ForecastPolicy { quantile_permille: 1 + dice % 999, horizon: Some(secs(90)), only: true },
         ..AutoscalePolicy::new(40)
     };
-    for metric in [Metric::Requests, Metric::InFlight, Metric::LatencyP95, Metric::Load] {
-        policy.targets.push(Target { metric, value_milli: u64::from(dice) });
+    for metric in [
+        AutoscaleMetric::Requests,
+        AutoscaleMetric::InFlight,
+        AutoscaleMetric::LatencyP95,
+        AutoscaleMetric::Load,
+    ] {
+        policy.targets.push(MetricTarget { metric, value_milli: u64::from(dice) });
     }
     policy
 }
 
 #[test]
-fn a_policy_is_filled_in_with_what_users_expect_and_numbers_must_be_numbers() {
+fn policy_gets_defaults_and_invalid_numbers_are_rejected() {
     let targets = v1::AutoscaleTargets { cpu_percent: Some(70.0), ..Default::default() };
     let wire = v1::AutoscalePolicy { max: 9, targets: Some(targets), ..Default::default() };
     let policy = AutoscalePolicy::try_from(wire.clone()).unwrap();
-    assert_eq!(policy, AutoscalePolicy::new(9).with(Metric::Cpu, 70));
+    assert_eq!(policy, AutoscalePolicy::new(9).with(AutoscaleMetric::Cpu, 70));
     for bad in [f64::NAN, f64::INFINITY, -1.0, 0.0, 1e300] {
         let targets = v1::AutoscaleTargets { cpu_percent: Some(bad), ..Default::default() };
         let wire = v1::AutoscalePolicy { targets: Some(targets), ..wire.clone() };
@@ -282,11 +297,11 @@ fn a_policy_is_filled_in_with_what_users_expect_and_numbers_must_be_numbers() {
 proptest! {
     #[test]
     fn policies_round_trip(dice in 1..u16::MAX) {
-        let external = |name: &str, spread| Metric::External { name: name.into(), spread };
+        let external = |name: &str, spread| AutoscaleMetric::External { name: name.into(), spread };
         let others =
-            [Metric::Cpu, Metric::Memory, external("queue", Spread::Whole), external("lag", Spread::Each)];
+            [AutoscaleMetric::Cpu, AutoscaleMetric::Memory, external("queue", ExternalTargetType::Whole), external("lag", ExternalTargetType::Each)];
         let mut policy = autoscale(dice);
-        policy.targets.extend(others.map(|metric| Target { metric, value_milli: u64::from(dice) }));
+        policy.targets.extend(others.map(|metric| MetricTarget { metric, value_milli: u64::from(dice) }));
         let prometheus = MetricSource::Prometheus { url: "http://p:9090".into(), query: "sum(x)".into() };
         let others = [
             MetricSource::Json { url: "https://q/stats".into(), pointer: "/length".into() },
@@ -346,14 +361,14 @@ fn placement() -> PlacementPolicy {
     PlacementPolicy {
         constraints: vec!["node.labels.zone == a".parse().unwrap()],
         priority: 70,
-        strategy: Some(skein_common::placement::Strategy::Balanced),
+        strategy: Some(skein_common::placement::PlacementStrategy::Balanced),
         max_replicas_per_node: Some(2),
         spread: vec![TopologySpread { key: zone.clone(), max_skew: 2, min_domains: 3 }],
         preferences: vec![zone.clone(), TopologyKey::Node],
         affinities: vec![Affinity {
             service: "db".into(),
             key: zone,
-            direction: Direction::Near,
+            direction: AffinityKind::Near,
             weight: Some(30),
         }],
         generic: vec![GenericRequest {
@@ -376,9 +391,9 @@ prop_compose! {
         ServiceSpec {
             name, labels, container,
             mode: match replicas {
-                Some(0) => Mode::Job { completions: 3, parallelism: 2 },
-                Some(replicas) => Mode::Replicated { replicas },
-                None => Mode::Global,
+                Some(0) => ServiceMode::Job { completions: 3, parallelism: 2 },
+                Some(replicas) => ServiceMode::Replicated { replicas },
+                None => ServiceMode::Global,
             },
             job: if replicas == Some(0) {
                 JobPolicy { backoff_limit: 2, active_deadline: Some(window), ttl_after_finished: None, gang: false }
@@ -394,12 +409,12 @@ prop_compose! {
             ports: vec![PortSpec {
                 container_port,
                 protocol: Protocol::Udp,
-                publish: if replicas == Some(0) { Publish::Ingress { port: None } } else { publish },
-            }, PortSpec { container_port, protocol: Protocol::Tcp, publish: Publish::Ingress { port: None } }],
+                publish: if replicas == Some(0) { PortPublishing::Ingress { port: None } } else { publish },
+            }, PortSpec { container_port, protocol: Protocol::Tcp, publish: PortPublishing::Ingress { port: None } }],
             routes: if replicas == Some(0) { Vec::new() } else { routes(container_port) },
             update,
             rollback: replicas.map(|_| UpdatePolicy { canary: 0, failure_action: FailureAction::Continue, ..update }),
-            disruption: replicas.map(Disruption::MinAvailable),
+            disruption: replicas.map(DisruptionBudget::MinAvailable),
             balance: balance(container_port),
             autoscale: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(autoscale(container_port))),
             aliases: replicas.map(|_| "db.internal".to_owned()).into_iter().collect(),
@@ -426,7 +441,7 @@ proptest! {
             endpoints: vec![endpoint],
         }];
         let service = ServiceId::from_random(id);
-        let prefer = [None, Some(Prefer::LocalNode), Some(Prefer::SameZone { label: "rack".into() })];
+        let prefer = [None, Some(LocalityPreference::LocalNode), Some(LocalityPreference::SameZone { label: "rack".into() })];
         let policy = BalancePolicy { prefer: prefer[usize::from(port) % 3].clone(), ..balance(port) };
         let update = EndpointsUpdate {
             term: 3,
@@ -459,17 +474,17 @@ proptest! {
         out in prop::option::of((0usize..5, duration())),
     ) {
         let [tries, retries, ok, client_errors, server_errors, unreachable, late, broken, abandoned, bytes_in, bytes_out, ejections] = figures;
-        let causes = [OutCause::ServerErrors, OutCause::Unreachable, OutCause::Late, OutCause::Broken, OutCause::Check];
-        let counts = Counts {
+        let causes = [EjectionCause::ServerErrors, EjectionCause::Unreachable, EjectionCause::Late, EjectionCause::Broken, EjectionCause::Check];
+        let counts = RequestCounts {
             tries,
             retries,
-            endings: Endings { ok, client_errors, server_errors, unreachable, late, broken, abandoned },
+            endings: ResultCounts { ok, client_errors, server_errors, unreachable, late, broken, abandoned },
             bytes_in,
             bytes_out,
             ejections,
-            latencies: Latencies::from_counts(buckets),
+            latencies: LatencyHistogram::from_counts(buckets),
         };
-        let out = out.map(|(cause, remaining)| Out { cause: causes[cause], remaining });
+        let out = out.map(|(cause, remaining)| EjectionStatus { cause: causes[cause], remaining });
         let port = PortLoad {
             service: ServiceId::from_random(id),
             container_port: 80,
@@ -491,7 +506,7 @@ proptest! {
             stack: "shop".to_owned(),
             slot: 3,
             generation: Generation(2),
-            desired: Desired::Stop,
+            desired: DesiredState::Stop,
             container: spec.container,
             resources: spec.resources,
             restart: spec.restart,
@@ -499,7 +514,7 @@ proptest! {
             is_named: delta,
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
             attempt,
-            known: ReportedFacts { was_ready: delta, readiness: Readiness(attempt), restarts: restarts(attempt) },
+            known: ReportedFacts { was_ready: delta, readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },
         };
         let removals = vec![InstanceId::from_random(7)];
         let content = if delta {
@@ -518,10 +533,10 @@ proptest! {
 }
 
 #[test]
-fn what_was_observed_round_trips() {
-    let progress = Progress { attempt: 3, phase: Phase::Ready };
-    let observed = Observed {
-        readiness: Readiness(7),
+fn observed_state_round_trips() {
+    let progress = AttemptProgress { attempt: 3, phase: InstancePhase::Ready };
+    let observed = ObservedState {
+        readiness: ReadinessCounter(7),
         restarts: restarts(2),
         exposed: vec![PortBinding {
             container_port: 53,
@@ -529,18 +544,19 @@ fn what_was_observed_round_trips() {
             protocol: Protocol::Udp,
             public: false,
         }],
-        ..Observed::of(progress, Timestamp::from_unix_ms(5))
+        ..ObservedState::of(progress, Timestamp::from_unix_ms(5))
     };
-    for observed in [observed, Observed::of(progress, Timestamp::from_unix_ms(5))] {
+    for observed in [observed, ObservedState::of(progress, Timestamp::from_unix_ms(5))] {
         let wire = v1::Observed::from(&observed);
         assert_eq!(wire.is_ready(), observed.is_ready());
-        let report = InstanceReport { instance: InstanceId::from_random(5), news: News::Observed(observed) };
+        let report =
+            InstanceReport { instance: InstanceId::from_random(5), news: ReportedStatus::Observed(observed) };
         assert_eq!(InstanceReport::try_from(v1::InstanceReport::from(&report)), Ok(report));
     }
 }
 
 #[test]
-fn a_probe_is_filled_in_at_the_door() {
+fn probe_defaults_are_applied_during_conversion() {
     let probe = |test| v1::Probe { test, ..Default::default() };
     let probes = v1::Probes {
         startup: Some(probe(Some(v1::probe::Test::Http(v1::HttpProbe { port: 80, ..Default::default() })))),
@@ -596,7 +612,7 @@ fn every_violation_of_a_spec_is_reported() {
 }
 
 #[test]
-fn a_hello_is_understood_by_masters_of_the_first_release_and_the_other_way_round() {
+fn hello_is_compatible_with_the_first_release() {
     let protocols = ProtocolRange { oldest: 2, newest: 4 };
     let description = NodeDescription {
         name: "n1".to_owned(),
@@ -633,7 +649,7 @@ fn a_hello_is_understood_by_masters_of_the_first_release_and_the_other_way_round
 }
 
 #[test]
-fn a_peer_that_leaves_something_out_is_told_what() {
+fn missing_or_invalid_peer_fields_are_identified() {
     let hello = v1::Hello { node_id: "x".into(), ..Default::default() };
     let error = skein_proto::convert::Hello::try_from(hello).unwrap_err();
     assert!(matches!(error, InvalidMessage::Invalid { field: "node_id", .. }), "{error}");
@@ -643,10 +659,10 @@ fn a_peer_that_leaves_something_out_is_told_what() {
 }
 
 #[test]
-fn a_schedule_is_checked_where_it_comes_in() {
+fn schedule_is_validated_during_conversion() {
     let violations = |change: &dyn Fn(&mut v1::ServiceSpec)| {
         let mut spec = ServiceSpec {
-            mode: Mode::Job { completions: 1, parallelism: 0 },
+            mode: ServiceMode::Job { completions: 1, parallelism: 0 },
             ..ServiceSpec::new("a", ContainerSpec::new("x"))
         };
         spec.restart.condition = RestartCondition::OnFailure;

@@ -7,13 +7,13 @@ mod balance;
 mod continuity;
 pub mod etcd;
 mod failover;
-pub mod figure;
 mod footprint;
 mod hollow_scale;
 mod instance_watch;
 mod instances;
 pub mod load;
 mod process_usage;
+pub mod results;
 mod writes;
 
 use std::time::Duration;
@@ -22,9 +22,9 @@ use anyhow::Result;
 use clap::ValueEnum;
 use tonic::Code;
 
-use self::figure::Table;
+use self::results::ResultTable;
 use crate::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     wait,
 };
 
@@ -32,7 +32,7 @@ const REMOVAL_LIMIT: Duration = Duration::from_secs(300);
 
 /// A table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Bench {
+pub enum BenchmarkKind {
     /// Committed writes beside etcd.
     Writes,
     /// Committed writes of a secured cluster beside one in plain text.
@@ -55,7 +55,7 @@ pub enum Bench {
 
 /// The size and duration of the benchmarks.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan {
+pub struct BenchSettings {
     pub rounds: usize,
     pub kills: usize,
     /// Duration of one round of load, and of one measurement of an idle process.
@@ -69,7 +69,7 @@ pub struct Plan {
     pub fill: (usize, usize),
 }
 
-impl Plan {
+impl BenchSettings {
     pub const FULL: Self = Self {
         rounds: 5,
         kills: 9,
@@ -91,10 +91,10 @@ impl Plan {
     };
 }
 
-impl Bench {
+impl BenchmarkKind {
     /// # Errors
     /// When the measured software does not work.
-    pub async fn measure(self, plan: &Plan) -> Result<Vec<Table>> {
+    pub async fn measure(self, plan: &BenchSettings) -> Result<Vec<ResultTable>> {
         let table = match self {
             Self::Writes => Box::pin(writes::measure(plan)).await,
             Self::Encryption => Box::pin(writes::encryption(plan)).await,
@@ -111,8 +111,8 @@ impl Bench {
 }
 
 /// Returns the options of a cluster whose syncs take as long as they do for users.
-fn options() -> Options {
-    Options { host_disk: true, ..Options::default() }
+fn options() -> DeploymentSetup {
+    DeploymentSetup { host_disk: true, ..DeploymentSetup::default() }
 }
 
 /// Deletes a service, and waits until none of its instances is left.

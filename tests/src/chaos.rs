@@ -13,9 +13,9 @@ use std::{fmt, time::Duration};
 use anyhow::{Context as _, Result};
 use rand::{SeedableRng as _, rngs::StdRng};
 
-pub use self::fault::Case;
-use self::history::History;
-use crate::deployment::{Deployment, Options};
+pub use self::fault::ChaosCase;
+use self::history::HistoryRecorder;
+use crate::deployment::{Deployment, DeploymentSetup};
 
 /// Number of faults per case and seed.
 const STRIKES: usize = 3;
@@ -36,7 +36,7 @@ pub struct CaseReport {
 ///
 /// # Errors
 /// When the masters cannot be started or do not recover.
-pub async fn run(case: Case, first_seed: u64, seeds: u64) -> Result<CaseReport> {
+pub async fn run(case: ChaosCase, first_seed: u64, seeds: u64) -> Result<CaseReport> {
     let mut report = CaseReport { seeds, ..CaseReport::default() };
     for seed in first_seed..first_seed.saturating_add(seeds) {
         let context = || format!("{case}, seed {seed}");
@@ -49,12 +49,12 @@ pub async fn run(case: Case, first_seed: u64, seeds: u64) -> Result<CaseReport> 
     Ok(report)
 }
 
-async fn run_once(case: Case, seed: u64) -> Result<history::Summary> {
+async fn run_once(case: ChaosCase, seed: u64) -> Result<history::HistorySummary> {
     let mut random = StdRng::seed_from_u64(seed);
-    let masters = Deployment::start(fault::MASTERS, 0, &Options::default()).await?;
-    let history = History::begin(masters.client.clone()).await?;
+    let masters = Deployment::start(fault::MASTERS, 0, &DeploymentSetup::default()).await?;
+    let history = HistoryRecorder::begin(masters.client.clone()).await?;
     for _ in 0..STRIKES {
-        fault::strike(case, &masters, &mut random).await?;
+        fault::inject_and_repair(case, &masters, &mut random).await?;
         masters.leader().await.context("the masters do not recover")?;
         // Lets the clients observe the state after the fault.
         history.progress().await?;

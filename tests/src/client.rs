@@ -43,7 +43,7 @@ macro_rules! ask {
 
 /// A client for all masters of one cluster.
 #[derive(Debug)]
-pub struct Client {
+pub struct RetryingClient {
     masters: Vec<Channel>,
     /// Index of the master that responded last.
     current: AtomicUsize,
@@ -52,7 +52,7 @@ pub struct Client {
     requests: AtomicU64,
 }
 
-impl Client {
+impl RetryingClient {
     /// Creates a client, which connects on first use.
     ///
     /// # Panics
@@ -72,7 +72,7 @@ impl Client {
 
     /// Sets how long calls are retried. With zero, every master is tried at most once.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
+    pub fn with_retry_timeout(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self
     }
@@ -110,7 +110,7 @@ impl Client {
     /// The first non-retryable error, or the last error when the retry timeout expires.
     pub async fn call<T, F>(&self, mut call: impl FnMut(Channel) -> F) -> Result<T, Status>
     where
-        F: Future<Output = Answer<T>> + Send,
+        F: Future<Output = GrpcCallResult<T>> + Send,
     {
         let start = Instant::now();
         let mut tried = 0;
@@ -118,7 +118,7 @@ impl Client {
             let index = self.current.load(Ordering::Relaxed) % self.masters.len();
             match call(self.master(index)).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) if !may_be_repeated(&status) => return Err(status),
+                Err(status) if !is_retryable_status(&status) => return Err(status),
                 Err(status) => {
                     tried += 1;
                     self.current.store(index + 1, Ordering::Relaxed);
@@ -132,7 +132,7 @@ impl Client {
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn apply(&self, spec: impl Into<ServiceSpec>) -> Result<Service, Status> {
         // Boxed, because the spec is large and most futures of the tests contain this call.
         Box::pin(self.apply_spec(spec.into())).await
@@ -145,11 +145,11 @@ impl Client {
             ..v1::ApplyServiceRequest::default()
         };
         let answer = ask!(self, ServiceServiceClient::apply_service, request)?;
-        answer.service.ok_or_else(|| absent("service"))
+        answer.service.ok_or_else(|| missing_field_error("service"))
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn scale(&self, service: &str, replicas: u32) -> Result<Service, Status> {
         let request = v1::ScaleServiceRequest {
             service: service.to_owned(),
@@ -158,13 +158,13 @@ impl Client {
             ..v1::ScaleServiceRequest::default()
         };
         let answer = ask!(self, ServiceServiceClient::scale_service, request)?;
-        answer.service.ok_or_else(|| absent("service"))
+        answer.service.ok_or_else(|| missing_field_error("service"))
     }
 
     /// Controls the rollout of a service, as a user would.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn control(&self, service: &str, control: v1::RolloutControl) -> Result<Service, Status> {
         let request = v1::ControlRolloutRequest {
             service: service.to_owned(),
@@ -173,11 +173,11 @@ impl Client {
             ..Default::default()
         };
         let answer = ask!(self, ServiceServiceClient::control_rollout, request)?;
-        answer.service.ok_or_else(|| absent("service"))
+        answer.service.ok_or_else(|| missing_field_error("service"))
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn delete(&self, service: &str) -> Result<(), Status> {
         let request = v1::DeleteServiceRequest {
             service: service.to_owned(),
@@ -188,18 +188,18 @@ impl Client {
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn service(&self, service: &str) -> Result<Service, Status> {
         let request =
             v1::GetServiceRequest { service: service.to_owned(), ..v1::GetServiceRequest::default() };
         let answer = ask!(self, ServiceServiceClient::get_service, request)?;
-        answer.service.ok_or_else(|| absent("service"))
+        answer.service.ok_or_else(|| missing_field_error("service"))
     }
 
     /// Returns the retained runs of a scheduled job, ordered by due time.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn runs(&self, job: &str) -> Result<Vec<Service>, Status> {
         let request =
             v1::ListServicesRequest { page_size: PAGE, runs_of: job.to_owned(), ..Default::default() };
@@ -211,7 +211,7 @@ impl Client {
     /// Returns all instances of a service, including those that have terminated.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn instances(&self, service: &str) -> Result<Vec<Instance>, Status> {
         let mut request = v1::ListInstancesRequest {
             service: service.to_owned(),
@@ -230,7 +230,7 @@ impl Client {
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn nodes(&self) -> Result<Vec<Node>, Status> {
         let request = v1::ListNodesRequest { page_size: PAGE, ..v1::ListNodesRequest::default() };
         let answer = ask!(self, NodeServiceClient::list_nodes, request)?;
@@ -238,7 +238,7 @@ impl Client {
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn set_availability(&self, node: &str, availability: v1::Availability) -> Result<Node, Status> {
         let request = v1::UpdateNodeRequest {
             node: node.to_owned(),
@@ -247,13 +247,13 @@ impl Client {
             ..v1::UpdateNodeRequest::default()
         };
         let answer = ask!(self, NodeServiceClient::update_node, request)?;
-        answer.node.ok_or_else(|| absent("node"))
+        answer.node.ok_or_else(|| missing_field_error("node"))
     }
 
     /// Returns what applying these specs would do.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn plan(
         &self,
         specs: Vec<ServiceSpec>,
@@ -267,7 +267,7 @@ impl Client {
     /// Starts rebalancing all services, or only returns the planned moves.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn rebalance(&self, dry_run: bool) -> Result<v1::RebalanceResponse, Status> {
         let request = v1::RebalanceRequest {
             dry_run,
@@ -278,7 +278,7 @@ impl Client {
     }
 
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn cluster_config(&self) -> Result<v1::GetClusterConfigResponse, Status> {
         let request = v1::GetClusterConfigRequest::default();
         ask!(self, ClusterServiceClient::get_cluster_config, request)
@@ -287,7 +287,7 @@ impl Client {
     /// Replaces the settings.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn configure(
         &self,
         config: v1::ClusterConfig,
@@ -305,7 +305,7 @@ impl Client {
     /// Returns the latest events, newest first, for failure messages.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// As [`RetryingClient::call`].
     pub async fn events(&self) -> Result<Vec<v1::Event>, Status> {
         let request = v1::ListEventsRequest { page_size: PAGE, ..v1::ListEventsRequest::default() };
         let answer = ask!(self, EventServiceClient::list_events, request)?;
@@ -322,7 +322,7 @@ impl Client {
 }
 
 /// The result of a call of a generated client.
-pub type Answer<T> = Result<Response<T>, Status>;
+pub type GrpcCallResult<T> = Result<Response<T>, Status>;
 
 fn channel(address: &str) -> Channel {
     let is_socket = address.starts_with("unix:");
@@ -337,7 +337,7 @@ fn channel(address: &str) -> Channel {
         .connect_lazy()
 }
 
-fn absent(field: &str) -> Status {
+fn missing_field_error(field: &str) -> Status {
     Status::internal(format!("the answer has no {field}"))
 }
 
@@ -349,7 +349,7 @@ pub fn reason(status: &Status) -> Option<String> {
 
 /// Returns whether a retry, possibly on another master, may succeed.
 #[must_use]
-pub fn may_be_repeated(status: &Status) -> bool {
+pub fn is_retryable_status(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
         // Either the outcome is unknown, or the connection broke during the call.

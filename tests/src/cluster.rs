@@ -1,7 +1,7 @@
 //! Runs a cluster in this process: real masters with real gRPC and real disks, real agents, and in-memory container
 //! engines.
 //!
-//! Invariant: every master and agent has its own runtime. [`Cluster::kill_master`] can therefore kill a master between
+//! Invariant: every master and agent has its own runtime. [`InProcessCluster::kill_master`] can therefore kill a master between
 //! any two steps, like `kill -9`. An engine outlives its agent, as Docker does.
 //! See `deployment` for separate processes.
 
@@ -17,7 +17,7 @@ use tonic::Code;
 
 use self::machine::{AgentMachine, MasterMachine};
 use crate::{
-    client::Client,
+    client::RetryingClient,
     status::{self, show_nodes},
     wait,
     watch::Watcher,
@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 /// A container of an in-memory engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct InMemoryContainer {
     pub id: String,
     pub instance: String,
     pub running: bool,
@@ -48,14 +48,14 @@ pub struct NewMaster {
 }
 
 #[derive(Debug)]
-pub struct Cluster {
-    pub client: Arc<Client>,
+pub struct InProcessCluster {
+    pub client: Arc<RetryingClient>,
     masters: Vec<MasterMachine>,
     agents: Vec<AgentMachine>,
     folder: TempDir,
 }
 
-impl Cluster {
+impl InProcessCluster {
     /// Starts the cluster, and waits for a leader and all nodes.
     ///
     /// # Errors
@@ -63,14 +63,14 @@ impl Cluster {
     pub async fn start(masters: usize, agents: usize) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("skein-it-").tempdir()?;
         let masters = machine::masters(masters, folder.path())?;
-        let client = Arc::new(Client::new(masters.iter().map(|master| master.api.address())));
+        let client = Arc::new(RetryingClient::new(masters.iter().map(|master| master.api.address())));
         let mut cluster = Self { client, masters, agents: Vec::new(), folder };
         for index in 0..cluster.masters.len() {
             cluster.start_master(index).await?;
         }
         cluster.leader().await?;
         for _ in 0..agents {
-            cluster.seat_agent(&[]).await?;
+            cluster.spawn_new_agent(&[]).await?;
         }
         cluster.nodes_ready().await?;
         Ok(cluster)
@@ -119,8 +119,8 @@ impl Cluster {
 
     /// Returns a client that uses only this master, over its own connection.
     #[must_use]
-    pub fn client_of(&self, index: usize) -> Client {
-        Client::new([self.masters[index].api.address()])
+    pub fn client_of(&self, index: usize) -> RetryingClient {
+        RetryingClient::new([self.masters[index].api.address()])
     }
 
     /// Kills a master like `kill -9`: it neither notifies its peers nor finishes its work.
@@ -172,7 +172,7 @@ impl Cluster {
         };
         self.masters.push(master);
         self.start_master(index).await?;
-        self.client = Arc::new(Client::new(self.masters.iter().map(|master| master.api.address())));
+        self.client = Arc::new(RetryingClient::new(self.masters.iter().map(|master| master.api.address())));
         Ok(new)
     }
 
@@ -197,11 +197,11 @@ impl Cluster {
     /// # Errors
     /// When it does not start.
     pub async fn add_agent(&mut self, labels: &[(&str, &str)]) -> Result<()> {
-        self.seat_agent(labels).await?;
+        self.spawn_new_agent(labels).await?;
         self.nodes_ready().await
     }
 
-    async fn seat_agent(&mut self, labels: &[(&str, &str)]) -> Result<()> {
+    async fn spawn_new_agent(&mut self, labels: &[(&str, &str)]) -> Result<()> {
         let name = format!("n{}", self.agents.len() + 1);
         let addresses = self.masters.iter().map(|master| master.api.address()).collect();
         let mut agent = AgentMachine::new(&name, addresses, labels, self.folder.path());
@@ -298,7 +298,7 @@ impl Cluster {
 
     /// # Errors
     /// When there is no such node.
-    pub async fn containers_of(&self, node: &str) -> Result<Vec<Container>> {
+    pub async fn containers_of(&self, node: &str) -> Result<Vec<InMemoryContainer>> {
         Ok(self.engine(node)?.containers().into_iter().map(container).collect())
     }
 
@@ -306,7 +306,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Never. The result type matches that of the Docker harness.
-    pub async fn all_containers(&self) -> Result<Vec<Container>> {
+    pub async fn all_containers(&self) -> Result<Vec<InMemoryContainer>> {
         let mut all: Vec<_> =
             self.agents.iter().flat_map(|machine| machine.agent.engine.containers()).map(container).collect();
         all.sort_by(|a, b| a.id.cmp(&b.id));
@@ -364,8 +364,8 @@ impl Cluster {
     }
 }
 
-fn container(view: ContainerView) -> Container {
-    Container {
+fn container(view: ContainerView) -> InMemoryContainer {
+    InMemoryContainer {
         id: view.id,
         instance: view.identity.instance.to_string(),
         running: matches!(view.status, ContainerStatus::Running { .. }),

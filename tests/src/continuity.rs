@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use crate::{
     deployment::Deployment,
     status::show_instances,
-    traffic::{Counts, Shape, Traffic},
+    traffic::{Traffic, TrafficCounts, TrafficShape},
     wait,
     watch::is_ready,
 };
@@ -24,7 +24,7 @@ const PORT: u16 = 8090;
 
 /// An operation on the service or the cluster.
 #[derive(Debug, Clone, Copy)]
-pub enum Step {
+pub enum ContinuityStep {
     /// Rolls out another image, starting new instances first.
     StartFirst,
     /// Rolls back to the first image, stopping old instances first.
@@ -41,7 +41,7 @@ pub enum Step {
     MastersDead(Duration),
 }
 
-impl Step {
+impl ContinuityStep {
     /// Returns all steps, with the masters dead for this time.
     #[must_use]
     pub const fn every(dead: Duration) -> [Self; 7] {
@@ -59,8 +59,8 @@ impl Step {
 
 /// The result of one step.
 #[derive(Debug)]
-pub struct Taken {
-    pub step: Step,
+pub struct ContinuityStepResult {
+    pub step: ContinuityStep,
     pub took: Duration,
     pub answered: usize,
     pub failed: usize,
@@ -73,7 +73,11 @@ pub struct Taken {
 ///
 /// # Errors
 /// When a step does not complete.
-pub async fn run(cluster: &Deployment, steps: &[Step], shape: Shape) -> Result<(Vec<Taken>, Counts)> {
+pub async fn run(
+    cluster: &Deployment,
+    steps: &[ContinuityStep],
+    shape: TrafficShape,
+) -> Result<(Vec<ContinuityStepResult>, TrafficCounts)> {
     deploy(cluster, "v1", "start-first").await?;
     ready(cluster, REPLICAS, "v1").await?;
     let edges = cluster.published(PORT).await?;
@@ -84,25 +88,25 @@ pub async fn run(cluster: &Deployment, steps: &[Step], shape: Shape) -> Result<(
         take(cluster, *step).await.with_context(|| format!("{step:?}, {:#?}", traffic.counts()))?;
         let after = traffic.counts();
         let taken_along =
-            if matches!(step, Step::Death) { after.failed_posts - before.failed_posts } else { 0 };
+            if matches!(step, ContinuityStep::Death) { after.failed_posts - before.failed_posts } else { 0 };
         let (answered, failed) =
             (after.answered - before.answered, after.failed - before.failed - taken_along);
-        all.push(Taken { step: *step, took: began.elapsed(), answered, failed, taken_along });
+        all.push(ContinuityStepResult { step: *step, took: began.elapsed(), answered, failed, taken_along });
     }
     Ok((all, traffic.stop().await))
 }
 
-async fn take(cluster: &Deployment, step: Step) -> Result<()> {
+async fn take(cluster: &Deployment, step: ContinuityStep) -> Result<()> {
     match step {
-        Step::StartFirst => {
+        ContinuityStep::StartFirst => {
             deploy(cluster, "v2", "start-first").await?;
             ready(cluster, REPLICAS, "v2").await
         }
-        Step::StopFirst => {
+        ContinuityStep::StopFirst => {
             deploy(cluster, "v1", "stop-first").await?;
             ready(cluster, REPLICAS, "v1").await
         }
-        Step::Scale => {
+        ContinuityStep::Scale => {
             for count in [FEW, REPLICAS] {
                 cluster.skein(&["service", "scale", &format!("{SERVICE}={count}")]).await?;
                 cluster.ready(SERVICE, count, LIMIT).await?;
@@ -110,8 +114,8 @@ async fn take(cluster: &Deployment, step: Step) -> Result<()> {
             }
             Ok(())
         }
-        Step::Drain => drain(cluster, "n2").await,
-        Step::Death => {
+        ContinuityStep::Drain => drain(cluster, "n2").await,
+        ContinuityStep::Death => {
             let instances = cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
             let instance = instances.first().context("an instance")?;
             let victim = instance.observed.as_ref().context("it has started")?;
@@ -126,14 +130,14 @@ async fn take(cluster: &Deployment, step: Step) -> Result<()> {
             })
             .await
         }
-        Step::LeaderKilled => {
+        ContinuityStep::LeaderKilled => {
             let leader = cluster.leader().await?;
             cluster.masters[leader].kill().await?;
             cluster.leader().await?;
             cluster.masters[leader].start().await?;
             cluster.all_nodes_ready().await
         }
-        Step::MastersDead(time) => {
+        ContinuityStep::MastersDead(time) => {
             for master in &cluster.masters {
                 master.kill().await?;
             }

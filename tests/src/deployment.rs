@@ -15,10 +15,10 @@ use futures_util::future::try_join_all;
 use skein_proto::v1::{Instance, Liveness};
 
 use crate::{
-    client::Client,
-    docker::Container,
+    client::RetryingClient,
+    docker::InspectedContainer,
     http,
-    machines::{Machine, Machines, SHARED, Unit, join_token},
+    machines::{Machine, MachineSet, SHARED, SystemdUnit, join_token},
     process,
     status::{self, show_nodes},
     wait, warnings,
@@ -31,12 +31,12 @@ const MASTER_METRICS_PORT: u16 = 7072;
 const AGENT_METRICS_PORT: u16 = 7060;
 /// The file with the cluster key, in the shared directory.
 const KEY: &str = "cluster.key";
-/// Where the machines have [`Options::earlier`].
+/// Where the machines have [`DeploymentSetup::earlier`].
 pub const EARLIER_BINARIES: &str = "/opt/earlier";
 
 /// How a cluster differs from a plaintext cluster with default settings.
 #[derive(Debug, Clone, Default)]
-pub struct Options {
+pub struct DeploymentSetup {
     /// Additional lines of `master.toml` and `agent.toml`.
     pub master: &'static str,
     pub agent: &'static str,
@@ -53,11 +53,11 @@ pub struct Options {
 
 #[derive(Debug)]
 pub struct Deployment {
-    pub machines: Machines,
-    pub masters: Vec<Unit>,
-    pub agents: Vec<Unit>,
+    pub machines: MachineSet,
+    pub masters: Vec<SystemdUnit>,
+    pub agents: Vec<SystemdUnit>,
     pub cluster_id: String,
-    pub client: Arc<Client>,
+    pub client: Arc<RetryingClient>,
     /// Addresses at which the client and `skein` have admin access: the API, or each master's socket in a secured
     /// cluster.
     admin_addresses: Vec<String>,
@@ -66,8 +66,8 @@ pub struct Deployment {
 
 impl Deployment {
     /// Boots the machines, starts the cluster, and waits for a leader and all nodes.
-    pub async fn start(masters: usize, agents: usize, options: &Options) -> Result<Self> {
-        let machines = Machines::new()?;
+    pub async fn start(masters: usize, agents: usize, options: &DeploymentSetup) -> Result<Self> {
+        let machines = MachineSet::new()?;
         let directory = machines.shared();
         if let Some(earlier) = &options.earlier {
             machines.provide("earlier", earlier)?;
@@ -81,9 +81,9 @@ impl Deployment {
         let masters = (1..).zip(&all[..masters]).map(|(number, on)| on.master().named(&format!("m{number}")));
         let masters = masters.collect::<Result<Vec<_>>>()?;
         let agents = all[..agents].iter().map(Machine::agent).collect();
-        let address = if options.secured { Unit::socket } else { api_address };
+        let address = if options.secured { SystemdUnit::socket } else { api_address };
         let admin_addresses: Vec<_> = masters.iter().map(address).collect();
-        let client = Arc::new(Client::new(&admin_addresses));
+        let client = Arc::new(RetryingClient::new(&admin_addresses));
         let cluster_id = String::new();
         let mut this = Self { machines, masters, agents, cluster_id, client, admin_addresses, directory };
         let images = try_join_all(this.agents.iter().map(|agent| agent.machine.load_images("sample")));
@@ -93,8 +93,8 @@ impl Deployment {
     }
 
     /// Returns the cluster's id.
-    async fn start_masters(&self, options: &Options) -> Result<String> {
-        let peer = |master: &Unit| format!("{}={}", master.name(), address(master, CLUSTER_PORT));
+    async fn start_masters(&self, options: &DeploymentSetup) -> Result<String> {
+        let peer = |master: &SystemdUnit| format!("{}={}", master.name(), address(master, CLUSTER_PORT));
         let peers = self.masters.iter().map(peer).collect::<Vec<_>>().join(",");
         for master in &self.masters {
             // The first release does not have `address`.
@@ -113,7 +113,7 @@ impl Deployment {
             }
             master.configure(options.master)?;
         }
-        try_join_all(self.masters.iter().map(Unit::enable)).await?;
+        try_join_all(self.masters.iter().map(SystemdUnit::enable)).await?;
         self.leader().await?;
         wait::until("the cluster has an id", FORM_LIMIT, async || {
             let status = self.client.status(0).await.map_err(|status| status.to_string())?;
@@ -123,7 +123,7 @@ impl Deployment {
         .await
     }
 
-    async fn start_agents(&self, options: &Options) -> Result<()> {
+    async fn start_agents(&self, options: &DeploymentSetup) -> Result<()> {
         for agent in &self.agents {
             if options.secured {
                 self.give_token(agent).await?;
@@ -136,14 +136,14 @@ impl Deployment {
             }
             agent.configure(&format!("labels = ['name={}']\n{}", agent.name(), options.agent))?;
         }
-        try_join_all(self.agents.iter().map(Unit::enable)).await?;
+        try_join_all(self.agents.iter().map(SystemdUnit::enable)).await?;
         self.all_nodes_ready().await
     }
 
     // --- users
 
     /// Gives an agent a join token that only its node can use, and only once. It is used at the next start.
-    pub async fn give_token(&self, agent: &Unit) -> Result<()> {
+    pub async fn give_token(&self, agent: &SystemdUnit) -> Result<()> {
         let command = ["cluster", "join-token", "node", "--uses", "1", "--node", agent.name()];
         agent.set("join", &join_token(&self.skein(&command).await?)?)
     }
@@ -157,8 +157,8 @@ impl Deployment {
 
     /// Makes the client and `skein` use the masters' sockets, after a test has secured the cluster.
     pub fn use_sockets(&mut self) {
-        self.admin_addresses = self.masters.iter().map(Unit::socket).collect();
-        self.client = Arc::new(Client::new(&self.admin_addresses));
+        self.admin_addresses = self.masters.iter().map(SystemdUnit::socket).collect();
+        self.client = Arc::new(RetryingClient::new(&self.admin_addresses));
     }
 
     /// Runs `skein` in [`Self::directory`] with all permissions, and returns its standard output.
@@ -285,7 +285,7 @@ impl Deployment {
     // --- containers, as the Docker daemons of the machines that are on report them
 
     /// Returns the cluster's containers, including stopped ones.
-    pub async fn all_containers(&self) -> Result<Vec<Container>> {
+    pub async fn all_containers(&self) -> Result<Vec<InspectedContainer>> {
         let mut all = Vec::new();
         for agent in self.agents.iter().filter(|agent| agent.machine.is_on()) {
             all.extend(agent.machine.docker().await?.of_cluster(&self.cluster_id).await?);
@@ -294,20 +294,20 @@ impl Deployment {
     }
 
     /// Returns the cluster's running containers.
-    pub async fn containers(&self) -> Result<Vec<Container>> {
+    pub async fn containers(&self) -> Result<Vec<InspectedContainer>> {
         let mut all = self.all_containers().await?;
         all.retain(|container| container.running);
         Ok(all)
     }
 
-    pub async fn container_of(&self, instance: &Instance) -> Result<Container> {
+    pub async fn container_of(&self, instance: &Instance) -> Result<InspectedContainer> {
         let id = &instance.observed.as_ref().context("the instance has started")?.container_id;
         let container = self.node(&instance.node_name)?.docker().await?.inspect(id).await?;
         container.with_context(|| format!("{} has no container", instance.name))
     }
 
     /// Kills the process of a container like `docker kill`.
-    pub async fn kill_container(&self, container: &Container) -> Result<()> {
+    pub async fn kill_container(&self, container: &InspectedContainer) -> Result<()> {
         self.node(&container.machine)?.docker().await?.kill(&container.id).await
     }
 
@@ -321,7 +321,7 @@ impl Deployment {
     }
 
     /// Checks that every container in `before` still runs with the same process.
-    pub async fn check_untouched(&self, before: &[Container]) -> Result<()> {
+    pub async fn check_untouched(&self, before: &[InspectedContainer]) -> Result<()> {
         let now = self.containers().await?;
         let touched =
             before.iter().filter(|container| !now.iter().any(|later| container.is_untouched(later)));
@@ -335,7 +335,7 @@ impl Deployment {
     pub async fn finish(self, expected: &[&[&str]]) -> Result<()> {
         let left = self.all_containers().await?;
         ensure!(left.is_empty(), "containers are left: {:?}", names(&left));
-        let uninstall = async |agent: &Unit| {
+        let uninstall = async |agent: &SystemdUnit| {
             agent.stop().await?;
             agent.machine.run("skein-agent uninstall").await
         };
@@ -354,7 +354,7 @@ impl Deployment {
     }
 }
 
-async fn boot(machines: &Machines, number: u8, options: &Options) -> Result<Machine> {
+async fn boot(machines: &MachineSet, number: u8, options: &DeploymentSetup) -> Result<Machine> {
     let machine = machines.add(&format!("n{number}"), number).await?;
     if options.host_disk {
         let data = format!("{SHARED}/data/{number}");
@@ -369,14 +369,14 @@ async fn boot(machines: &Machines, number: u8, options: &Options) -> Result<Mach
     Ok(machine)
 }
 
-fn api_address(master: &Unit) -> String {
+fn api_address(master: &SystemdUnit) -> String {
     address(master, API_PORT)
 }
 
-fn address(unit: &Unit, port: u16) -> String {
+fn address(unit: &SystemdUnit, port: u16) -> String {
     format!("{}:{port}", unit.machine.address())
 }
 
-fn names<'a>(containers: impl IntoIterator<Item = &'a Container>) -> Vec<&'a str> {
+fn names<'a>(containers: impl IntoIterator<Item = &'a InspectedContainer>) -> Vec<&'a str> {
     containers.into_iter().map(|container| container.name.as_str()).collect()
 }

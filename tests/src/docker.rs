@@ -16,7 +16,7 @@ const CLUSTER: &str = "io.skein.cluster";
 
 /// A container as Docker reports it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Container {
+pub struct InspectedContainer {
     /// The host name of its machine.
     pub machine: String,
     pub id: String,
@@ -29,7 +29,7 @@ pub struct Container {
     pub pid: i64,
 }
 
-impl Container {
+impl InspectedContainer {
     #[must_use]
     pub fn label(&self, name: &str) -> &str {
         self.labels.get(name).map_or("", String::as_str)
@@ -44,12 +44,12 @@ impl Container {
 
 /// The Docker daemon of one machine.
 #[derive(Debug, Clone)]
-pub struct Docker {
+pub struct MachineDocker {
     machine: String,
     client: bollard::Docker,
 }
 
-impl Docker {
+impl MachineDocker {
     /// # Errors
     /// When the daemon is unreachable.
     pub async fn connect(machine: &str, socket: PathBuf) -> Result<Self> {
@@ -62,7 +62,7 @@ impl Docker {
     ///
     /// # Errors
     /// When Docker does not respond.
-    pub async fn with_labels(&self, labels: &[(&str, &str)]) -> Result<Vec<Container>> {
+    pub async fn with_labels(&self, labels: &[(&str, &str)]) -> Result<Vec<InspectedContainer>> {
         let labels = labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let filters = HashMap::from([("label".to_owned(), labels)]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
@@ -75,7 +75,7 @@ impl Docker {
     }
 
     /// Returns all containers of a cluster.
-    pub async fn of_cluster(&self, cluster: &str) -> Result<Vec<Container>> {
+    pub async fn of_cluster(&self, cluster: &str) -> Result<Vec<InspectedContainer>> {
         self.with_labels(&[(CLUSTER, cluster)]).await
     }
 
@@ -83,7 +83,7 @@ impl Docker {
     ///
     /// # Errors
     /// When Docker does not respond.
-    pub async fn inspect(&self, id: &str) -> Result<Option<Container>> {
+    pub async fn inspect(&self, id: &str) -> Result<Option<InspectedContainer>> {
         match self.client.inspect_container(id, None).await {
             Ok(seen) => Ok(Some(view(&self.machine, seen))),
             Err(error) if is_not_found(&error) => Ok(None),
@@ -139,9 +139,9 @@ impl Docker {
     }
 }
 
-fn view(machine: &str, seen: ContainerInspectResponse) -> Container {
+fn view(machine: &str, seen: ContainerInspectResponse) -> InspectedContainer {
     let state = seen.state.unwrap_or_default();
-    Container {
+    InspectedContainer {
         machine: machine.to_owned(),
         id: seen.id.unwrap_or_default(),
         name: seen.name.unwrap_or_default().trim_start_matches('/').to_owned(),

@@ -18,9 +18,9 @@ const END_LIMIT: Duration = Duration::from_secs(10);
 pub const CAPACITY: Resources = Resources { cpu_millis: 8_000, memory_bytes: 16 << 30 };
 
 /// A runtime that is killed when it is dropped. The drop does not block, so an async test may do it.
-pub struct OwnRuntime(Option<Runtime>);
+pub struct KillableRuntime(Option<Runtime>);
 
-impl OwnRuntime {
+impl KillableRuntime {
     /// # Errors
     /// When the runtime's threads cannot be created.
     pub fn new(name: &str) -> Result<Self> {
@@ -55,7 +55,7 @@ impl OwnRuntime {
     }
 }
 
-impl Drop for OwnRuntime {
+impl Drop for KillableRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -67,7 +67,7 @@ impl Drop for OwnRuntime {
 pub struct HostedAgent {
     name: String,
     pub engine: FakeRuntime,
-    running: Option<(OwnRuntime, AgentHandle)>,
+    running: Option<(KillableRuntime, AgentHandle)>,
 }
 
 impl HostedAgent {
@@ -86,7 +86,7 @@ impl HostedAgent {
     /// When it is already running or does not start.
     pub async fn start(&mut self, config: AgentConfig) -> Result<()> {
         ensure!(self.running.is_none(), "{} runs already", self.name);
-        let own = OwnRuntime::new(&self.name)?;
+        let own = KillableRuntime::new(&self.name)?;
         let handle = own.run(Agent::start(config, self.engine.clone())).await?.context("not started")?;
         self.running = Some((own, handle));
         Ok(())

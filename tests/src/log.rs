@@ -19,12 +19,14 @@ pub fn tail(log: &str) -> String {
 
 /// Returns the lines with a warning, an error or a panic that contain none of `allowed`.
 #[must_use]
-pub fn complaints<'a>(log: &'a str, allowed: &[&str]) -> Vec<&'a str> {
-    log.lines().filter(|line| is_complaint(line) && !allowed.iter().any(|text| line.contains(text))).collect()
+pub fn unexpected_warnings<'a>(log: &'a str, allowed: &[&str]) -> Vec<&'a str> {
+    log.lines()
+        .filter(|line| is_warning_or_worse(line) && !allowed.iter().any(|text| line.contains(text)))
+        .collect()
 }
 
 /// The level follows the time and precedes the message.
-fn is_complaint(line: &str) -> bool {
+fn is_warning_or_worse(line: &str) -> bool {
     let head: String = line.chars().take(80).collect();
     head.split_whitespace().take(3).any(|word| matches!(word, "WARN" | "ERROR"))
         || line.contains("\"level\":\"WARN\"")
@@ -37,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn complaints_are_found_by_their_level() {
+    fn warnings_are_detected_by_log_level() {
         for (line, expected) in [
             ("2026-11-23T15:00:00.000000Z  WARN skein_master::raft: no quorum", true),
             ("2026-11-23T15:00:00.000000Z ERROR skein_master: storage", true),
@@ -46,7 +48,7 @@ mod tests {
             ("{\"timestamp\":\"..\",\"level\":\"WARN\"}", true),
             ("   at src/main.rs", false),
         ] {
-            assert_eq!(is_complaint(line), expected, "{line}");
+            assert_eq!(is_warning_or_worse(line), expected, "{line}");
         }
     }
 }

@@ -25,10 +25,10 @@ use self::switch::Switch;
 pub use self::{
     cluster::{configure_join, form, join, join_token, nodes_ready, voters},
     machine::Machine,
-    unit::Unit,
+    unit::SystemdUnit,
 };
 
-/// The mount point of [`Machines::shared`] on every machine.
+/// The mount point of [`MachineSet::shared`] on every machine.
 pub const SHARED: &str = "/mnt";
 /// The directory with this build's binaries on every machine.
 pub const BINARIES: &str = "/opt/skein";
@@ -62,9 +62,9 @@ pub fn isolated<T: Send>(work: impl AsyncFnOnce() -> Result<T> + Send) -> Result
 
 /// A set of machines on one switch. The first set of a test has the network 10.0.0.0/24, as in the manual.
 #[derive(Debug, Clone)]
-pub struct Machines(Arc<Switch>);
+pub struct MachineSet(Arc<Switch>);
 
-impl Machines {
+impl MachineSet {
     /// Creates an empty set. If the environment has `SKEIN_TEST_DOCKER=current`, its machines run the Docker of Debian
     /// unstable with the containerd image store and the systemd cgroup driver, and otherwise the host's version.
     ///

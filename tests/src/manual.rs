@@ -1,6 +1,6 @@
 //! Reads the shell commands and settings of a page of the manual, so that a test runs them as they are written.
 //!
-//! Invariant: [`Page::finish`] fails if a block of the page was not used. No step can be added to a page without a test.
+//! Invariant: [`ManualPage::finish`] fails if a block of the page was not used. No step can be added to a page without a test.
 
 use std::{fs, path::Path};
 
@@ -13,19 +13,19 @@ const USED: [&str; 2] = ["sh", "toml"];
 
 /// The blocks of a page, or of one of its sections.
 #[derive(Debug)]
-pub struct Page {
+pub struct ManualPage {
     name: String,
-    unused: Vec<Block>,
+    unused: Vec<ManualBlock>,
 }
 
 /// Shell commands, or lines of a settings file.
 #[derive(Debug)]
-pub struct Block {
+pub struct ManualBlock {
     heading: String,
     pub text: String,
 }
 
-impl Page {
+impl ManualPage {
     /// Reads `docs/<name>`.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl Page {
     }
 
     /// Returns the next unused block under this heading.
-    pub fn next(&mut self, heading: &str) -> Result<Block> {
+    pub fn next(&mut self, heading: &str) -> Result<ManualBlock> {
         let next = self.unused.iter().position(|block| block.heading == heading);
         let next =
             next.with_context(|| format!("docs/{} has no more blocks under {heading:?}", self.name))?;
@@ -75,7 +75,7 @@ impl Page {
     }
 }
 
-impl Block {
+impl ManualBlock {
     /// Returns the block with a placeholder or an example value replaced.
     #[must_use]
     pub fn replace(&self, written: &str, meant: &str) -> Self {
@@ -96,7 +96,7 @@ impl Block {
     }
 }
 
-fn blocks(page: &str) -> Vec<Block> {
+fn blocks(page: &str) -> Vec<ManualBlock> {
     let (mut heading, mut blocks, mut open) = (String::new(), Vec::new(), None::<(bool, usize, String)>);
     for line in page.lines() {
         let fence = line.trim_start().strip_prefix("```");
@@ -108,7 +108,7 @@ fn blocks(page: &str) -> Vec<Block> {
             (Some((is_used, _, text)), Some(_)) => {
                 if *is_used {
                     let text = std::mem::take(text);
-                    blocks.push(Block { heading: heading.clone(), text });
+                    blocks.push(ManualBlock { heading: heading.clone(), text });
                 }
                 open = None;
             }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_found_in_lists_and_commands_over_several_lines() {
+    fn parses_blocks_in_lists_and_multiline_commands() {
         let page = "## Do\n1. First:\n\n   ```sh\n   a\n\n   # only this\n   b \\\n     c\n   ```\n```yaml\nx: 1\n```\n\
                     ### Then\n```sh\ncat > f <<'END'\nd\nEND\ne\n```\n";
         let found: Vec<_> =

@@ -1,6 +1,6 @@
 //! Reserves ports of this machine for servers that a test starts, stops and starts again.
 //!
-//! Invariant: while a [`Port`] exists, no other run of this harness gets the same number. The system never uses it for
+//! Invariant: while a [`ReservedPort`] exists, no other run of this harness gets the same number. The system never uses it for
 //! an outgoing connection, because those ports are above [`RANGE`]. A killed master can therefore bind its port again.
 //! Containers use ports 20000 to 32000, which the cluster assigns. This file must not depend on the rest of the crate,
 //! because the agent's and the master's tests also include it.
@@ -22,13 +22,13 @@ const TRIES: usize = 500;
 
 /// A reserved TCP port on 127.0.0.1, on which the owner can listen.
 #[derive(Debug, Clone)]
-pub struct Port {
+pub struct ReservedPort {
     number: u16,
     /// Holds the UDP port with the same number. All other runs can see it, and it does not block the TCP port.
     _guard: Arc<UdpSocket>,
 }
 
-impl Port {
+impl ReservedPort {
     /// # Errors
     /// When no port of the range is free.
     pub fn reserve() -> Result<Self> {
@@ -62,7 +62,7 @@ impl Port {
     }
 }
 
-impl fmt::Display for Port {
+impl fmt::Display for ReservedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.address())
     }
@@ -73,9 +73,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserved_port_is_not_given_twice_and_can_be_listened_on() {
-        let port = Port::reserve().expect("a free port");
-        assert!(Port::try_reserve(port.number()).is_none());
+    fn a_reserved_port_is_exclusive_and_bindable() {
+        let port = ReservedPort::reserve().expect("a free port");
+        assert!(ReservedPort::try_reserve(port.number()).is_none());
         TcpListener::bind(port.address()).expect("free for its holder");
     }
 }

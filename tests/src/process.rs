@@ -38,7 +38,7 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 
 /// A program that may or may not be running.
 #[derive(Debug)]
-pub struct Process {
+pub struct TestProcess {
     name: String,
     program: PathBuf,
     arguments: Vec<String>,
@@ -46,7 +46,7 @@ pub struct Process {
     child: Option<Child>,
 }
 
-impl Process {
+impl TestProcess {
     /// Creates the process without starting it. Its output is appended to `<folder>/<name>.log`.
     ///
     /// # Errors
@@ -182,7 +182,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for TestProcess {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             // The kill fails if the process has already exited, which is fine.

@@ -22,13 +22,13 @@ use tonic_reflection::pb::v1::{
 
 /// A master, and the API that it describes.
 #[derive(Debug, Clone)]
-pub struct Reflected {
+pub struct ReflectionClient {
     channel: Channel,
     services: Vec<String>,
     pool: DescriptorPool,
 }
 
-impl Reflected {
+impl ReflectionClient {
     /// Reads the descriptions of all services and messages.
     ///
     /// # Errors
@@ -102,7 +102,8 @@ impl Reflected {
         let path = path.map_err(|_| unknown())?;
         // On the wire, a call with one message is a stream with one message.
         let request = Request::new(tokio_stream::once(message));
-        let mut answers = client.streaming(request, path, Dynamic(described.output())).await?.into_inner();
+        let mut answers =
+            client.streaming(request, path, DynamicCodec(described.output())).await?.into_inner();
         let Some(answer) = answers.message().await? else { return Ok(Value::Object(Map::new())) };
         let options = SerializeOptions::new().use_proto_field_name(true);
         let answer = answer.serialize_with_options(serde_json::value::Serializer, &options);
@@ -122,9 +123,9 @@ async fn ask(channel: &Channel, question: MessageRequest) -> Result<MessageRespo
 
 /// Encodes messages from their descriptions. Contains the description of the response.
 #[derive(Debug, Clone)]
-struct Dynamic(MessageDescriptor);
+struct DynamicCodec(MessageDescriptor);
 
-impl Codec for Dynamic {
+impl Codec for DynamicCodec {
     type Encode = DynamicMessage;
     type Decode = DynamicMessage;
     type Encoder = Self;
@@ -139,7 +140,7 @@ impl Codec for Dynamic {
     }
 }
 
-impl Encoder for Dynamic {
+impl Encoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 
@@ -148,7 +149,7 @@ impl Encoder for Dynamic {
     }
 }
 
-impl Decoder for Dynamic {
+impl Decoder for DynamicCodec {
     type Item = DynamicMessage;
     type Error = Status;
 

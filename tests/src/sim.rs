@@ -4,7 +4,7 @@
 //! A run has two phases. First faults occur while a user sends commands, and invariants are checked after every step.
 //! Then all faults are healed, and the cluster must converge.
 //!
-//! Invariant: a seed repeats a run exactly. There is no clock, no randomness except [`dice`], and no map with random
+//! Invariant: a seed repeats a run exactly. There is no clock, no randomness except [`rng`], and no map with random
 //! order.
 //! The integration and end-to-end tests cover gRPC, openraft, Docker and tokio.
 
@@ -12,7 +12,6 @@ mod autoscale;
 mod balancers;
 mod chaos;
 mod check;
-mod dice;
 mod engine;
 mod jobs;
 mod masters;
@@ -20,6 +19,7 @@ mod network;
 mod node;
 mod raft;
 mod reload;
+mod rng;
 mod rules;
 mod user;
 
@@ -29,7 +29,9 @@ use std::{
     sync::Arc,
 };
 
-use skein_agent_core::{Action, ContainerCheck, ContainerList, Finished, ProbeResult, RuntimeError, Success};
+use skein_agent_core::{
+    ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ProbeResult, RuntimeError,
+};
 use skein_common::{
     InstanceId, NodeId, Resources, Timestamp,
     node::{NodeDescription, Platform},
@@ -37,17 +39,17 @@ use skein_common::{
 };
 
 use self::{
-    autoscale::Scaling,
-    engine::Engine,
-    jobs::Jobs,
-    network::{Direction, Message, Network, StreamId},
-    node::Node,
-    raft::{Master, Raft},
-    user::User,
+    autoscale::AutoscaleModel,
+    engine::SimEngine,
+    jobs::JobLedger,
+    network::{Direction, SimMessage, SimNetwork, StreamId},
+    node::SimNode,
+    raft::{SimMaster, SimRaft},
+    user::SimUser,
 };
 pub use self::{
-    chaos::{ALL, CONTROL_PLANE, Fault},
-    dice::Dice,
+    chaos::{ALL, CONTROL_PLANE, SimFault},
+    rng::SimRng,
     user::UserCommand,
 };
 
@@ -63,16 +65,16 @@ const TRACE_LINES: usize = 400;
 
 /// A scheduled event.
 #[derive(Debug)]
-enum Event {
-    Deliver { stream: StreamId, way: Direction, message: Message },
+enum SimEvent {
+    Deliver { stream: StreamId, way: Direction, message: SimMessage },
     Dial { node: usize, life: u64 },
     Beat { node: usize, life: u64 },
     Wake { node: usize, life: u64 },
     Probed { node: usize, life: u64, result: ProbeResult },
     Store { node: usize, life: u64 },
-    Effect { node: usize, life: u64, action: Action },
-    Answer { node: usize, life: u64, action: Action, outcome: Result<Success, RuntimeError> },
-    Finish { node: usize, life: u64, glance: Option<ContainerCheck>, finished: Box<Finished> },
+    Effect { node: usize, life: u64, action: EngineAction },
+    Answer { node: usize, life: u64, action: EngineAction, outcome: Result<ActionOutput, RuntimeError> },
+    Finish { node: usize, life: u64, glance: Option<ContainerCheck>, finished: Box<FinishedAction> },
     List { node: usize, life: u64 },
     Listed { node: usize, life: u64, look: ContainerList },
     Relist { node: usize, life: u64 },
@@ -111,9 +113,9 @@ enum Event {
 
 /// The settings of a run, besides its seed.
 #[derive(Debug, Clone, Copy)]
-pub struct Settings {
+pub struct SimSettings {
     pub nodes: usize,
-    pub faults: &'static [(u64, Fault)],
+    pub faults: &'static [(u64, SimFault)],
     /// Mean time between two faults, in milliseconds.
     pub fault_every: u64,
     /// Duration of the phase with faults, in milliseconds.
@@ -131,11 +133,11 @@ pub struct Settings {
     pub mixed: bool,
 }
 
-impl Settings {
+impl SimSettings {
     /// Draws the settings from the seed.
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
-        let mut dice = Dice::new(seed ^ 0x5eed);
+        let mut dice = SimRng::new(seed ^ 0x5eed);
         let cpu_millis = if dice.percent(20) { 1_500 } else { 8_000 };
         Self {
             nodes: 2 + dice.index(4),
@@ -154,7 +156,7 @@ impl Settings {
 
 /// Statistics of a successful run.
 #[derive(Debug, Clone)]
-pub struct Summary {
+pub struct SimSummary {
     pub commits: u64,
     pub faults: u64,
     pub answers: u64,
@@ -166,14 +168,14 @@ pub struct Summary {
 
 /// A run that violated an invariant or did not converge.
 #[derive(Debug)]
-pub struct Failure {
+pub struct SimFailure {
     pub seed: u64,
     pub at: u64,
     pub broken: String,
     pub trace: Vec<String>,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for SimFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for line in &self.trace {
             writeln!(f, "{line}")?;
@@ -183,30 +185,30 @@ impl fmt::Display for Failure {
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for SimFailure {}
 
 /// The simulated cluster and its faults.
 #[derive(Debug)]
-pub struct World {
+pub struct SimCluster {
     seed: u64,
     now: u64,
-    queue: BTreeMap<(u64, u64), Event>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
-    dice: Dice,
-    raft: Raft,
-    masters: Vec<Master>,
+    dice: SimRng,
+    raft: SimRaft,
+    masters: Vec<SimMaster>,
     master_skew: Vec<u64>,
-    nodes: Vec<Node>,
-    network: Network,
-    user: User,
-    faults: &'static [(u64, Fault)],
+    nodes: Vec<SimNode>,
+    network: SimNetwork,
+    user: SimUser,
+    faults: &'static [(u64, SimFault)],
     fault_every: u64,
     struck: u64,
     commits: u64,
     happened: BTreeMap<String, u64>,
     /// `None` if the user creates no jobs.
-    jobs: Option<Jobs>,
-    scaling: Scaling,
+    jobs: Option<JobLedger>,
+    scaling: AutoscaleModel,
     unhealthy: BTreeSet<String>,
     illness: bool,
     mixed: bool,
@@ -224,63 +226,63 @@ pub struct World {
 ///
 /// # Errors
 /// The violated invariant, with the trace.
-pub fn run_with_jobs(seed: u64) -> Result<Summary, Box<Failure>> {
-    let settings = Settings { jobs: true, ..Settings::drawn(seed) };
-    let mut world = World::new(seed, settings);
-    world.trouble(settings.trouble);
-    world.reach_peace()
+pub fn run_with_jobs(seed: u64) -> Result<SimSummary, Box<SimFailure>> {
+    let settings = SimSettings { jobs: true, ..SimSettings::drawn(seed) };
+    let mut world = SimCluster::new(seed, settings);
+    world.run_fault_phase(settings.trouble);
+    world.heal_and_converge()
 }
 
 /// Runs a seed with all features: balancers, dependencies, bad images, controlled rollouts, and usually jobs.
 ///
 /// # Errors
 /// The violated invariant, with the trace.
-pub fn run_mixed(seed: u64) -> Result<Summary, Box<Failure>> {
-    let settings = Settings { jobs: seed % 4 != 3, mixed: true, ..Settings::drawn(seed) };
-    let mut world = World::new(seed, settings);
-    world.trouble(settings.trouble);
-    world.reach_peace()
+pub fn run_mixed(seed: u64) -> Result<SimSummary, Box<SimFailure>> {
+    let settings = SimSettings { jobs: seed % 4 != 3, mixed: true, ..SimSettings::drawn(seed) };
+    let mut world = SimCluster::new(seed, settings);
+    world.run_fault_phase(settings.trouble);
+    world.heal_and_converge()
 }
 
 /// Runs a seed.
 ///
 /// # Errors
 /// The violated invariant, with the trace.
-pub fn run(seed: u64) -> Result<Summary, Box<Failure>> {
-    let settings = Settings::drawn(seed);
-    let mut world = World::new(seed, settings);
-    world.trouble(settings.trouble);
-    world.reach_peace()
+pub fn run(seed: u64) -> Result<SimSummary, Box<SimFailure>> {
+    let settings = SimSettings::drawn(seed);
+    let mut world = SimCluster::new(seed, settings);
+    world.run_fault_phase(settings.trouble);
+    world.heal_and_converge()
 }
 
-impl World {
+impl SimCluster {
     #[must_use]
-    pub fn new(seed: u64, settings: Settings) -> Self {
-        let mut dice = Dice::new(seed);
+    pub fn new(seed: u64, settings: SimSettings) -> Self {
+        let mut dice = SimRng::new(seed);
         let nodes = (0..settings.nodes).map(|index| machine(index, &settings, &mut dice)).collect();
-        let masters = (0..3).map(|_| Master { up: true, ..Master::default() }).collect();
+        let masters = (0..3).map(|_| SimMaster { up: true, ..SimMaster::default() }).collect();
         let master_skew = (0..3).map(|_| dice.range(0..SKEW)).collect();
         let latency = if dice.percent(70) { 5 } else { 300 };
-        let network = Network::new(settings.hostile, latency);
+        let network = SimNetwork::new(settings.hostile, latency);
         let mut world = Self {
             seed,
             now: 0,
             queue: BTreeMap::new(),
             queued: 0,
             dice,
-            raft: Raft::default(),
+            raft: SimRaft::default(),
             masters,
             master_skew,
             nodes,
             network,
-            user: User::default(),
+            user: SimUser::default(),
             faults: settings.faults,
             fault_every: settings.fault_every,
             struck: 0,
             commits: 0,
             happened: BTreeMap::new(),
-            jobs: settings.jobs.then(Jobs::default),
-            scaling: Scaling::default(),
+            jobs: settings.jobs.then(JobLedger::default),
+            scaling: AutoscaleModel::default(),
             unhealthy: BTreeSet::new(),
             illness: settings.illness,
             mixed: settings.mixed,
@@ -291,19 +293,19 @@ impl World {
             trace: VecDeque::new(),
             broken: None,
         };
-        world.after(0, 1, Event::Elect { term: 0 });
+        world.after(0, 1, SimEvent::Elect { term: 0 });
         (0..settings.nodes).for_each(|node| world.start_agent(node));
         world
     }
 
     /// Runs the phase with faults and user commands for this time.
-    pub fn trouble(&mut self, milliseconds: u64) {
-        self.after(500, 501, Event::UserTurn);
-        self.after(4_000, 4_001, Event::Fault);
+    pub fn run_fault_phase(&mut self, milliseconds: u64) {
+        self.after(500, 501, SimEvent::UserTurn);
+        self.after(4_000, 4_001, SimEvent::Fault);
         if self.mixed {
-            self.after(1_000, 1_001, Event::DemandChanges);
+            self.after(1_000, 1_001, SimEvent::DemandChanges);
         }
-        self.at(self.now + milliseconds, Event::Heal);
+        self.at(self.now + milliseconds, SimEvent::Heal);
         while !self.calm && self.broken.is_none() {
             self.step();
         }
@@ -312,7 +314,7 @@ impl World {
     /// Creates a few services and waits until they run. After that the user sends no more commands.
     pub fn settle(&mut self) {
         for turn in 0..4 {
-            self.at(5_000 + turn * 5_000, Event::UserTurn);
+            self.at(5_000 + turn * 5_000, SimEvent::UserTurn);
         }
         self.calm = true;
         self.wait(40_000);
@@ -335,27 +337,27 @@ impl World {
     ///
     /// # Errors
     /// The violated invariant, or what has not converged.
-    pub fn reach_peace(mut self) -> Result<Summary, Box<Failure>> {
+    pub fn heal_and_converge(mut self) -> Result<SimSummary, Box<SimFailure>> {
         if !self.calm {
             self.heal();
         }
         let healed = self.now;
         while self.broken.is_none() && self.peace.is_none() {
             if self.now > healed + PEACE_LIMIT {
-                let unrest = self.unrest().unwrap_or_default();
+                let unrest = self.convergence_blocker().unwrap_or_default();
                 self.fail(format!("no peace: {unrest}"));
             }
             self.step();
         }
         let peace_after = self.now - healed;
         self.wait(STAYS);
-        if let Some(unrest) = self.unrest() {
+        if let Some(unrest) = self.convergence_blocker() {
             self.fail(format!("peace did not last: {unrest}"));
         }
         if self.broken.is_none() {
             self.check_replay();
         }
-        let summary = Summary {
+        let summary = SimSummary {
             commits: self.commits,
             faults: self.struck,
             answers: self.user.answered,
@@ -373,96 +375,96 @@ impl World {
 
     /// Returns the violated invariant.
     #[must_use]
-    pub fn failure(self) -> Option<Failure> {
+    pub fn failure(self) -> Option<SimFailure> {
         let broken = self.broken?;
-        Some(Failure { seed: self.seed, at: self.now, broken, trace: self.trace.into() })
+        Some(SimFailure { seed: self.seed, at: self.now, broken, trace: self.trace.into() })
     }
 
     fn step(&mut self) {
         match self.queue.pop_first() {
             Some(((at, _), event)) => {
                 self.now = at;
-                self.happen(event);
+                self.handle_sim_event(event);
             }
             None => self.fail("nothing happens any more".to_owned()),
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_sim_event(&mut self, event: SimEvent) {
         match event {
-            Event::Deliver { stream, way: Direction::ToMaster, message } => {
+            SimEvent::Deliver { stream, way: Direction::ToMaster, message } => {
                 self.master_receives(stream, message);
             }
-            Event::Deliver { stream, way: Direction::ToAgent, message } => {
+            SimEvent::Deliver { stream, way: Direction::ToAgent, message } => {
                 self.agent_receives(stream, message);
             }
-            Event::Dial { node, life } => self.dial(node, life),
-            Event::Beat { node, life } => self.beat(node, life),
-            Event::Wake { node, life } => self.wake(node, life),
-            Event::Probed { node, life, result } => self.probed(node, life, result),
-            Event::Store { node, life } => self.store(node, life),
-            Event::Effect { node, life, action } => self.take_effect(node, life, action),
-            Event::Answer { node, life, action, outcome } => self.answered(node, life, action, outcome),
-            Event::Finish { node, life, glance, finished } => self.finished(node, life, glance, *finished),
-            Event::List { node, life } => self.list(node, life),
-            Event::Listed { node, life, look } => self.listed(node, life, look),
-            Event::Relist { node, life } => self.relist(node, life),
-            Event::LookAt { node, life, instance, container } => {
+            SimEvent::Dial { node, life } => self.dial(node, life),
+            SimEvent::Beat { node, life } => self.beat(node, life),
+            SimEvent::Wake { node, life } => self.wake(node, life),
+            SimEvent::Probed { node, life, result } => self.probed(node, life, result),
+            SimEvent::Store { node, life } => self.store(node, life),
+            SimEvent::Effect { node, life, action } => self.take_effect(node, life, action),
+            SimEvent::Answer { node, life, action, outcome } => self.answered(node, life, action, outcome),
+            SimEvent::Finish { node, life, glance, finished } => self.finished(node, life, glance, *finished),
+            SimEvent::List { node, life } => self.list(node, life),
+            SimEvent::Listed { node, life, look } => self.listed(node, life, look),
+            SimEvent::Relist { node, life } => self.relist(node, life),
+            SimEvent::LookAt { node, life, instance, container } => {
                 self.look_at(node, life, instance, &container);
             }
-            Event::Glanced { node, life, glance } => self.glanced(node, life, glance),
-            Event::HealthCheck { node, container } => self.check_health(node, &container),
-            Event::JobEnds { node, container } => self.end_job(node, &container),
-            Event::AgentStarts { node } => self.start_agent(node),
-            Event::NodeBoots { node } => self.boot(node),
-            Event::NodeHeals { node } => self.nodes[node].cut = [false; 2],
-            Event::EngineHeals { node } => self.heal_engine(node),
-            Event::StreamResets => {
+            SimEvent::Glanced { node, life, glance } => self.on_container_inspected(node, life, glance),
+            SimEvent::HealthCheck { node, container } => self.check_health(node, &container),
+            SimEvent::JobEnds { node, container } => self.end_job(node, &container),
+            SimEvent::AgentStarts { node } => self.start_agent(node),
+            SimEvent::NodeBoots { node } => self.boot(node),
+            SimEvent::NodeHeals { node } => self.nodes[node].cut = [false; 2],
+            SimEvent::EngineHeals { node } => self.heal_engine(node),
+            SimEvent::StreamResets => {
                 let node = self.dice.index(self.nodes.len());
                 self.reset_stream(node);
             }
-            Event::Commit { id } => self.commit(id),
-            Event::Elect { term } => self.elect(term),
-            Event::StepDown { master, term } => self.step_down(master, term),
-            Event::MasterStarts { master } => self.masters[master].up = true,
-            Event::MasterHeals { master } => self.masters[master].cut = false,
-            Event::Tick { master, term } => self.tick(master, term),
-            Event::PlanAll { master, term } => self.plan_all(master, term),
-            Event::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
-            Event::Tell { master, term, node } => self.tell(master, term, node),
-            Event::Feed { master, term } => self.fed(master, term),
-            Event::Release { master, term } => self.release(master, term),
-            Event::Scale { master, term } => self.scale(master, term),
-            Event::DemandChanges => self.change_demand(),
-            Event::RequestsEnd { node, life } => self.say_applied(node, life),
-            Event::CrashOnStart { node, container } => self.crash_on_start(node, &container),
-            Event::UserTurn => self.user_turn(),
-            Event::UserTries { sequence } => self.user_tries(sequence),
-            Event::UserArrives { sequence, master } => self.user_arrives(sequence, master),
-            Event::Fault => self.fault_turn(),
-            Event::Heal => self.heal(),
-            Event::Activate => self.activate(),
-            Event::Look4Peace => self.look_for_peace(),
+            SimEvent::Commit { id } => self.commit(id),
+            SimEvent::Elect { term } => self.elect(term),
+            SimEvent::StepDown { master, term } => self.step_down(master, term),
+            SimEvent::MasterStarts { master } => self.masters[master].up = true,
+            SimEvent::MasterHeals { master } => self.masters[master].cut = false,
+            SimEvent::Tick { master, term } => self.tick(master, term),
+            SimEvent::PlanAll { master, term } => self.plan_all(master, term),
+            SimEvent::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
+            SimEvent::Tell { master, term, node } => self.send_session_updates(master, term, node),
+            SimEvent::Feed { master, term } => self.fed(master, term),
+            SimEvent::Release { master, term } => self.release(master, term),
+            SimEvent::Scale { master, term } => self.scale(master, term),
+            SimEvent::DemandChanges => self.change_demand(),
+            SimEvent::RequestsEnd { node, life } => self.report_applied_endpoints(node, life),
+            SimEvent::CrashOnStart { node, container } => self.crash_on_start(node, &container),
+            SimEvent::UserTurn => self.user_turn(),
+            SimEvent::UserTries { sequence } => self.user_tries(sequence),
+            SimEvent::UserArrives { sequence, master } => self.user_arrives(sequence, master),
+            SimEvent::Fault => self.fault_turn(),
+            SimEvent::Heal => self.heal(),
+            SimEvent::Activate => self.activate(),
+            SimEvent::Look4Peace => self.check_convergence(),
         }
     }
 
-    fn look_for_peace(&mut self) {
+    fn check_convergence(&mut self) {
         self.resume_rollouts();
         // A rollout may have rolled back to a spec that cannot run.
         let is_bad = self.repair_one();
-        match self.unrest() {
+        match self.convergence_blocker() {
             None if !is_bad => self.peace = Some(self.now),
-            _ => self.after(1_000, 1_001, Event::Look4Peace),
+            _ => self.after(1_000, 1_001, SimEvent::Look4Peace),
         }
     }
 
-    fn at(&mut self, at: u64, event: Event) {
+    fn at(&mut self, at: u64, event: SimEvent) {
         self.queued += 1;
         self.queue.insert((at, self.queued), event);
     }
 
     /// Schedules an event after a random delay from the range, in milliseconds.
-    fn after(&mut self, from: u64, to: u64, event: Event) {
+    fn after(&mut self, from: u64, to: u64, event: SimEvent) {
         let wait = self.dice.range(from..to);
         self.at(self.now.saturating_add(wait), event);
     }
@@ -471,16 +473,16 @@ impl World {
         Timestamp::from_unix_ms(EPOCH + self.now + skew)
     }
 
-    fn send(&mut self, stream: StreamId, way: Direction, message: Message) {
+    fn send(&mut self, stream: StreamId, way: Direction, message: SimMessage) {
         let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
         if !self.nodes[node].powered || self.nodes[node].cut[way as usize] {
             return self.network.break_lane(stream, way);
         }
         // A second Hello would close the stream, so even a hostile network does not duplicate it.
-        let copies = if matches!(message, Message::Hello { .. }) { 1 } else { 2 };
+        let copies = if matches!(message, SimMessage::Hello { .. }) { 1 } else { 2 };
         let deliveries = self.network.deliveries(stream, way, self.now, &mut self.dice);
         for at in deliveries.into_iter().take(copies) {
-            self.at(at, Event::Deliver { stream, way, message: message.clone() });
+            self.at(at, SimEvent::Deliver { stream, way, message: message.clone() });
         }
     }
 
@@ -498,7 +500,7 @@ impl World {
     }
 }
 
-fn machine(index: usize, settings: &Settings, dice: &mut Dice) -> Node {
+fn machine(index: usize, settings: &SimSettings, dice: &mut SimRng) -> SimNode {
     let name = format!("n{}", index + 1);
     let description = NodeDescription {
         name: name.clone(),
@@ -514,17 +516,17 @@ fn machine(index: usize, settings: &Settings, dice: &mut Dice) -> Node {
         balances: settings.mixed && index != 3,
         pids: 0,
     };
-    Node {
+    SimNode {
         id: NodeId::from_random(dice.bits()),
         name,
         description: Arc::new(description),
         skew: dice.range(0..SKEW),
         powered: true,
         cut: [false; 2],
-        engine: Engine::default(),
+        engine: SimEngine::default(),
         life: 0,
         agent: None,
-        checkpoint: skein_agent_core::Checkpoint::default(),
+        checkpoint: skein_agent_core::AgentCheckpoint::default(),
         obeyed: 0,
     }
 }

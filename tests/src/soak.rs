@@ -15,10 +15,10 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use skein_proto::v1::RestartCondition;
 
 use crate::{
-    deployment::{Deployment, Options},
-    spec::{Spec, service},
+    deployment::{Deployment, DeploymentSetup},
+    spec::{TestSpecBuilder, service},
 };
-pub use verdict::Report;
+pub use verdict::SoakReport;
 
 const STILL: &str = "still";
 const STILL_REPLICAS: u32 = 6;
@@ -27,7 +27,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 
 /// The settings of a soak test.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct SoakSettings {
     pub time: Duration,
     pub seed: u64,
     pub masters: usize,
@@ -38,22 +38,22 @@ pub struct Plan {
 ///
 /// # Errors
 /// When the cluster cannot be set up or does not recover. Violations are in the report.
-pub async fn run(plan: &Plan) -> Result<Report> {
-    let cluster = Deployment::start(plan.masters, plan.agents, &Options::default()).await?;
+pub async fn run(plan: &SoakSettings) -> Result<SoakReport> {
+    let cluster = Deployment::start(plan.masters, plan.agents, &DeploymentSetup::default()).await?;
     println!("soak: cluster {}, seed {}, {:?} of faults", cluster.cluster_id, plan.seed, plan.time);
     cluster.client.apply(restarting(STILL).replicas(STILL_REPLICAS)).await?;
     cluster.client.apply(restarting(BUSY).replicas(3)).await?;
     cluster.ready(STILL, usize::try_from(STILL_REPLICAS)?, LIMIT).await?;
     cluster.ready(BUSY, 3, LIMIT).await?;
 
-    let mut report = Report::new(plan.seed);
+    let mut report = SoakReport::new(plan.seed);
     let writer = writer::start(cluster.client.clone(), plan.seed);
-    let mut faults = fault::Faults::new(StdRng::seed_from_u64(plan.seed), &cluster).await?;
+    let mut faults = fault::SoakFaultInjector::new(StdRng::seed_from_u64(plan.seed), &cluster).await?;
     let start = Instant::now();
     while start.elapsed() < plan.time {
-        let done = faults.strike(&cluster).await.context("a fault")?;
+        let done = faults.inject_random_fault(&cluster).await.context("a fault")?;
         println!("soak: {:>5.0?} {done}", start.elapsed());
-        report.struck(&done);
+        report.record_fault(&done);
         report.breaches(faults.check_still(&cluster).await?);
     }
     report.healing_from(Instant::now());
@@ -71,6 +71,6 @@ pub async fn run(plan: &Plan) -> Result<Report> {
 }
 
 /// Returns a service that always restarts quickly, so that recovery does not wait for a backoff.
-fn restarting(name: &str) -> Spec {
+fn restarting(name: &str) -> TestSpecBuilder {
     service(name).restart(RestartCondition::Any, Duration::from_millis(100), None)
 }

@@ -18,12 +18,12 @@ const MIB: u64 = 1024 * 1024;
 
 /// A service spec that is being built.
 #[derive(Debug, Clone)]
-pub struct Spec(ServiceSpec);
+pub struct TestSpecBuilder(ServiceSpec);
 
 /// Returns a spec with one replica of the sample image.
 #[must_use]
-pub fn service(name: &str) -> Spec {
-    Spec(ServiceSpec {
+pub fn service(name: &str) -> TestSpecBuilder {
+    TestSpecBuilder(ServiceSpec {
         name: name.to_owned(),
         container: Some(ContainerSpec {
             image: SAMPLE_IMAGE.to_owned(),
@@ -34,7 +34,7 @@ pub fn service(name: &str) -> Spec {
     })
 }
 
-impl Spec {
+impl TestSpecBuilder {
     #[must_use]
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.0.mode = Some(Mode::Replicated(ReplicatedMode { replicas: Some(replicas) }));
@@ -119,8 +119,8 @@ impl Spec {
     }
 }
 
-impl From<Spec> for ServiceSpec {
-    fn from(spec: Spec) -> Self {
+impl From<TestSpecBuilder> for ServiceSpec {
+    fn from(spec: TestSpecBuilder) -> Self {
         spec.0
     }
 }

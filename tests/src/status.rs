@@ -5,13 +5,18 @@ use std::time::Duration;
 use anyhow::Result;
 use skein_proto::v1::{Instance, Node};
 
-use crate::{client::Client, wait, watch};
+use crate::{client::RetryingClient, wait, watch};
 
 /// Waits until a service has exactly this many Ready instances, and no others are desired.
 ///
 /// # Errors
 /// When this state is not reached in time.
-pub async fn ready(client: &Client, service: &str, count: usize, limit: Duration) -> Result<Vec<Instance>> {
+pub async fn ready(
+    client: &RetryingClient,
+    service: &str,
+    count: usize,
+    limit: Duration,
+) -> Result<Vec<Instance>> {
     wait::until(&format!("{count} instances of {service} ready"), limit, async || {
         let instances = client.instances(service).await.map_err(|status| status.to_string())?;
         let wanted =

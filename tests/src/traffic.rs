@@ -27,7 +27,7 @@ const KEPT: usize = 20;
 
 /// The request load.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
+pub struct TrafficShape {
     /// Number of persistent connections.
     pub kept: u32,
     /// Total request rate over the persistent connections. Ignored if there are none.
@@ -38,7 +38,7 @@ pub struct Shape {
 
 /// The results of the requests.
 #[derive(Debug, Clone, Default)]
-pub struct Counts {
+pub struct TrafficCounts {
     pub answered: usize,
     pub failed: usize,
     /// Failed POST requests, which are part of `failed`. A killed instance loses the requests that it was processing.
@@ -53,40 +53,43 @@ pub struct Counts {
 #[derive(Debug)]
 pub struct Traffic {
     stop: CancellationToken,
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<TrafficCounts>>,
     clients: JoinSet<()>,
 }
 
 impl Traffic {
     /// Starts clients that request `/`, distributed evenly over these addresses.
     #[must_use]
-    pub fn start(addresses: &[String], shape: Shape) -> Self {
+    pub fn start(addresses: &[String], shape: TrafficShape) -> Self {
         let (stop, counts, mut clients) =
-            (CancellationToken::new(), Arc::<Mutex<Counts>>::default(), JoinSet::new());
+            (CancellationToken::new(), Arc::<Mutex<TrafficCounts>>::default(), JoinSet::new());
         let began = Instant::now();
-        let asker = |address: &String| Asker {
+        let asker = |address: &String| TrafficClient {
             address: address.clone(),
             began,
             stop: stop.clone(),
             counts: Arc::clone(&counts),
         };
         for address in addresses.iter().cycle().take(shape.kept as usize) {
-            clients.spawn(asker(address).keep_asking(pace(shape.per_second) * shape.kept));
+            clients.spawn(asker(address).run_persistent_client(pace(shape.per_second) * shape.kept));
         }
         if shape.fresh_per_second > 0 {
-            clients.spawn(ask_anew(addresses.iter().map(asker).collect(), pace(shape.fresh_per_second)));
+            clients.spawn(request_on_new_connection(
+                addresses.iter().map(asker).collect(),
+                pace(shape.fresh_per_second),
+            ));
         }
         Self { stop, counts, clients }
     }
 
     /// Returns the results so far.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> TrafficCounts {
         self.counts.lock().clone()
     }
 
     /// Stops the clients after each has received its last response.
-    pub async fn stop(mut self) -> Counts {
+    pub async fn stop(mut self) -> TrafficCounts {
         self.stop.cancel();
         while self.clients.join_next().await.is_some() {}
         self.counts()
@@ -98,12 +101,12 @@ fn pace(per_second: u32) -> Duration {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum TrafficMethod {
     Get,
     Post,
 }
 
-impl Kind {
+impl TrafficMethod {
     fn in_turn() -> impl Iterator<Item = Self> + Send {
         [Self::Get, Self::Post].into_iter().cycle()
     }
@@ -111,17 +114,17 @@ impl Kind {
 
 /// A client that sends requests to one address.
 #[derive(Debug, Clone)]
-struct Asker {
+struct TrafficClient {
     address: String,
     began: Instant,
     stop: CancellationToken,
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<TrafficCounts>>,
 }
 
-impl Asker {
-    async fn keep_asking(self, every: Duration) {
+impl TrafficClient {
+    async fn run_persistent_client(self, every: Duration) {
         let mut pace = time::interval(every);
-        let (mut connection, mut kinds) = (None, Kind::in_turn());
+        let (mut connection, mut kinds) = (None, TrafficMethod::in_turn());
         while self.stop.run_until_cancelled(pace.tick()).await.is_some() {
             let Some(kind) = kinds.next() else { return };
             let asked = ask(&self.address, kind, connection.take());
@@ -129,12 +132,12 @@ impl Asker {
         }
     }
 
-    async fn ask_once(self, kind: Kind) {
+    async fn ask_once(self, kind: TrafficMethod) {
         let _ = self.note(kind, ask(&self.address, kind, None)).await;
     }
 
     /// Waits for the response and counts it.
-    async fn note<T>(&self, kind: Kind, asked: impl Future<Output = Result<T>>) -> Option<T> {
+    async fn note<T>(&self, kind: TrafficMethod, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
         let answer = time::timeout(LIMIT, asked).await.context("no whole answer").flatten();
         let mut counts = self.counts.lock();
@@ -146,7 +149,7 @@ impl Asker {
             }
             Err(error) => {
                 counts.failed += 1;
-                counts.failed_posts += usize::from(kind == Kind::Post);
+                counts.failed_posts += usize::from(kind == TrafficMethod::Post);
                 if counts.reasons.len() < KEPT {
                     let at = self.began.elapsed();
                     counts.reasons.push(format!("after {at:.2?}, {kind:?} {}: {error:#}", self.address));
@@ -157,9 +160,9 @@ impl Asker {
     }
 }
 
-async fn ask_anew(askers: Vec<Asker>, every: Duration) {
+async fn request_on_new_connection(askers: Vec<TrafficClient>, every: Duration) {
     let (mut pace, mut asked) = (time::interval(every), JoinSet::new());
-    for (asker, kind) in askers.iter().cycle().zip(Kind::in_turn()) {
+    for (asker, kind) in askers.iter().cycle().zip(TrafficMethod::in_turn()) {
         if asker.stop.run_until_cancelled(pace.tick()).await.is_none() {
             break;
         }
@@ -172,7 +175,7 @@ async fn ask_anew(askers: Vec<Asker>, every: Duration) {
 /// Sends one request. Returns the connection if it can be reused.
 async fn ask(
     address: &str,
-    kind: Kind,
+    kind: TrafficMethod,
     connection: Option<BufReader<TcpStream>>,
 ) -> Result<Option<BufReader<TcpStream>>> {
     let mut stream = match connection {
@@ -180,8 +183,8 @@ async fn ask(
         None => BufReader::new(TcpStream::connect(address).await.context("connect")?),
     };
     let (method, rest) = match kind {
-        Kind::Get => ("GET", "\r\n"),
-        Kind::Post => ("POST", "Content-Length: 5\r\n\r\nhello"),
+        TrafficMethod::Get => ("GET", "\r\n"),
+        TrafficMethod::Post => ("POST", "Content-Length: 5\r\n\r\nhello"),
     };
     let request = format!("{method} / HTTP/1.1\r\nHost: {address}\r\n{rest}");
     stream.write_all(request.as_bytes()).await.context("ask")?;

@@ -16,14 +16,14 @@ use skein_proto::v1::{self, PortSpec, ServiceSpec};
 
 use crate::{
     client::reason,
-    deployment::{Deployment, EARLIER_BINARIES, Options},
-    docker::Container,
+    deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
+    docker::InspectedContainer,
     http,
-    machines::{BINARIES, Unit},
+    machines::{BINARIES, SystemdUnit},
     spec::service,
-    traffic::{Counts, Shape, Traffic},
+    traffic::{Traffic, TrafficCounts, TrafficShape},
     wait,
-    writer::Writer,
+    writer::BackgroundWriter,
 };
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -31,7 +31,7 @@ const SERVICE: &str = "web";
 const REPLICAS: usize = 4;
 const SAMPLE_PORT: u32 = 8080;
 const PORT: u16 = 8091;
-const SHAPE: Shape = Shape { kept: 4, per_second: 100, fresh_per_second: 20 };
+const SHAPE: TrafficShape = TrafficShape { kept: 4, per_second: 100, fresh_per_second: 20 };
 /// Number of responses without a failure after which a node counts as serving again.
 const STEADY: usize = 60;
 /// How long the masters must run this build at the end before the cluster enables its new features.
@@ -39,15 +39,15 @@ const UPGRADE_DELAY: &str = "2s";
 
 /// The result of the whole test.
 #[derive(Debug, Default)]
-pub struct Report {
-    steps: Vec<Step>,
+pub struct UpgradeReport {
+    steps: Vec<UpgradeStep>,
     writes: usize,
     breaches: Vec<String>,
 }
 
 /// The restart of one master or agent with another version.
 #[derive(Debug)]
-struct Step {
+struct UpgradeStep {
     program: String,
     took: Duration,
     answered: usize,
@@ -56,7 +56,7 @@ struct Step {
     refused: usize,
 }
 
-impl Report {
+impl UpgradeReport {
     /// Whether nothing was lost, touched or refused.
     #[must_use]
     pub const fn is_clean(&self) -> bool {
@@ -64,14 +64,14 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for UpgradeReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
             "\n{:<24} {:>8} {:>9} {:>7} {:>8}",
             "restarted", "took", "answered", "failed", "refused"
         )?;
-        for Step { program, took, answered, failed, refused } in &self.steps {
+        for UpgradeStep { program, took, answered, failed, refused } in &self.steps {
             writeln!(f, "{program:<24} {took:>8.1?} {answered:>9} {failed:>7} {refused:>8}")?;
         }
         writeln!(f, "\n{} writes acknowledged, {} breaches", self.writes, self.breaches.len())?;
@@ -79,22 +79,22 @@ impl fmt::Display for Report {
     }
 }
 
-struct Upgrade {
+struct UpgradeRun {
     cluster: Deployment,
     /// The published port on each node, and its clients.
     edges: Vec<(String, Traffic)>,
-    containers: Vec<Container>,
-    report: Report,
+    containers: Vec<InspectedContainer>,
+    report: UpgradeReport,
 }
 
 /// Runs the test. `earlier` is the directory with the binaries of the earlier version.
 ///
 /// # Errors
 /// When a step does not complete. Violations are in the report.
-pub async fn run(earlier: &Path) -> Result<Report> {
-    let mut upgrade = Upgrade::start(earlier).await?;
+pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
+    let mut upgrade = UpgradeRun::start(earlier).await?;
     let earlier_level = upgrade.cluster.client.status(0).await?.supported_level;
-    let writer = Writer::start(upgrade.cluster.client.clone(), "write");
+    let writer = BackgroundWriter::start(upgrade.cluster.client.clone(), "write");
 
     let (masters, agents) = (upgrade.cluster.masters.len(), upgrade.cluster.agents.len());
     for index in 0..masters {
@@ -122,21 +122,26 @@ pub async fn run(earlier: &Path) -> Result<Report> {
         }
     }
     upgrade.level_rises().await?;
-    upgrade.cluster.client.apply(new_function()).await.context("a new function after the upgrade")?;
+    upgrade
+        .cluster
+        .client
+        .apply(spec_with_new_feature())
+        .await
+        .context("a new function after the upgrade")?;
 
     upgrade.finish(writer).await
 }
 
 /// A service with a setting that earlier masters do not know.
-fn new_function() -> ServiceSpec {
+fn spec_with_new_feature() -> ServiceSpec {
     let mut spec = service("new").replicas(0).build();
     spec.container.get_or_insert_default().removed_environment.push("HOSTNAME".to_owned());
     spec
 }
 
-impl Upgrade {
+impl UpgradeRun {
     async fn start(programs: &Path) -> Result<Self> {
-        let flags = Options { earlier: Some(programs.to_owned()), ..Options::default() };
+        let flags = DeploymentSetup { earlier: Some(programs.to_owned()), ..DeploymentSetup::default() };
         let cluster = Deployment::start(3, 2, &flags).await?;
         let mut spec = service(SERVICE).replicas(u32::try_from(REPLICAS)?).build();
         spec.ports.push(PortSpec {
@@ -154,7 +159,7 @@ impl Upgrade {
             edges.push((edge, traffic));
         }
         let containers = cluster.containers().await?;
-        Ok(Self { cluster, edges, containers, report: Report::default() })
+        Ok(Self { cluster, edges, containers, report: UpgradeReport::default() })
     }
 
     /// Restarts a master with the binary in `directory`.
@@ -207,7 +212,7 @@ impl Upgrade {
 
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.
     async fn refuses(&self, index: usize) -> Result<()> {
-        let request = v1::ApplyServiceRequest { spec: Some(new_function()), ..Default::default() };
+        let request = v1::ApplyServiceRequest { spec: Some(spec_with_new_feature()), ..Default::default() };
         let expected = match self.cluster.masters.get(index + 1) {
             Some(next) => format!("{} runs an earlier version: upgrade it", next.name()),
             None => "can still be downgraded to the previous version".to_owned(),
@@ -232,7 +237,7 @@ impl Upgrade {
         .await
     }
 
-    fn counts(&self) -> Vec<Counts> {
+    fn counts(&self) -> Vec<TrafficCounts> {
         self.edges.iter().map(|(_, traffic)| traffic.counts()).collect()
     }
 
@@ -241,10 +246,10 @@ impl Upgrade {
         &mut self,
         program: String,
         began: Instant,
-        before: &[Counts],
+        before: &[TrafficCounts],
         restarted: Option<usize>,
     ) -> Result<()> {
-        let mut step = Step { program, took: began.elapsed(), answered: 0, failed: 0, refused: 0 };
+        let mut step = UpgradeStep { program, took: began.elapsed(), answered: 0, failed: 0, refused: 0 };
         for (node, (now, before)) in self.counts().iter().zip(before).enumerate() {
             step.answered += now.answered - before.answered;
             let failed = now.failed - before.failed;
@@ -265,7 +270,7 @@ impl Upgrade {
         Ok(())
     }
 
-    async fn finish(mut self, writer: Writer) -> Result<Report> {
+    async fn finish(mut self, writer: BackgroundWriter) -> Result<UpgradeReport> {
         let (writes, breaches) = writer.stop().await?;
         self.report.writes = writes;
         self.report.breaches.extend(breaches);
@@ -282,7 +287,7 @@ impl Upgrade {
 }
 
 /// Stops a unit and starts it with the binary in this directory of its machine. Returns the name of this step.
-async fn restart(unit: &Unit, direction: &str, directory: &str) -> Result<String> {
+async fn restart(unit: &SystemdUnit, direction: &str, directory: &str) -> Result<String> {
     unit.stop().await?;
     unit.use_binary_in(directory).await?;
     unit.start().await?;

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_look_that_hangs_is_ended() {
+    async fn a_hanging_check_times_out() {
         let error = until("an answer", Duration::from_millis(50), async || {
             std::future::pending::<Result<(), String>>().await
         })

@@ -7,7 +7,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context as _, Result};
 
 use crate::{
-    machines::{Machines, SHARED, Unit},
+    machines::{MachineSet, SHARED, SystemdUnit},
     tools,
 };
 
@@ -22,7 +22,7 @@ pub struct WallClock {
 
 impl WallClock {
     /// Creates a clock that is correct.
-    pub fn new(machines: &Machines, name: &str) -> Result<Self> {
+    pub fn new(machines: &MachineSet, name: &str) -> Result<Self> {
         let this = Self { directory: machines.shared(), file: format!("{name}.clock") };
         // Running processes may already have mapped it.
         if !this.directory.join(LIBRARY).exists() {
@@ -44,7 +44,7 @@ impl WallClock {
     }
 
     /// Uses this clock for all later starts of a unit.
-    pub fn give_to(&self, unit: &Unit) -> Result<()> {
+    pub fn give_to(&self, unit: &SystemdUnit) -> Result<()> {
         self.variables().iter().try_for_each(|(name, value)| unit.set_variable(name, value))
     }
 

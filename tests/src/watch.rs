@@ -13,7 +13,7 @@ use skein_proto::v1::{
 use tokio::task::JoinHandle;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::client::{Client, may_be_repeated};
+use crate::client::{RetryingClient, is_retryable_status};
 
 /// One entry of the history.
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub struct Watcher {
 impl Watcher {
     /// Watches the instances of one service (empty = all), starting on this master.
     #[must_use]
-    pub fn start(client: Arc<Client>, masters: usize, first: usize, service: &str) -> Self {
+    pub fn start(client: Arc<RetryingClient>, masters: usize, first: usize, service: &str) -> Self {
         let history = Arc::new(Mutex::new(Vec::new()));
         let (seen, service) = (history.clone(), service.to_owned());
         let task = tokio::spawn(async move {
@@ -50,7 +50,9 @@ impl Watcher {
             for turn in first.. {
                 let because = follow(client.master(turn % masters), &service, &mut after, &seen).await;
                 push(&seen, HistoryEntry::Resumed { after, because: because.clone() });
-                if !may_be_repeated(&because) && because.code() != Code::Aborted && because.code() != Code::Ok
+                if !is_retryable_status(&because)
+                    && because.code() != Code::Aborted
+                    && because.code() != Code::Ok
                 {
                     return;
                 }

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::{client::Client, spec::service, wait};
+use crate::{client::RetryingClient, spec::service, wait};
 
 /// Time between two writes.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -18,7 +18,7 @@ pub const LAST_WRITES: usize = 10;
 
 /// A service without instances.
 #[derive(Debug)]
-struct Write {
+struct RecordedWrite {
     name: String,
     /// The revision at which it was acknowledged.
     outcome: Result<u64, Status>,
@@ -26,16 +26,16 @@ struct Write {
 
 /// The running write loop.
 #[derive(Debug)]
-pub struct Writer {
-    client: Arc<Client>,
+pub struct BackgroundWriter {
+    client: Arc<RetryingClient>,
     stop: CancellationToken,
-    task: JoinHandle<Vec<Write>>,
+    task: JoinHandle<Vec<RecordedWrite>>,
 }
 
-impl Writer {
+impl BackgroundWriter {
     /// Creates services whose names begin with `prefix`.
     #[must_use]
-    pub fn start(client: Arc<Client>, prefix: &'static str) -> Self {
+    pub fn start(client: Arc<RetryingClient>, prefix: &'static str) -> Self {
         let stop = CancellationToken::new();
         let (stopped, user) = (stop.clone(), client.clone());
         let task = tokio::spawn(async move {
@@ -46,7 +46,7 @@ impl Writer {
                 }
                 let name = format!("{prefix}-{}", writes.len());
                 let outcome = create(&user, &name).await;
-                writes.push(Write { name, outcome });
+                writes.push(RecordedWrite { name, outcome });
             }
             writes
         });
@@ -68,14 +68,14 @@ impl Writer {
     }
 }
 
-async fn create(client: &Client, name: &str) -> Result<u64, Status> {
+async fn create(client: &RetryingClient, name: &str) -> Result<u64, Status> {
     let created = client.apply(service(name).replicas(0)).await?;
     client.service(name).await?;
     Ok(created.created_revision)
 }
 
 /// Describes the problem with a write, or returns `None` if it is intact.
-async fn check(client: &Client, Write { name, outcome }: &Write) -> Option<String> {
+async fn check(client: &RetryingClient, RecordedWrite { name, outcome }: &RecordedWrite) -> Option<String> {
     match (outcome, client.service(name).await) {
         (Ok(revision), Ok(found)) if found.created_revision == *revision => None,
         (Ok(revision), Ok(found)) => {

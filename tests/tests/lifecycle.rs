@@ -7,17 +7,17 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
 use skein_agent_core::progress as agent;
-use skein_common::instance::{Phase, Progress};
+use skein_common::instance::{AttemptProgress, InstancePhase};
 use skein_master_state::progress as masters;
 
 const BEGIN: &str = "<!-- lifecycle -->\n";
 const END: &str = "<!-- /lifecycle -->\n";
 const NEW: &str = "(new)";
 
-type Rule = (Progress, Option<Progress>, &'static str);
+type TransitionRule = (AttemptProgress, Option<AttemptProgress>, &'static str);
 
 #[test]
-fn the_documented_transitions_are_those_of_the_code() {
+fn documented_transitions_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/design/instance-lifecycle.md");
     let text = fs::read_to_string(&path).expect("the page about the lifecycle");
     let (before, rest) = text.split_once(BEGIN).expect("the marker before the tables");
@@ -52,9 +52,12 @@ fn table(writer: &str, rows: impl Iterator<Item = (String, String, &'static str)
 }
 
 /// Combines the phases that one cause changes in the same way into one row.
-fn grouped(rules: impl Iterator<Item = Rule>) -> impl Iterator<Item = (String, String, &'static str)> {
+fn grouped(
+    rules: impl Iterator<Item = TransitionRule>,
+) -> impl Iterator<Item = (String, String, &'static str)> {
     let mut order = Vec::new();
-    let mut rows: BTreeMap<&'static str, BTreeMap<Phase, Vec<Option<Progress>>>> = BTreeMap::new();
+    let mut rows: BTreeMap<&'static str, BTreeMap<InstancePhase, Vec<Option<AttemptProgress>>>> =
+        BTreeMap::new();
     for (from, to, why) in rules {
         if !order.contains(&why) {
             order.push(why);
@@ -63,7 +66,7 @@ fn grouped(rules: impl Iterator<Item = Rule>) -> impl Iterator<Item = (String, S
     }
     order.into_iter().flat_map(move |why| {
         // Phases with the same outcome share a row.
-        let mut outcomes: Vec<(Vec<Option<Progress>>, Vec<Phase>)> = Vec::new();
+        let mut outcomes: Vec<(Vec<Option<AttemptProgress>>, Vec<InstancePhase>)> = Vec::new();
         for (phase, to) in rows.remove(why).unwrap_or_default() {
             match outcomes.iter_mut().find(|(known, _)| *known == to) {
                 Some((_, phases)) => phases.push(phase),
@@ -74,25 +77,26 @@ fn grouped(rules: impl Iterator<Item = Rule>) -> impl Iterator<Item = (String, S
     })
 }
 
-fn outcome(all: &[Option<Progress>]) -> String {
+fn outcome(all: &[Option<AttemptProgress>]) -> String {
     match all {
         [None] => "(record deleted)".to_owned(),
-        [Some(Progress { attempt: 1, phase })] => phase.to_string(),
-        [Some(Progress { attempt: 2, phase })] => format!("{phase}, next attempt"),
-        [Some(Progress { phase, .. })] => format!("{phase}, a later attempt"),
+        [Some(AttemptProgress { attempt: 1, phase })] => phase.to_string(),
+        [Some(AttemptProgress { attempt: 2, phase })] => format!("{phase}, next attempt"),
+        [Some(AttemptProgress { phase, .. })] => format!("{phase}, a later attempt"),
         several => span(&several.iter().flatten().map(|progress| progress.phase).collect::<Vec<_>>()),
     }
 }
 
 /// Writes consecutive phases as a range.
-fn span(phases: &[Phase]) -> String {
-    let known: Vec<Phase> = Phase::ALL.into_iter().filter(|phase| *phase != Phase::Draining).collect();
-    let position = |phase: &Phase| known.iter().position(|other| other == phase);
-    let runs: Vec<&[Phase]> =
+fn span(phases: &[InstancePhase]) -> String {
+    let known: Vec<InstancePhase> =
+        InstancePhase::ALL.into_iter().filter(|phase| *phase != InstancePhase::Draining).collect();
+    let position = |phase: &InstancePhase| known.iter().position(|other| other == phase);
+    let runs: Vec<&[InstancePhase]> =
         phases.chunk_by(|one, next| position(one).map(|at| at + 1) == position(next)).collect();
     let written = runs.into_iter().map(|run| match run {
         [first, .., last] if run.len() > 2 => format!("{first} … {last}"),
-        run => run.iter().map(Phase::to_string).collect::<Vec<_>>().join(", "),
+        run => run.iter().map(InstancePhase::to_string).collect::<Vec<_>>().join(", "),
     });
     written.collect::<Vec<_>>().join(", ")
 }

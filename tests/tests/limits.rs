@@ -31,20 +31,20 @@ fn read(path: &str) -> String {
 
 /// The value of a limit: a number (of things or bytes), or milliseconds.
 #[derive(Debug, PartialEq)]
-enum Value {
+enum LimitValue {
     Number(u64),
     Millis(u64),
 }
 
 /// `12`, `1_000`, `2 * 1024 * 1024`, `1 << 20`, `Duration::from_secs(30)`.
-fn evaluate(text: &str) -> Option<Value> {
+fn evaluate(text: &str) -> Option<LimitValue> {
     let text = text.trim();
     for (unit, millis) in [("millis", 1), ("secs", 1_000), ("mins", 60_000), ("hours", 3_600_000)] {
         if let Some(rest) = text.strip_prefix(&format!("Duration::from_{unit}(")) {
-            return Some(Value::Millis(number(rest.strip_suffix(')')?)? * millis));
+            return Some(LimitValue::Millis(number(rest.strip_suffix(')')?)? * millis));
         }
     }
-    number(text).map(Value::Number)
+    number(text).map(LimitValue::Number)
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -54,24 +54,24 @@ fn number(text: &str) -> Option<u64> {
     text.split('*').map(|factor| factor.trim().replace('_', "").parse::<u64>().ok()).product()
 }
 
-fn constant(source: &str, name: &str) -> Option<Value> {
+fn constant(source: &str, name: &str) -> Option<LimitValue> {
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
     let (declaration, _) = rest.split_once(';')?;
     evaluate(declaration.split_once('=')?.1)
 }
 
 /// Parses `100,000`, `256 KiB` or `30 s`. Further words only describe what is counted.
-fn told(cell: &str) -> Option<Value> {
+fn parse_documented_value(cell: &str) -> Option<LimitValue> {
     let mut words = cell.split_whitespace();
     let count: u64 = words.next()?.replace(',', "").parse().ok()?;
     Some(match words.next() {
-        Some("KiB") => Value::Number(count << 10),
-        Some("MiB") => Value::Number(count << 20),
-        Some("ms") => Value::Millis(count),
-        Some("s") => Value::Millis(count * 1_000),
-        Some("min") => Value::Millis(count * 60_000),
-        Some("h") => Value::Millis(count * 3_600_000),
-        _ => Value::Number(count),
+        Some("KiB") => LimitValue::Number(count << 10),
+        Some("MiB") => LimitValue::Number(count << 20),
+        Some("ms") => LimitValue::Millis(count),
+        Some("s") => LimitValue::Millis(count * 1_000),
+        Some("min") => LimitValue::Millis(count * 60_000),
+        Some("h") => LimitValue::Millis(count * 3_600_000),
+        _ => LimitValue::Number(count),
     })
 }
 
@@ -136,7 +136,7 @@ fn messages() -> Vec<Vec<String>> {
 }
 
 #[test]
-fn every_limit_is_as_the_source_has_it() {
+fn documented_limits_match_the_code() {
     let (page, messages) = (read(PAGE), messages());
     let mut wrong = Vec::new();
     let mut rows = 0;
@@ -150,7 +150,7 @@ fn every_limit_is_as_the_source_has_it() {
             wrong.push(format!("a row has four cells and names a file and a constant: {line}"));
             continue;
         };
-        match (constant(&read(path), name), told(value)) {
+        match (constant(&read(path), name), parse_documented_value(value)) {
             (Some(is), Some(told)) if is == told => {}
             (is, told) => wrong.push(format!("{path} {name} is {is:?}, the page says {told:?}")),
         }

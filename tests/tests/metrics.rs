@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use serde_json::Value;
-use skein_common::metric::catalogue::{AGENTS, MASTERS, Metric, Reporter};
+use skein_common::metric::catalogue::{AGENTS, MASTERS, MetricDefinition, MetricReporter};
 use skein_master_metrics::expression::Expression;
 
 const BEGIN: &str = "<!-- names -->\n";
@@ -18,7 +18,7 @@ fn document(name: &str) -> PathBuf {
 }
 
 #[test]
-fn the_printed_names_are_those_of_the_code() {
+fn documented_metrics_match_the_code() {
     let path = document("metrics.md");
     let text = fs::read_to_string(&path).expect("docs/metrics.md");
     let (before, rest) = text.split_once(BEGIN).expect("the mark where the tables begin");
@@ -36,14 +36,15 @@ fn tables() -> String {
         let own = MASTERS.iter().chain(AGENTS).filter(|metric| metric.reporter == reporter);
         own.map(row).collect::<String>()
     };
-    let [leader, master, agents] = [Reporter::Leader, Reporter::Master, Reporter::Agent].map(reported_by);
+    let [leader, master, agents] =
+        [MetricReporter::Leader, MetricReporter::Master, MetricReporter::Agent].map(reported_by);
     format!(
         "### Cluster: reported by the leader\n\n{HEAD}{leader}\n### Masters: each reports its own\n\n{HEAD}{master}\n\
          ### Each agent\n\n{HEAD}{agents}"
     )
 }
 
-fn row(Metric { name, kind, labels, help, .. }: &Metric) -> String {
+fn row(MetricDefinition { name, kind, labels, help, .. }: &MetricDefinition) -> String {
     format!("| `{name}` | {} | {labels} | {} |\n", kind.name(), help.replace('|', "\\|"))
 }
 
@@ -64,14 +65,14 @@ fn texts<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
 }
 
 /// The parts of a summary or histogram are documented under its name.
-fn is_told(name: &str) -> bool {
+fn is_documented_metric(name: &str) -> bool {
     let families = ["", "_bucket", "_sum", "_count"].iter().filter_map(|end| name.strip_suffix(end));
     let mut families = families.filter(|family| !family.is_empty());
     families.any(|family| MASTERS.iter().chain(AGENTS).any(|metric| metric.name == family))
 }
 
 #[test]
-fn the_dashboard_asks_for_what_is_told() {
+fn the_dashboard_queries_only_documented_metrics() {
     let text = fs::read_to_string(document("grafana.json")).expect("docs/grafana.json");
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let (mut asked, mut variables) = (Vec::new(), Vec::new());
@@ -82,12 +83,12 @@ fn the_dashboard_asks_for_what_is_told() {
         let expression = text.replace("$__rate_interval", "5m").parse::<Expression>();
         let expression = expression.unwrap_or_else(|error| panic!("{text}: {error}"));
         for (selector, _) in expression.reads() {
-            assert!(is_told(&selector.name), "{text}: nobody tells {:?}", selector.name);
+            assert!(is_documented_metric(&selector.name), "{text}: nobody tells {:?}", selector.name);
         }
     }
     for text in variables {
         let asked = text.strip_prefix("label_values(").and_then(|rest| rest.split_once(", "));
-        assert!(asked.is_some_and(|(name, _)| is_told(name)), "{text}");
+        assert!(asked.is_some_and(|(name, _)| is_documented_metric(name)), "{text}");
     }
     let panels = dashboard["panels"].as_array().expect("panels");
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64()).collect();

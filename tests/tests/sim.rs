@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_tests::sim::{self, Settings, Summary, World};
+use skein_tests::sim::{self, SimCluster, SimSettings, SimSummary};
 
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
@@ -65,7 +65,7 @@ fn run_all(seeds: impl Iterator<Item = u64>) {
 }
 
 #[track_caller]
-fn run_all_by(seeds: Vec<u64>, run: fn(u64) -> Result<Summary, Box<sim::Failure>>) {
+fn run_all_by(seeds: Vec<u64>, run: fn(u64) -> Result<SimSummary, Box<sim::SimFailure>>) {
     let (mut commits, mut faults, mut runs, mut failures) = (0, 0, 0, Vec::new());
     let mut happened = BTreeMap::new();
     for seed in seeds {
@@ -88,7 +88,7 @@ fn run_all_by(seeds: Vec<u64>, run: fn(u64) -> Result<Summary, Box<sim::Failure>
 }
 
 #[track_caller]
-fn passed(run: Result<Summary, Box<sim::Failure>>) -> Summary {
+fn passed(run: Result<SimSummary, Box<sim::SimFailure>>) -> SimSummary {
     match run {
         Ok(summary) => summary,
         Err(failure) => panic!("{failure}"),
@@ -114,14 +114,14 @@ fn jobs_converge() {
 /// Runs with all features: stops that wait for balancers, dependencies, bad images, rollouts that users control, drains
 /// with a deadline, and jobs.
 #[test]
-fn mixtures_converge() {
+fn runs_with_all_features_converge() {
     run_all_by((0..SEEDS / 2).collect(), sim::run_mixed);
 }
 
 #[test]
-fn what_was_found_once_converges() {
+fn regression_seeds_converge() {
     for (found, run) in [
-        (FOUND, sim::run as fn(u64) -> Result<Summary, Box<sim::Failure>>),
+        (FOUND, sim::run as fn(u64) -> Result<SimSummary, Box<sim::SimFailure>>),
         (FOUND_WITH_JOBS, sim::run_with_jobs),
         (FOUND_IN_THE_MIXTURE, sim::run_mixed),
     ] {
@@ -152,22 +152,26 @@ fn one_seed() {
 
 /// When masters and agents die and streams break, the same containers must keep running.
 #[test]
-fn a_dying_control_plane_touches_no_container() {
+fn control_plane_faults_do_not_affect_containers() {
     for seed in 0..20 {
-        let settings =
-            Settings { hostile: false, illness: false, faults: sim::CONTROL_PLANE, ..Settings::drawn(seed) };
-        let mut world = World::new(seed, settings);
+        let settings = SimSettings {
+            hostile: false,
+            illness: false,
+            faults: sim::CONTROL_PLANE,
+            ..SimSettings::drawn(seed)
+        };
+        let mut world = SimCluster::new(seed, settings);
         world.settle();
         let before = world.running();
-        world.trouble(60_000);
+        world.run_fault_phase(60_000);
         let (after, trace) = (world.running(), world.trace());
-        passed(world.reach_peace());
+        passed(world.heal_and_converge());
         assert_eq!(before, after, "{trace}seed {seed}: containers were touched");
     }
 }
 
 #[test]
-fn a_run_repeats_exactly() {
+fn simulation_runs_are_deterministic() {
     for seed in [3, 4] {
         let (first, second) = (passed(sim::run(seed)), passed(sim::run(seed)));
         assert_eq!(format!("{first:?}"), format!("{second:?}"));
@@ -177,11 +181,11 @@ fn a_run_repeats_exactly() {
 /// A session reads a state that may be newer than the change that woke it, so one revision can lead to two messages.
 /// They once had the same generation, and the agent dropped the second as a duplicate.
 #[test]
-fn what_follows_from_one_revision_reaches_the_agent() {
+fn all_updates_from_one_revision_reach_the_agent() {
     for seed in 0..20 {
-        let settings = Settings { hostile: false, faults: &[], ..Settings::drawn(seed) };
-        let mut world = World::new(seed, settings);
-        world.trouble(60_000);
-        passed(world.reach_peace());
+        let settings = SimSettings { hostile: false, faults: &[], ..SimSettings::drawn(seed) };
+        let mut world = SimCluster::new(seed, settings);
+        world.run_fault_phase(60_000);
+        passed(world.heal_and_converge());
     }
 }

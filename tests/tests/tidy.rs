@@ -6,10 +6,14 @@
 
 #![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
 
+#[path = "tidy/compose_keys.rs"]
+mod compose_keys;
 #[path = "tidy/documents.rs"]
 mod documents;
 #[path = "tidy/modules.rs"]
 mod modules;
+#[path = "tidy/stored_names.rs"]
+mod stored_names;
 #[path = "tidy/vocabulary.rs"]
 mod vocabulary;
 
@@ -30,7 +34,7 @@ fn check(rule: &str, breaches: impl IntoIterator<Item = String>) {
 }
 
 #[test]
-fn every_file_opens_with_its_job() {
+fn every_file_starts_with_a_module_comment() {
     check(
         "open a file with //!: its job, its invariant, what is deliberately not here",
         sources()
@@ -41,7 +45,7 @@ fn every_file_opens_with_its_job() {
 }
 
 #[test]
-fn files_are_called_after_what_is_in_them() {
+fn files_have_no_generic_names() {
     const FORBIDDEN: &[&str] =
         &["utils", "util", "helpers", "helper", "types", "misc", "models", "services", "mod"];
     let is_forbidden = |path: &str| {
@@ -57,7 +61,7 @@ fn files_are_called_after_what_is_in_them() {
 }
 
 #[test]
-fn files_are_of_a_readable_length() {
+fn files_stay_within_the_length_limit() {
     let mut long: Vec<(usize, String)> = sources()
         .into_iter()
         .filter(|file| file.is_rust() && !file.is_test())
@@ -79,7 +83,7 @@ fn files_are_of_a_readable_length() {
 }
 
 #[test]
-fn the_cores_depend_on_nothing_that_acts() {
+fn pure_cores_have_no_io_dependencies() {
     for (manifest, allowed) in [
         // These crates are pure: pattern matching, cron expressions, compiled-in time zones and MessagePack depend only
         // on their arguments.
@@ -131,7 +135,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
 }
 
 #[test]
-fn each_library_of_the_outside_has_one_door() {
+fn external_crates_are_used_only_in_allowed_paths() {
     // Each crate, and the paths that may use it.
     const DOORS: &[(&str, &[&str])] = &[
         ("openraft", &["master/consensus/src", "master/tests/raft"]),
@@ -159,7 +163,7 @@ fn each_library_of_the_outside_has_one_door() {
 }
 
 #[test]
-fn tests_wait_for_what_they_want_to_see() {
+fn tests_poll_instead_of_sleeping() {
     // The single polling loop of a harness states in this comment what it polls.
     const EXCUSE: &str = "// polls:";
     // Does not match `asleep(`.
@@ -199,7 +203,7 @@ fn the_warnings_that_tests_expect_exist() {
 }
 
 #[test]
-fn nothing_of_a_private_machine_is_in_the_text() {
+fn sources_contain_no_private_paths() {
     // Concatenated, so that this file does not contain the strings itself.
     let private = [concat!("/wor", "k/"), concat!("/ro", "ot/"), concat!("/ho", "me/")];
     check(

@@ -19,8 +19,8 @@ use std::{
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::record::{Record, Request};
-use self::writer::Writer;
+pub(crate) use self::record::{AccessLogRecord, LoggedRequest};
+use self::writer::AccessLogWriter;
 
 /// Capacity of the queue. With lines of maximum length, a full queue takes 40 MB.
 const QUEUE: usize = 4096;
@@ -49,7 +49,7 @@ impl AccessLog {
     pub fn open(target: AccessLogTarget, tasks: &TaskTracker, stop: CancellationToken) -> io::Result<Self> {
         let (queue, lines) = sync_channel(QUEUE);
         let dropped = Arc::new(AtomicU64::new(0));
-        let writer = Writer::open(target, lines, Arc::clone(&dropped))?;
+        let writer = AccessLogWriter::open(target, lines, Arc::clone(&dropped))?;
         tasks.spawn_blocking(move || writer.run(&stop));
         Ok(Self { queue, dropped })
     }

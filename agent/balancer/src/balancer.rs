@@ -22,12 +22,12 @@ use std::{
 
 use skein_agent_core::{
     EndedInstances, HeldInstances, UpdateOutcome,
-    balance::{self, Load},
+    balance::{self, EndpointLoad},
 };
 use skein_common::{
     InstanceId, NodeId,
     endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
-    service::{Prefer, Protocol},
+    service::{LocalityPreference, Protocol},
 };
 use tokio::{
     sync::watch,
@@ -37,19 +37,19 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::port_warnings::PortWarnings;
 use self::{
-    endpoint_feed::{EndpointFeed, Snapshot},
+    endpoint_feed::{EndpointFeed, EndpointSnapshot},
     host_names::HostNames,
     virtual_addresses::VirtualAddresses,
 };
 use super::{
     access_log::AccessLog,
-    certificates::{Certificates, FetchCertificate},
+    certificates::{CertificateCache, FetchCertificate},
     health_checks,
     load_meter::{LoadMeter, PortKey},
     port_listeners::{ListenerThreads, OpenPort},
     saved_endpoints::{EndpointsToSave, SavedEndpoints},
     service_names::ServiceNames,
-    service_port::{ServicePort, Signals},
+    service_port::{PortSignals, ServicePort},
     shared_port::PortOwner,
     shared_port_table::SharedPortTable,
     socket_store::{ListeningPart, SocketStore},
@@ -126,7 +126,7 @@ pub struct Balancer {
     ended: EndedInstances,
     feed: Arc<EndpointFeed>,
     /// The endpoints that new requests use, or are about to use.
-    told: Snapshot,
+    told: EndpointSnapshot,
     memory: Option<SavedEndpoints>,
     /// The endpoints to be saved on disk.
     remembered: watch::Sender<EndpointsToSave>,
@@ -139,11 +139,11 @@ pub struct Balancer {
     /// Ports of routes: open, or the error that was logged.
     shared: BTreeMap<u16, Result<OpenPort, String>>,
     meter: Arc<LoadMeter>,
-    signals: Signals,
+    signals: PortSignals,
     virtual_addresses: Option<VirtualAddresses>,
     hosts: HostNames,
     /// Removed endpoints that may still have requests in flight.
-    leaving: Vec<(InstanceId, Arc<Load>)>,
+    leaving: Vec<(InstanceId, Arc<EndpointLoad>)>,
     warnings: watch::Sender<PortWarnings>,
     /// When failed steps are retried.
     retry_at: Option<Instant>,
@@ -161,7 +161,7 @@ struct ServedPort {
 }
 
 impl ServedPort {
-    fn new(service: &ServiceEndpoints, signals: &Signals) -> Self {
+    fn new(service: &ServiceEndpoints, signals: &PortSignals) -> Self {
         let (name, policy) = (service.name.clone(), service.policy.clone());
         Self {
             service_port: Arc::new(ServicePort::new(name, policy, signals.clone())),
@@ -172,7 +172,13 @@ impl ServedPort {
     }
 
     /// Records whether its published port could be opened, and logs a change. Returns false if it must be retried.
-    fn opened(&mut self, opened: io::Result<OpenPort>, name: &str, port: &BalancedPort, at: IpAddr) -> bool {
+    fn record_listen_result(
+        &mut self,
+        opened: io::Result<OpenPort>,
+        name: &str,
+        port: &BalancedPort,
+        at: IpAddr,
+    ) -> bool {
         let (number, protocol) = (port.published, port.protocol);
         match opened {
             Ok(listening) => {
@@ -211,16 +217,16 @@ impl Balancer {
             holdings: None,
             ended: EndedInstances::default(),
             feed,
-            told: Snapshot::default(),
+            told: EndpointSnapshot::default(),
             memory: None,
             remembered: watch::Sender::default(),
             threads: None,
             sockets: SocketStore::default(),
             served: BTreeMap::new(),
             datagrams: BTreeMap::new(),
-            shared_ports: SharedPortTable::new(Certificates::new(None)),
+            shared_ports: SharedPortTable::new(CertificateCache::new(None)),
             shared: BTreeMap::new(),
-            signals: Signals { demand: Arc::clone(meter.demand()), log: None },
+            signals: PortSignals { demand: Arc::clone(meter.demand()), log: None },
             meter,
             virtual_addresses: None,
             hosts: HostNames::default(),
@@ -235,7 +241,7 @@ impl Balancer {
     /// Fetches the certificates of routes with `fetch`. Without it no port serves TLS.
     #[must_use]
     pub fn with_certificates(mut self, fetch: FetchCertificate) -> Self {
-        self.shared_ports = SharedPortTable::new(Certificates::new(Some(fetch)));
+        self.shared_ports = SharedPortTable::new(CertificateCache::new(Some(fetch)));
         self
     }
 
@@ -256,14 +262,14 @@ impl Balancer {
     /// Watches the instances on this node, so that an instance that exits stops receiving requests before the masters
     /// notice, or while they are down.
     #[must_use]
-    pub fn with_holdings(mut self, holdings: watch::Receiver<HeldInstances>) -> Self {
+    pub fn with_held_instances(mut self, holdings: watch::Receiver<HeldInstances>) -> Self {
         self.holdings = Some(holdings);
         self
     }
 
     /// Sets the node that the balancer runs on.
     #[must_use]
-    pub const fn on(mut self, node: NodeId) -> Self {
+    pub const fn with_node(mut self, node: NodeId) -> Self {
         self.node = Some(node);
         self
     }
@@ -308,15 +314,15 @@ impl Balancer {
             let retry_at = self.retry_at;
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = feed.changed() => self.follow().await,
-                Some(arrival) = self.shared_ports.certificates.arrival() => {
-                    if self.shared_ports.certificates.take(arrival) {
+                () = feed.changed() => self.apply_latest_endpoints().await,
+                Some(arrival) = self.shared_ports.certificates.next_fetched() => {
+                    if self.shared_ports.certificates.store_fetched(arrival) {
                         self.serve_routes(&self.services()).await;
                     } else {
                         self.retry_at = Some(Instant::now() + TRY_AGAIN);
                     }
                 }
-                () = changed(&mut self.holdings) => if self.learn_ended() {
+                () = changed(&mut self.holdings) => if self.update_ended_instances() {
                     self.serve().await;
                     self.publish();
                 },
@@ -337,7 +343,7 @@ impl Balancer {
     }
 
     /// Switches to the latest endpoints.
-    async fn follow(&mut self) {
+    async fn apply_latest_endpoints(&mut self) {
         self.told = self.feed.newest();
         // Before certificates are fetched, so that saving these endpoints does not delete them.
         let (services, labels) = (self.services(), self.told.table.labels().clone());
@@ -347,7 +353,7 @@ impl Balancer {
     }
 
     /// Updates which instances of this node have ended. Returns whether that changes the state of any endpoint.
-    fn learn_ended(&mut self) -> bool {
+    fn update_ended_instances(&mut self) -> bool {
         let Some(holdings) = &mut self.holdings else { return false };
         let news = holdings.borrow_and_update().news.clone();
         let ended = self.ended.succeed(&news);
@@ -362,14 +368,14 @@ impl Balancer {
         let services = self.services();
         let ports = services.iter().flat_map(|service| &service.ports);
         let endpoints = ports.flat_map(|port| &port.endpoints);
-        self.retry_at = self.hosts.learn(endpoints.map(|endpoint| endpoint.host.as_str())).await;
+        self.retry_at = self.hosts.refresh_due_hosts(endpoints.map(|endpoint| endpoint.host.as_str())).await;
         let wanted: BTreeSet<PortKey> = services.iter().flat_map(|service| keys(service)).collect();
         // Before new ports are opened, so that a port can move from one service to another.
         let (kept, gone) =
             std::mem::take(&mut self.served).into_iter().partition(|(key, _)| wanted.contains(key));
         self.served = kept;
         for served in gone.into_values() {
-            self.leaving.extend(served.service_port.leave());
+            self.leaving.extend(served.service_port.remove_all_endpoints());
         }
         for service in &services {
             for port in tcp_ports(service) {
@@ -439,7 +445,7 @@ impl Balancer {
         &mut self,
         service: &ServiceEndpoints,
         port: &BalancedPort,
-        endpoints: Vec<balance::Endpoint>,
+        endpoints: Vec<balance::ResolvedEndpoint>,
     ) {
         let new = || ServedPort::new(service, &self.signals);
         let served = self.served.entry(key(service, port)).or_insert_with(new);
@@ -460,7 +466,7 @@ impl Balancer {
         let owner = PortOwner::Service(Arc::clone(&served.service_port));
         let listened = self.listen(published, &owner).await;
         let Some(served) = self.served.get_mut(&key(service, port)) else { return };
-        if !served.opened(listened, &service.name, port, self.config.ingress) {
+        if !served.record_listen_result(listened, &service.name, port, self.config.ingress) {
             self.retry_at = Some(Instant::now() + TRY_AGAIN);
         }
     }
@@ -483,14 +489,18 @@ impl Balancer {
     }
 
     /// Returns the endpoints whose hosts have a known address.
-    fn resolve(&self, endpoints: &[Endpoint], prefer: Option<&Prefer>) -> Vec<balance::Endpoint> {
+    fn resolve(
+        &self,
+        endpoints: &[Endpoint],
+        prefer: Option<&LocalityPreference>,
+    ) -> Vec<balance::ResolvedEndpoint> {
         let mut resolved = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {
             if self.ended.contains(endpoint.instance) {
                 continue;
             }
             let Some(address) = self.hosts.address(&endpoint.host) else { continue };
-            resolved.push(balance::Endpoint {
+            resolved.push(balance::ResolvedEndpoint {
                 instance: endpoint.instance,
                 address: SocketAddr::new(address, endpoint.port),
                 weight: endpoint.weight,
@@ -500,11 +510,11 @@ impl Balancer {
         resolved
     }
 
-    fn is_near(&self, endpoint: &Endpoint, prefer: &Prefer) -> bool {
+    fn is_near(&self, endpoint: &Endpoint, prefer: &LocalityPreference) -> bool {
         let Some(place) = &endpoint.place else { return false };
         match prefer {
-            Prefer::LocalNode => self.node == Some(place.node),
-            Prefer::SameZone { label } => {
+            LocalityPreference::LocalNode => self.node == Some(place.node),
+            LocalityPreference::SameZone { label } => {
                 !place.zone.is_empty() && self.told.table.label(label) == Some(place.zone.as_str())
             }
         }

@@ -22,12 +22,12 @@ const ARRIVING: usize = 16;
 
 /// Fetches the content of a config. Its error is shown to the user.
 #[derive(Clone)]
-pub struct FetchCertificate(Arc<dyn Fn(ConfigId) -> Fetching + Send + Sync>);
+pub struct FetchCertificate(Arc<dyn Fn(ConfigId) -> CertificateFuture + Send + Sync>);
 
-type Fetching = BoxFuture<'static, Result<Bytes, String>>;
+type CertificateFuture = BoxFuture<'static, Result<Bytes, String>>;
 
 impl FetchCertificate {
-    pub fn new(fetch: impl Fn(ConfigId) -> Fetching + Send + Sync + 'static) -> Self {
+    pub fn new(fetch: impl Fn(ConfigId) -> CertificateFuture + Send + Sync + 'static) -> Self {
         Self(Arc::new(fetch))
     }
 }
@@ -39,30 +39,30 @@ impl fmt::Debug for FetchCertificate {
 }
 
 /// A host on a shared port, of one service.
-pub(crate) type Share = (ServiceId, u16, String);
+pub(crate) type CertificateRouteKey = (ServiceId, u16, String);
 
 #[derive(Debug)]
-pub(crate) struct Certificates {
+pub(crate) struct CertificateCache {
     fetch: Option<FetchCertificate>,
     contents: BTreeMap<ConfigId, Bytes>,
     fetching: BTreeSet<ConfigId>,
     /// The certificate that each route serves, and the configs it was made from.
-    shown: BTreeMap<Share, (Pair, Arc<CertifiedKey>)>,
+    shown: BTreeMap<CertificateRouteKey, (CertificateConfigIds, Arc<CertifiedKey>)>,
     /// Errors that were logged.
-    trouble: BTreeMap<Share, String>,
-    arrivals: mpsc::Sender<Arrival>,
-    arrived: mpsc::Receiver<Arrival>,
+    trouble: BTreeMap<CertificateRouteKey, String>,
+    arrivals: mpsc::Sender<FetchedCertificate>,
+    arrived: mpsc::Receiver<FetchedCertificate>,
 }
 
-type Pair = (ConfigId, Option<ConfigId>);
+type CertificateConfigIds = (ConfigId, Option<ConfigId>);
 
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct FetchedCertificate {
     config: ConfigId,
     content: Result<Bytes, String>,
 }
 
-impl Certificates {
+impl CertificateCache {
     pub(crate) fn new(fetch: Option<FetchCertificate>) -> Self {
         let (arrivals, arrived) = mpsc::channel(ARRIVING);
         Self {
@@ -77,12 +77,12 @@ impl Certificates {
     }
 
     /// Returns the next certificate that was fetched.
-    pub(crate) async fn arrival(&mut self) -> Option<Arrival> {
+    pub(crate) async fn next_fetched(&mut self) -> Option<FetchedCertificate> {
         self.arrived.recv().await
     }
 
     /// Stores a fetched certificate. Returns false if it must be fetched again later.
-    pub(crate) fn take(&mut self, arrival: Arrival) -> bool {
+    pub(crate) fn store_fetched(&mut self, arrival: FetchedCertificate) -> bool {
         self.fetching.remove(&arrival.config);
         match arrival.content {
             Ok(content) => {
@@ -97,7 +97,11 @@ impl Certificates {
     }
 
     /// Returns the certificate that this route serves now, and fetches its new one if it is missing.
-    pub(crate) fn of(&mut self, share: &Share, tls: &RouteTls) -> Option<Arc<CertifiedKey>> {
+    pub(crate) fn for_route(
+        &mut self,
+        share: &CertificateRouteKey,
+        tls: &RouteTls,
+    ) -> Option<Arc<CertifiedKey>> {
         let pair = (tls.certificate.id?, tls.key.as_ref().and_then(|key| key.id));
         if let Some((shown, certificate)) = self.shown.get(share)
             && *shown == pair
@@ -112,14 +116,14 @@ impl Certificates {
                     self.trouble.remove(share);
                     self.shown.insert(share.clone(), (pair, usable));
                 }
-                Err(error) => self.say(share, tls, &error),
+                Err(error) => self.warn_invalid_once(share, tls, &error),
             }
         }
         self.shown.get(share).map(|(_, certificate)| Arc::clone(certificate))
     }
 
     /// Forgets certificates that no route uses.
-    pub(crate) fn keep_only(&mut self, shares: &BTreeSet<Share>, configs: &BTreeSet<ConfigId>) {
+    pub(crate) fn keep_only(&mut self, shares: &BTreeSet<CertificateRouteKey>, configs: &BTreeSet<ConfigId>) {
         self.shown.retain(|share, _| shares.contains(share));
         self.trouble.retain(|share, _| shares.contains(share));
         self.contents.retain(|config, _| configs.contains(config));
@@ -133,13 +137,18 @@ impl Certificates {
             let (fetching, arrivals) = (fetch(id), self.arrivals.clone());
             // Never aborted, because the fetch has its own timeout.
             drop(tokio::spawn(async move {
-                let _ = arrivals.send(Arrival { config: id, content: fetching.await }).await;
+                let _ = arrivals.send(FetchedCertificate { config: id, content: fetching.await }).await;
             }));
         }
         None
     }
 
-    fn say(&mut self, share: &Share, tls: &RouteTls, error: &tls::CertificateError) {
+    fn warn_invalid_once(
+        &mut self,
+        share: &CertificateRouteKey,
+        tls: &RouteTls,
+        error: &tls::CertificateError,
+    ) {
         let trouble = format!("{}: {error}", tls.certificate.config);
         let (service, port, host) = share;
         if self.trouble.get(share) != Some(&trouble) {

@@ -17,29 +17,29 @@ const CLIENTS_MAX: usize = 65_536;
 const FORGET_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct ClientAffinity(Mutex<Table>);
+pub(crate) struct ClientAffinity(Mutex<AffinityTable>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct AffinityTable {
     /// For each client, the endpoint's mark and when it was last used.
     known: HashMap<IpAddr, (u64, Instant)>,
     forgot: Option<Instant>,
 }
 
 impl ClientAffinity {
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, AffinityTable> {
         self.0.lock()
     }
 
     /// Returns the endpoint that this client was connected to within `time`.
-    pub(crate) fn had(&self, client: IpAddr, time: Duration, now: Instant) -> Option<u64> {
+    pub(crate) fn previous_endpoint(&self, client: IpAddr, time: Duration, now: Instant) -> Option<u64> {
         let table = self.lock();
         let (mark, at) = table.known.get(&client.to_canonical())?;
         (now.duration_since(*at) <= time).then_some(*mark)
     }
 
     /// Remembers the endpoint that the client is connected to now.
-    pub(crate) fn has(&self, client: IpAddr, mark: u64, time: Duration, now: Instant) {
+    pub(crate) fn remember_endpoint(&self, client: IpAddr, mark: u64, time: Duration, now: Instant) {
         let mut table = self.lock();
         let client = client.to_canonical();
         let is_full = table.known.len() >= CLIENTS_MAX && !table.known.contains_key(&client);
@@ -62,19 +62,22 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_known_for_a_time_and_bounded() {
+    fn affinity_entries_expire_and_are_bounded() {
         let (clients, began, time) = (ClientAffinity::default(), Instant::now(), Duration::from_secs(60));
         let at = |seconds| began + Duration::from_secs(seconds);
-        clients.has(client(1), 7, time, at(0));
-        assert_eq!(clients.had(client(1), time, at(60)), Some(7));
-        assert_eq!(clients.had(client(1), time, at(61)), None);
-        assert_eq!(clients.had(client(2), time, at(0)), None);
+        clients.remember_endpoint(client(1), 7, time, at(0));
+        assert_eq!(clients.previous_endpoint(client(1), time, at(60)), Some(7));
+        assert_eq!(clients.previous_endpoint(client(1), time, at(61)), None);
+        assert_eq!(clients.previous_endpoint(client(2), time, at(0)), None);
         for number in 2..=70_000 {
-            clients.has(client(number), 8, time, at(30));
+            clients.remember_endpoint(client(number), 8, time, at(30));
         }
         assert_eq!(clients.lock().known.len(), CLIENTS_MAX);
-        assert_eq!(clients.had(client(70_000), time, at(30)), None, "no room");
-        clients.has(client(70_000), 9, time, at(100));
-        assert_eq!((clients.had(client(70_000), time, at(100)), clients.lock().known.len()), (Some(9), 1));
+        assert_eq!(clients.previous_endpoint(client(70_000), time, at(30)), None, "no room");
+        clients.remember_endpoint(client(70_000), 9, time, at(100));
+        assert_eq!(
+            (clients.previous_endpoint(client(70_000), time, at(100)), clients.lock().known.len()),
+            (Some(9), 1)
+        );
     }
 }

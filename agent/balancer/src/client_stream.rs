@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-use super::{coalescing_stream::CoalescingStream, idle_connections::Activity};
+use super::{coalescing_stream::CoalescingStream, idle_connections::ConnectionActivity};
 
 /// The HTTP/2 connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -28,12 +28,12 @@ const FIRST_READ: usize = 1024;
 const ALPN_H2: &[u8] = b"h2";
 
 pub(crate) struct ClientStream {
-    transport: Transport,
+    transport: ClientTransport,
     ahead: Bytes,
-    activity: Activity,
+    activity: ConnectionActivity,
 }
 
-enum Transport {
+enum ClientTransport {
     Plain(CoalescingStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -41,25 +41,25 @@ enum Transport {
 impl ClientStream {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self {
-            transport: Transport::Plain(CoalescingStream::new(stream)),
+            transport: ClientTransport::Plain(CoalescingStream::new(stream)),
             ahead: Bytes::new(),
-            activity: Activity::default(),
+            activity: ConnectionActivity::default(),
         }
     }
 
     pub(crate) fn tls(stream: TlsStream<TcpStream>) -> Self {
         Self {
-            transport: Transport::Tls(Box::new(stream)),
+            transport: ClientTransport::Tls(Box::new(stream)),
             ahead: Bytes::new(),
-            activity: Activity::default(),
+            activity: ConnectionActivity::default(),
         }
     }
 
     pub(crate) fn has_tls(&self) -> bool {
-        matches!(self.transport, Transport::Tls(_))
+        matches!(self.transport, ClientTransport::Tls(_))
     }
 
-    pub(crate) fn activity(&self) -> Activity {
+    pub(crate) fn activity(&self) -> ConnectionActivity {
         self.activity.clone()
     }
 
@@ -68,13 +68,13 @@ impl ClientStream {
     /// # Errors
     /// The connection broke, or closed before its first byte.
     pub(crate) async fn is_h2(&mut self) -> io::Result<bool> {
-        if let Transport::Tls(stream) = &self.transport {
+        if let ClientTransport::Tls(stream) = &self.transport {
             return Ok(stream.get_ref().1.alpn_protocol() == Some(ALPN_H2));
         }
         let mut first = BytesMut::new();
         loop {
             // Wait first, so that an idle connection does not hold a buffer.
-            if let Transport::Plain(stream) = &self.transport {
+            if let ClientTransport::Plain(stream) = &self.transport {
                 stream.readable().await?;
             }
             first.reserve(FIRST_READ);
@@ -99,8 +99,8 @@ impl ClientStream {
             return Ok(());
         }
         match &self.transport {
-            Transport::Plain(stream) => stream.readable().await,
-            Transport::Tls(stream) => stream.get_ref().0.readable().await,
+            ClientTransport::Plain(stream) => stream.readable().await,
+            ClientTransport::Tls(stream) => stream.get_ref().0.readable().await,
         }
     }
 
@@ -117,11 +117,11 @@ impl ClientStream {
         if let Poll::Ready(Ok(count)) = written {
             self.activity.count(count);
         }
-        self.noted(written)
+        self.track_backpressure(written)
     }
 
     /// Records whether bytes are waiting for the client to receive them.
-    fn noted<T>(&self, written: Poll<T>) -> Poll<T> {
+    fn track_backpressure<T>(&self, written: Poll<T>) -> Poll<T> {
         self.activity.set_blocked(written.is_pending());
         written
     }
@@ -144,8 +144,8 @@ impl AsyncRead for ClientStream {
         }
         let before = buffer.filled().len();
         let read = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
+            ClientTransport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
         };
         self.activity.count(buffer.filled().len() - before);
         read
@@ -159,8 +159,8 @@ impl AsyncWrite for ClientStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
+            ClientTransport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
         };
         self.counted(written)
     }
@@ -171,31 +171,31 @@ impl AsyncWrite for ClientStream {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, parts),
+            ClientTransport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_write_vectored(context, parts),
         };
         self.counted(written)
     }
 
     fn is_write_vectored(&self) -> bool {
         match &self.transport {
-            Transport::Plain(stream) => stream.is_write_vectored(),
-            Transport::Tls(stream) => stream.is_write_vectored(),
+            ClientTransport::Plain(stream) => stream.is_write_vectored(),
+            ClientTransport::Tls(stream) => stream.is_write_vectored(),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
+            ClientTransport::Plain(stream) => Pin::new(stream).poll_flush(context),
+            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
         };
-        self.noted(flushed)
+        self.track_backpressure(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.transport {
-            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Transport::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
+            ClientTransport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            ClientTransport::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
         }
     }
 }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_back_comes_first() {
+    fn pushed_back_bytes_are_read_first() {
         for (ahead, read, then) in [("", "", ""), ("", "a", "a"), ("b", "", "b"), ("b", "a", "ab")] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -220,7 +220,7 @@ impl ConnectionPool {
     /// Returns a connection that appears to be open and can take another request. `is_harmless`: the request can be
     /// retried if the connection turns out to be closed.
     pub(crate) fn take(&self, address: SocketAddr, is_h2: bool, is_harmless: bool) -> Option<RequestSender> {
-        if is_h2 { self.share(address) } else { self.take_idle(address, is_harmless) }
+        if is_h2 { self.least_loaded_http2(address) } else { self.take_idle(address, is_harmless) }
     }
 
     fn take_idle(&self, address: SocketAddr, is_harmless: bool) -> Option<RequestSender> {
@@ -242,7 +242,7 @@ impl ConnectionPool {
     }
 
     /// Returns the shared connection with the fewest requests.
-    fn share(&self, address: SocketAddr) -> Option<RequestSender> {
+    fn least_loaded_http2(&self, address: SocketAddr) -> Option<RequestSender> {
         let mut shared = self.shared.borrow_mut();
         let connections = shared.get_mut(&address)?;
         connections.retain(|connection| !connection.is_over());
@@ -269,12 +269,12 @@ impl ConnectionPool {
                 return tokio::select! {
                     biased;
                     connected = connect_http1(address) => connected.map(RequestSender::Http1),
-                    sender = self.take_given_back(address, is_harmless) => Ok(sender),
+                    sender = self.wait_for_returned_connection(address, is_harmless) => Ok(sender),
                 };
             }
             let turn = Rc::clone(self.connecting.borrow_mut().entry(address).or_default());
             let _turn = turn.lock().await;
-            if let Some(sender) = self.share(address) {
+            if let Some(sender) = self.least_loaded_http2(address) {
                 return Ok(sender);
             }
             let sender = connect_http2(address).await?;
@@ -287,7 +287,7 @@ impl ConnectionPool {
     }
 
     /// Waits until another request returns a connection that this one can use.
-    async fn take_given_back(&self, address: SocketAddr, is_harmless: bool) -> RequestSender {
+    async fn wait_for_returned_connection(&self, address: SocketAddr, is_harmless: bool) -> RequestSender {
         let given_back = Rc::clone(self.given_back.borrow_mut().entry(address).or_default());
         loop {
             given_back.notified().await;
@@ -298,7 +298,7 @@ impl ConnectionPool {
     }
 
     /// Returns a connection to the pool after its response has been read completely.
-    pub(crate) fn give_back(&self, address: SocketAddr, sender: RequestSender) {
+    pub(crate) fn return_connection(&self, address: SocketAddr, sender: RequestSender) {
         let RequestSender::Http1(mut driven) = sender else { return };
         if !driven.is_usable() {
             return;

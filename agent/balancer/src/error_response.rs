@@ -8,7 +8,7 @@ use hyper::{
     Method, Request, Response, StatusCode, Uri,
     header::{self, HeaderName, HeaderValue},
 };
-use skein_agent_core::balance::Ending;
+use skein_agent_core::balance::AttemptResult;
 
 use super::{
     forward_error::{ForwardError, GRPC_UNAVAILABLE},
@@ -61,10 +61,10 @@ pub(crate) fn failed(service: &str, error: &ForwardError, format: ResponseFormat
 }
 
 /// Classifies a response for its instance. The gRPC status "unavailable" without a body counts as 503.
-pub(crate) fn ending<B>(response: &Response<B>) -> Ending {
+pub(crate) fn attempt_result<B>(response: &Response<B>) -> AttemptResult {
     let is_unavailable = response.headers().get(GRPC_STATUS).is_some_and(|status| status == GRPC_UNAVAILABLE);
     let status = if is_unavailable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
-    Ending::Answered(status.as_u16())
+    AttemptResult::Answered(status.as_u16())
 }
 
 /// The request has no host, more than one, or an invalid one.
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_redirect_leads_to_the_same_place_with_tls() {
+    fn redirect_points_to_the_same_url_over_https() {
         for (host, port, target, expected) in [
             ("shop.example", 443, "/a?b=c", "https://shop.example/a?b=c"),
             ("shop.example:80", 443, "/", "https://shop.example/"),

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_agent_keeps_some_for_itself() {
+    fn descriptors_are_reserved_for_the_agent() {
         for (limit, most) in
             [(Some(1_024), 512), (Some(4_096), 3_072), (Some(1 << 20), (1 << 20) - 1_024), (None, u64::MAX)]
         {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_what_is_left_and_ports_what_they_need() {
+    fn clients_are_limited_but_listeners_always_get_descriptors() {
         let descriptors = Arc::new(FileDescriptors::of(Some(16)));
         let port = descriptors.take_always(3);
         let clients: Vec<DescriptorPermit> =

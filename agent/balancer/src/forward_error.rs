@@ -6,8 +6,8 @@
 use std::{io, time::Duration};
 
 use hyper::StatusCode;
-use skein_agent_core::balance::{Ending, NoEndpoint};
-use skein_shell::open_files;
+use skein_agent_core::balance::{AttemptResult, NoEndpoint};
+use skein_os::open_files;
 
 // Status codes of gRPC.
 const GRPC_DEADLINE_EXCEEDED: &str = "4";
@@ -37,15 +37,15 @@ impl ForwardError {
         matches!(self, Self::Late(_) | Self::Broken(_))
     }
 
-    pub(crate) fn ending(&self) -> Ending {
+    pub(crate) fn ending(&self) -> AttemptResult {
         match self {
             Self::Connect(ConnectError::Failed(error)) if open_files::are_exhausted(error) => {
-                Ending::Abandoned
+                AttemptResult::Abandoned
             }
-            Self::NoEndpoint(_) | Self::Connect(_) | Self::Refused(_) => Ending::Unreachable,
-            Self::Late(_) => Ending::Late,
-            Self::Broken(_) => Ending::Broken,
-            Self::Client(_) => Ending::Abandoned,
+            Self::NoEndpoint(_) | Self::Connect(_) | Self::Refused(_) => AttemptResult::Unreachable,
+            Self::Late(_) => AttemptResult::Late,
+            Self::Broken(_) => AttemptResult::Broken,
+            Self::Client(_) => AttemptResult::Abandoned,
         }
     }
 

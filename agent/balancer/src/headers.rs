@@ -12,7 +12,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
     http::uri::{Authority, PathAndQuery, Scheme},
 };
-use skein_common::{cidr::Cidr, service::Upstream};
+use skein_common::{cidr::Cidr, service::UpstreamProtocol};
 
 /// Headers that proxies use to describe the original request. They are removed unless the client is a trusted proxy.
 /// Vendor-specific headers such as `CF-Connecting-IP` are kept: an application that reads one has decided to trust it.
@@ -42,7 +42,7 @@ const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection")
 
 /// The client's address, formatted for each header. Built once per connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub(crate) struct ClientIdentity {
     address: HeaderValue,
     /// `for=…;proto=…` of RFC 7239.
     forwarded: HeaderValue,
@@ -53,7 +53,7 @@ pub(crate) struct Client {
     pub(crate) has_tls: bool,
 }
 
-impl Client {
+impl ClientIdentity {
     pub(crate) fn of(peer: SocketAddr, has_tls: bool) -> Self {
         let source = peer.ip().to_canonical();
         let node = match source {
@@ -76,9 +76,9 @@ impl Client {
 
 /// The service that a request is forwarded to.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct To<'a> {
+pub(crate) struct ForwardTarget<'a> {
     /// The protocol that its instances speak.
-    pub(crate) upstream: Upstream,
+    pub(crate) upstream: UpstreamProtocol,
     /// The service's name: the host if the client sends none (HTTP/1.0).
     pub(crate) name: &'a str,
     /// Proxies whose headers about the original request are accepted.
@@ -118,23 +118,27 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// The target cannot be expressed in the instance's protocol.
-pub(crate) fn forward<B>(request: &mut Request<B>, client: &Client, to: To<'_>) -> Result<(), BadTarget> {
+pub(crate) fn rewrite_request<B>(
+    request: &mut Request<B>,
+    client: &ClientIdentity,
+    to: ForwardTarget<'_>,
+) -> Result<(), BadTarget> {
     let upstream = to.upstream;
     let upgrade = is_upgrade(request.headers()).then(|| request.headers().get(header::UPGRADE).cloned());
     let is_h2 = request.version() == Version::HTTP_2;
-    strip(request.headers_mut());
+    strip_hop_by_hop(request.headers_mut());
     let is_trusted = |address| to.trusted.iter().any(|range| range.contains(address));
     let from_proxy = is_trusted(client.source);
     if !from_proxy {
-        remove_claims(request.headers_mut());
+        remove_forwarding_headers(request.headers_mut());
     }
     retarget(request, to)?;
     let headers = request.headers_mut();
-    if let Some(protocol) = upgrade.flatten().filter(|_| upstream == Upstream::Http1 && !is_h2) {
+    if let Some(protocol) = upgrade.flatten().filter(|_| upstream == UpstreamProtocol::Http1 && !is_h2) {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
     }
-    if is_h2 && upstream == Upstream::Http1 {
+    if is_h2 && upstream == UpstreamProtocol::Http1 {
         headers.remove(header::TE);
         join_cookies(headers);
     }
@@ -154,7 +158,7 @@ pub(crate) fn forward<B>(request: &mut Request<B>, client: &Client, to: To<'_>) 
     Ok(())
 }
 
-fn remove_claims(headers: &mut HeaderMap) {
+fn remove_forwarding_headers(headers: &mut HeaderMap) {
     // Most requests have none, so one pass over the names is enough.
     let is_claim = |name: &&HeaderName| {
         let name = name.as_str();
@@ -190,7 +194,7 @@ fn extend(headers: &mut HeaderMap, name: HeaderName, last: &HeaderValue) {
 }
 
 /// Writes the target as the instance's protocol needs it: path and `Host` for HTTP/1.1, the whole URL for HTTP/2.
-fn retarget<B>(request: &mut Request<B>, to: To<'_>) -> Result<(), BadTarget> {
+fn retarget<B>(request: &mut Request<B>, to: ForwardTarget<'_>) -> Result<(), BadTarget> {
     let named = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str()));
     let host = match named {
         Some(named) => Some(named.map_err(|_| BadTarget)?),
@@ -205,7 +209,7 @@ fn retarget<B>(request: &mut Request<B>, to: To<'_>) -> Result<(), BadTarget> {
         None => HeaderValue::from_str(to.name).map_err(|_| BadTarget)?,
     };
     match to.upstream {
-        Upstream::Http1 => {
+        UpstreamProtocol::Http1 => {
             *request.version_mut() = Version::HTTP_11;
             if request.uri().authority().is_some() {
                 let path = request.uri().path_and_query().cloned();
@@ -215,7 +219,7 @@ fn retarget<B>(request: &mut Request<B>, to: To<'_>) -> Result<(), BadTarget> {
                 request.headers_mut().insert(header::HOST, host);
             }
         }
-        Upstream::H2c => {
+        UpstreamProtocol::H2c => {
             // gRPC clients that were given several addresses list all of them, which is not a valid authority.
             let may_name_several =
                 request.version() == Version::HTTP_2 && request.uri().authority().is_none();
@@ -247,14 +251,14 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// Rewrites the headers of an instance's response for the client.
-pub(crate) fn answer(headers: &mut HeaderMap, is_upgrade: bool) {
+pub(crate) fn rewrite_response(headers: &mut HeaderMap, is_upgrade: bool) {
     if !is_upgrade {
-        strip(headers);
+        strip_hop_by_hop(headers);
     }
 }
 
 /// Removes hop-by-hop headers.
-fn strip(headers: &mut HeaderMap) {
+fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let mut lines = headers.get_all(header::CONNECTION).iter();
     if let Some(first) = lines.next().cloned() {
         let others: Vec<HeaderValue> = lines.cloned().collect();
@@ -292,8 +296,9 @@ mod tests {
         let mut request = request.body(()).unwrap();
         let trusted = ["192.0.2.0/24", "10.0.0.0/8"].map(|range| range.parse().unwrap());
         let trusted = if is_trusted { &trusted[..] } else { &[] };
-        let to = To { upstream: Upstream::Http1, name: "web", trusted };
-        forward(&mut request, &Client::of("192.0.2.1:5".parse().unwrap(), false), to).unwrap();
+        let to = ForwardTarget { upstream: UpstreamProtocol::Http1, name: "web", trusted };
+        rewrite_request(&mut request, &ClientIdentity::of("192.0.2.1:5".parse().unwrap(), false), to)
+            .unwrap();
         let headers = request.headers().iter();
         let mut lines: Vec<String> =
             headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
@@ -302,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_says_by_himself_who_he_is() {
+    fn untrusted_clients_cannot_set_forwarding_headers() {
         let honest = [
             "forwarded: for=192.0.2.1;proto=http",
             "host: web",
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_trusted_proxies_say_is_one_line_each() {
+    fn trusted_forwarding_headers_are_joined_into_one_line() {
         for (sent, forwarded_for, real_ip) in [
             (&["203.0.113.9"][..], "203.0.113.9, 192.0.2.1", "203.0.113.9"),
             (
@@ -350,23 +355,23 @@ mod tests {
     }
 
     #[test]
-    fn a_grpc_client_may_name_several_nodes() {
+    fn grpc_authority_may_list_several_nodes() {
         let hosts = "10.0.0.1:80,10.0.0.2:80";
-        let client = Client::of("192.0.2.1:5".parse().unwrap(), false);
+        let client = ClientIdentity::of("192.0.2.1:5".parse().unwrap(), false);
         for (version, expected) in
             [(Version::HTTP_2, Ok("http://web/call")), (Version::HTTP_11, Err(BadTarget))]
         {
             let request = Request::builder().version(version).uri("/call").header("host", hosts);
             let mut request = request.body(()).unwrap();
-            let to = To { upstream: Upstream::H2c, name: "web", trusted: &[] };
-            let result = forward(&mut request, &client, to);
+            let to = ForwardTarget { upstream: UpstreamProtocol::H2c, name: "web", trusted: &[] };
+            let result = rewrite_request(&mut request, &client, to);
             assert_eq!(result.map(|()| request.uri().to_string()), expected.map(ToOwned::to_owned));
             assert_eq!(request.headers()[&FORWARDED_HOST], hosts);
         }
     }
 
     #[test]
-    fn every_connection_line_is_heeded() {
+    fn all_connection_headers_are_honored() {
         let headers = [
             ("connection", "a, close"),
             ("connection", "B ,c"),

@@ -48,17 +48,18 @@ async fn round(port: &Arc<ServicePort>) -> Option<Duration> {
         state.set.members().iter().map(|member| member.endpoint.address).collect();
     let sends_header = state.policy.send_proxy;
     let looks = addresses.into_iter().enumerate().map(|(index, address)| async move {
-        let is_well = time::timeout(check.timeout, look(address, check, &port.name, sends_header)).await;
+        let is_well =
+            time::timeout(check.timeout, check_endpoint(address, check, &port.name, sends_header)).await;
         (index, is_well.unwrap_or(false))
     });
     let mut looks = stream::iter(looks).buffer_unordered(AT_ONCE);
     while let Some((index, is_well)) = looks.next().await {
-        port.checked(&state, index, is_well, check);
+        port.record_health_check(&state, index, is_well, check);
     }
     Some(check.interval)
 }
 
-async fn look(address: SocketAddr, check: &ActiveCheck, host: &str, sends_header: bool) -> bool {
+async fn check_endpoint(address: SocketAddr, check: &ActiveCheck, host: &str, sends_header: bool) -> bool {
     let Ok(mut stream) = TcpStream::connect(address).await else { return false };
     if sends_header && proxy_header::send_own(&mut stream).await.is_err() {
         return false;
@@ -72,9 +73,9 @@ async fn look(address: SocketAddr, check: &ActiveCheck, host: &str, sends_header
         stream.write_all(request.as_bytes()).await?;
         stream.read_exact(&mut line).await
     };
-    asked.await.is_ok() && is_good(&line)
+    asked.await.is_ok() && is_healthy_status(&line)
 }
 
-fn is_good(line: &[u8; STATUS_LINE]) -> bool {
+fn is_healthy_status(line: &[u8; STATUS_LINE]) -> bool {
     line.starts_with(b"HTTP/1.") && line[8] == b' ' && matches!(line[9], b'1'..=b'3')
 }

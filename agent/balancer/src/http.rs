@@ -22,27 +22,27 @@ use hyper::{
     upgrade::{self, OnUpgrade},
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use skein_agent_core::balance::{Endpoint, key};
+use skein_agent_core::balance::{ResolvedEndpoint, key};
 use skein_common::{
     InstanceId,
-    service::{Algorithm, BalancePolicy, HashBy, Upstream},
+    service::{BalancePolicy, BalancingAlgorithm, HashBy, UpstreamProtocol},
 };
 use tokio::{task, time, time::Instant};
 use tokio_util::io::InspectReader;
 
 use super::{
-    access_log::{self, Record},
+    access_log::{self, AccessLogRecord},
     client_stream::ClientStream,
     coarse_timer::{HeadTimer, QUIET, answered_within},
     connection_permit::{ConnectionPermit, LAST_CALL},
     connection_pool::{ConnectionPool, RequestSender, SendFailure},
     error_response,
     forward_error::ForwardError,
-    headers::{self, BadTarget, Client},
-    idle_connections::{Activity, Idle, OpenRequests, until_idle, until_timeout},
+    headers::{self, BadTarget, ClientIdentity},
+    idle_connections::{ConnectionActivity, IdleState, OpenRequests, until_idle, until_timeout},
     local_executor::LocalExecutor,
-    request_body::{RequestBody, Upload, UploadLimits},
-    response_body::{Answer, InUse, ResponseBody},
+    request_body::{RequestBody, RequestUpload, UploadLimits},
+    response_body::{ProxyResponse, ResponseBody, ResponseResources},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
     shared_port::{PortOwner, RouteTarget},
 };
@@ -61,13 +61,13 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 const SEND_BUFFER: usize = 64 << 10;
 
 /// One client's connection.
-struct Connection {
+struct HttpClientConnection {
     owner: PortOwner,
     /// It speaks HTTP/1.1, so its task runs at least every [`QUIET`].
     is_watched: bool,
-    client: Client,
+    client: ClientIdentity,
     pool: Rc<ConnectionPool>,
-    activity: Activity,
+    activity: ConnectionActivity,
     requests: OpenRequests,
     /// Shared, because an upgraded connection keeps the permit after HTTP handling has finished.
     permit: Rc<ConnectionPermit>,
@@ -88,10 +88,11 @@ pub(crate) async fn serve(
     };
     let Ok(Ok(is_h2)) = h2 else { return };
     let activity = stream.activity();
-    let client = Client::of(peer, stream.has_tls());
+    let client = ClientIdentity::of(peer, stream.has_tls());
     let requests = OpenRequests::default();
     let is_watched = !is_h2;
-    let connection = Rc::new(Connection { owner, is_watched, client, pool, activity, requests, permit });
+    let connection =
+        Rc::new(HttpClientConnection { owner, is_watched, client, pool, activity, requests, permit });
     // Boxed, so that an HTTP/1.1 connection does not pay for the memory of HTTP/2.
     let ended = match is_h2 {
         true => Box::pin(serve_h2(stream, &connection)).await,
@@ -102,7 +103,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn serve_h2(stream: ClientStream, connection: &Rc<Connection>) -> hyper::Result<()> {
+async fn serve_h2(stream: ClientStream, connection: &Rc<HttpClientConnection>) -> hyper::Result<()> {
     let served = Rc::clone(connection);
     let service = service_fn(move |request| answer(Rc::clone(&served), request));
     let serving = http2::Builder::new(LocalExecutor)
@@ -129,7 +130,7 @@ async fn serve_h2(stream: ClientStream, connection: &Rc<Connection>) -> hyper::R
 
 /// Serves requests one at a time. Between requests, hyper's connection and its buffers are dropped and only the socket
 /// is kept.
-async fn serve_h1(mut stream: ClientStream, connection: &Rc<Connection>) -> hyper::Result<()> {
+async fn serve_h1(mut stream: ClientStream, connection: &Rc<HttpClientConnection>) -> hyper::Result<()> {
     let timeout = connection.owner.idle();
     loop {
         let served = Rc::clone(connection);
@@ -147,7 +148,7 @@ async fn serve_h1(mut stream: ClientStream, connection: &Rc<Connection>) -> hype
         tokio::select! {
             biased;
             ended = &mut serving => return ended,
-            idle = &mut idleness => if idle == Idle::TimedOut {
+            idle = &mut idleness => if idle == IdleState::TimedOut {
                 return Ok(());
             },
             () = connection.permit.last_call() => {
@@ -161,16 +162,16 @@ async fn serve_h1(mut stream: ClientStream, connection: &Rc<Connection>) -> hype
         let Some(parts) = serving.into_parts() else { return Ok(()) };
         stream = parts.io.into_inner();
         stream.put_back(parts.read_buf);
-        if !connection.is_asked_again(&stream).await {
+        if !connection.wait_for_next_request(&stream).await {
             return Ok(());
         }
     }
 }
 
-impl Connection {
+impl HttpClientConnection {
     /// Waits for the first byte of the next request. Returns false if none comes in time, or before the port closes.
-    async fn is_asked_again(&self, stream: &ClientStream) -> bool {
-        let rest = self.owner.rest();
+    async fn wait_for_next_request(&self, stream: &ClientStream) -> bool {
+        let rest = self.owner.keep_alive_timeout();
         tokio::select! {
             biased;
             readable = time::timeout(rest, stream.readable()) => matches!(readable, Ok(Ok(()))),
@@ -180,23 +181,23 @@ impl Connection {
 }
 
 /// One request and its response.
-struct Exchange {
-    connection: Rc<Connection>,
+struct HttpExchange {
+    connection: Rc<HttpClientConnection>,
     port: Arc<ServicePort>,
     /// The route's response timeout, if it has one.
     limit: Option<Duration>,
-    attempts: Cell<Attempts>,
+    attempts: Cell<ForwardAttempts>,
 }
 
 /// How often and where a request was sent.
 #[derive(Debug, Clone, Copy, Default)]
-struct Attempts {
+struct ForwardAttempts {
     retries: usize,
     last: Option<(InstanceId, SocketAddr)>,
 }
 
 /// The settings for one request, derived from the service's policy.
-struct Prepared {
+struct PreparedRequest {
     hint: EndpointHint,
     limits: UploadLimits,
     /// Instances speak HTTP/2.
@@ -210,7 +211,7 @@ struct FailedAttempt {
     request: Option<Request<RequestBody>>,
 }
 
-async fn answer(connection: Rc<Connection>, request: Request<Incoming>) -> Answer {
+async fn answer(connection: Rc<HttpClientConnection>, request: Request<Incoming>) -> ProxyResponse {
     let _busy = connection.requests.begin();
     let Ok(host) = headers::host(&request) else { return Ok(error_response::bad_request()) };
     if request.method() == Method::CONNECT {
@@ -229,14 +230,14 @@ async fn answer(connection: Rc<Connection>, request: Request<Incoming>) -> Answe
             }
         }
     };
-    Exchange { connection, port, limit, attempts: Cell::default() }.answer(request).await
+    HttpExchange { connection, port, limit, attempts: Cell::default() }.answer(request).await
 }
 
-impl Exchange {
-    async fn answer(self, mut request: Request<Incoming>) -> Answer {
+impl HttpExchange {
+    async fn answer(self, mut request: Request<Incoming>) -> ProxyResponse {
         let mut record = self.record(&request);
         let format = error_response::ResponseFormat::of(&request);
-        let Ok(Prepared { hint, limits, is_h2, upgrading }) = self.prepare(&mut request) else {
+        let Ok(PreparedRequest { hint, limits, is_h2, upgrading }) = self.prepare(&mut request) else {
             return Ok(error_response::bad_request());
         };
         let (head, body) = request.into_parts();
@@ -245,18 +246,18 @@ impl Exchange {
                 if let Some(known) = record.as_mut().and_then(|record| record.request.as_mut()) {
                     known.upload = body.upload().cloned();
                 }
-                self.forward(Request::from_parts(head, body), hint).await
+                self.forward_with_retries(Request::from_parts(head, body), hint).await
             }
             Err(fault) => Err(fault.into()),
         };
         let response = match forwarded {
             Ok((held, sender, response)) => {
-                self.note(record.as_deref_mut(), response.status(), None);
-                self.pass(held, sender, response, upgrading, &mut record)
+                self.log_outcome(record.as_deref_mut(), response.status(), None);
+                self.build_client_response(held, sender, response, upgrading, &mut record)
             }
             Err(error) => {
                 let response = error_response::failed(&self.port.name, &error, format);
-                self.note(record.as_deref_mut(), response.status(), Some(&error));
+                self.log_outcome(record.as_deref_mut(), response.status(), Some(&error));
                 response
             }
         };
@@ -264,19 +265,19 @@ impl Exchange {
     }
 
     /// Rewrites the request head for an instance, and derives the request's settings from the policy.
-    fn prepare(&self, request: &mut Request<Incoming>) -> Result<Prepared, BadTarget> {
+    fn prepare(&self, request: &mut Request<Incoming>) -> Result<PreparedRequest, BadTarget> {
         let state = self.port.state();
         let policy = &state.policy;
         let previous = policy.affinity.and_then(|_| self.previous(request));
         let hint = EndpointHint { key: self.key(&policy.algorithm, request), previous };
-        let is_h2 = policy.upstream == Upstream::H2c;
+        let is_h2 = policy.upstream == UpstreamProtocol::H2c;
         let can_upgrade = !is_h2 && request.version() == Version::HTTP_11;
         let upgrading =
             (can_upgrade && headers::is_upgrade(request.headers())).then(|| upgrade::on(&mut *request));
         let (upstream, trusted) = (policy.upstream, &policy.forwarded_from[..]);
-        let to = headers::To { upstream, name: &self.port.name, trusted };
-        headers::forward(request, &self.connection.client, to)?;
-        Ok(Prepared { hint, limits: self.limits(policy), is_h2, upgrading })
+        let to = headers::ForwardTarget { upstream, name: &self.port.name, trusted };
+        headers::rewrite_request(request, &self.connection.client, to)?;
+        Ok(PreparedRequest { hint, limits: self.limits(policy), is_h2, upgrading })
     }
 
     /// The size and rate limits of the upload. gRPC streams may pause.
@@ -284,28 +285,33 @@ impl Exchange {
         let patience = self.limit.unwrap_or(policy.timeouts.request);
         UploadLimits {
             bytes: policy.limits.body_bytes.unwrap_or(u64::MAX),
-            patience: (policy.upstream == Upstream::Http1).then_some(patience),
+            patience: (policy.upstream == UpstreamProtocol::Http1).then_some(patience),
         }
     }
 
     /// Starts the line of the access log, if the service has one.
-    fn record(&self, request: &Request<Incoming>) -> Option<Box<Record>> {
+    fn record(&self, request: &Request<Incoming>) -> Option<Box<AccessLogRecord>> {
         let client = &self.connection.client;
         let mut record = self.port.record("http", client.peer)?;
-        record.request = Some(access_log::Request::of(request, client.has_tls));
+        record.request = Some(access_log::LoggedRequest::of(request, client.has_tls));
         Some(record)
     }
 
-    fn note(&self, record: Option<&mut Record>, status: StatusCode, error: Option<&ForwardError>) {
+    fn log_outcome(
+        &self,
+        record: Option<&mut AccessLogRecord>,
+        status: StatusCode,
+        error: Option<&ForwardError>,
+    ) {
         let Some(record) = record else { return };
-        let Attempts { retries, last } = self.attempts.get();
+        let ForwardAttempts { retries, last } = self.attempts.get();
         record.status = Some(status.as_u16());
         (record.retries, record.upstream) = (retries, last);
         record.error = error.map(ForwardError::to_string);
     }
 
     /// Tries endpoints one at a time until one responds.
-    async fn forward(
+    async fn forward_with_retries(
         &self,
         mut request: Request<RequestBody>,
         hint: EndpointHint,
@@ -317,15 +323,15 @@ impl Exchange {
                 Ok(held) => held,
                 Err(why) => return Err(last.unwrap_or(ForwardError::NoEndpoint(why))),
             };
-            let Endpoint { instance, address, .. } = *held.endpoint();
-            self.attempts.set(Attempts { retries: tried.len(), last: Some((instance, address)) });
-            match self.send(&held, request).await {
+            let ResolvedEndpoint { instance, address, .. } = *held.endpoint();
+            self.attempts.set(ForwardAttempts { retries: tried.len(), last: Some((instance, address)) });
+            match self.send_to_endpoint(&held, request).await {
                 Ok((sender, response)) => {
-                    held.note(error_response::ending(&response));
+                    held.record_result(error_response::attempt_result(&response));
                     return Ok((held, sender, response));
                 }
                 Err(FailedAttempt { error, request: again }) => {
-                    held.note(error.ending());
+                    held.record_result(error.ending());
                     tried.push(held.endpoint().instance);
                     request = match again {
                         Some(again) if self.port.may_retry(tried.len(), error.was_sent()) => again,
@@ -339,7 +345,7 @@ impl Exchange {
 
     /// Sends the request to this endpoint. An idle connection can close just as a request is sent on it, and an HTTP/2
     /// connection can stop accepting requests. Neither is a failure of the instance, so the request is retried once.
-    async fn send(
+    async fn send_to_endpoint(
         &self,
         held: &LeasedEndpoint,
         mut request: Request<RequestBody>,
@@ -347,7 +353,7 @@ impl Exchange {
         let (address, timeouts) = (held.endpoint().address, held.policy().timeouts);
         let (limit, is_h2) = (self.limit.unwrap_or(timeouts.request), request.version() == Version::HTTP_2);
         let pool = &self.connection.pool;
-        let is_harmless = is_harmless(&request);
+        let is_harmless = is_safe_to_retry(&request);
         let mut is_second = false;
         loop {
             request.body_mut().count_for(held.load());
@@ -361,7 +367,7 @@ impl Exchange {
                 },
             };
             let FailedAttempt { error, request: again } =
-                match self.ask(&mut sender, request, limit, is_harmless).await {
+                match self.send_on_connection(&mut sender, request, limit, is_harmless).await {
                     Ok(response) => return Ok((sender, response)),
                     Err(failed) => failed,
                 };
@@ -375,36 +381,37 @@ impl Exchange {
     }
 
     /// Sends the request on this connection and waits for the response.
-    async fn ask(
+    async fn send_on_connection(
         &self,
         sender: &mut RequestSender,
         request: Request<RequestBody>,
         limit: Duration,
         is_harmless: bool,
     ) -> Result<Response<Incoming>, FailedAttempt> {
-        let (resendable, upload) = (Resendable::of(&request, is_harmless), request.body().upload().cloned());
+        let (resendable, upload) =
+            (RetryableRequest::of(&request, is_harmless), request.body().upload().cloned());
         let upload = upload.as_deref();
         let sent = sender.try_send(request);
         let answered = match upload {
-            Some(upload) => within(limit, upload, sent).await,
+            Some(upload) => with_upload_timeout(limit, upload, sent).await,
             None if self.connection.is_watched && limit > QUIET * 2 => answered_within(limit, sent).await,
             None => time::timeout(limit, sent).await.ok(),
         };
         let SendFailure { error, is_unseen, unwritten } = match answered {
             None => {
-                let fault = upload.and_then(Upload::fault);
+                let fault = upload.and_then(RequestUpload::fault);
                 let error = fault.map_or(ForwardError::Late(limit), ForwardError::from);
                 return Err(FailedAttempt { error, request: None });
             }
             Some(Ok(response)) => {
                 if let Some(upload) = upload {
-                    upload.settle();
+                    upload.mark_responded();
                 }
                 return Ok(response);
             }
             Some(Err(lost)) => lost,
         };
-        if let Some(fault) = upload.and_then(Upload::fault) {
+        if let Some(fault) = upload.and_then(RequestUpload::fault) {
             return Err(FailedAttempt { error: fault.into(), request: None });
         }
         let again = || resendable.and_then(|resendable| resendable.again(is_unseen));
@@ -413,16 +420,16 @@ impl Exchange {
         Err(FailedAttempt { error, request })
     }
 
-    fn pass(
+    fn build_client_response(
         &self,
         held: LeasedEndpoint,
         sender: RequestSender,
         mut response: Response<Incoming>,
         upgrading: Option<OnUpgrade>,
-        record: &mut Option<Box<Record>>,
+        record: &mut Option<Box<AccessLogRecord>>,
     ) -> Response<ResponseBody> {
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        headers::answer(response.headers_mut(), is_upgrade);
+        headers::rewrite_response(response.headers_mut(), is_upgrade);
         if self.connection.is_watched && !is_upgrade && self.connection.permit.is_closing() {
             // Otherwise the client's next request could meet a closed connection.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -441,7 +448,7 @@ impl Exchange {
         }
         let pool = Rc::clone(&self.connection.pool);
         let _busy = self.connection.requests.begin();
-        let rest = InUse { held, sender: Some(sender), pool, _busy };
+        let rest = ResponseResources { held, sender: Some(sender), pool, _busy };
         response.map(|body| ResponseBody::streamed(body, rest))
     }
 
@@ -462,35 +469,42 @@ impl Exchange {
     }
 
     /// The key for consistent hashing; `None` = the policy does not hash, or the request lacks the value.
-    fn key(&self, algorithm: &Algorithm, request: &Request<Incoming>) -> Option<u64> {
+    fn key(&self, algorithm: &BalancingAlgorithm, request: &Request<Incoming>) -> Option<u64> {
         match algorithm {
-            Algorithm::ConsistentHash { by: HashBy::Source } => {
+            BalancingAlgorithm::ConsistentHash { by: HashBy::Source } => {
                 Some(key(self.connection.client.source.to_string().as_bytes()))
             }
-            Algorithm::ConsistentHash { by: HashBy::Path } => Some(key(request.uri().path().as_bytes())),
-            Algorithm::ConsistentHash { by: HashBy::Header(name) } => {
+            BalancingAlgorithm::ConsistentHash { by: HashBy::Path } => {
+                Some(key(request.uri().path().as_bytes()))
+            }
+            BalancingAlgorithm::ConsistentHash { by: HashBy::Header(name) } => {
                 request.headers().get(name.as_str()).map(|value| key(value.as_bytes()))
             }
-            Algorithm::ConsistentHash { by: HashBy::Cookie(name) } => {
+            BalancingAlgorithm::ConsistentHash { by: HashBy::Cookie(name) } => {
                 cookie(request, name).map(|value| key(value.as_bytes()))
             }
-            Algorithm::RoundRobin | Algorithm::Random | Algorithm::LeastRequests | Algorithm::Adaptive => {
-                None
-            }
+            BalancingAlgorithm::RoundRobin
+            | BalancingAlgorithm::Random
+            | BalancingAlgorithm::LeastRequests
+            | BalancingAlgorithm::Adaptive => None,
         }
     }
 }
 
 /// Waits for the response. The client's timeout applies while it still has to send part of the body; otherwise the
 /// instance's applies. Returns `None` on timeout.
-async fn within<T>(limit: Duration, upload: &Upload, work: impl Future<Output = T>) -> Option<T> {
+async fn with_upload_timeout<T>(
+    limit: Duration,
+    upload: &RequestUpload,
+    work: impl Future<Output = T>,
+) -> Option<T> {
     let (mut work, mut until, mut taken) = (pin!(work), Instant::now() + limit, upload.bytes());
     loop {
         if let Ok(done) = time::timeout_at(until, &mut work).await {
             return Some(done);
         }
         let (now, before) = (Instant::now(), std::mem::replace(&mut taken, upload.bytes()));
-        until = match (upload.passed(), upload.patience()) {
+        until = match (upload.passed(), upload.remaining_stall_time()) {
             (Some(passed), _) => passed + limit,
             (None, Some(patience)) => now + patience,
             (None, None) if taken > before => now + limit,
@@ -504,21 +518,21 @@ async fn within<T>(limit: Duration, upload: &Upload, work: impl Future<Output = 
 }
 
 /// A copy of the parts needed to retry a request.
-struct Resendable {
+struct RetryableRequest {
     head: Request<()>,
-    upload: Option<Rc<Upload>>,
+    upload: Option<Rc<RequestUpload>>,
     is_harmless: bool,
 }
 
 /// Whether a request may be retried even if an instance has processed it: it is idempotent and has no body (RFC 9110,
 /// 9.2.2).
-fn is_harmless(request: &Request<RequestBody>) -> bool {
+fn is_safe_to_retry(request: &Request<RequestBody>) -> bool {
     request.method().is_idempotent()
         && request.body().upload().is_none()
         && !request.headers().contains_key(header::UPGRADE)
 }
 
-impl Resendable {
+impl RetryableRequest {
     /// `None` = the request can never be retried, because HTTP/1.1 does not report whether the instance processed it.
     fn of(request: &Request<RequestBody>, is_harmless: bool) -> Option<Self> {
         let upload = request.body().upload().cloned();
@@ -538,7 +552,7 @@ impl Resendable {
             return None;
         }
         let body = match &self.upload {
-            Some(upload) => upload.again()?,
+            Some(upload) => upload.replay_body()?,
             None => RequestBody::Empty,
         };
         Some(self.head.map(|()| body))
@@ -556,8 +570,8 @@ fn cookie<'a>(request: &'a Request<Incoming>, name: &str) -> Option<&'a str> {
 async fn tunnel(
     (client, endpoint, mut sender): (OnUpgrade, OnUpgrade, RequestSender),
     held: LeasedEndpoint,
-    connection: Rc<Connection>,
-    mut record: Option<Box<Record>>,
+    connection: Rc<HttpClientConnection>,
+    mut record: Option<Box<AccessLogRecord>>,
 ) {
     let (client, endpoint, ()) = tokio::join!(client, endpoint, sender.ended());
     let (Ok(client), Ok(endpoint)) = (client, endpoint) else { return };

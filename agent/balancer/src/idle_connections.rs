@@ -19,16 +19,16 @@ use tokio::time;
 /// Counts the bytes transferred on a connection in either direction. It is read and written on the same thread, but
 /// hyper requires it to be `Send`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Activity(Arc<Transfer>);
+pub(crate) struct ConnectionActivity(Arc<ActivityCounters>);
 
 #[derive(Debug, Default)]
-struct Transfer {
+struct ActivityCounters {
     bytes: AtomicU64,
     /// A write is pending because the client is not reading.
     is_blocked: AtomicBool,
 }
 
-impl Activity {
+impl ConnectionActivity {
     pub(crate) fn count(&self, bytes: usize) {
         // There is only one writer, so a load and a store are enough.
         self.0.bytes.store(self.bytes().wrapping_add(bytes as u64), Relaxed);
@@ -51,10 +51,10 @@ impl Activity {
 
 /// Counts the requests of one connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OpenRequests(Rc<Counts>);
+pub(crate) struct OpenRequests(Rc<OpenRequestCounts>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct OpenRequestCounts {
     open: Cell<u32>,
     begun: Cell<u64>,
 }
@@ -69,7 +69,7 @@ impl OpenRequests {
 }
 
 #[derive(Debug)]
-pub(crate) struct OpenRequest(Rc<Counts>);
+pub(crate) struct OpenRequest(Rc<OpenRequestCounts>);
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
@@ -79,7 +79,7 @@ impl Drop for OpenRequest {
 
 /// How idle a connection is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Idle {
+pub(crate) enum IdleState {
     /// The client has received the response to every request: the buffers can be freed.
     BetweenRequests,
     /// The idle timeout has expired: the connection can be closed.
@@ -89,11 +89,11 @@ pub(crate) enum Idle {
 /// Returns when the connection has been inactive for `quiet` with at least one request completed and none outstanding,
 /// or when it has been inactive for `timeout`.
 pub(crate) async fn until_idle(
-    activity: &Activity,
+    activity: &ConnectionActivity,
     requests: &OpenRequests,
     quiet: Duration,
     timeout: Duration,
-) -> Idle {
+) -> IdleState {
     let (mut seen, mut silent, before) = (activity.bytes(), Duration::ZERO, requests.0.begun.get());
     loop {
         let step = quiet.min(timeout.saturating_sub(silent));
@@ -105,16 +105,16 @@ pub(crate) async fn until_idle(
         };
         let is_answered = requests.0.begun.get() > before && requests.0.open.get() == 0;
         if silent >= quiet && is_answered && !activity.is_blocked() {
-            return Idle::BetweenRequests;
+            return IdleState::BetweenRequests;
         }
         if silent >= timeout {
-            return Idle::TimedOut;
+            return IdleState::TimedOut;
         }
     }
 }
 
 /// Returns when the connection has been inactive for `timeout`.
-pub(crate) async fn until_timeout(activity: &Activity, timeout: Duration) {
+pub(crate) async fn until_timeout(activity: &ConnectionActivity, timeout: Duration) {
     let mut seen = activity.bytes();
     loop {
         time::sleep(timeout).await;
@@ -131,17 +131,17 @@ mod tests {
     const QUIET: Duration = Duration::from_secs(1);
     const TIMEOUT: Duration = Duration::from_millis(3_500);
 
-    async fn after(activity: &Activity, requests: &OpenRequests) -> (Idle, Duration) {
+    async fn after(activity: &ConnectionActivity, requests: &OpenRequests) -> (IdleState, Duration) {
         let began = time::Instant::now();
         (until_idle(activity, requests, QUIET, TIMEOUT).await, began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn buffers_are_freed_only_when_every_response_was_received() {
-        let (activity, requests) = (Activity::default(), OpenRequests::default());
+        let (activity, requests) = (ConnectionActivity::default(), OpenRequests::default());
         assert_eq!(
             after(&activity, &requests).await,
-            (Idle::TimedOut, TIMEOUT),
+            (IdleState::TimedOut, TIMEOUT),
             "without a request, half of a head may be here"
         );
         let watched = async { after(&activity, &requests).await };
@@ -152,13 +152,13 @@ mod tests {
             drop(open);
         };
         let ((idle, at), ()) = tokio::join!(watched, asked);
-        assert_eq!(idle, Idle::BetweenRequests);
+        assert_eq!(idle, IdleState::BetweenRequests);
         assert!(at > QUIET * 2 && at <= QUIET * 4, "{at:?}");
         let blocked = async {
             drop(requests.begin());
             activity.set_blocked(true);
         };
         let ((idle, at), ()) = tokio::join!(async { after(&activity, &requests).await }, blocked);
-        assert_eq!((idle, at), (Idle::TimedOut, TIMEOUT), "the client has not received its response");
+        assert_eq!((idle, at), (IdleState::TimedOut, TIMEOUT), "the client has not received its response");
     }
 }

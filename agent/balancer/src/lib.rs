@@ -48,7 +48,7 @@ pub use self::{
     certificates::FetchCertificate,
     file_descriptors::MeasuredDescriptors,
     load_meter::{LoadMeter, MeasuredPort},
-    loopback_addresses::{Loopback, machine_addresses},
+    loopback_addresses::{LoopbackInterface, machine_addresses},
     saved_endpoints::SavedEndpoints,
     service_names::ServiceNames,
     service_port::MeasuredInstance,

@@ -29,14 +29,14 @@ const GONE_MAX: usize = 256;
 /// Shared by the balancer, the session and `/metrics`.
 #[derive(Debug)]
 pub struct LoadMeter {
-    metered: Mutex<Metered>,
+    metered: Mutex<LoadMeterState>,
     /// Signals a request for a service that has no instance.
     demand: Arc<Notify>,
     descriptors: Arc<FileDescriptors>,
 }
 
 #[derive(Debug)]
-struct Metered {
+struct LoadMeterState {
     ports: BTreeMap<MeteredPort, Arc<ServicePort>>,
     gone: Vec<(MeteredPort, Arc<ServicePort>)>,
     reported: Instant,
@@ -56,7 +56,7 @@ pub struct MeasuredPort {
 
 impl LoadMeter {
     pub(crate) fn new() -> Self {
-        let metered = Metered { ports: BTreeMap::new(), gone: Vec::new(), reported: Instant::now() };
+        let metered = LoadMeterState { ports: BTreeMap::new(), gone: Vec::new(), reported: Instant::now() };
         Self {
             metered: Mutex::new(metered),
             demand: Arc::default(),
@@ -83,11 +83,11 @@ impl LoadMeter {
 
     /// Whether a request is waiting for an instance.
     #[must_use]
-    pub fn is_waited_for(&self) -> bool {
+    pub fn has_waiting_requests(&self) -> bool {
         self.lock().ports.values().any(|port| port.load().waiting > 0)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Metered> {
+    fn lock(&self) -> MutexGuard<'_, LoadMeterState> {
         self.metered.lock()
     }
 

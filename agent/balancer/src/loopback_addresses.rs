@@ -16,7 +16,7 @@ use netlink_packet_core::{
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SocketAddrNetlink};
 use skein_common::NodeId;
 
-use netlink::{AddressMessage, Kind};
+use netlink::{AddressMessage, AddressMessageKind};
 
 /// The kernel's index of the loopback interface in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -27,7 +27,7 @@ const ANSWER: usize = 32 * 1024;
 
 /// Access to the loopback interface. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Loopback {
+pub struct LoopbackInterface {
     label: Arc<str>,
 }
 
@@ -37,13 +37,13 @@ struct InterfaceAddress {
     label: String,
 }
 
-impl Loopback {
+impl LoopbackInterface {
     /// # Errors
     /// The process is not permitted to change addresses.
     pub fn open(node: NodeId) -> io::Result<Self> {
         let own = Self { label: label(node).into() };
         // No machine has this address, so the call only tests whether removal is permitted.
-        match own.release(Ipv4Addr::new(255, 255, 255, 254)) {
+        match own.remove_address(Ipv4Addr::new(255, 255, 255, 254)) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
             _ => Ok(own),
         }
@@ -53,9 +53,9 @@ impl Loopback {
     ///
     /// # Errors
     /// The kernel rejects the request.
-    pub fn hold(&self, address: Ipv4Addr) -> io::Result<()> {
+    pub fn add_address(&self, address: Ipv4Addr) -> io::Result<()> {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
-        match ask(self.message(Kind::New, address), flags) {
+        match netlink_request(self.message(AddressMessageKind::New, address), flags) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             done => done.map(drop),
         }
@@ -65,8 +65,8 @@ impl Loopback {
     ///
     /// # Errors
     /// The kernel rejects the request.
-    pub fn release(&self, address: Ipv4Addr) -> io::Result<()> {
-        match ask(self.message(Kind::Delete, address), 0) {
+    pub fn remove_address(&self, address: Ipv4Addr) -> io::Result<()> {
+        match netlink_request(self.message(AddressMessageKind::Delete, address), 0) {
             // It is gone, or another node has added it: the label does not match.
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(()),
             done => done.map(drop),
@@ -77,7 +77,7 @@ impl Loopback {
     ///
     /// # Errors
     /// The netlink request fails.
-    pub fn held(&self) -> io::Result<Vec<Ipv4Addr>> {
+    pub fn own_addresses(&self) -> io::Result<Vec<Ipv4Addr>> {
         let held = all()?.into_iter().filter(|held| *held.label == *self.label);
         Ok(held.map(|held| held.address).collect())
     }
@@ -90,7 +90,7 @@ impl Loopback {
         Ok(all()?.into_iter().find(|held| held.label == interface).map(|held| held.address))
     }
 
-    fn message(&self, kind: Kind, address: Ipv4Addr) -> AddressMessage {
+    fn message(&self, kind: AddressMessageKind, address: Ipv4Addr) -> AddressMessage {
         AddressMessage::of_machine(kind, LOOPBACK, address, &self.label)
     }
 }
@@ -118,7 +118,7 @@ fn label(node: NodeId) -> String {
 }
 
 fn all() -> io::Result<Vec<InterfaceAddress>> {
-    let answers = ask(AddressMessage::all(), NLM_F_DUMP)?;
+    let answers = netlink_request(AddressMessage::all(), NLM_F_DUMP)?;
     let held = answers
         .into_iter()
         .filter_map(|one| Some(InterfaceAddress { address: one.address?, label: one.label }));
@@ -126,7 +126,7 @@ fn all() -> io::Result<Vec<InterfaceAddress>> {
 }
 
 /// Sends a message to the kernel and returns its response. The kernel responds immediately, so this does not block.
-fn ask(message: AddressMessage, flags: u16) -> io::Result<Vec<AddressMessage>> {
+fn netlink_request(message: AddressMessage, flags: u16) -> io::Result<Vec<AddressMessage>> {
     let is_dump = flags == NLM_F_DUMP;
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags | if is_dump { 0 } else { NLM_F_ACK };
@@ -166,26 +166,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_come_and_go_and_only_ours() {
+    fn addresses_are_added_and_only_own_ones_are_removed() {
         let (one, other) = (NodeId::from_random(0x5ee1), NodeId::from_random(0x5ee2));
-        let (Ok(one), Ok(other)) = (Loopback::open(one), Loopback::open(other)) else {
+        let (Ok(one), Ok(other)) = (LoopbackInterface::open(one), LoopbackInterface::open(other)) else {
             eprintln!("skipped: no right to add addresses");
             return;
         };
         // TEST-NET-2 is reserved for documentation.
         let address = Ipv4Addr::new(198, 51, 100, 77);
-        one.hold(address).unwrap();
-        one.hold(address).unwrap();
-        other.hold(address).unwrap();
-        assert_eq!((one.held().unwrap(), other.held().unwrap()), (vec![address], vec![]));
+        one.add_address(address).unwrap();
+        one.add_address(address).unwrap();
+        other.add_address(address).unwrap();
+        assert_eq!((one.own_addresses().unwrap(), other.own_addresses().unwrap()), (vec![address], vec![]));
         let machine = machine_addresses().unwrap();
         assert!(machine.contains(&Ipv4Addr::LOCALHOST) && !machine.contains(&address), "{machine:?}");
         std::net::TcpListener::bind((address, 0)).unwrap();
-        other.release(address).unwrap();
-        assert_eq!(one.held().unwrap(), [address], "another's stays");
-        one.release(address).unwrap();
-        one.release(address).unwrap();
-        assert!(one.held().unwrap().is_empty());
+        other.remove_address(address).unwrap();
+        assert_eq!(one.own_addresses().unwrap(), [address], "another's stays");
+        one.remove_address(address).unwrap();
+        one.remove_address(address).unwrap();
+        assert!(one.own_addresses().unwrap().is_empty());
         assert_eq!(one.address_of("lo").unwrap(), Some(Ipv4Addr::LOCALHOST));
         assert_eq!(one.address_of("nothing").unwrap(), None);
     }

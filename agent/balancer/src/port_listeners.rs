@@ -35,7 +35,7 @@ use super::{
     file_descriptors::{DescriptorPermit, FileDescriptors, OF_A_CLIENT},
     http, proxy_header,
     service_port::ServicePort,
-    shared_port::{PortOwner, Tls},
+    shared_port::{PortOwner, SharedPortTls},
     socket_store::{ListeningPart, SocketKey, SocketStore},
     tcp, tls, udp, udp_socket,
 };
@@ -57,7 +57,7 @@ const LAST_REQUESTS: Duration = Duration::from_secs(3);
 
 /// A port to listen on until `stop` is cancelled.
 #[derive(Debug)]
-struct ListenOrder {
+struct TcpListenCommand {
     listener: StdListener,
     owner: PortOwner,
     stop: CancellationToken,
@@ -65,15 +65,15 @@ struct ListenOrder {
 }
 
 #[derive(Debug)]
-enum Work {
-    Accept(ListenOrder),
+enum ListenerCommand {
+    Accept(TcpListenCommand),
     Receive { socket: UdpSocket, port: Arc<ServicePort>, stop: CancellationToken, taken: DescriptorPermit },
 }
 
 /// A handle to all listener threads.
 #[derive(Debug)]
 pub(crate) struct ListenerThreads {
-    orders: Vec<mpsc::Sender<Work>>,
+    orders: Vec<mpsc::Sender<ListenerCommand>>,
     running: TaskTracker,
     descriptors: Arc<FileDescriptors>,
     sockets: SocketStore,
@@ -134,8 +134,8 @@ impl ListenerThreads {
         let (sockets, port, stop) = self.open(PortProtocol::Tcp, address, bind)?;
         for (thread, socket) in self.orders.iter().cycle().zip(sockets) {
             let (owner, stop, _taken) = (owner.clone(), stop.clone(), self.descriptors.take_always(1));
-            let order = ListenOrder { listener: socket.into(), owner, stop, _taken };
-            thread.send(Work::Accept(order)).await.map_err(|_| ended())?;
+            let order = TcpListenCommand { listener: socket.into(), owner, stop, _taken };
+            thread.send(ListenerCommand::Accept(order)).await.map_err(|_| ended())?;
         }
         Ok(port)
     }
@@ -154,7 +154,7 @@ impl ListenerThreads {
         for (thread, socket) in self.orders.iter().cycle().zip(sockets) {
             let (port, stop) = (Arc::clone(service_port), stop.clone());
             let taken = self.descriptors.take_always(1);
-            let work = Work::Receive { socket: socket.into(), port, stop, taken };
+            let work = ListenerCommand::Receive { socket: socket.into(), port, stop, taken };
             thread.send(work).await.map_err(|_| ended())?;
         }
         Ok(port)
@@ -192,7 +192,11 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-async fn run(mut orders: mpsc::Receiver<Work>, descriptors: Arc<FileDescriptors>, stop: CancellationToken) {
+async fn run(
+    mut orders: mpsc::Receiver<ListenerCommand>,
+    descriptors: Arc<FileDescriptors>,
+    stop: CancellationToken,
+) {
     let pool = Rc::new(ConnectionPool::default());
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let ending = stop.child_token();
@@ -202,12 +206,12 @@ async fn run(mut orders: mpsc::Receiver<Work>, descriptors: Arc<FileDescriptors>
         tokio::select! {
             order = orders.recv() => {
                 match order {
-                    Some(Work::Accept(order)) => {
+                    Some(ListenerCommand::Accept(order)) => {
                         let (pool, permits) = (Rc::clone(&pool), Arc::clone(&permits));
                         let (descriptors, ending) = (Arc::clone(&descriptors), ending.clone());
                         task::spawn_local(accept(order, pool, permits, descriptors, ending));
                     }
-                    Some(Work::Receive { socket, port, stop, taken }) => {
+                    Some(ListenerCommand::Receive { socket, port, stop, taken }) => {
                         let serving = udp::serve(socket, port, Arc::clone(&descriptors), stop);
                         task::spawn_local(async move {
                             serving.await;
@@ -226,13 +230,13 @@ async fn run(mut orders: mpsc::Receiver<Work>, descriptors: Arc<FileDescriptors>
 }
 
 async fn accept(
-    order: ListenOrder,
+    order: TcpListenCommand,
     pool: Rc<ConnectionPool>,
     permits: Arc<Semaphore>,
     descriptors: Arc<FileDescriptors>,
     ending: CancellationToken,
 ) {
-    let ListenOrder { listener, owner, stop, _taken } = order;
+    let TcpListenCommand { listener, owner, stop, _taken } = order;
     // A per-thread token, because every connection polls it often and threads must not contend for one lock.
     let stop = stop.child_token();
     let name = owner.name();
@@ -298,9 +302,9 @@ async fn serve(
         }
         PortOwner::Service(_) => ClientStream::plain(stream),
         PortOwner::Shared(shared_port) => match shared_port.state().tls.clone() {
-            Tls::Off => ClientStream::plain(stream),
-            Tls::Waiting => return,
-            Tls::On(config) => match tls::handshake(stream, config).await {
+            SharedPortTls::Off => ClientStream::plain(stream),
+            SharedPortTls::Waiting => return,
+            SharedPortTls::On(config) => match tls::handshake(stream, config).await {
                 Some(stream) => ClientStream::tls(stream),
                 None => return,
             },

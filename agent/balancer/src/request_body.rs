@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use skein_agent_core::balance::Load;
+use skein_agent_core::balance::EndpointLoad;
 use tokio::time::Instant;
 
 use super::forward_error::UploadError;
@@ -47,13 +47,13 @@ pub(crate) enum RequestBody {
 /// The body as it is sent to one instance.
 #[derive(Debug)]
 pub(crate) struct UploadReader {
-    upload: Rc<Upload>,
+    upload: Rc<RequestUpload>,
     /// The number of this attempt.
     reader: u32,
     /// Index of the next buffered chunk to send.
     next: usize,
     /// The counters of the instance.
-    load: Option<Arc<Load>>,
+    load: Option<Arc<EndpointLoad>>,
 }
 
 /// The size and rate limits of an upload.
@@ -66,7 +66,7 @@ pub(crate) struct UploadLimits {
 
 /// The state of one request body upload.
 #[derive(Debug)]
-pub(crate) struct Upload {
+pub(crate) struct RequestUpload {
     body: RefCell<Incoming>,
     limits: UploadLimits,
     /// When the last byte was forwarded. From then on the balancer is waiting for the instance.
@@ -96,7 +96,7 @@ impl RequestBody {
         if body.size_hint().lower() > limits.bytes {
             return Err(UploadError::TooLarge(limits.bytes));
         }
-        let upload = Rc::new(Upload {
+        let upload = Rc::new(RequestUpload {
             body: RefCell::new(body),
             limits,
             passed: Cell::default(),
@@ -112,14 +112,14 @@ impl RequestBody {
     }
 
     /// Counts the bytes that are sent from now on for this endpoint.
-    pub(crate) fn count_for(&mut self, endpoint: &Arc<Load>) {
+    pub(crate) fn count_for(&mut self, endpoint: &Arc<EndpointLoad>) {
         if let Self::Upload(uploaded) = self {
             uploaded.load = Some(Arc::clone(endpoint));
         }
     }
 
     /// `None` = the request has no body.
-    pub(crate) fn upload(&self) -> Option<&Rc<Upload>> {
+    pub(crate) fn upload(&self) -> Option<&Rc<RequestUpload>> {
         match self {
             Self::Upload(uploaded) => Some(&uploaded.upload),
             Self::Empty => None,
@@ -127,7 +127,7 @@ impl RequestBody {
     }
 }
 
-impl Upload {
+impl RequestUpload {
     /// When the last byte was forwarded.
     pub(crate) fn passed(&self) -> Option<Instant> {
         self.passed.get()
@@ -144,7 +144,7 @@ impl Upload {
 
     /// How much longer the client may stall; `None` = the balancer is not waiting for the client. If no time is left,
     /// the request fails with [`UploadError::TooSlow`].
-    pub(crate) fn patience(&self) -> Option<Duration> {
+    pub(crate) fn remaining_stall_time(&self) -> Option<Duration> {
         let waited = self.waited.get() + self.asked.get()?.elapsed();
         let left = self
             .limits
@@ -162,7 +162,7 @@ impl Upload {
     }
 
     /// Returns the body from its first byte, for another attempt; `None` = not all of it was kept.
-    pub(crate) fn again(self: &Rc<Self>) -> Option<RequestBody> {
+    pub(crate) fn replay_body(self: &Rc<Self>) -> Option<RequestBody> {
         if self.is_settled.get() || self.kept.borrow().is_none() || self.fault.get().is_some() {
             return None;
         }
@@ -176,7 +176,7 @@ impl Upload {
 
     /// Records that an instance has responded, so the request will not be retried. Buffered bytes are kept until that
     /// instance has received them.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn mark_responded(&self) {
         self.is_settled.set(true);
     }
 
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_answers_before_it_had_all_still_gets_the_rest() {
+    async fn instance_that_responds_early_still_receives_the_whole_body() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
         client.write_all(POST).await.unwrap();
         let service = service_fn(|request: Request<Incoming>| async {
@@ -344,12 +344,12 @@ mod tests {
             let upload = Rc::clone(refused.upload().unwrap());
             assert_eq!(next(&mut refused).await.as_deref(), Some(&b"he"[..]));
             assert_eq!(next(&mut refused).await.as_deref(), Some(&b"llo"[..]));
-            let mut taken = upload.again().expect("all of it was kept");
+            let mut taken = upload.replay_body().expect("all of it was kept");
             assert_eq!(next(&mut taken).await.as_deref(), Some(&b"he"[..]));
-            upload.settle();
+            upload.mark_responded();
             assert_eq!(next(&mut taken).await.as_deref(), Some(&b"llo"[..]));
             assert_eq!(next(&mut taken).await, None);
-            assert!(upload.again().is_none(), "it has been answered");
+            assert!(upload.replay_body().is_none(), "it has been answered");
             Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
         });
         http1::Builder::new().serve_connection(TokioIo::new(server), service).await.unwrap();

@@ -23,8 +23,8 @@ use skein_common::{
     endpoint::{EndpointsUpdate, ServiceEndpoints},
     service::Route,
 };
+use skein_os::durable_file::{self, FileFormat};
 use skein_proto::v1;
-use skein_shell::durable_file::{self, FileFormat};
 use tokio::{
     sync::watch,
     task,
@@ -86,15 +86,15 @@ impl SavedEndpoints {
         let bytes = match fs::read(self.folder.join(FILE)) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(error) => return forgotten(&error),
+            Err(error) => return warn_unreadable(&error),
         };
         let content = match FORMAT.decode(&bytes) {
             Ok(content) => content,
-            Err(error) => return forgotten(&error),
+            Err(error) => return warn_unreadable(&error),
         };
         match v1::EndpointsUpdate::decode(content) {
             Ok(wire) => Some(wire.into()),
-            Err(error) => forgotten(&error),
+            Err(error) => warn_unreadable(&error),
         }
     }
 
@@ -146,7 +146,7 @@ impl SavedEndpoints {
     }
 
     /// Saves a certificate until no route uses it. If that fails, the next run fetches it again.
-    pub async fn keep(&self, id: ConfigId, content: Bytes) {
+    pub async fn save_certificate(&self, id: ConfigId, content: Bytes) {
         let (memory, Some(folder)) = (self.clone(), self.certificates.clone()) else { return };
         let kept = task::spawn_blocking(move || {
             let mut newer = memory.newer_certificates();
@@ -182,7 +182,7 @@ impl SavedEndpoints {
     }
 }
 
-fn forgotten<T>(error: &(dyn std::error::Error + 'static)) -> Option<T> {
+fn warn_unreadable<T>(error: &(dyn std::error::Error + 'static)) -> Option<T> {
     tracing::warn!(error, "saved endpoints are unreadable; no ports are served until a master is reachable");
     None
 }
@@ -197,11 +197,11 @@ mod tests {
         let (id, pem) = (ConfigId::from_random(1), Bytes::from_static(b"pem"));
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let saved = SavedEndpoints::new(disk.path());
-        runtime.block_on(saved.keep(id, pem.clone()));
+        runtime.block_on(saved.save_certificate(id, pem.clone()));
         for folder in [Some(memory.path()), None] {
             let saved = saved.clone().with_certificates_in(folder);
             assert_eq!(runtime.block_on(saved.certificate(id)), None);
-            runtime.block_on(saved.keep(id, pem.clone()));
+            runtime.block_on(saved.save_certificate(id, pem.clone()));
             assert_eq!(runtime.block_on(saved.certificate(id)), folder.map(|_| pem.clone()));
             assert_eq!(fs::read_dir(disk.path()).unwrap().count(), 0);
         }
@@ -213,7 +213,7 @@ mod tests {
         let saved = SavedEndpoints::new(folder.path());
         let id = ConfigId::from_random(1);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(saved.keep(id, Bytes::from_static(b"pem")));
+        runtime.block_on(saved.save_certificate(id, Bytes::from_static(b"pem")));
         saved.save(&EndpointsToSave::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)).as_deref(), Some(&b"pem"[..]));
         saved.newer_certificates().clear();

@@ -7,21 +7,21 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use skein_agent_core::names::Zone;
+use skein_agent_core::names::ServiceZone;
 
-use super::loopback_addresses::Loopback;
+use super::loopback_addresses::LoopbackInterface;
 
 #[derive(Debug, Clone)]
 pub struct ServiceNames {
-    pub zone: Arc<ArcSwap<Zone>>,
-    pub loopback: Loopback,
+    pub zone: Arc<ArcSwap<ServiceZone>>,
+    pub loopback: LoopbackInterface,
 }
 
 impl ServiceNames {
     /// Returns `None`, and logs a warning, if the agent may not add addresses.
     #[must_use]
     pub fn open(node: skein_common::NodeId) -> Option<Self> {
-        match Loopback::open(node) {
+        match LoopbackInterface::open(node) {
             Ok(loopback) => Some(Self { zone: Arc::default(), loopback }),
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
@@ -44,8 +44,8 @@ mod tests {
     /// Returns what `work` logs.
     fn logged(work: impl FnOnce()) -> String {
         #[derive(Clone, Default)]
-        struct Lines(Arc<Mutex<Vec<u8>>>);
-        impl Write for Lines {
+        struct CapturedLog(Arc<Mutex<Vec<u8>>>);
+        impl Write for CapturedLog {
             fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
                 self.0.lock().unwrap().write(bytes)
             }
@@ -54,7 +54,7 @@ mod tests {
                 Ok(())
             }
         }
-        let lines = Lines::default();
+        let lines = CapturedLog::default();
         let writer = lines.clone();
         let subscriber =
             tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_add_addresses_serves_published_ports() {
+    fn service_names_are_disabled_without_net_admin() {
         let own = std::env::current_exe().unwrap();
         let mut inner = Command::new("setpriv");
         inner.args(["--bounding-set=-net_admin", "--inh-caps=-net_admin", "--"]).arg(own);

@@ -19,11 +19,12 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use skein_agent_core::balance::{
-    Ending, Endpoint, EndpointRequest, EndpointSet, Lease, Load, NoEndpoint, RetryBudget,
+    AttemptResult, EndpointLease, EndpointLoad, EndpointRequest, EndpointSet, NoEndpoint, ResolvedEndpoint,
+    RetryBudget,
 };
 use skein_common::{
     InstanceId,
-    load::{Counts, FrontLoad, InstanceLoad, Out},
+    load::{EjectionStatus, FrontLoad, InstanceLoad, RequestCounts},
     random::SplitMix64,
     service::{ActiveCheck, BalancePolicy},
 };
@@ -31,7 +32,7 @@ use tokio::{sync::Notify, time};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    access_log::{AccessLog, Record},
+    access_log::{AccessLog, AccessLogRecord},
     client_affinity::ClientAffinity,
 };
 
@@ -54,7 +55,7 @@ pub(crate) struct EndpointHint {
 
 /// The outputs through which a port reports demand and logs requests.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Signals {
+pub(crate) struct PortSignals {
     /// Notified when a request comes and there is no endpoint at all.
     pub(crate) demand: Arc<Notify>,
     /// `None` = this agent writes no access log.
@@ -80,14 +81,14 @@ pub(crate) struct ServicePort {
     connections: AtomicU64,
     connected: AtomicU32,
     /// Removed endpoints whose last requests are not in a report yet.
-    departed: Mutex<Vec<(InstanceId, Arc<Load>)>>,
+    departed: Mutex<Vec<(InstanceId, Arc<EndpointLoad>)>>,
     /// Cancelled when the endpoint is removed; for connections of mode `tcp`.
     departures: Mutex<BTreeMap<(InstanceId, SocketAddr), CancellationToken>>,
     /// The totals at the last report.
     told: Mutex<FrontLoad>,
     /// Notified when an endpoint has capacity again, or when there are new endpoints.
     freed: Notify,
-    signals: Signals,
+    signals: PortSignals,
     began: Instant,
 }
 
@@ -96,15 +97,15 @@ pub(crate) struct ServicePort {
 pub struct MeasuredInstance {
     pub instance: InstanceId,
     pub in_flight: u32,
-    pub out: Option<Out>,
-    pub counts: Counts,
+    pub out: Option<EjectionStatus>,
+    pub counts: RequestCounts,
     pub latency_sum: Duration,
 }
 
 /// An endpoint that one request uses until the request ends.
 #[derive(Debug)]
 pub(crate) struct LeasedEndpoint {
-    lease: Lease,
+    lease: EndpointLease,
     state: Arc<PortState>,
     taken: Instant,
     is_noted: bool,
@@ -118,7 +119,7 @@ struct WakeWaiting(Arc<ServicePort>);
 
 impl ServicePort {
     /// Creates a port without endpoints.
-    pub(crate) fn new(name: String, policy: BalancePolicy, signals: Signals) -> Self {
+    pub(crate) fn new(name: String, policy: BalancePolicy, signals: PortSignals) -> Self {
         Self {
             name,
             state: ArcSwap::from_pointee(PortState { policy, set: EndpointSet::default() }),
@@ -142,8 +143,8 @@ impl ServicePort {
     pub(crate) fn update(
         &self,
         policy: &BalancePolicy,
-        endpoints: &[Endpoint],
-    ) -> Vec<(InstanceId, Arc<Load>)> {
+        endpoints: &[ResolvedEndpoint],
+    ) -> Vec<(InstanceId, Arc<EndpointLoad>)> {
         let before = self.state.load_full();
         let known = before.set.members().iter().map(|member| &member.endpoint);
         if before.policy == *policy && known.eq(endpoints) {
@@ -155,10 +156,10 @@ impl ServicePort {
         // the new set.
         let state = self.state.load();
         let departed = before.set.departed(&state.set);
-        let left: Vec<(InstanceId, Arc<Load>)> = departed
+        let left: Vec<(InstanceId, Arc<EndpointLoad>)> = departed
             .map(|member| {
                 member.load.close();
-                let Endpoint { instance, address, .. } = member.endpoint;
+                let ResolvedEndpoint { instance, address, .. } = member.endpoint;
                 if let Some(departure) = lock(&self.departures).remove(&(instance, address)) {
                     departure.cancel();
                 }
@@ -171,7 +172,7 @@ impl ServicePort {
     }
 
     /// Returns a token that is cancelled when this endpoint is removed.
-    pub(crate) fn departure(&self, held: &LeasedEndpoint) -> CancellationToken {
+    pub(crate) fn removal_token(&self, held: &LeasedEndpoint) -> CancellationToken {
         let mut departures = lock(&self.departures);
         let departure = CancellationToken::new();
         // Endpoints are closed before their tokens are cancelled, so a token that is created while the endpoint is
@@ -180,17 +181,17 @@ impl ServicePort {
             departure.cancel();
             return departure;
         }
-        let Endpoint { instance, address, .. } = *held.endpoint();
+        let ResolvedEndpoint { instance, address, .. } = *held.endpoint();
         departures.entry((instance, address)).or_insert(departure).clone()
     }
 
     /// Removes all endpoints.
-    pub(crate) fn leave(&self) -> Vec<(InstanceId, Arc<Load>)> {
+    pub(crate) fn remove_all_endpoints(&self) -> Vec<(InstanceId, Arc<EndpointLoad>)> {
         let policy = self.state.load().policy.clone();
         self.update(&policy, &[])
     }
 
-    fn remember(&self, left: &[(InstanceId, Arc<Load>)]) {
+    fn remember(&self, left: &[(InstanceId, Arc<EndpointLoad>)]) {
         let mut departed = lock(&self.departed);
         departed.extend(left.iter().cloned());
         let surplus = departed.len().saturating_sub(DEPARTED_MAX);
@@ -229,7 +230,7 @@ impl ServicePort {
             ..load
         };
         let now = self.now();
-        let news = |instance, load: &Load| {
+        let news = |instance, load: &EndpointLoad| {
             // Read before the counts, so that a request that ends now is not missing from both.
             let (in_flight, out) = (load.in_flight(), load.out(now));
             InstanceLoad { instance, in_flight, out, counts: load.take_new_counts() }
@@ -262,9 +263,9 @@ impl ServicePort {
     }
 
     /// Starts a line of the access log, if this service has one.
-    pub(crate) fn record(&self, protocol: &'static str, client: SocketAddr) -> Option<Box<Record>> {
+    pub(crate) fn record(&self, protocol: &'static str, client: SocketAddr) -> Option<Box<AccessLogRecord>> {
         let log = self.signals.log.as_ref().filter(|_| self.state.load().policy.access_log)?;
-        Some(Record::begin(log, &self.name, protocol, client))
+        Some(AccessLogRecord::begin(log, &self.name, protocol, client))
     }
 
     pub(crate) fn state(&self) -> Arc<PortState> {
@@ -347,7 +348,7 @@ impl ServicePort {
         tried: &[InstanceId],
         why: NoEndpoint,
     ) -> Result<LeasedEndpoint, NoEndpoint> {
-        let (pending, patience) = (self.state.load().policy.limits.pending, self.patience(why));
+        let (pending, patience) = (self.state.load().policy.limits.pending, self.wait_timeout(why));
         let Some(slot) = WaitingSlot::take(&self.waiting, pending) else {
             self.refused.fetch_add(1, Relaxed);
             return Err(why);
@@ -380,15 +381,23 @@ impl ServicePort {
     }
 
     /// Records a health check of an endpoint in this state, which may be outdated.
-    pub(crate) fn checked(&self, state: &PortState, index: usize, is_well: bool, check: &ActiveCheck) {
+    pub(crate) fn record_health_check(
+        &self,
+        state: &PortState,
+        index: usize,
+        is_well: bool,
+        check: &ActiveCheck,
+    ) {
         // Health checks were switched off during this round.
         if self.state.load().policy.check.is_none() {
             return;
         }
-        let Some(turned) = state.set.checked(index, is_well, (check.fall, check.rise), self.now()) else {
+        let Some(turned) =
+            state.set.record_health_check(index, is_well, (check.fall, check.rise), self.now())
+        else {
             return;
         };
-        let Endpoint { instance, address, .. } = turned;
+        let ResolvedEndpoint { instance, address, .. } = turned;
         if is_well {
             tracing::info!(service = self.name, %instance, %address, "instance passes its health checks again and receives requests");
             self.freed.notify_waiters();
@@ -404,7 +413,7 @@ impl ServicePort {
     }
 
     /// How long a request waits for an endpoint.
-    fn patience(&self, why: NoEndpoint) -> Duration {
+    fn wait_timeout(&self, why: NoEndpoint) -> Duration {
         let timeouts = self.state.load().policy.timeouts;
         match why {
             NoEndpoint::None => timeouts.hold.unwrap_or(timeouts.connect),
@@ -430,11 +439,11 @@ impl LeasedEndpoint {
         self.lease.mark()
     }
 
-    pub(crate) const fn load(&self) -> &Arc<Load> {
+    pub(crate) const fn load(&self) -> &Arc<EndpointLoad> {
         self.lease.load()
     }
 
-    pub(crate) const fn endpoint(&self) -> &Endpoint {
+    pub(crate) const fn endpoint(&self) -> &ResolvedEndpoint {
         &self.lease.endpoint
     }
 
@@ -448,13 +457,13 @@ impl LeasedEndpoint {
     }
 
     /// Records the result of the request for the endpoint. The response body may still be in transit.
-    pub(crate) fn note(&mut self, ending: Ending) {
+    pub(crate) fn record_result(&mut self, ending: AttemptResult) {
         if std::mem::replace(&mut self.is_noted, true) {
             return;
         }
         let (took, now, rule) = (self.taken.elapsed(), self.port.0.now(), self.state.policy.ejection);
-        if self.state.set.note(&self.lease, ending, took, now, rule) {
-            let Endpoint { instance, address, .. } = self.lease.endpoint;
+        if self.state.set.record_result(&self.lease, ending, took, now, rule) {
+            let ResolvedEndpoint { instance, address, .. } = self.lease.endpoint;
             tracing::warn!(service = self.port.0.name, %instance, %address, "instance ejected after repeated failures; it temporarily receives no requests");
         }
     }
@@ -462,7 +471,7 @@ impl LeasedEndpoint {
 
 impl Drop for LeasedEndpoint {
     fn drop(&mut self) {
-        self.note(Ending::Abandoned);
+        self.record_result(AttemptResult::Abandoned);
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) enum RouteTarget {
 
 /// Whether connections use TLS.
 #[derive(Debug, Clone, Default)]
-pub(crate) enum Tls {
+pub(crate) enum SharedPortTls {
     #[default]
     Off,
     /// No certificate has arrived yet, so connections are closed.
@@ -44,7 +44,7 @@ pub(crate) enum Tls {
 #[derive(Debug, Default)]
 pub(crate) struct SharedPortState {
     pub(crate) routes: RouteTable<RouteTarget>,
-    pub(crate) tls: Tls,
+    pub(crate) tls: SharedPortTls,
     /// Clients from these networks send a PROXY header. This is the union over all services.
     pub(crate) proxy_from: Vec<Cidr>,
     /// The longest idle timeout among the services.
@@ -144,7 +144,7 @@ impl PortOwner {
     }
 
     /// The keep-alive timeout: how long a client connection may wait for its next request.
-    pub(crate) fn rest(&self) -> Duration {
+    pub(crate) fn keep_alive_timeout(&self) -> Duration {
         match self {
             Self::Service(port) => port.state().policy.timeouts.idle,
             Self::Shared(shared_port) => shared_port.state().rest,
@@ -154,7 +154,7 @@ impl PortOwner {
     /// The idle timeout of a client connection.
     pub(crate) fn idle(&self) -> Duration {
         match self {
-            Self::Service(port) => longest_silence(&port.state().policy, None),
+            Self::Service(port) => effective_idle_timeout(&port.state().policy, None),
             Self::Shared(shared_port) => shared_port.state().idle,
         }
     }
@@ -162,7 +162,7 @@ impl PortOwner {
 
 /// A connection whose request is waiting for an instance or a response is not idle. `request` is the route's own
 /// timeout.
-pub(crate) fn longest_silence(policy: &BalancePolicy, request: Option<Duration>) -> Duration {
+pub(crate) fn effective_idle_timeout(policy: &BalancePolicy, request: Option<Duration>) -> Duration {
     let timeouts = policy.timeouts;
     let waits = timeouts
         .hold

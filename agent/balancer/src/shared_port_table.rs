@@ -16,9 +16,9 @@ use skein_common::{
 };
 
 use super::{
-    certificates::{Certificates, Share},
+    certificates::{CertificateCache, CertificateRouteKey},
     service_port::ServicePort,
-    shared_port::{RouteTarget, SharedPort, SharedPortState, Tls, longest_silence},
+    shared_port::{RouteTarget, SharedPort, SharedPortState, SharedPortTls, effective_idle_timeout},
     tls,
 };
 
@@ -26,7 +26,7 @@ use super::{
 #[derive(Debug)]
 pub(crate) struct SharedPortTable {
     shared_ports: BTreeMap<u16, BuiltPort>,
-    pub(crate) certificates: Certificates,
+    pub(crate) certificates: CertificateCache,
 }
 
 /// A port, and a description of what it was built from. Endpoints change often, routes and certificates rarely, so
@@ -39,7 +39,7 @@ struct BuiltPort {
 
 /// A port while it is being built.
 #[derive(Default)]
-struct Draft {
+struct SharedPortDraft {
     made_from: Vec<String>,
     state: SharedPortState,
     has_tls: bool,
@@ -47,7 +47,7 @@ struct Draft {
 }
 
 impl SharedPortTable {
-    pub(crate) const fn new(certificates: Certificates) -> Self {
+    pub(crate) const fn new(certificates: CertificateCache) -> Self {
         Self { shared_ports: BTreeMap::new(), certificates }
     }
 
@@ -58,7 +58,7 @@ impl SharedPortTable {
         services: &[Arc<ServiceEndpoints>],
         service_port: impl Fn(ServiceId, u16) -> Option<Arc<ServicePort>>,
     ) {
-        let (mut drafts, mut shares) = (BTreeMap::<u16, Draft>::new(), BTreeSet::new());
+        let (mut drafts, mut shares) = (BTreeMap::<u16, SharedPortDraft>::new(), BTreeSet::new());
         for service in services {
             for route in &service.routes {
                 let Some(service_port) = service_port(service.service, route.port) else { continue };
@@ -89,8 +89,8 @@ impl SharedPortTable {
 
     fn draft(
         &mut self,
-        drafts: &mut BTreeMap<u16, Draft>,
-        share: &Share,
+        drafts: &mut BTreeMap<u16, SharedPortDraft>,
+        share: &CertificateRouteKey,
         route: &Route,
         policy: &BalancePolicy,
         service_port: Arc<ServicePort>,
@@ -99,7 +99,7 @@ impl SharedPortTable {
         draft.add(route, policy, RouteTarget::Service { port: service_port, limit: route.request_timeout });
         let Some(tls) = &route.tls else { return };
         draft.has_tls = true;
-        if let Some(certificate) = self.certificates.of(share, tls) {
+        if let Some(certificate) = self.certificates.for_route(share, tls) {
             draft.made_from.push(format!("{} shows {:p}", route.host, Arc::as_ptr(&certificate)));
             draft.certificates.push((route.host.clone(), certificate));
         }
@@ -109,7 +109,7 @@ impl SharedPortTable {
     }
 }
 
-impl Draft {
+impl SharedPortDraft {
     fn add(&mut self, route: &Route, policy: &BalancePolicy, target: RouteTarget) {
         let (host, path, from) = (&route.host, &route.path, &policy.proxy_from);
         let to = match &target {
@@ -119,7 +119,7 @@ impl Draft {
             RouteTarget::Redirect(port) => port.to_string(),
         };
         let rest = policy.timeouts.idle;
-        let silence = longest_silence(policy, route.request_timeout);
+        let silence = effective_idle_timeout(policy, route.request_timeout);
         let connections = policy.limits.connections;
         let has_tls = route.tls.is_some();
         self.made_from
@@ -136,18 +136,18 @@ impl Draft {
     }
 }
 
-fn finished(port: u16, draft: Draft) -> SharedPortState {
+fn finished(port: u16, draft: SharedPortDraft) -> SharedPortState {
     let tls = match tls::config(&draft.certificates) {
-        _ if !draft.has_tls => Tls::Off,
-        Ok(Some(config)) => Tls::On(config),
-        Ok(None) => Tls::Waiting,
+        _ if !draft.has_tls => SharedPortTls::Off,
+        Ok(Some(config)) => SharedPortTls::On(config),
+        Ok(None) => SharedPortTls::Waiting,
         Err(error) => {
             tracing::error!(
                 port,
                 error = &error as &dyn std::error::Error,
                 "TLS configuration failed; clients cannot connect to this port"
             );
-            Tls::Waiting
+            SharedPortTls::Waiting
         }
     };
     SharedPortState { tls, ..draft.state }

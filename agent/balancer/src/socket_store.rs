@@ -8,7 +8,7 @@
 //! connections to a socket without a reader would wait forever. When a port is closed, its sockets are closed for all
 //! processes.
 //!
-//! See `skein_shell::systemd` for the messages to systemd.
+//! See `skein_os::systemd` for the messages to systemd.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use std::{
 use listenfd::ListenFd;
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::service::Protocol;
-use skein_shell::systemd::ServiceManager;
+use skein_os::systemd::ServiceManager;
 use socket2::{Socket, Type};
 
 /// Which part of the agent listens.
@@ -53,10 +53,10 @@ impl fmt::Display for SocketKey {
 
 /// A handle to the sockets that outlive this process. Cheap to clone. The default does not store any.
 #[derive(Debug, Clone, Default)]
-pub struct SocketStore(Option<Arc<Store>>);
+pub struct SocketStore(Option<Arc<SocketStoreState>>);
 
 #[derive(Debug)]
-struct Store {
+struct SocketStoreState {
     manager: ServiceManager,
     sockets: Mutex<BTreeMap<SocketKey, StoredSockets>>,
 }
@@ -90,7 +90,7 @@ impl SocketStore {
         if !sockets.is_empty() {
             tracing::info!(addresses = sockets.len(), "took over the listening sockets of the previous run");
         }
-        Self(Some(Arc::new(Store { manager, sockets: Mutex::new(sockets) })))
+        Self(Some(Arc::new(SocketStoreState { manager, sockets: Mutex::new(sockets) })))
     }
 
     /// Returns at least `count` non-blocking sockets that listen on this address. Sockets of the previous run are
@@ -134,7 +134,7 @@ impl SocketStore {
     }
 }
 
-impl Store {
+impl SocketStoreState {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketKey, StoredSockets>> {
         self.sockets.lock()
     }

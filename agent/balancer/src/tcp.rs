@@ -19,9 +19,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_agent_core::balance::{Ending, Endpoint, http1::Requests, key};
-use skein_common::service::Algorithm;
-use skein_shell::open_files;
+use skein_agent_core::balance::{AttemptResult, ResolvedEndpoint, http1::Http1Tracker, key};
+use skein_common::service::BalancingAlgorithm;
+use skein_os::open_files;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::{
@@ -32,10 +32,10 @@ use tokio::{
 };
 
 use super::{
-    access_log::Record,
+    access_log::AccessLogRecord,
     connection_permit::{ConnectionPermit, LAST_CALL},
     dial::dial,
-    idle_connections::{Activity, until_timeout},
+    idle_connections::{ConnectionActivity, until_timeout},
     proxy_header,
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
 };
@@ -50,7 +50,7 @@ thread_local! {
 }
 
 /// How the use of an endpoint ended.
-enum Relayed {
+enum RelayOutcome {
     /// The client's connection has also closed.
     Ended,
     /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
@@ -58,11 +58,11 @@ enum Relayed {
 }
 
 /// One client's connection to one endpoint.
-struct Relay<'a> {
+struct TcpRelay<'a> {
     held: LeasedEndpoint,
-    requests: RefCell<Requests>,
-    record: Option<&'a Record>,
-    activity: Activity,
+    requests: RefCell<Http1Tracker>,
+    record: Option<&'a AccessLogRecord>,
+    activity: ConnectionActivity,
     /// The number of directions that hold unwritten bytes, or have ended. Such a connection cannot move to another
     /// endpoint.
     held_up: Cell<u32>,
@@ -85,7 +85,8 @@ pub(crate) async fn serve(
 ) {
     let Ok(destination) = client.local_addr() else { return };
     let mut record = port.record("tcp", peer);
-    if let Err(error) = pass_on(&mut client, (peer, destination), &port, record.as_deref_mut(), permit).await
+    if let Err(error) =
+        forward_connection(&mut client, (peer, destination), &port, record.as_deref_mut(), permit).await
     {
         tracing::debug!(service = port.name, %peer, error, "connection closed");
         if let Some(record) = &mut record {
@@ -95,19 +96,20 @@ pub(crate) async fn serve(
 }
 
 /// Forwards the connection to an endpoint, and between two requests to another one if the first was removed.
-async fn pass_on(
+async fn forward_connection(
     client: &mut TcpStream,
     (peer, destination): (SocketAddr, SocketAddr),
     port: &Arc<ServicePort>,
-    mut record: Option<&mut Record>,
+    mut record: Option<&mut AccessLogRecord>,
     permit: &ConnectionPermit,
 ) -> Result<(), String> {
     loop {
-        let (mut held, endpoint) = reach(peer, destination, port, record.as_deref_mut()).await?;
-        held.note(Ending::Reached);
+        let (mut held, endpoint) =
+            connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await?;
+        held.record_result(AttemptResult::Reached);
         let idle = held.policy().timeouts.idle;
-        let relay = Relay::new(held, record.as_deref());
-        if let Relayed::Ended = relay.run(client, endpoint, (port, permit), idle).await? {
+        let relay = TcpRelay::new(held, record.as_deref());
+        if let RelayOutcome::Ended = relay.run(client, endpoint, (port, permit), idle).await? {
             return Ok(());
         }
         let is_http = relay.requests.borrow().is_http();
@@ -137,14 +139,14 @@ fn no_data(idle: Duration) -> String {
     format!("no data for {idle:?}")
 }
 
-impl<'a> Relay<'a> {
-    fn new(held: LeasedEndpoint, record: Option<&'a Record>) -> Self {
+impl<'a> TcpRelay<'a> {
+    fn new(held: LeasedEndpoint, record: Option<&'a AccessLogRecord>) -> Self {
         Self {
             connected_in: held.elapsed(),
             held,
             requests: RefCell::default(),
             record,
-            activity: Activity::default(),
+            activity: ConnectionActivity::default(),
             held_up: Cell::new(0),
             began: Cell::new(Instant::now()),
             is_counted: Cell::new(false),
@@ -160,17 +162,17 @@ impl<'a> Relay<'a> {
         mut endpoint: TcpStream,
         (port, permit): (&ServicePort, &ConnectionPermit),
         idle: Duration,
-    ) -> Result<Relayed, String> {
+    ) -> Result<RelayOutcome, String> {
         let (from_client, to_client) = client.split();
         let (from_endpoint, to_endpoint) = endpoint.split();
-        let asking = carry(from_client, to_endpoint, &self.held_up, |bytes| self.received(bytes));
+        let asking = copy_direction(from_client, to_endpoint, &self.held_up, |bytes| self.received(bytes));
         let answering = async {
-            carry(from_endpoint, to_client, &self.held_up, |bytes| self.sent(bytes)).await?;
-            self.count_open(Ending::Broken);
+            copy_direction(from_endpoint, to_client, &self.held_up, |bytes| self.sent(bytes)).await?;
+            self.count_open(AttemptResult::Broken);
             Ok(())
         };
         let mut both = pin!(async { tokio::try_join!(asking, answering) });
-        let departure = port.departure(&self.held);
+        let departure = port.removal_token(&self.held);
         let (mut departure, mut is_watched) = (pin!(departure.cancelled()), false);
         let (mut agent_stops, mut quiet) = (pin!(permit.agent_stops()), pin!(self.until_quiet()));
         let mut still = pin!(until_timeout(&self.activity, idle));
@@ -184,18 +186,18 @@ impl<'a> Relay<'a> {
             }
             // Checked before anything is read, so that no request goes to a removed endpoint.
             if is_released() {
-                return Poll::Ready(Ok(Relayed::Released));
+                return Poll::Ready(Ok(RelayOutcome::Released));
             }
             if let Poll::Ready(carried) = both.as_mut().poll(context) {
-                return Poll::Ready(carried.map(|_| Relayed::Ended).map_err(|error| error.to_string()));
+                return Poll::Ready(carried.map(|_| RelayOutcome::Ended).map_err(|error| error.to_string()));
             }
             if is_released() {
-                return Poll::Ready(Ok(Relayed::Released));
+                return Poll::Ready(Ok(RelayOutcome::Released));
             }
             if permit.is_agent_stopping()
                 && (self.is_between_requests() || quiet.as_mut().poll(context).is_ready())
             {
-                return Poll::Ready(Ok(Relayed::Ended));
+                return Poll::Ready(Ok(RelayOutcome::Ended));
             }
             still.as_mut().poll(context).map(|()| Err(no_data(idle)))
         })
@@ -235,7 +237,7 @@ impl<'a> Relay<'a> {
         if begun > 0 {
             self.began.set(Instant::now());
             let first = u32::from(!self.is_counted.replace(true));
-            (first..begun).for_each(|_| self.held.load().asked_again());
+            (first..begun).for_each(|_| self.held.load().count_next_request());
         }
         if requests.is_opaque() {
             self.count_connection();
@@ -252,7 +254,7 @@ impl<'a> Relay<'a> {
             return;
         }
         requests.instance_sent(bytes, |status| {
-            self.held.load().count(Ending::Answered(status), self.began.get().elapsed());
+            self.held.load().count(AttemptResult::Answered(status), self.began.get().elapsed());
         });
         if requests.is_opaque() {
             self.count_connection();
@@ -260,7 +262,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Counts the requests that will get no response.
-    fn count_open(&self, ending: Ending) {
+    fn count_open(&self, ending: AttemptResult) {
         let requests = std::mem::take(&mut *self.requests.borrow_mut());
         (0..requests.open()).for_each(|_| self.held.load().count(ending, self.began.get().elapsed()));
     }
@@ -268,33 +270,38 @@ impl<'a> Relay<'a> {
     /// Counts the connection itself, if it carries something other than HTTP/1.1 requests.
     fn count_connection(&self) {
         if !self.is_counted.replace(true) {
-            self.held.load().count(Ending::Connected, self.connected_in);
+            self.held.load().count(AttemptResult::Connected, self.connected_in);
         }
     }
 }
 
-impl Drop for Relay<'_> {
+impl Drop for TcpRelay<'_> {
     fn drop(&mut self) {
-        self.count_open(Ending::Abandoned);
+        self.count_open(AttemptResult::Abandoned);
         // It carried no request.
         self.count_connection();
     }
 }
 
 /// Connects to the first endpoint that accepts.
-async fn reach(
+async fn connect_to_any_endpoint(
     peer: SocketAddr,
     destination: SocketAddr,
     port: &Arc<ServicePort>,
-    mut record: Option<&mut Record>,
+    mut record: Option<&mut AccessLogRecord>,
 ) -> Result<(LeasedEndpoint, TcpStream), String> {
     let state = port.state();
     let key = match &state.policy.algorithm {
-        Algorithm::ConsistentHash { .. } => Some(key(peer.ip().to_canonical().to_string().as_bytes())),
-        Algorithm::RoundRobin | Algorithm::Random | Algorithm::LeastRequests | Algorithm::Adaptive => None,
+        BalancingAlgorithm::ConsistentHash { .. } => {
+            Some(key(peer.ip().to_canonical().to_string().as_bytes()))
+        }
+        BalancingAlgorithm::RoundRobin
+        | BalancingAlgorithm::Random
+        | BalancingAlgorithm::LeastRequests
+        | BalancingAlgorithm::Adaptive => None,
     };
     let affinity = state.policy.affinity;
-    let previous = affinity.and_then(|time| port.clients.had(peer.ip(), time, Instant::now()));
+    let previous = affinity.and_then(|time| port.clients.previous_endpoint(peer.ip(), time, Instant::now()));
     let hint = EndpointHint { key, previous };
     let mut tried = Vec::new();
     loop {
@@ -303,19 +310,19 @@ async fn reach(
             false => NOT_ACCEPTED.to_owned(),
         })?;
         if let Some(record) = &mut record {
-            let Endpoint { instance, address, .. } = *held.endpoint();
+            let ResolvedEndpoint { instance, address, .. } = *held.endpoint();
             (record.retries, record.upstream) = (tried.len(), Some((instance, address)));
         }
         let limit = held.policy().timeouts.connect;
         let connected = time::timeout(limit, connect(&held, peer, destination)).await;
         if let Ok(Ok(stream)) = connected {
             if let Some(time) = affinity {
-                port.clients.has(peer.ip(), held.mark(), time, Instant::now());
+                port.clients.remember_endpoint(peer.ip(), held.mark(), time, Instant::now());
             }
             return Ok((held, stream));
         }
         let is_own = matches!(&connected, Ok(Err(error)) if open_files::are_exhausted(error));
-        held.note(if is_own { Ending::Abandoned } else { Ending::Unreachable });
+        held.record_result(if is_own { AttemptResult::Abandoned } else { AttemptResult::Unreachable });
         tried.push(held.endpoint().instance);
         if !port.may_retry(tried.len(), false) {
             return Err(NOT_ACCEPTED.to_owned());
@@ -333,14 +340,14 @@ async fn connect(held: &LeasedEndpoint, peer: SocketAddr, destination: SocketAdd
 
 /// Copies one direction until EOF, and forwards the EOF. `seen` receives all bytes that were read. `held_up` counts the
 /// directions that hold unwritten bytes or have reached EOF.
-async fn carry(
+async fn copy_direction(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     held_up: &Cell<u32>,
     seen: impl Fn(&[u8]),
 ) -> io::Result<()> {
     loop {
-        let (count, rest) = poll_fn(|context| pass(&mut from, &mut to, &seen, context)).await?;
+        let (count, rest) = poll_fn(|context| copy_available(&mut from, &mut to, &seen, context)).await?;
         if count == 0 {
             held_up.set(held_up.get() + 1);
             return to.shutdown().await;
@@ -356,7 +363,7 @@ async fn carry(
 
 /// Reads the available bytes and writes them immediately. Returns the number of bytes read, and the bytes that could
 /// not be written yet.
-fn pass(
+fn copy_available(
     from: &mut ReadHalf<'_>,
     to: &mut WriteHalf<'_>,
     seen: &impl Fn(&[u8]),

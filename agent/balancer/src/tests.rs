@@ -31,7 +31,7 @@ use skein_agent_core::HeldInstances;
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
-    service::{Algorithm, BalanceMode, BalancePolicy, Ejection, HashBy, Protocol, Route},
+    service::{BalanceMode, BalancePolicy, BalancingAlgorithm, EjectionPolicy, HashBy, Protocol, Route},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -44,7 +44,7 @@ use self::endpoint::TestEndpoint;
 use super::{AccessLog, Balancer, BalancerHandle, FetchCertificate, ProxyConfig};
 
 /// A balancer with one service on one published port.
-struct Rig {
+struct TestBalancer {
     handle: BalancerHandle,
     port: u16,
     policy: BalancePolicy,
@@ -53,7 +53,7 @@ struct Rig {
     stop: CancellationToken,
 }
 
-impl Rig {
+impl TestBalancer {
     async fn start(policy: BalancePolicy, endpoints: &[&TestEndpoint]) -> Self {
         Self::begin(policy, endpoints, |balancer| balancer).await
     }
@@ -69,7 +69,7 @@ impl Rig {
         endpoints: &[&TestEndpoint],
         holdings: watch::Receiver<HeldInstances>,
     ) -> Self {
-        Self::begin(policy, endpoints, |balancer| balancer.with_holdings(holdings)).await
+        Self::begin(policy, endpoints, |balancer| balancer.with_held_instances(holdings)).await
     }
 
     async fn begin(
@@ -103,7 +103,7 @@ impl Rig {
         let stop = CancellationToken::new();
         let (balancer, handle) = Balancer::new(config, stop.clone());
         let tasks = TaskTracker::new();
-        tasks.spawn(with(balancer.on(node(1))).run());
+        tasks.spawn(with(balancer.with_node(node(1))).run());
         Self { handle, port, policy, generation: 0, tasks, stop }
     }
 
@@ -185,8 +185,8 @@ impl Rig {
     }
 
     /// Sends one request on a new connection. Returns the status and everything after the head.
-    async fn ask(&self, request: &str) -> (u16, String) {
-        ask_at(self.port, request).await
+    async fn send_raw_request(&self, request: &str) -> (u16, String) {
+        send_raw_request_to(self.port, request).await
     }
 
     async fn get(&self, path: &str) -> (u16, String) {
@@ -201,7 +201,7 @@ impl Rig {
 }
 
 /// Sends one request on a new connection. Returns the status and everything after the head.
-async fn ask_at(port: u16, request: &str) -> (u16, String) {
+async fn send_raw_request_to(port: u16, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     // The balancer may reject the request before it has read all of it.
     let _ = stream.write_all(request.as_bytes()).await;
@@ -214,7 +214,7 @@ async fn ask_at(port: u16, request: &str) -> (u16, String) {
 }
 
 async fn get_from(port: u16, path: &str) -> (u16, String) {
-    ask_at(port, &format!("GET {path} HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n")).await
+    send_raw_request_to(port, &format!("GET {path} HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n")).await
 }
 
 /// Returns a port that is free for both TCP and UDP.
@@ -233,10 +233,10 @@ fn http() -> BalancePolicy {
 }
 
 #[tokio::test]
-async fn requests_are_shared_and_say_who_asked() {
+async fn requests_are_balanced_and_get_forwarding_headers() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let policy = BalancePolicy { algorithm: Algorithm::RoundRobin, ..http() };
-    let rig = Rig::start(policy, &[&one, &two]).await;
+    let policy = BalancePolicy { algorithm: BalancingAlgorithm::RoundRobin, ..http() };
+    let rig = TestBalancer::start(policy, &[&one, &two]).await;
     let mut seen = BTreeMap::new();
     for _ in 0..10 {
         let (status, body) = rig.get("/who").await;
@@ -247,7 +247,7 @@ async fn requests_are_shared_and_say_who_asked() {
     let request = "GET /headers HTTP/1.1\r\nhost: shop.example\r\nx-forwarded-for: 203.0.113.9\r\n\
                    connection: x-secret, close\r\nconnection: X-Other\r\nx-secret: 1\r\nx-other: 2\r\n\
                    keep-alive: timeout=5\r\n\r\n";
-    let (_, headers) = rig.ask(request).await;
+    let (_, headers) = rig.send_raw_request(request).await;
     for expected in [
         "x-forwarded-for: 127.0.0.1\n",
         "x-real-ip: 127.0.0.1\n",
@@ -268,7 +268,7 @@ async fn requests_are_shared_and_say_who_asked() {
 async fn no_request_fails_while_endpoints_come_and_go() {
     let [one, two, three] =
         [TestEndpoint::start(1).await, TestEndpoint::start(2).await, TestEndpoint::start(3).await];
-    let mut rig = Rig::start(http(), &[&one, &two]).await;
+    let mut rig = TestBalancer::start(http(), &[&one, &two]).await;
     let port = rig.port;
     let done = CancellationToken::new();
     let clients: Vec<_> = (0..4).map(|_| tokio::spawn(endpoint::hammer(port, done.clone()))).collect();
@@ -294,9 +294,9 @@ async fn no_request_fails_while_endpoints_come_and_go() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_dies_fails_nobody_who_may_ask_again() {
+async fn retryable_requests_survive_an_endpoint_crash() {
     let [one, mut two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let rig = Rig::start(http(), &[&one, &two]).await;
+    let rig = TestBalancer::start(http(), &[&one, &two]).await;
     let done = CancellationToken::new();
     let clients: Vec<_> = (0..4).map(|_| tokio::spawn(endpoint::hammer(rig.port, done.clone()))).collect();
     while two.served() < 20 {
@@ -316,16 +316,16 @@ async fn an_endpoint_that_dies_fails_nobody_who_may_ask_again() {
 }
 
 #[tokio::test]
-async fn what_an_endpoint_may_have_seen_is_not_sent_twice() {
+async fn possibly_processed_request_is_not_retried() {
     let [breaking, good] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
     // No ejection, so that the counts do not depend on timing.
-    let ejection = Ejection { failures: 0, ..Ejection::default() };
-    let policy = BalancePolicy { algorithm: Algorithm::RoundRobin, ejection, ..http() };
-    let rig = Rig::start(policy, &[&breaking, &good]).await;
+    let ejection = EjectionPolicy { failures: 0, ..EjectionPolicy::default() };
+    let policy = BalancePolicy { algorithm: BalancingAlgorithm::RoundRobin, ejection, ..http() };
+    let rig = TestBalancer::start(policy, &[&breaking, &good]).await;
     let post = "POST /break-on-1 HTTP/1.1\r\nhost: web\r\ncontent-length: 2\r\nconnection: close\r\n\r\nhi";
     let mut statuses = BTreeMap::new();
     for _ in 0..4 {
-        *statuses.entry(rig.ask(post).await.0).or_insert(0) += 1;
+        *statuses.entry(rig.send_raw_request(post).await.0).or_insert(0) += 1;
     }
     assert_eq!(statuses, BTreeMap::from([(200, 2), (502, 2)]), "half of them met the one that breaks");
     assert_eq!((breaking.served(), good.served()), (2, 2));
@@ -336,15 +336,15 @@ async fn what_an_endpoint_may_have_seen_is_not_sent_twice() {
 }
 
 #[tokio::test]
-async fn bodies_pass_both_ways_and_hold_their_endpoint() {
+async fn bodies_are_streamed_both_ways_and_hold_the_endpoint_lease() {
     let one = TestEndpoint::start(1).await;
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let body = "x".repeat(300_000);
     let request = format!(
         "POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     );
-    let (status, echoed) = rig.ask(&request).await;
+    let (status, echoed) = rig.send_raw_request(&request).await;
     assert_eq!((status, echoed.len()), (200, body.len()));
     // A request that began before its endpoint was removed gets its whole response.
     let mut stream = rig.connect().await;
@@ -364,9 +364,9 @@ async fn bodies_pass_both_ways_and_hold_their_endpoint() {
 }
 
 #[tokio::test]
-async fn a_websocket_passes() {
+async fn websocket_is_proxied() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let mut stream = rig.connect().await;
     let request = b"GET /upgrade HTTP/1.1\r\nhost: web\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request).await.unwrap();
@@ -384,11 +384,11 @@ async fn a_websocket_passes() {
 }
 
 #[tokio::test]
-async fn without_endpoints_a_request_waits_for_one_and_no_longer() {
+async fn request_waits_for_an_endpoint_until_the_timeout() {
     let one = TestEndpoint::start(1).await;
     let mut policy = http();
     policy.timeouts.connect = Duration::from_millis(50);
-    let mut rig = Rig::start(policy, &[]).await;
+    let mut rig = TestBalancer::start(policy, &[]).await;
     let (status, body) = rig.get("/who").await;
     assert_eq!((status, body.as_str()), (503, "skein: web: no instance is ready\n"));
     rig.policy.timeouts.connect = Duration::from_secs(30);
@@ -403,11 +403,11 @@ async fn without_endpoints_a_request_waits_for_one_and_no_longer() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_is_given_up_in_time() {
+async fn slow_response_times_out() {
     let one = TestEndpoint::start(1).await;
     let mut policy = http();
     policy.timeouts.request = Duration::from_millis(50);
-    let rig = Rig::start(policy, &[&one]).await;
+    let rig = TestBalancer::start(policy, &[&one]).await;
     assert_eq!(rig.get("/hang").await.0, 504);
     rig.stop().await;
 }
@@ -415,15 +415,15 @@ async fn a_slow_answer_is_given_up_in_time() {
 #[tokio::test]
 async fn the_same_key_goes_to_the_same_endpoint() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let algorithm = Algorithm::ConsistentHash { by: HashBy::Cookie("user".to_owned()) };
-    let rig = Rig::start(BalancePolicy { algorithm, ..http() }, &[&one, &two]).await;
+    let algorithm = BalancingAlgorithm::ConsistentHash { by: HashBy::Cookie("user".to_owned()) };
+    let rig = TestBalancer::start(BalancePolicy { algorithm, ..http() }, &[&one, &two]).await;
     let mut seen = BTreeMap::new();
     for round in 0..40 {
         let user = round % 8;
         let request = format!(
             "GET /who HTTP/1.1\r\nhost: web\r\ncookie: a=b; user={user}\r\nconnection: close\r\n\r\n"
         );
-        let (_, who) = rig.ask(&request).await;
+        let (_, who) = rig.send_raw_request(&request).await;
         assert_eq!(*seen.entry(user).or_insert(who.clone()), who, "user {user}");
     }
     assert!(one.served() > 0 && two.served() > 0, "{seen:?}");
@@ -431,13 +431,13 @@ async fn the_same_key_goes_to_the_same_endpoint() {
 }
 
 #[tokio::test]
-async fn connections_pass_whole_and_go_around_what_refuses() {
+async fn tcp_connections_are_relayed_and_skip_refusing_endpoints() {
     let one = TestEndpoint::start(1).await;
     let mut gone = TestEndpoint::start(2).await;
     gone.kill().await;
     let policy =
         BalancePolicy { mode: BalanceMode::Tcp, slow_start: Duration::ZERO, ..BalancePolicy::default() };
-    let rig = Rig::start(policy, &[&one, &gone]).await;
+    let rig = TestBalancer::start(policy, &[&one, &gone]).await;
     for _ in 0..10 {
         assert_eq!(rig.get("/who").await, (200, "1".to_owned()));
     }
@@ -445,10 +445,10 @@ async fn connections_pass_whole_and_go_around_what_refuses() {
 }
 
 #[tokio::test]
-async fn every_byte_passes_however_slowly_it_is_taken() {
+async fn slow_tcp_reader_receives_every_byte() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let at = TestEndpoint::at(1, listener.local_addr().unwrap());
-    let rig = Rig::start(BalancePolicy::default(), &[&at]).await;
+    let rig = TestBalancer::start(BalancePolicy::default(), &[&at]).await;
     // Half-close: the endpoint reads until EOF before it responds.
     let endpoint = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -468,9 +468,9 @@ async fn every_byte_passes_however_slowly_it_is_taken() {
 }
 
 #[tokio::test]
-async fn a_port_passes_from_one_service_to_another() {
+async fn port_can_move_to_another_service() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let empty = |generation| EndpointsUpdate {
         term: 1,
         generation,
@@ -491,7 +491,7 @@ async fn a_port_passes_from_one_service_to_another() {
 #[tokio::test]
 async fn one_port_of_a_container_may_be_published_twice() {
     let one = TestEndpoint::start(1).await;
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let (first, second) = (rig.port, free_port().await);
     let mut update = rig.update(&[&one]);
     let again = BalancedPort { published: Some(second), ..update.services[0].ports[0].clone() };

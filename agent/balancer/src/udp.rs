@@ -16,8 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_agent_core::balance::{Ending, Load, key};
-use skein_common::{InstanceId, service::Algorithm};
+use skein_agent_core::balance::{AttemptResult, EndpointLoad, key};
+use skein_common::{InstanceId, service::BalancingAlgorithm};
 use socket2::SockRef;
 use tokio::{
     io::Interest,
@@ -28,7 +28,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    access_log::Record,
+    access_log::AccessLogRecord,
     file_descriptors::{DescriptorPermit, FileDescriptors},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
     udp_socket::{self, DatagramAddresses},
@@ -67,8 +67,13 @@ pub(crate) async fn serve(
             return;
         }
     };
-    let mut sessions =
-        Sessions { port, descriptors, socket: Rc::clone(&socket), open: HashMap::new(), leaving: Vec::new() };
+    let mut sessions = UdpSessionTable {
+        port,
+        descriptors,
+        socket: Rc::clone(&socket),
+        open: HashMap::new(),
+        leaving: Vec::new(),
+    };
     let mut sweep = time::interval(SWEEP_EVERY);
     sweep.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     loop {
@@ -84,32 +89,32 @@ pub(crate) async fn serve(
 }
 
 /// All sessions of a port on one thread.
-struct Sessions {
+struct UdpSessionTable {
     port: Arc<ServicePort>,
     descriptors: Arc<FileDescriptors>,
     socket: Rc<UdpSocket>,
-    open: HashMap<DatagramAddresses, Session>,
+    open: HashMap<DatagramAddresses, UdpSession>,
     /// Sessions with removed endpoints; their sources have new sessions by now.
-    leaving: Vec<Session>,
+    leaving: Vec<UdpSession>,
 }
 
 /// One source and its endpoint.
-struct Session {
+struct UdpSession {
     endpoint: Rc<UdpSocket>,
     instance: InstanceId,
-    load: Arc<Load>,
-    talk: Rc<Talk>,
+    load: Arc<EndpointLoad>,
+    talk: Rc<UdpSessionState>,
     idle: Duration,
     /// When the endpoint was found to be removed.
     left: Option<Instant>,
     answers: AbortHandle,
-    record: Option<Box<Record>>,
+    record: Option<Box<AccessLogRecord>>,
     _taken: DescriptorPermit,
 }
 
 /// The state of a session that both directions update.
 #[derive(Debug)]
-struct Talk {
+struct UdpSessionState {
     moved: Cell<Instant>,
     is_answered: Cell<bool>,
     /// The source's last datagram has not received a reply yet.
@@ -120,7 +125,7 @@ struct Talk {
     sent: Cell<u64>,
 }
 
-impl Talk {
+impl UdpSessionState {
     const fn begin(now: Instant) -> Self {
         Self {
             moved: Cell::new(now),
@@ -139,7 +144,7 @@ impl Talk {
     }
 }
 
-impl Sessions {
+impl UdpSessionTable {
     fn is_empty(&self) -> bool {
         self.open.is_empty() && self.leaving.is_empty()
     }
@@ -200,7 +205,7 @@ impl Sessions {
         ends: DatagramAddresses,
         failed: Option<InstanceId>,
         now: Instant,
-    ) -> Result<Session, &'static str> {
+    ) -> Result<UdpSession, &'static str> {
         let source = ends.source;
         if self.open.len() + self.leaving.len() >= MAX_SESSIONS {
             return Err("too many sources");
@@ -208,13 +213,16 @@ impl Sessions {
         let Some(_taken) = self.descriptors.take(1, 0) else { return Err("too many open files") };
         let (state, mut record) = (self.port.state(), self.port.record("udp", source));
         let key = match &state.policy.algorithm {
-            Algorithm::ConsistentHash { .. } => Some(key(source.ip().to_canonical().to_string().as_bytes())),
-            Algorithm::RoundRobin | Algorithm::Random | Algorithm::LeastRequests | Algorithm::Adaptive => {
-                None
+            BalancingAlgorithm::ConsistentHash { .. } => {
+                Some(key(source.ip().to_canonical().to_string().as_bytes()))
             }
+            BalancingAlgorithm::RoundRobin
+            | BalancingAlgorithm::Random
+            | BalancingAlgorithm::LeastRequests
+            | BalancingAlgorithm::Adaptive => None,
         };
         let affinity = state.policy.affinity;
-        let previous = affinity.and_then(|time| self.port.clients.had(source.ip(), time, now));
+        let previous = affinity.and_then(|time| self.port.clients.previous_endpoint(source.ip(), time, now));
         let hint = EndpointHint { key, previous };
         let held = self.port.try_lease(hint, failed.as_slice()).or_else(|error| match failed {
             // There is no other endpoint.
@@ -229,7 +237,7 @@ impl Sessions {
             "no instance is available"
         })?;
         if let Some(time) = affinity {
-            self.port.clients.has(source.ip(), held.mark(), time, now);
+            self.port.clients.remember_endpoint(source.ip(), held.mark(), time, now);
         }
         if let Some(record) = &mut record {
             record.upstream = Some((held.endpoint().instance, held.endpoint().address));
@@ -237,16 +245,16 @@ impl Sessions {
         }
         let endpoint = connect(held.endpoint().address).map_err(|_| "no socket")?;
         let endpoint = Rc::new(endpoint);
-        let talk = Rc::new(Talk::begin(now));
+        let talk = Rc::new(UdpSessionState::begin(now));
         let (instance, load) = (held.endpoint().instance, Arc::clone(held.load()));
         let idle = held.policy().timeouts.idle.min(IDLE_MAX);
         let back = ResponsePath { socket: Rc::clone(&self.socket), ends, talk: Rc::clone(&talk) };
-        let answers = task::spawn_local(back.answers(Rc::clone(&endpoint), held)).abort_handle();
-        Ok(Session { endpoint, instance, load, talk, idle, left: None, answers, record, _taken })
+        let answers = task::spawn_local(back.relay_replies(Rc::clone(&endpoint), held)).abort_handle();
+        Ok(UdpSession { endpoint, instance, load, talk, idle, left: None, answers, record, _taken })
     }
 
     fn sweep(&mut self, now: Instant) {
-        let stays = |session: &mut Session| {
+        let stays = |session: &mut UdpSession| {
             if session.left.is_none() && session.load.is_closed() {
                 session.left = Some(now);
             }
@@ -257,7 +265,7 @@ impl Sessions {
     }
 }
 
-impl Drop for Session {
+impl Drop for UdpSession {
     fn drop(&mut self) {
         // This also drops the lease.
         self.answers.abort();
@@ -274,12 +282,12 @@ impl Drop for Session {
 struct ResponsePath {
     socket: Rc<UdpSocket>,
     ends: DatagramAddresses,
-    talk: Rc<Talk>,
+    talk: Rc<UdpSessionState>,
 }
 
 impl ResponsePath {
     /// Forwards replies until the endpoint refuses datagrams or the task is aborted.
-    async fn answers(self, endpoint: Rc<UdpSocket>, mut held: LeasedEndpoint) {
+    async fn relay_replies(self, endpoint: Rc<UdpSocket>, mut held: LeasedEndpoint) {
         loop {
             // After a refusal the socket is ready for errors, not for reading.
             let received = match endpoint.ready(Interest::READABLE | Interest::ERROR).await {
@@ -289,12 +297,12 @@ impl ResponsePath {
             };
             match received {
                 Ok(length) => {
-                    held.note(Ending::Connected);
+                    held.record_result(AttemptResult::Connected);
                     held.load().sent(length);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => {
-                    held.note(Ending::Unreachable);
+                    held.record_result(AttemptResult::Unreachable);
                     return self.talk.is_refused.set(true);
                 }
             }
@@ -307,7 +315,7 @@ impl ResponsePath {
         self.talk.is_answered.set(true);
         self.talk.is_waiting.set(false);
         self.talk.sent.set(self.talk.sent.get() + length as u64);
-        let _ = udp_socket::answer(&self.socket, buffer.get(..length).unwrap_or_default(), self.ends);
+        let _ = udp_socket::send_reply(&self.socket, buffer.get(..length).unwrap_or_default(), self.ends);
         Ok(length)
     }
 }
@@ -334,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_ends_when_nothing_more_is_to_come() {
+    fn session_expires_when_no_more_traffic_is_expected() {
         let (idle, start) = (Duration::from_secs(30), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
         // answered, waiting, refused, when its endpoint left; now; over
@@ -348,7 +356,7 @@ mod tests {
             (true, true, false, Some(500), 1_499, false),
             (true, true, false, Some(500), 1_500, true),
         ] {
-            let talk = Talk::begin(start);
+            let talk = UdpSessionState::begin(start);
             talk.is_answered.set(answered);
             talk.is_waiting.set(waiting);
             talk.is_refused.set(refused);

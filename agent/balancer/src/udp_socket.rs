@@ -65,7 +65,7 @@ pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usiz
 ///
 /// # Errors
 /// `WouldBlock` if the kernel's buffer is full, or the kernel's error.
-pub(crate) fn answer(socket: &UdpSocket, datagram: &[u8], to: DatagramAddresses) -> io::Result<()> {
+pub(crate) fn send_reply(socket: &UdpSocket, datagram: &[u8], to: DatagramAddresses) -> io::Result<()> {
     let (four, six);
     let from = match to.local {
         IpAddr::V4(local) => {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_comes_from_where_it_was_asked_for() {
+    async fn reply_is_sent_from_the_original_destination_address() {
         for any in
             [SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))]
         {
@@ -128,7 +128,7 @@ mod tests {
                 let mut buffer = [0; 16];
                 let (length, ends) = receive(&socket, &mut buffer).unwrap();
                 assert_eq!((length, ends.local), (5, *address));
-                answer(&socket, &buffer[..length], ends).unwrap();
+                send_reply(&socket, &buffer[..length], ends).unwrap();
                 assert_eq!(client.recv(&mut buffer).await.unwrap(), 5);
             }
         }

@@ -10,12 +10,12 @@ use skein_common::{InstanceId, assignment::Assignment, instance::PortBinding};
 
 use crate::{
     container::RuntimeError,
-    engine_view::{ContainerList, Sequence},
+    engine_view::{ContainerList, ObservationSequence},
 };
 
 /// One step. A pull belongs to an image, every other action to one instance; each has at most one in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum EngineAction {
     Pull {
         image: String,
     },
@@ -45,23 +45,23 @@ pub enum Action {
 
 /// The result of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finished {
-    pub action: Action,
+pub struct FinishedAction {
+    pub action: EngineAction,
     /// Taken after the engine responded and before `look` started.
-    pub at: Sequence,
-    pub outcome: Result<Success, RuntimeError>,
+    pub at: ObservationSequence,
+    pub outcome: Result<ActionOutput, RuntimeError>,
     /// The engine's view of the instance right after the action, if the engine responded.
     pub look: Option<ContainerList>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Success {
+pub enum ActionOutput {
     /// The engine's id of the new container.
     Created(String),
     Done,
 }
 
-impl Action {
+impl EngineAction {
     /// The instance that the action belongs to; `None` for a pull.
     #[must_use]
     pub fn instance(&self) -> Option<InstanceId> {

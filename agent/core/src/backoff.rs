@@ -44,18 +44,18 @@ pub fn longest_restart(policy: &RestartPolicy) -> Duration {
 
 /// An attempt that runs this long resets the count of consecutive failures.
 #[must_use]
-pub fn forgiven_after(policy: &RestartPolicy) -> Duration {
+pub fn backoff_reset_after(policy: &RestartPolicy) -> Duration {
     policy.reset_after.unwrap_or(RESTART_FORGIVEN_AFTER)
 }
 
 /// The number of consecutive failures, and the time of the next retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Retry {
+pub struct BackoffState {
     pub failures: u32,
     pub not_before: Timestamp,
 }
 
-impl Retry {
+impl BackoffState {
     pub fn fail(&mut self, waits: Backoff, now: Timestamp) {
         self.failures = self.failures.saturating_add(1);
         self.not_before = now + waits.after(self.failures);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_wait_longer_and_longer() {
+    fn restart_delay_grows_exponentially() {
         let policy = RestartPolicy::default();
         for (streak, seconds) in
             [(0, 0), (1, 1), (2, 2), (3, 4), (9, 256), (10, 300), (40, 300), (u32::MAX, 300)]
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn users_choose_where_waits_begin_and_end() {
+    fn policy_sets_the_initial_and_maximum_delay() {
         let seconds = |count: Option<u64>| count.map(Duration::from_secs);
         for (delay, max_delay, waits) in [
             (None, Some(3), [0, 1, 2, 3, 3]),

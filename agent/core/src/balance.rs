@@ -21,9 +21,9 @@ mod retry_budget;
 pub use self::{
     algorithms::{EndpointRequest, NoEndpoint},
     connection_reuse::IdleLimit,
-    counters::{Ending, Outcome},
-    endpoint_load::Load,
-    endpoint_set::{Endpoint, EndpointSet, Lease, Member},
+    counters::{AttemptResult, EndpointVerdict},
+    endpoint_load::EndpointLoad,
+    endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember, ResolvedEndpoint},
     hash::key,
     retry_budget::RetryBudget,
 };

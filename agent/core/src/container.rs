@@ -16,7 +16,7 @@ pub enum ContainerStatus {
     /// Created, never started.
     Created,
     Running {
-        health: Health,
+        health: ContainerHealth,
         started_at: Timestamp,
     },
     Exited {
@@ -30,7 +30,7 @@ pub enum ContainerStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Health {
+pub enum ContainerHealth {
     /// It has no health check, so it is ready when it runs.
     Unchecked,
     Starting,

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     InstanceId,
-    instance::{News, Phase},
+    instance::{InstancePhase, ReportedStatus},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EndedInstances {
-    known: BTreeMap<InstanceId, Life>,
+    known: BTreeMap<InstanceId, AttemptStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Life {
+struct AttemptStatus {
     attempt: u32,
     serves: bool,
 }
@@ -25,8 +25,8 @@ struct Life {
 impl EndedInstances {
     /// Returns the successor for the node's current instances.
     #[must_use]
-    pub fn succeed<'a>(&self, news: impl IntoIterator<Item = (&'a InstanceId, &'a News)>) -> Self {
-        let life = |(instance, news): (&'a InstanceId, &News)| {
+    pub fn succeed<'a>(&self, news: impl IntoIterator<Item = (&'a InstanceId, &'a ReportedStatus)>) -> Self {
+        let life = |(instance, news): (&'a InstanceId, &ReportedStatus)| {
             let before = self.known.get(instance);
             (*instance, life(news, before))
         };
@@ -39,39 +39,39 @@ impl EndedInstances {
     }
 }
 
-fn life(news: &News, before: Option<&Life>) -> Life {
-    let News::Observed(observed) = news else {
-        return Life { attempt: before.map_or(0, |life| life.attempt), serves: false };
+fn life(news: &ReportedStatus, before: Option<&AttemptStatus>) -> AttemptStatus {
+    let ReportedStatus::Observed(observed) = news else {
+        return AttemptStatus { attempt: before.map_or(0, |life| life.attempt), serves: false };
     };
     let attempt = observed.progress.attempt;
     let serves = match observed.progress.phase {
-        Phase::Ready | Phase::Draining => observed.readiness.is_serving(),
-        Phase::Running => before.is_none_or(|life| life.serves && life.attempt == attempt),
-        Phase::Pending
-        | Phase::Assigned
-        | Phase::Pulling
-        | Phase::Creating
-        | Phase::Starting
-        | Phase::Stopping
-        | Phase::Stopped
-        | Phase::Failed
-        | Phase::Rejected => false,
+        InstancePhase::Ready | InstancePhase::Draining => observed.readiness.is_serving(),
+        InstancePhase::Running => before.is_none_or(|life| life.serves && life.attempt == attempt),
+        InstancePhase::Pending
+        | InstancePhase::Assigned
+        | InstancePhase::Pulling
+        | InstancePhase::Creating
+        | InstancePhase::Starting
+        | InstancePhase::Stopping
+        | InstancePhase::Stopped
+        | InstancePhase::Failed
+        | InstancePhase::Rejected => false,
     };
-    Life { attempt, serves }
+    AttemptStatus { attempt, serves }
 }
 
 #[cfg(test)]
 mod tests {
     use skein_common::{
         Timestamp,
-        instance::{Observed, Progress, Readiness},
+        instance::{AttemptProgress, ObservedState, ReadinessCounter},
     };
 
     use super::*;
 
     #[test]
-    fn who_began_anew_is_let_in_when_it_is_ready() {
-        use Phase::{Assigned, Failed, Ready, Running, Starting, Stopping};
+    fn restarted_instance_is_readmitted_once_ready() {
+        use InstancePhase::{Assigned, Failed, Ready, Running, Starting, Stopping};
         for (story, expected) in [
             // A new agent found it running.
             (&[(1, Running, 0)][..], "+"),
@@ -85,14 +85,14 @@ mod tests {
             let (instance, mut ended) = (InstanceId::from_random(1), EndedInstances::default());
             let mut seen = String::new();
             for (attempt, phase, readiness) in story {
-                let progress = Progress { attempt: *attempt, phase: *phase };
-                let mut observed = Observed::of(progress, Timestamp::default());
-                observed.readiness = Readiness(*readiness);
-                ended = ended.succeed([(&instance, &News::Observed(observed))]);
+                let progress = AttemptProgress { attempt: *attempt, phase: *phase };
+                let mut observed = ObservedState::of(progress, Timestamp::default());
+                observed.readiness = ReadinessCounter(*readiness);
+                ended = ended.succeed([(&instance, &ReportedStatus::Observed(observed))]);
                 seen.push(if ended.contains(instance) { '-' } else { '+' });
             }
             assert_eq!(seen, expected, "{story:?}");
-            assert!(ended.succeed([(&instance, &News::Gone)]).contains(instance));
+            assert!(ended.succeed([(&instance, &ReportedStatus::Gone)]).contains(instance));
             assert!(!ended.succeed([]).contains(instance), "what is not here is for others to say");
         }
     }

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_held() {
+    fn updates_are_applied_in_generation_order() {
         let mut table = EndpointTable::default();
         let gap = |held, from| UpdateOutcome::Gap { held, from };
         for (when, verdict, then) in [

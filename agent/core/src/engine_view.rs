@@ -1,7 +1,7 @@
 //! The latest observed state of the engine, which stays correct when observations arrive out of order.
 //!
 //! Invariant: an inspection or a completed action updates an instance only if it is more recent than what is already
-//! known. Observations are ordered by the [`Sequence`] number taken when they happened, not by arrival.
+//! known. Observations are ordered by the [`ObservationSequence`] number taken when they happened, not by arrival.
 //!
 //! See `lifecycle` for the decisions based on this state.
 
@@ -14,13 +14,13 @@ use crate::container::SeenContainer;
 /// A position in the order of events on this node. It is taken from a single counter when an inspection starts and when
 /// an action finishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Sequence(pub u64);
+pub struct ObservationSequence(pub u64);
 
 /// The containers that the engine listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerList {
     /// Taken before the engine was queried.
-    pub at: Sequence,
+    pub at: ObservationSequence,
     /// `None` = all of this node's containers.
     pub only: Option<InstanceId>,
     pub containers: Vec<SeenContainer>,
@@ -30,7 +30,7 @@ pub struct ContainerList {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerCheck {
     /// Taken before the engine was queried.
-    pub at: Sequence,
+    pub at: ObservationSequence,
     pub instance: InstanceId,
     /// The engine's id.
     pub container: String,
@@ -46,7 +46,7 @@ pub(crate) struct EngineView {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct SeenInstance {
-    at: Sequence,
+    at: ObservationSequence,
     /// By attempt, lowest first.
     containers: Vec<SeenContainer>,
 }
@@ -69,7 +69,7 @@ impl EngineView {
         self.instances.iter().map(|(id, seen)| (*id, seen.containers.as_slice()))
     }
 
-    pub(crate) fn absorb(&mut self, look: ContainerList) {
+    pub(crate) fn apply_list(&mut self, look: ContainerList) {
         let mut shown: BTreeMap<InstanceId, Vec<SeenContainer>> = BTreeMap::new();
         match look.only {
             Some(instance) => {
@@ -94,7 +94,7 @@ impl EngineView {
         }
     }
 
-    pub(crate) fn glance(&mut self, glance: ContainerCheck) {
+    pub(crate) fn apply_check(&mut self, glance: ContainerCheck) {
         let seen = self.instances.entry(glance.instance).or_default();
         if glance.at > seen.at {
             seen.at = glance.at;
@@ -104,7 +104,7 @@ impl EngineView {
         }
     }
 
-    pub(crate) fn add(&mut self, at: Sequence, container: SeenContainer) {
+    pub(crate) fn add(&mut self, at: ObservationSequence, container: SeenContainer) {
         let seen = self.instances.entry(container.instance).or_default();
         seen.at = seen.at.max(at);
         if seen.containers.iter().all(|known| known.id != container.id) {
@@ -113,7 +113,7 @@ impl EngineView {
         }
     }
 
-    pub(crate) fn remove(&mut self, at: Sequence, instance: InstanceId, id: &str) {
+    pub(crate) fn remove(&mut self, at: ObservationSequence, instance: InstanceId, id: &str) {
         if let Some(seen) = self.instances.get_mut(&instance) {
             seen.at = seen.at.max(at);
             seen.containers.retain(|container| container.id != id);
@@ -121,7 +121,7 @@ impl EngineView {
     }
 
     /// Records that an action changed the instance, so inspections that started earlier are stale.
-    pub(crate) fn touch(&mut self, at: Sequence, instance: InstanceId) {
+    pub(crate) fn touch(&mut self, at: ObservationSequence, instance: InstanceId) {
         let seen = self.instances.entry(instance).or_default();
         seen.at = seen.at.max(at);
     }

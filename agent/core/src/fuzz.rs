@@ -25,7 +25,7 @@ pub(crate) fn run(corpus: &[&[u8]], cases: usize, mut check: impl FnMut(&[u8])) 
     for _ in 0..cases {
         let mut input = corpus[random.index(corpus.len())].to_vec();
         for _ in 0..=random.index(4) {
-            damage(&mut input, corpus, &mut random);
+            mutate_input(&mut input, corpus, &mut random);
         }
         check(&input);
         let noise: Vec<u8> = (0..random.index(80)).map(|_| random_byte(&mut random)).collect();
@@ -33,7 +33,7 @@ pub(crate) fn run(corpus: &[&[u8]], cases: usize, mut check: impl FnMut(&[u8])) 
     }
 }
 
-fn damage(input: &mut Vec<u8>, corpus: &[&[u8]], random: &mut SplitMix64) {
+fn mutate_input(input: &mut Vec<u8>, corpus: &[&[u8]], random: &mut SplitMix64) {
     let at = random.index(input.len() + 1);
     match random.index(6) {
         0 => input.truncate(at),

@@ -13,7 +13,7 @@ use std::{
 
 use skein_common::Timestamp;
 
-use crate::backoff::{self, Retry};
+use crate::backoff::{self, BackoffState};
 
 /// If the image is already on the node, an unresponsive registry delays an instance for at most this long.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -22,21 +22,21 @@ const GIVE_UP_AFTER: u32 = 7;
 
 /// The state of the images in use. An image that is not listed has not been tried.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Images(BTreeMap<String, Image>);
+pub(crate) struct ImagePulls(BTreeMap<String, ImagePullState>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Image {
+struct ImagePullState {
     /// Whether the image was on the node when it was last tried.
     present: bool,
     /// The pull in flight.
-    pull: Option<Pull>,
-    retry: Retry,
+    pull: Option<PullInFlight>,
+    retry: BackoffState,
     /// Why the last pull failed; empty while none has.
     reason: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pull {
+struct PullInFlight {
     since: Timestamp,
     /// The pull only checks for a newer version. The local image is sufficient, unless it turns out to be missing.
     is_anew: bool,
@@ -44,7 +44,7 @@ struct Pull {
 
 /// What has to happen before a container of this image can be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum ImageRequirement {
     /// Nothing: the image was on the node when it was last used.
     Nothing,
     /// Unknown: try to create the container.
@@ -55,28 +55,30 @@ pub(crate) enum Need {
     Wait { until: Option<Timestamp>, reason: String },
 }
 
-impl Images {
+impl ImagePulls {
     /// `anew`: check the registry for a newer version first.
-    pub(crate) fn need(&self, image: &str, anew: bool, now: Timestamp) -> Need {
+    pub(crate) fn need(&self, image: &str, anew: bool, now: Timestamp) -> ImageRequirement {
         if anew {
             let reason = String::new();
             return match self.0.get(image).and_then(|known| known.pull) {
-                None => Need::Pull { reason },
-                Some(Pull { is_anew: false, .. }) => Need::Wait { until: None, reason },
-                Some(Pull { since, .. }) if since + PATIENCE <= now => Need::Try,
-                Some(Pull { since, .. }) => Need::Wait { until: Some(since + PATIENCE), reason },
+                None => ImageRequirement::Pull { reason },
+                Some(PullInFlight { is_anew: false, .. }) => ImageRequirement::Wait { until: None, reason },
+                Some(PullInFlight { since, .. }) if since + PATIENCE <= now => ImageRequirement::Try,
+                Some(PullInFlight { since, .. }) => {
+                    ImageRequirement::Wait { until: Some(since + PATIENCE), reason }
+                }
             };
         }
-        let Some(known) = self.0.get(image) else { return Need::Try };
+        let Some(known) = self.0.get(image) else { return ImageRequirement::Try };
         let reason = known.reason.clone();
         if known.present {
-            Need::Nothing
+            ImageRequirement::Nothing
         } else if known.pull.is_some() {
-            Need::Wait { until: None, reason }
+            ImageRequirement::Wait { until: None, reason }
         } else if now < known.retry.not_before {
-            Need::Wait { until: Some(known.retry.not_before), reason }
+            ImageRequirement::Wait { until: Some(known.retry.not_before), reason }
         } else {
-            Need::Pull { reason }
+            ImageRequirement::Pull { reason }
         }
     }
 
@@ -85,20 +87,20 @@ impl Images {
         self.0.get(image).is_some_and(|known| !known.present)
     }
 
-    fn entry(&mut self, image: &str) -> &mut Image {
+    fn entry(&mut self, image: &str) -> &mut ImagePullState {
         self.0.entry(image.to_owned()).or_default()
     }
 
     /// Records the start of a pull. It checks for a newer version, unless the image is known to be missing.
     pub(crate) fn pulling(&mut self, image: &str, now: Timestamp) {
         let is_anew = !self.is_missing(image);
-        self.entry(image).pull = Some(Pull { since: now, is_anew });
+        self.entry(image).pull = Some(PullInFlight { since: now, is_anew });
     }
 
     /// Records that `create` created a container from the image.
     pub(crate) fn present(&mut self, image: &str) {
         let known = self.entry(image);
-        (known.present, known.retry) = (true, Retry::default());
+        (known.present, known.retry) = (true, BackoffState::default());
         known.reason.clear();
     }
 
@@ -108,7 +110,7 @@ impl Images {
         let known = self.entry(image);
         let pulled_in_vain = known.present && known.retry.failures > 0;
         known.present = false;
-        known.pull = known.pull.map(|pull| Pull { is_anew: false, ..pull });
+        known.pull = known.pull.map(|pull| PullInFlight { is_anew: false, ..pull });
         if pulled_in_vain {
             known.retry.fail(backoff::PULL, now);
             known.reason = reason.to_owned();

@@ -40,7 +40,7 @@ struct PulledImage {
 
 impl PulledImages {
     /// Records that a pull brought this image, which was not on the node before.
-    pub fn note(&mut self, id: &str, name: &str, now: Timestamp) {
+    pub fn record_pull(&mut self, id: &str, name: &str, now: Timestamp) {
         let new = || PulledImage { names: BTreeSet::new(), needed_at: now };
         let image = self.0.entry(id.to_owned()).or_insert_with(new);
         image.names.insert(name.to_owned());
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_pulled_and_is_not_needed_goes_the_oldest_first() {
+    fn only_unused_pulled_images_are_removed_oldest_first() {
         let mut pulled = PulledImages::default();
         for (minute, id, name) in [
             (0, "1", "web:1"),
@@ -115,7 +115,7 @@ mod tests {
             (7, "4", "web:latest"),
             (8, "5", "api:1"),
         ] {
-            pulled.note(id, name, minutes(minute));
+            pulled.record_pull(id, name, minutes(minute));
         }
         let on_node = [
             stored("5", &["api:1", "own:1"], false),
@@ -148,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_removed_is_forgotten() {
+    fn externally_removed_image_is_no_longer_tracked() {
         let mut pulled = PulledImages::default();
-        pulled.note("1", "web:1", minutes(0));
+        pulled.record_pull("1", "web:1", minutes(0));
         pulled.review(&[], &BTreeSet::new(), minutes(1));
         // The same image again, loaded manually.
         assert_eq!(pulled.unneeded(&[stored("1", &["web:1"], false)], minutes(900)), [""; 0]);

@@ -28,7 +28,7 @@ pub enum Interruption {
 
 /// What the engine knows about a container's exit. Times are by the engine's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct End {
+pub struct ExitEvidence {
     pub finished_at: Timestamp,
     /// `None` = not known.
     pub engine_started_at: Option<Timestamp>,
@@ -41,7 +41,7 @@ pub struct End {
 impl Interruption {
     /// Returns what stopped the container; `None` = it exited on its own.
     #[must_use]
-    pub fn of(end: End) -> Option<Self> {
+    pub fn of(end: ExitEvidence) -> Option<Self> {
         if end.engine_started_at.is_some_and(|started| end.finished_at <= started) {
             return Some(Self::Shutdown);
         }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_ends_by_itself_is_not_interrupted() {
+    fn normal_exit_is_not_an_interruption() {
         let at = Timestamp::from_unix_ms;
         for (finished, engine_started, signalled, expected) in [
             (50_000, None, None, None),
@@ -80,7 +80,7 @@ mod tests {
             // It kept running after a signal, for example one that makes it reload its settings.
             (50_000, Some(40_000), Some(36_999), None),
         ] {
-            let end = End {
+            let end = ExitEvidence {
                 finished_at: at(finished),
                 engine_started_at: engine_started.map(at),
                 signalled_at: signalled.map(at),

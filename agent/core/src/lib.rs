@@ -28,13 +28,13 @@ pub mod reconcile;
 pub mod record;
 pub mod routes;
 
-pub use action::{Action, Finished, Success};
+pub use action::{ActionOutput, EngineAction, FinishedAction};
 pub use assignments::{Assignments, UpdateOutcome};
-pub use container::{ContainerStatus, Health, RuntimeError, SeenContainer};
+pub use container::{ContainerHealth, ContainerStatus, RuntimeError, SeenContainer};
 pub use ended_instances::EndedInstances;
 pub use endpoints::EndpointTable;
-pub use engine_view::{ContainerCheck, ContainerList, Sequence};
+pub use engine_view::{ContainerCheck, ContainerList, ObservationSequence};
 pub use held_instances::HeldInstances;
 pub use interruption::Interruption;
 pub use probe::{ProbeOutcome, ProbeResult, ProbeRun};
-pub use reconcile::{Checkpoint, NodeState, Plan};
+pub use reconcile::{AgentCheckpoint, NodeState, ReconcilePlan};

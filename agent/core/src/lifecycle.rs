@@ -12,18 +12,18 @@ use std::sync::Arc;
 use skein_common::{
     Timestamp,
     assignment::Assignment,
-    instance::{Desired, Phase, PortBinding},
+    instance::{DesiredState, InstancePhase, PortBinding},
     service::{Probes, PullPolicy, RestartCondition},
 };
 
 use crate::{
-    action::Action,
-    container::{ContainerStatus, Health, SeenContainer},
-    image::Need,
+    action::EngineAction,
+    container::{ContainerHealth, ContainerStatus, SeenContainer},
+    image::ImageRequirement,
     interruption::Interruption,
     probe::{self, ProbeRun},
-    progress::Cause,
-    record::{Ending, Record},
+    progress::TransitionCause,
+    record::{AttemptTermination, InstanceRecord},
 };
 
 /// Maximum number of containers of an instance that restarts without a delay. Beyond it, old ones are removed before
@@ -32,7 +32,7 @@ const MAX_KEPT: usize = 3;
 
 /// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Goal<'a> {
+pub(crate) enum InstanceGoal<'a> {
     Run(&'a Arc<Assignment>),
     Stop,
     /// Stop it and remove its containers. The masters delete it once it is gone.
@@ -45,8 +45,8 @@ pub(crate) enum Goal<'a> {
 
 /// The inputs to a decision other than the record.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Situation<'a> {
-    pub(crate) goal: Goal<'a>,
+pub(crate) struct LifecycleInput<'a> {
+    pub(crate) goal: InstanceGoal<'a>,
     /// `None` if the instance has no assignment yet, so that its probes are unknown.
     pub(crate) probes: Option<&'a Probes>,
     /// The containers of this instance, lowest attempt first.
@@ -58,8 +58,8 @@ pub(crate) struct Situation<'a> {
 
 /// What to do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Next {
-    Act(Action),
+pub(crate) enum LifecycleStep {
+    Act(EngineAction),
     /// The image must be pulled. The first instance that needs it starts the pull.
     Pull,
     /// Do nothing before this time, or before something happens.
@@ -68,12 +68,12 @@ pub(crate) enum Next {
     Forget,
 }
 
-impl<'a> Goal<'a> {
+impl<'a> InstanceGoal<'a> {
     pub(crate) fn of(assignment: Option<&'a Arc<Assignment>>, is_authoritative: bool) -> Self {
         match assignment.map(|assignment| (assignment, assignment.desired)) {
-            Some((assignment, Desired::Run)) => Self::Run(assignment),
-            Some((_, Desired::Stop)) => Self::Stop,
-            Some((_, Desired::Remove)) => Self::Remove,
+            Some((assignment, DesiredState::Run)) => Self::Run(assignment),
+            Some((_, DesiredState::Stop)) => Self::Stop,
+            Some((_, DesiredState::Remove)) => Self::Remove,
             None if is_authoritative => Self::Forget,
             None => Self::Leave,
         }
@@ -82,25 +82,25 @@ impl<'a> Goal<'a> {
 
 /// Updates the record with what the engine shows. Whether an attempt has ended is decided only by [`next`], when no
 /// step is in flight.
-pub(crate) fn observe(record: &mut Record, situation: &Situation<'_>) {
+pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) {
     let now = situation.now;
     if let Some(highest) = situation.containers.last() {
         record.adopt(highest.attempt, now);
     }
     let Some(container) = current(record, situation) else {
-        record.show_container("", now);
+        record.set_container("", now);
         return;
     };
-    record.show_container(&container.id, now);
-    record.show_image(&container.image);
+    record.set_container(&container.id, now);
+    record.set_image(&container.image);
     if let ContainerStatus::Running { health, started_at } = &container.status {
         record.process_began(*started_at);
-        if let Goal::Run(assignment) = situation.goal {
-            record.show_exposed(exposed(container, assignment), now);
+        if let InstanceGoal::Run(assignment) = situation.goal {
+            record.set_exposed(exposed(container, assignment), now);
         }
         let has_started = record.has_started();
         record.probing.watch(&container.id, *started_at, has_started, now);
-        let complaint = judge(record, situation.probes, health, now);
+        let complaint = apply_health(record, situation.probes, health, now);
         if !record.phase().is_terminal() && record.ending.is_none() {
             record.set_obstacle(&complaint, now);
         }
@@ -117,22 +117,27 @@ fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBindin
 }
 
 /// Records the progress of a running container. Returns the problem that its probes report, if any.
-fn judge(record: &mut Record, probes: Option<&Probes>, health: &Health, now: Timestamp) -> String {
-    let is_well = matches!(health, Health::Unchecked | Health::Healthy);
+fn apply_health(
+    record: &mut InstanceRecord,
+    probes: Option<&Probes>,
+    health: &ContainerHealth,
+    now: Timestamp,
+) -> String {
+    let is_well = matches!(health, ContainerHealth::Unchecked | ContainerHealth::Healthy);
     let (serves, complaint) = match probes {
         Some(probes) if record.probing.has_started(probes) => {
             if probes.startup.is_some() {
                 record.mark_started();
             }
-            (record.probing.serves(probes), record.probing.complaint(probes))
+            (record.probing.serves(probes), record.probing.not_ready_reason(probes))
         }
-        Some(probes) => (None, record.probing.complaint(probes)),
+        Some(probes) => (None, record.probing.not_ready_reason(probes)),
         None => (None, String::new()),
     };
     if is_well && (serves == Some(true) || record.was_ready()) {
-        record.advance(Cause::Serve, now);
+        record.advance(TransitionCause::Serve, now);
     } else {
-        record.advance(Cause::Run, now);
+        record.advance(TransitionCause::Run, now);
     }
     // An instance that was Ready before the agent restarted stays Ready until a probe reports otherwise.
     if let Some(serves) = serves {
@@ -143,45 +148,45 @@ fn judge(record: &mut Record, probes: Option<&Probes>, health: &Health, now: Tim
 
 /// Returns the next step. `need` gets the assignment's image and whether to look for a newer version of it.
 pub(crate) fn next(
-    record: &mut Record,
-    situation: &Situation<'_>,
-    need: impl FnOnce(&str, bool) -> Need,
-) -> Next {
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    need: impl FnOnce(&str, bool) -> ImageRequirement,
+) -> LifecycleStep {
     match situation.goal {
-        Goal::Leave => Next::Wait(None),
-        Goal::Run(assignment) => run(record, situation, assignment, need),
-        Goal::Stop => stop(record, situation),
-        Goal::Remove => remove(record, situation),
-        Goal::Forget => match remove(record, situation) {
-            Next::Wait(None) => Next::Forget,
+        InstanceGoal::Leave => LifecycleStep::Wait(None),
+        InstanceGoal::Run(assignment) => run(record, situation, assignment, need),
+        InstanceGoal::Stop => stop(record, situation),
+        InstanceGoal::Remove => remove(record, situation),
+        InstanceGoal::Forget => match remove(record, situation) {
+            LifecycleStep::Wait(None) => LifecycleStep::Forget,
             other => other,
         },
     }
 }
 
-fn current<'a>(record: &Record, situation: &Situation<'a>) -> Option<&'a SeenContainer> {
+fn current<'a>(record: &InstanceRecord, situation: &LifecycleInput<'a>) -> Option<&'a SeenContainer> {
     situation.containers.iter().find(|container| container.attempt == record.attempt())
 }
 
 fn run(
-    record: &mut Record,
-    situation: &Situation<'_>,
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
     assignment: &Arc<Assignment>,
-    need: impl FnOnce(&str, bool) -> Need,
-) -> Next {
+    need: impl FnOnce(&str, bool) -> ImageRequirement,
+) -> LifecycleStep {
     if record.phase().is_terminal() {
-        return rest(record, situation);
+        return stop_leftovers(record, situation);
     }
     if let Some(stale) = running(situation, |attempt| attempt != record.attempt()) {
-        return held_up(record, situation).unwrap_or_else(|| stop_action(record, stale));
+        return wait_for_backoff(record, situation).unwrap_or_else(|| stop_action(record, stale));
     }
     if let Some(ending) = has_ended(record, situation) {
         record.end_attempt(assignment.instance, ending, &assignment.restart, situation.now);
         if record.phase().is_terminal() {
-            return rest(record, situation);
+            return stop_leftovers(record, situation);
         }
     }
-    if let Some(wait) = held_up(record, situation) {
+    if let Some(wait) = wait_for_backoff(record, situation) {
         return wait;
     }
     match current(record, situation).map(|container| (container, &container.status)) {
@@ -189,13 +194,16 @@ fn run(
         // An earlier run of the agent may have requested its start. That start can take effect at any time, even after
         // this run has started the container and its process has exited.
         Some((container, ContainerStatus::Created)) if !record.is_own(&container.id) => {
-            record.remake();
+            record.mark_for_recreation();
             remove_action(container)
         }
         Some((container, ContainerStatus::Created)) => {
             record.set_obstacle("", situation.now);
-            record.advance(Cause::Start, situation.now);
-            Next::Act(Action::Start { instance: container.instance, container: container.id.clone() })
+            record.advance(TransitionCause::Start, situation.now);
+            LifecycleStep::Act(EngineAction::Start {
+                instance: container.instance,
+                container: container.id.clone(),
+            })
         }
         // The stop has not completed yet: retry it.
         Some((container, ContainerStatus::Running { .. })) if record.ending.is_some() => {
@@ -203,20 +211,20 @@ fn run(
         }
         Some((container, ContainerStatus::Running { health, .. })) => {
             let restart = assignment.restart.condition;
-            let Some(ending) = illness(record, situation, health, restart) else {
-                return tidy(record, situation);
+            let Some(ending) = reason_to_stop(record, situation, health, restart) else {
+                return remove_old_containers(record, situation);
             };
             record.set_obstacle(&ending.cause, situation.now);
-            record.advance(Cause::Ill, situation.now);
+            record.advance(TransitionCause::Ill, situation.now);
             record.ending = Some(ending);
             stop_action(record, container)
         }
-        Some((_, ContainerStatus::Exited { .. })) => tidy(record, situation),
+        Some((_, ContainerStatus::Exited { .. })) => remove_old_containers(record, situation),
     }
 }
 
 /// Returns how the current attempt terminated, if it has. The exit code is added to a cause that is already known.
-fn has_ended(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
+fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Option<AttemptTermination> {
     let known = record.ending.take();
     match current(record, situation).map(|container| &container.status) {
         Some(ContainerStatus::Running { .. }) => {
@@ -224,7 +232,7 @@ fn has_ended(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
             None
         }
         Some(ContainerStatus::Exited { exit_code, oom_killed, finished_at, message, interruption }) => {
-            let ending = known.unwrap_or_else(|| Ending {
+            let ending = known.unwrap_or_else(|| AttemptTermination {
                 exit_code: None,
                 // An OOM-killed child process does not matter if the main process handles it.
                 failure: *exit_code != 0,
@@ -234,57 +242,60 @@ fn has_ended(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
                 out_of_memory: false,
             });
             let (exit_code, finished_at) = (Some(*exit_code), Some(*finished_at));
-            Some(Ending { exit_code, finished_at, out_of_memory: *oom_killed, ..ending })
+            Some(AttemptTermination { exit_code, finished_at, out_of_memory: *oom_killed, ..ending })
         }
         Some(ContainerStatus::Created) => known,
-        None if record.has_begun() => Some(
-            known
-                .unwrap_or_else(|| Ending::failed("the container was removed from outside Skein".to_owned())),
-        ),
+        None if record.has_begun() => Some(known.unwrap_or_else(|| {
+            AttemptTermination::failed("the container was removed from outside Skein".to_owned())
+        })),
         None => known,
     }
 }
 
 fn launch(
-    record: &mut Record,
-    situation: &Situation<'_>,
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
     assignment: &Arc<Assignment>,
-    need: impl FnOnce(&str, bool) -> Need,
-) -> Next {
+    need: impl FnOnce(&str, bool) -> ImageRequirement,
+) -> LifecycleStep {
     let now = situation.now;
     let is_early = now < record.may_begin_at();
     if is_early || situation.containers.len() > MAX_KEPT {
-        match tidy(record, situation) {
-            Next::Wait(_) if is_early => return Next::Wait(Some(record.may_begin_at())),
-            Next::Wait(_) => {}
+        match remove_old_containers(record, situation) {
+            LifecycleStep::Wait(_) if is_early => return LifecycleStep::Wait(Some(record.may_begin_at())),
+            LifecycleStep::Wait(_) => {}
             removal => return removal,
         }
     }
     let image = &assignment.container.image;
-    let anew = record.attempt() == 1 && !record.is_fresh && assignment.container.is_pulled_anew();
+    let anew = record.attempt() == 1 && !record.is_fresh && assignment.container.is_pulled_per_instance();
     let (cause, reason, next) = match need(image, anew) {
         // The phase stays until the image is known to be on the node, so that Pulling may still follow.
-        Need::Try => return Next::Act(create(record, assignment)),
-        Need::Nothing => (Cause::Create, String::new(), Next::Act(create(record, assignment))),
-        Need::Pull { .. } if assignment.container.pull == PullPolicy::Never => {
+        ImageRequirement::Try => return LifecycleStep::Act(create(record, assignment)),
+        ImageRequirement::Nothing => {
+            (TransitionCause::Create, String::new(), LifecycleStep::Act(create(record, assignment)))
+        }
+        ImageRequirement::Pull { .. } if assignment.container.pull == PullPolicy::Never => {
             let reason = format!("image {image:?} is not on this node, and the pull policy is `never`");
             if situation.is_alone {
                 record.postpone(&reason, now);
-                return Next::Act(create(record, assignment));
+                return LifecycleStep::Act(create(record, assignment));
             }
             record.reject(&reason, now);
-            return rest(record, situation);
+            return stop_leftovers(record, situation);
         }
-        Need::Pull { reason } => (Cause::Pull, reason, Next::Pull),
-        Need::Wait { until, reason } => (Cause::Pull, reason, Next::Wait(until)),
+        ImageRequirement::Pull { reason } => (TransitionCause::Pull, reason, LifecycleStep::Pull),
+        ImageRequirement::Wait { until, reason } => {
+            (TransitionCause::Pull, reason, LifecycleStep::Wait(until))
+        }
     };
     record.advance(cause, now);
     record.set_obstacle(&reason, now);
     next
 }
 
-fn create(record: &Record, assignment: &Arc<Assignment>) -> Action {
-    Action::Create {
+fn create(record: &InstanceRecord, assignment: &Arc<Assignment>) -> EngineAction {
+    EngineAction::Create {
         assignment: Arc::clone(assignment),
         attempt: record.attempt(),
         image: record.image().to_owned(),
@@ -292,132 +303,147 @@ fn create(record: &Record, assignment: &Arc<Assignment>) -> Action {
     }
 }
 
-fn stop(record: &mut Record, situation: &Situation<'_>) -> Next {
+fn stop(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
     if let Some(container) = running(situation, |_| true) {
-        record.advance(Cause::Unwanted, situation.now);
-        return held_up(record, situation).unwrap_or_else(|| stop_action(record, container));
+        record.advance(TransitionCause::Unwanted, situation.now);
+        return wait_for_backoff(record, situation).unwrap_or_else(|| stop_action(record, container));
     }
     if let Some(container) = never_started(situation) {
-        record.advance(Cause::Unwanted, situation.now);
-        return held_up(record, situation).unwrap_or_else(|| remove_action(container));
+        record.advance(TransitionCause::Unwanted, situation.now);
+        return wait_for_backoff(record, situation).unwrap_or_else(|| remove_action(container));
     }
-    let ending = ended_as_wished(record, situation);
+    let ending = requested_termination(record, situation);
     record.stop(ending, situation.now);
-    tidy(record, situation)
+    remove_old_containers(record, situation)
 }
 
-fn remove(record: &mut Record, situation: &Situation<'_>) -> Next {
+fn remove(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
     if running(situation, |_| true).is_some() || never_started(situation).is_some() {
         return stop(record, situation);
     }
-    let ending = ended_as_wished(record, situation);
+    let ending = requested_termination(record, situation);
     record.stop(ending, situation.now);
     let Some(container) = situation.containers.first() else {
         record.mark_gone(situation.now);
-        return Next::Wait(None);
+        return LifecycleStep::Wait(None);
     };
-    held_up(record, situation).unwrap_or_else(|| remove_action(container))
+    wait_for_backoff(record, situation).unwrap_or_else(|| remove_action(container))
 }
 
 /// The instance has ended, so none of its containers may keep running.
-fn rest(record: &Record, situation: &Situation<'_>) -> Next {
+fn stop_leftovers(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
     match running(situation, |_| true) {
-        Some(container) => held_up(record, situation).unwrap_or_else(|| stop_action(record, container)),
-        None => tidy(record, situation),
+        Some(container) => {
+            wait_for_backoff(record, situation).unwrap_or_else(|| stop_action(record, container))
+        }
+        None => remove_old_containers(record, situation),
     }
 }
 
 /// Returns how an attempt that was requested to stop has terminated, if it has.
-fn ended_as_wished(record: &mut Record, situation: &Situation<'_>) -> Option<Ending> {
+fn requested_termination(
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+) -> Option<AttemptTermination> {
     match current(record, situation).map(|container| &container.status) {
-        Some(ContainerStatus::Exited { exit_code, oom_killed, message, finished_at, .. }) => Some(Ending {
-            exit_code: Some(*exit_code),
-            failure: false,
-            cause: exit_cause(*exit_code, *oom_killed, message, None),
-            finished_at: Some(*finished_at),
-            interruption: None,
-            out_of_memory: *oom_killed,
-        }),
+        Some(ContainerStatus::Exited { exit_code, oom_killed, message, finished_at, .. }) => {
+            Some(AttemptTermination {
+                exit_code: Some(*exit_code),
+                failure: false,
+                cause: exit_cause(*exit_code, *oom_killed, message, None),
+                finished_at: Some(*finished_at),
+                interruption: None,
+                out_of_memory: *oom_killed,
+            })
+        }
         Some(ContainerStatus::Created | ContainerStatus::Running { .. }) | None => record.ending.take(),
     }
 }
 
 /// The container of one earlier attempt is kept for its logs; older ones are removed.
-fn tidy(record: &Record, situation: &Situation<'_>) -> Next {
+fn remove_old_containers(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
     let kept = record.attempt().saturating_sub(1);
     let old = situation
         .containers
         .iter()
         .find(|container| container.attempt < kept && !container.status.is_running());
     match old {
-        None => Next::Wait(None),
-        Some(old) => held_up(record, situation).unwrap_or_else(|| remove_action(old)),
+        None => LifecycleStep::Wait(None),
+        Some(old) => wait_for_backoff(record, situation).unwrap_or_else(|| remove_action(old)),
     }
 }
 
 /// Waits for the backoff if the engine did not perform the last step.
-fn held_up(record: &Record, situation: &Situation<'_>) -> Option<Next> {
-    (situation.now < record.retry.not_before).then_some(Next::Wait(Some(record.retry.not_before)))
+fn wait_for_backoff(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> Option<LifecycleStep> {
+    (situation.now < record.retry.not_before).then_some(LifecycleStep::Wait(Some(record.retry.not_before)))
 }
 
-fn running<'a>(situation: &Situation<'a>, which: impl Fn(u32) -> bool) -> Option<&'a SeenContainer> {
+fn running<'a>(situation: &LifecycleInput<'a>, which: impl Fn(u32) -> bool) -> Option<&'a SeenContainer> {
     situation.containers.iter().find(|container| container.status.is_running() && which(container.attempt))
 }
 
 /// Returns a container that was created and not started. A start requested before (by an earlier run of the agent, or
 /// one that timed out) may still take effect, unless the container is removed. It has no output to keep.
-fn never_started<'a>(situation: &Situation<'a>) -> Option<&'a SeenContainer> {
+fn never_started<'a>(situation: &LifecycleInput<'a>) -> Option<&'a SeenContainer> {
     situation.containers.iter().find(|container| container.status == ContainerStatus::Created)
 }
 
-fn stop_action(record: &Record, container: &SeenContainer) -> Next {
-    Next::Act(Action::Stop {
+fn stop_action(record: &InstanceRecord, container: &SeenContainer) -> LifecycleStep {
+    LifecycleStep::Act(EngineAction::Stop {
         instance: container.instance,
         container: container.id.clone(),
         grace: record.stop_grace,
     })
 }
 
-fn remove_action(container: &SeenContainer) -> Next {
-    Next::Act(Action::Remove { instance: container.instance, container: container.id.clone() })
+fn remove_action(container: &SeenContainer) -> LifecycleStep {
+    LifecycleStep::Act(EngineAction::Remove { instance: container.instance, container: container.id.clone() })
 }
 
 /// Why a running container has to be stopped.
-fn illness(
-    record: &Record,
-    situation: &Situation<'_>,
-    health: &Health,
+fn reason_to_stop(
+    record: &InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    health: &ContainerHealth,
     restart: RestartCondition,
-) -> Option<Ending> {
+) -> Option<AttemptTermination> {
     match health {
-        Health::Unhealthy { output } => {
+        ContainerHealth::Unhealthy { output } => {
             let cause = match output.trim() {
                 "" => "unhealthy".to_owned(),
                 output => format!("unhealthy: {output}"),
             };
-            return Some(Ending::failed(cause));
+            return Some(AttemptTermination::failed(cause));
         }
         // An instance that may not run twice continues, although other nodes cannot reach it.
-        Health::Unreachable { address } if restart != RestartCondition::None => {
+        ContainerHealth::Unreachable { address } if restart != RestartCondition::None => {
             let interruption = Interruption::Moved;
             let cause = format!("{interruption}: its ports are open at {address}");
-            return Some(Ending {
+            return Some(AttemptTermination {
                 failure: false,
                 interruption: Some(interruption),
-                ..Ending::failed(cause)
+                ..AttemptTermination::failed(cause)
             });
         }
-        Health::Unreachable { .. } | Health::Unchecked | Health::Starting | Health::Healthy => {}
+        ContainerHealth::Unreachable { .. }
+        | ContainerHealth::Unchecked
+        | ContainerHealth::Starting
+        | ContainerHealth::Healthy => {}
     }
-    situation.probes.and_then(|probes| record.probing.fatal(probes)).map(Ending::failed)
+    situation.probes.and_then(|probes| record.probing.fatal_failure(probes)).map(AttemptTermination::failed)
 }
 
 /// Returns the probes that must start now, and when the next one is due.
-pub(crate) fn probe(record: &mut Record, situation: &Situation<'_>) -> (Vec<ProbeRun>, Option<Timestamp>) {
-    let (Goal::Run(assignment), Some(container)) = (situation.goal, current(record, situation)) else {
+pub(crate) fn probe(
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+) -> (Vec<ProbeRun>, Option<Timestamp>) {
+    let (InstanceGoal::Run(assignment), Some(container)) = (situation.goal, current(record, situation))
+    else {
         return (Vec::new(), None);
     };
-    let is_alive = matches!(record.phase(), Phase::Running | Phase::Ready) && record.ending.is_none();
+    let is_alive =
+        matches!(record.phase(), InstancePhase::Running | InstancePhase::Ready) && record.ending.is_none();
     if !is_alive || !container.status.is_running() {
         return (Vec::new(), None);
     }

@@ -31,7 +31,7 @@ const GONE_MAX: usize = 1_024;
 
 /// The type of a DNS query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ZoneQueryType {
     /// An IPv4 address.
     A,
     /// The ports of a service.
@@ -48,7 +48,7 @@ pub enum Kind {
 
 /// One record in an answer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fact {
+pub enum DnsRecord {
     Address(Ipv4Addr),
     /// The name that an address belongs to.
     Name(String),
@@ -61,9 +61,9 @@ pub enum Fact {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum DnsAnswer {
     /// This zone is authoritative for the name. An empty list means that it has no record of the requested type.
-    Facts(Vec<Fact>),
+    Facts(Vec<DnsRecord>),
     /// This zone is authoritative for the name, but no service has it.
     NoSuchName,
     /// The query is left to upstream name servers.
@@ -72,7 +72,7 @@ pub enum Answer {
 
 /// Names of all services. Names are compared in lower case.
 #[derive(Debug, Clone, Default)]
-pub struct Zone {
+pub struct ServiceZone {
     services: BTreeMap<ServiceId, Arc<ServiceEndpoints>>,
     /// By full name, `shop_web`.
     whole: BTreeMap<String, ServiceId>,
@@ -99,7 +99,7 @@ struct ParsedName<'a> {
     rest: &'a str,
 }
 
-impl Zone {
+impl ServiceZone {
     pub fn new<'a>(services: impl IntoIterator<Item = &'a Arc<ServiceEndpoints>>) -> Self {
         let mut zone = Self::default();
         for service in services {
@@ -151,9 +151,9 @@ impl Zone {
 
     /// Answers a query from a container of `stack`. `name` has no trailing dot.
     #[must_use]
-    pub fn answer(&self, stack: Option<&str>, name: &str, kind: Kind) -> Answer {
-        if kind == Kind::Other {
-            return Answer::NotOurs;
+    pub fn answer(&self, stack: Option<&str>, name: &str, kind: ZoneQueryType) -> DnsAnswer {
+        if kind == ZoneQueryType::Other {
+            return DnsAnswer::NotOurs;
         }
         let name = name.to_ascii_lowercase();
         if let Some(reversed) = name.strip_suffix(REVERSE) {
@@ -162,26 +162,28 @@ impl Zone {
         let stack = stack.unwrap_or_default().to_ascii_lowercase();
         let asked = ParsedName::read(&name);
         match self.find(&stack, asked.rest) {
-            [] if self.is_ours(&stack, asked.rest) => Answer::NoSuchName,
-            [] => Answer::NotOurs,
+            [] if self.is_authoritative_for(&stack, asked.rest) => DnsAnswer::NoSuchName,
+            [] => DnsAnswer::NotOurs,
             found => facts(found.iter().filter_map(|id| self.services.get(id)), &asked, kind),
         }
     }
 
     /// Returns the service with this virtual address, as `web.shop`. Other addresses are left to upstream name servers.
-    fn reverse(&self, reversed: &str, kind: Kind) -> Answer {
+    fn reverse(&self, reversed: &str, kind: ZoneQueryType) -> DnsAnswer {
         let mut bytes = [0u8; 4];
         let mut parts = reversed.rsplit('.');
         for byte in &mut bytes {
-            let Some(part) = parts.next().and_then(|part| part.parse().ok()) else { return Answer::NotOurs };
+            let Some(part) = parts.next().and_then(|part| part.parse().ok()) else {
+                return DnsAnswer::NotOurs;
+            };
             *byte = part;
         }
         let service = self.by_address.get(&Ipv4Addr::from(bytes)).and_then(|id| self.services.get(id));
-        let Some(service) = service.filter(|_| parts.next().is_none()) else { return Answer::NotOurs };
+        let Some(service) = service.filter(|_| parts.next().is_none()) else { return DnsAnswer::NotOurs };
         let short = service.name.strip_prefix(&service.stack).and_then(|rest| rest.strip_prefix('_'));
         let name = short.map_or_else(|| service.name.clone(), |short| format!("{short}.{}", service.stack));
-        let is_asked = matches!(kind, Kind::Ptr | Kind::Any);
-        Answer::Facts(is_asked.then_some(Fact::Name(name)).into_iter().collect())
+        let is_asked = matches!(kind, ZoneQueryType::Ptr | ZoneQueryType::Any);
+        DnsAnswer::Facts(is_asked.then_some(DnsRecord::Name(name)).into_iter().collect())
     }
 
     /// Returns one service, or those that share an alias. A service's own name takes precedence over aliases.
@@ -201,7 +203,7 @@ impl Zone {
     /// Whether this name must not be forwarded upstream. This applies to a single label, and to `web.shop` if there is
     /// a stack `shop`. Otherwise the name of a removed service could resolve to a host on the Internet. Longer names
     /// are forwarded, because a stack may be called `org`.
-    fn is_ours(&self, stack: &str, name: &str) -> bool {
+    fn is_authoritative_for(&self, stack: &str, name: &str) -> bool {
         match name.split_once('.') {
             None => !name.is_empty(),
             Some((_, last)) => last == stack || self.stacks.contains(last) || self.gone.contains_key(last),
@@ -247,24 +249,24 @@ fn split(name: &str) -> Option<(&str, &str)> {
 fn facts<'a>(
     services: impl Iterator<Item = &'a Arc<ServiceEndpoints>>,
     asked: &ParsedName<'_>,
-    kind: Kind,
-) -> Answer {
+    kind: ZoneQueryType,
+) -> DnsAnswer {
     let of = |service: &Arc<ServiceEndpoints>| {
         if asked.tasks { tasks(service, asked) } else { virtual_address(service, asked) }
     };
-    let all: Vec<Fact> = services.flat_map(of).collect();
+    let all: Vec<DnsRecord> = services.flat_map(of).collect();
     if asked.instance.is_some() && all.is_empty() {
-        return Answer::NoSuchName;
+        return DnsAnswer::NoSuchName;
     }
     let is_srv_only = asked.protocol.is_some();
     let wanted = all.into_iter().filter(|fact| match fact {
-        Fact::Address(_) => matches!(kind, Kind::A | Kind::Any) && !is_srv_only,
-        Fact::Port { .. } => matches!(kind, Kind::Srv | Kind::Any),
-        Fact::Name(_) => matches!(kind, Kind::Ptr),
+        DnsRecord::Address(_) => matches!(kind, ZoneQueryType::A | ZoneQueryType::Any) && !is_srv_only,
+        DnsRecord::Port { .. } => matches!(kind, ZoneQueryType::Srv | ZoneQueryType::Any),
+        DnsRecord::Name(_) => matches!(kind, ZoneQueryType::Ptr),
     });
     let (mut facts, mut known) = (Vec::new(), BTreeSet::new());
     for mut fact in wanted {
-        if let Fact::Port { target, .. } = &mut fact {
+        if let DnsRecord::Port { target, .. } = &mut fact {
             // Use the queried name as the suffix, so that the same container can resolve the target.
             let base = asked.rest;
             *target = if target.is_empty() { base.to_owned() } else { format!("{target}.{TASKS}.{base}") };
@@ -274,29 +276,29 @@ fn facts<'a>(
             facts.push(fact);
         }
     }
-    Answer::Facts(facts)
+    DnsAnswer::Facts(facts)
 }
 
-fn virtual_address(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<Fact> {
+fn virtual_address(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<DnsRecord> {
     let Some(address) = service.address else { return Vec::new() };
     let mut ports: Vec<u16> =
         service.ports.iter().filter(|port| asked.wants(port)).map(|port| port.container_port).collect();
     ports.sort_unstable();
     ports.dedup();
-    let ports = ports.into_iter().map(|port| Fact::Port { port, target: String::new(), address });
-    std::iter::once(Fact::Address(address)).chain(ports).collect()
+    let ports = ports.into_iter().map(|port| DnsRecord::Port { port, target: String::new(), address });
+    std::iter::once(DnsRecord::Address(address)).chain(ports).collect()
 }
 
 /// Returns the node addresses of ready instances; SRV records provide their ports. Nodes that are known by host name
 /// are omitted.
-fn tasks(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<Fact> {
+fn tasks(service: &ServiceEndpoints, asked: &ParsedName<'_>) -> Vec<DnsRecord> {
     let is_asked = |endpoint: &&Endpoint| asked.instance.is_none_or(|instance| instance == endpoint.instance);
     let endpoints = service.ports.iter().filter(|port| asked.wants(port)).flat_map(|port| &port.endpoints);
     let mut facts = Vec::new();
     for endpoint in endpoints.filter(is_asked) {
         let Ok(address) = endpoint.host.parse() else { continue };
-        facts.push(Fact::Address(address));
-        facts.push(Fact::Port { port: endpoint.port, target: endpoint.instance.to_string(), address });
+        facts.push(DnsRecord::Address(address));
+        facts.push(DnsRecord::Port { port: endpoint.port, target: endpoint.instance.to_string(), address });
     }
     facts
 }
@@ -338,8 +340,8 @@ mod tests {
         Ipv4Addr::new(10, 254, 0, u8::try_from(id).unwrap())
     }
 
-    fn zone() -> Zone {
-        Zone::new(&[
+    fn zone() -> ServiceZone {
+        ServiceZone::new(&[
             service(1, "", "web", &[80]),
             service(2, "shop", "shop_web", &[80, 8080, 53]),
             service(3, "shop", "shop_db", &[]),
@@ -348,12 +350,12 @@ mod tests {
         ])
     }
 
-    fn found(id: u64) -> Answer {
-        Answer::Facts(vec![Fact::Address(address(id))])
+    fn found(id: u64) -> DnsAnswer {
+        DnsAnswer::Facts(vec![DnsRecord::Address(address(id))])
     }
 
     #[test]
-    fn a_name_means_what_is_nearest() {
+    fn names_in_the_own_stack_take_precedence() {
         let zone = zone();
         for (stack, name, answer) in [
             (None, "web", found(1)),
@@ -363,82 +365,88 @@ mod tests {
             (Some("blog"), "web.shop", found(2)),
             (None, "web.shop", found(2)),
             (None, "shop_web", found(2)),
-            (Some("blog"), "db", Answer::NoSuchName),
+            (Some("blog"), "db", DnsAnswer::NoSuchName),
             (Some("shop"), "db", found(3)),
-            (Some("shop"), "nobody", Answer::NoSuchName),
-            (Some("shop"), "job", Answer::NoSuchName),
-            (None, "nobody.shop", Answer::NoSuchName),
-            (Some("gone"), "web.gone", Answer::NoSuchName),
-            (None, "web.gone", Answer::NotOurs),
-            (None, "example.org", Answer::NotOurs),
-            (Some("shop"), "www.example.org", Answer::NotOurs),
-            (Some("shop"), "www.example.shop", Answer::NotOurs),
-            (None, "", Answer::NotOurs),
+            (Some("shop"), "nobody", DnsAnswer::NoSuchName),
+            (Some("shop"), "job", DnsAnswer::NoSuchName),
+            (None, "nobody.shop", DnsAnswer::NoSuchName),
+            (Some("gone"), "web.gone", DnsAnswer::NoSuchName),
+            (None, "web.gone", DnsAnswer::NotOurs),
+            (None, "example.org", DnsAnswer::NotOurs),
+            (Some("shop"), "www.example.org", DnsAnswer::NotOurs),
+            (Some("shop"), "www.example.shop", DnsAnswer::NotOurs),
+            (None, "", DnsAnswer::NotOurs),
         ] {
-            assert_eq!(zone.answer(stack, name, Kind::A), answer, "{name} of {stack:?}");
+            assert_eq!(zone.answer(stack, name, ZoneQueryType::A), answer, "{name} of {stack:?}");
         }
-        assert_eq!(zone.answer(None, "web", Kind::Nothing), Answer::Facts(Vec::new()), "no IPv6 address");
-        assert_eq!(zone.answer(None, "web", Kind::Other), Answer::NotOurs);
+        assert_eq!(
+            zone.answer(None, "web", ZoneQueryType::Nothing),
+            DnsAnswer::Facts(Vec::new()),
+            "no IPv6 address"
+        );
+        assert_eq!(zone.answer(None, "web", ZoneQueryType::Other), DnsAnswer::NotOurs);
         assert_eq!(zone.stack_of(ServiceId::from_random(5)), Some("shop"), "a job asks too");
         assert_eq!(zone.stack_of(ServiceId::from_random(1)), None);
     }
 
     #[test]
-    fn further_names_are_found_in_their_stack() {
+    fn aliases_resolve_within_their_stack() {
         let named = |id, stack, name, aliases: &[&str]| {
             let aliases = aliases.iter().map(|alias| (*alias).to_owned()).collect();
             Arc::new(ServiceEndpoints { aliases, ..(*service(id, stack, name, &[80])).clone() })
         };
-        let zone = Zone::new(&[
+        let zone = ServiceZone::new(&[
             named(1, "", "proxy", &["gate", "web"]),
             named(2, "shop", "shop_web", &["WWW", "www.shop.example", "db"]),
             named(3, "shop", "shop_db", &["store"]),
             named(4, "shop", "shop_copy", &["store"]),
         ]);
-        let both = Answer::Facts(vec![Fact::Address(address(3)), Fact::Address(address(4))]);
+        let both = DnsAnswer::Facts(vec![DnsRecord::Address(address(3)), DnsRecord::Address(address(4))]);
         for (stack, name, answer) in [
             (Some("shop"), "www", found(2)),
             (Some("shop"), "www.shop.example", found(2)),
             (Some("shop"), "db", found(3)),
             (Some("shop"), "store", both.clone()),
             (Some("blog"), "store.shop", both),
-            (Some("blog"), "store", Answer::NoSuchName),
-            (Some("blog"), "www.shop.example", Answer::NotOurs),
+            (Some("blog"), "store", DnsAnswer::NoSuchName),
+            (Some("blog"), "www.shop.example", DnsAnswer::NotOurs),
             (Some("blog"), "gate", found(1)),
             (Some("shop"), "web", found(2)),
             (Some("blog"), "web", found(1)),
         ] {
-            assert_eq!(zone.answer(stack, name, Kind::A), answer, "{name} of {stack:?}");
+            assert_eq!(zone.answer(stack, name, ZoneQueryType::A), answer, "{name} of {stack:?}");
         }
     }
 
     #[test]
-    fn instances_are_told_one_by_one() {
+    fn tasks_name_resolves_to_individual_instances() {
         let zone = zone();
         let node = Ipv4Addr::new(192, 0, 2, 7);
         assert_eq!(
-            zone.answer(Some("blog"), "tasks.web", Kind::A),
-            Answer::Facts(vec![Fact::Address(node)]),
+            zone.answer(Some("blog"), "tasks.web", ZoneQueryType::A),
+            DnsAnswer::Facts(vec![DnsRecord::Address(node)]),
             "one node, once"
         );
-        let Answer::Facts(facts) = zone.answer(None, "tasks.web.blog", Kind::Srv) else { panic!("found") };
+        let DnsAnswer::Facts(facts) = zone.answer(None, "tasks.web.blog", ZoneQueryType::Srv) else {
+            panic!("found")
+        };
         let ports = facts.iter().filter_map(|fact| match fact {
-            Fact::Port { port, target, .. } => Some((*port, target.clone())),
-            Fact::Address(_) | Fact::Name(_) => None,
+            DnsRecord::Port { port, target, .. } => Some((*port, target.clone())),
+            DnsRecord::Address(_) | DnsRecord::Name(_) => None,
         });
         let ports: Vec<_> = ports.collect();
         assert_eq!(ports.iter().map(|(port, _)| *port).collect::<Vec<_>>(), [20_080, 21_080]);
         for (port, target) in ports {
-            let told = zone.answer(None, &target, Kind::A);
-            assert_eq!(told, Answer::Facts(vec![Fact::Address(node)]), "{target} has {port}");
+            let told = zone.answer(None, &target, ZoneQueryType::A);
+            assert_eq!(told, DnsAnswer::Facts(vec![DnsRecord::Address(node)]), "{target} has {port}");
         }
         let stranger = format!("{}.tasks.web", InstanceId::from_random(999));
-        assert_eq!(zone.answer(None, &stranger, Kind::A), Answer::NoSuchName);
-        assert_eq!(zone.answer(Some("shop"), "tasks.db", Kind::A), Answer::Facts(Vec::new()));
+        assert_eq!(zone.answer(None, &stranger, ZoneQueryType::A), DnsAnswer::NoSuchName);
+        assert_eq!(zone.answer(Some("shop"), "tasks.db", ZoneQueryType::A), DnsAnswer::Facts(Vec::new()));
     }
 
     #[test]
-    fn ports_can_be_asked_for() {
+    fn srv_queries_return_ports() {
         let zone = zone();
         for (name, expected) in [
             ("web.shop", &[53, 80, 8080][..]),
@@ -447,9 +455,11 @@ mod tests {
             ("_8080._tcp.web.shop", &[8080]),
             ("_8080._udp.web.shop", &[]),
         ] {
-            let Answer::Facts(facts) = zone.answer(None, name, Kind::Srv) else { panic!("{name}") };
+            let DnsAnswer::Facts(facts) = zone.answer(None, name, ZoneQueryType::Srv) else {
+                panic!("{name}")
+            };
             let ports = facts.iter().filter_map(|fact| match fact {
-                Fact::Port { port, target, .. } if target == "web.shop" => Some(*port),
+                DnsRecord::Port { port, target, .. } if target == "web.shop" => Some(*port),
                 _ => None,
             });
             assert_eq!(ports.collect::<Vec<u16>>(), expected, "{name}");
@@ -457,39 +467,42 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_names() {
+    fn reverse_lookup_returns_the_service_name() {
         let zone = zone();
-        let named = |name: &str| Answer::Facts(vec![Fact::Name(name.to_owned())]);
+        let named = |name: &str| DnsAnswer::Facts(vec![DnsRecord::Name(name.to_owned())]);
         for (asked, kind, answer) in [
-            ("2.0.254.10.in-addr.arpa", Kind::Ptr, named("web.shop")),
-            ("1.0.254.10.IN-ADDR.arpa", Kind::Any, named("web")),
-            ("4.0.254.10.in-addr.arpa", Kind::Ptr, named("Web.blog")),
-            ("2.0.254.10.in-addr.arpa", Kind::A, Answer::Facts(Vec::new())),
-            ("9.0.254.10.in-addr.arpa", Kind::Ptr, Answer::NotOurs),
-            ("0.254.10.in-addr.arpa", Kind::Ptr, Answer::NotOurs),
-            ("7.2.0.254.10.in-addr.arpa", Kind::Ptr, Answer::NotOurs),
-            ("x.in-addr.arpa", Kind::Ptr, Answer::NotOurs),
+            ("2.0.254.10.in-addr.arpa", ZoneQueryType::Ptr, named("web.shop")),
+            ("1.0.254.10.IN-ADDR.arpa", ZoneQueryType::Any, named("web")),
+            ("4.0.254.10.in-addr.arpa", ZoneQueryType::Ptr, named("Web.blog")),
+            ("2.0.254.10.in-addr.arpa", ZoneQueryType::A, DnsAnswer::Facts(Vec::new())),
+            ("9.0.254.10.in-addr.arpa", ZoneQueryType::Ptr, DnsAnswer::NotOurs),
+            ("0.254.10.in-addr.arpa", ZoneQueryType::Ptr, DnsAnswer::NotOurs),
+            ("7.2.0.254.10.in-addr.arpa", ZoneQueryType::Ptr, DnsAnswer::NotOurs),
+            ("x.in-addr.arpa", ZoneQueryType::Ptr, DnsAnswer::NotOurs),
         ] {
             assert_eq!(zone.answer(None, asked, kind), answer, "{asked}");
         }
-        assert_eq!(zone.answer(None, "web.shop", Kind::Ptr), Answer::Facts(Vec::new()));
+        assert_eq!(zone.answer(None, "web.shop", ZoneQueryType::Ptr), DnsAnswer::Facts(Vec::new()));
     }
 
     #[test]
-    fn a_stack_that_is_gone_is_nobody_elses_for_a_while() {
+    fn names_of_a_removed_stack_are_not_forwarded_for_a_while() {
         let minutes = |count: u64| Duration::from_secs(60 * count);
         let gone = zone().succeed(&[service(1, "", "web", &[80])], minutes(0));
-        assert_eq!(gone.answer(None, "db.shop", Kind::A), Answer::NoSuchName);
+        assert_eq!(gone.answer(None, "db.shop", ZoneQueryType::A), DnsAnswer::NoSuchName);
         let later = gone.succeed(&[], minutes(59));
-        assert_eq!(later.answer(None, "db.shop", Kind::A), Answer::NoSuchName);
-        assert_eq!(later.answer(None, "db.other", Kind::A), Answer::NotOurs);
+        assert_eq!(later.answer(None, "db.shop", ZoneQueryType::A), DnsAnswer::NoSuchName);
+        assert_eq!(later.answer(None, "db.other", ZoneQueryType::A), DnsAnswer::NotOurs);
         let back = later.succeed(&[service(3, "shop", "shop_db", &[])], minutes(59));
-        assert_eq!(back.answer(None, "db.shop", Kind::A), found(3));
-        assert_eq!(later.succeed(&[], minutes(61)).answer(None, "db.shop", Kind::A), Answer::NotOurs);
+        assert_eq!(back.answer(None, "db.shop", ZoneQueryType::A), found(3));
+        assert_eq!(
+            later.succeed(&[], minutes(61)).answer(None, "db.shop", ZoneQueryType::A),
+            DnsAnswer::NotOurs
+        );
     }
 
     #[test]
-    fn whatever_is_asked_for_is_answered() {
+    fn fuzzed_queries_do_not_panic() {
         let corpus: &[&[u8]] = &[
             b"_8080._tcp.tasks.web.shop",
             b"_0._udp._tcp.web",
@@ -508,7 +521,7 @@ mod tests {
         let zone = zone();
         crate::fuzz::run(corpus, 100_000, |bytes| {
             let name = String::from_utf8_lossy(bytes);
-            for kind in [Kind::A, Kind::Srv, Kind::Ptr, Kind::Any] {
+            for kind in [ZoneQueryType::A, ZoneQueryType::Srv, ZoneQueryType::Ptr, ZoneQueryType::Any] {
                 let _ = zone.answer(Some("shop"), &name, kind);
             }
         });
@@ -516,8 +529,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_is_answered(name in "[a-z_.0-9]{0,40}|\\PC{0,20}", stack in proptest::option::of("[a-z]{0,5}")) {
-            for kind in [Kind::A, Kind::Srv, Kind::Ptr, Kind::Any, Kind::Nothing, Kind::Other] {
+        fn arbitrary_names_do_not_panic(name in "[a-z_.0-9]{0,40}|\\PC{0,20}", stack in proptest::option::of("[a-z]{0,5}")) {
+            for kind in [ZoneQueryType::A, ZoneQueryType::Srv, ZoneQueryType::Ptr, ZoneQueryType::Any, ZoneQueryType::Nothing, ZoneQueryType::Other] {
                 let _ = zone().answer(stack.as_deref(), &name, kind);
             }
         }

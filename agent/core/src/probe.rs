@@ -57,16 +57,16 @@ impl ProbeRun {
 
 /// The state of the probes of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Probing {
-    of: Option<Life>,
-    startup: Track,
-    readiness: Track,
-    liveness: Track,
+pub(crate) struct ContainerProbeState {
+    of: Option<ProbedContainer>,
+    startup: ProbeTracker,
+    readiness: ProbeTracker,
+    liveness: ProbeTracker,
 }
 
 /// One run of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Life {
+struct ProbedContainer {
     /// The engine's id.
     container: String,
     /// By the engine's clock.
@@ -77,7 +77,7 @@ struct Life {
 
 /// The state of one probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Track {
+struct ProbeTracker {
     /// When the last check started.
     begun_at: Option<Timestamp>,
     under_way: bool,
@@ -92,7 +92,7 @@ struct Track {
     cause: String,
 }
 
-impl Probing {
+impl ContainerProbeState {
     /// Resets the state for a different container, or for a new run of the same one.
     pub(crate) fn watch(
         &mut self,
@@ -101,9 +101,10 @@ impl Probing {
         has_started: bool,
         now: Timestamp,
     ) {
-        let same = |life: &Life| life.container == container && life.started_at == started_at;
+        let same = |life: &ProbedContainer| life.container == container && life.started_at == started_at;
         if !self.of.as_ref().is_some_and(same) {
-            let life = Life { container: container.to_owned(), started_at, began: started_at.min(now) };
+            let life =
+                ProbedContainer { container: container.to_owned(), started_at, began: started_at.min(now) };
             *self = Self { of: Some(life), ..Self::default() };
         }
         if has_started {
@@ -121,7 +122,7 @@ impl Probing {
     }
 
     /// Returns why the attempt must be terminated, if it must.
-    pub(crate) fn fatal(&self, probes: &Probes) -> Option<String> {
+    pub(crate) fn fatal_failure(&self, probes: &Probes) -> Option<String> {
         [ProbeKind::Startup, ProbeKind::Liveness].into_iter().find_map(|kind| {
             let track = self.track(kind);
             let failed = probes.get(kind).is_some() && track.verdict == Some(false);
@@ -130,7 +131,7 @@ impl Probing {
     }
 
     /// Returns why the probes consider the container not ready.
-    pub(crate) fn complaint(&self, probes: &Probes) -> String {
+    pub(crate) fn not_ready_reason(&self, probes: &Probes) -> String {
         let kind = if self.has_started(probes) { ProbeKind::Readiness } else { ProbeKind::Startup };
         let track = self.track(kind);
         let wanting = probes.get(kind).is_some() && track.verdict != Some(true) && !track.cause.is_empty();
@@ -170,7 +171,7 @@ impl Probing {
         self.track_mut(result.kind).take(result.kind, probe, began, result.outcome, now);
     }
 
-    const fn track(&self, kind: ProbeKind) -> &Track {
+    const fn track(&self, kind: ProbeKind) -> &ProbeTracker {
         match kind {
             ProbeKind::Startup => &self.startup,
             ProbeKind::Readiness => &self.readiness,
@@ -178,7 +179,7 @@ impl Probing {
         }
     }
 
-    const fn track_mut(&mut self, kind: ProbeKind) -> &mut Track {
+    const fn track_mut(&mut self, kind: ProbeKind) -> &mut ProbeTracker {
         match kind {
             ProbeKind::Startup => &mut self.startup,
             ProbeKind::Readiness => &mut self.readiness,
@@ -187,10 +188,10 @@ impl Probing {
     }
 }
 
-impl Track {
+impl ProbeTracker {
     fn next_at(&self, kind: ProbeKind, probe: &Probe, began: Timestamp) -> Timestamp {
         let Some(last) = self.begun_at else { return began };
-        let excused = !self.passed && is_excused(kind, probe, began, last);
+        let excused = !self.passed && is_in_grace_period(kind, probe, began, last);
         last + if excused { probe.start_interval } else { probe.interval }
     }
 
@@ -217,7 +218,8 @@ impl Track {
             ProbeOutcome::Failed(cause) => {
                 self.passes = 0;
                 self.cause = cause;
-                if self.passed || kind == ProbeKind::Readiness || !is_excused(kind, probe, began, now) {
+                if self.passed || kind == ProbeKind::Readiness || !is_in_grace_period(kind, probe, began, now)
+                {
                     self.failures = self.failures.saturating_add(1);
                 }
                 if self.failures >= probe.retries {
@@ -230,7 +232,7 @@ impl Track {
 
 /// Whether failures do not count at this time, because the probe has never passed. A container that was never ready
 /// cannot become less ready.
-fn is_excused(kind: ProbeKind, probe: &Probe, began: Timestamp, at: Timestamp) -> bool {
+fn is_in_grace_period(kind: ProbeKind, probe: &Probe, began: Timestamp, at: Timestamp) -> bool {
     kind == ProbeKind::Readiness || at.since(began) < probe.start_period
 }
 

@@ -5,11 +5,11 @@
 //!
 //! See `lifecycle` for the resulting actions, and `record` for the rest of an instance's state.
 
-use skein_common::instance::{Phase, Progress};
+use skein_common::instance::{AttemptProgress, InstancePhase};
 
 /// The cause of a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum TransitionCause {
     Pull,
     Create,
     Start,
@@ -28,37 +28,38 @@ pub enum Cause {
 
 /// Returns the progress after this cause; it is unchanged if the cause adds nothing.
 #[must_use]
-pub fn next(now: Progress, cause: Cause) -> Progress {
+pub fn next(now: AttemptProgress, cause: TransitionCause) -> AttemptProgress {
     if now.phase.is_terminal() {
         return now;
     }
     let phase = match cause {
-        Cause::Pull => Phase::Pulling,
-        Cause::Create => Phase::Creating,
-        Cause::Start => Phase::Starting,
-        Cause::Run => Phase::Running,
-        Cause::Serve => Phase::Ready,
-        Cause::Ill | Cause::Unwanted => Phase::Stopping,
-        Cause::EndedAsWished | Cause::Completed => Phase::Stopped,
-        Cause::GivenUp => Phase::Failed,
-        Cause::Refused => Phase::Rejected,
-        Cause::Restart => return later(now, now.attempt.saturating_add(1)),
-        Cause::Later(attempt) => return later(now, attempt),
+        TransitionCause::Pull => InstancePhase::Pulling,
+        TransitionCause::Create => InstancePhase::Creating,
+        TransitionCause::Start => InstancePhase::Starting,
+        TransitionCause::Run => InstancePhase::Running,
+        TransitionCause::Serve => InstancePhase::Ready,
+        TransitionCause::Ill | TransitionCause::Unwanted => InstancePhase::Stopping,
+        TransitionCause::EndedAsWished | TransitionCause::Completed => InstancePhase::Stopped,
+        TransitionCause::GivenUp => InstancePhase::Failed,
+        TransitionCause::Refused => InstancePhase::Rejected,
+        TransitionCause::Restart => return later(now, now.attempt.saturating_add(1)),
+        TransitionCause::Later(attempt) => return later(now, attempt),
     };
     // Phases are declared in the order in which an attempt reaches them.
-    Progress { phase: now.phase.max(phase), ..now }
+    AttemptProgress { phase: now.phase.max(phase), ..now }
 }
 
-fn later(now: Progress, attempt: u32) -> Progress {
-    if attempt > now.attempt { Progress { attempt, phase: Phase::Assigned } } else { now }
+fn later(now: AttemptProgress, attempt: u32) -> AttemptProgress {
+    if attempt > now.attempt { AttemptProgress { attempt, phase: InstancePhase::Assigned } } else { now }
 }
 
 /// Returns the transitions: a phase of the first attempt, the phase that follows, and the cause.
 #[must_use]
-pub fn rules() -> Vec<(Progress, Progress, &'static str)> {
-    let phases =
-        Phase::ALL.into_iter().filter(|phase| *phase >= Phase::Assigned && *phase != Phase::Draining);
-    let from = |phase| Progress { attempt: 1, phase };
+pub fn rules() -> Vec<(AttemptProgress, AttemptProgress, &'static str)> {
+    let phases = InstancePhase::ALL
+        .into_iter()
+        .filter(|phase| *phase >= InstancePhase::Assigned && *phase != InstancePhase::Draining);
+    let from = |phase| AttemptProgress { attempt: 1, phase };
     CAUSES
         .iter()
         .flat_map(|(cause, text)| {
@@ -68,23 +69,35 @@ pub fn rules() -> Vec<(Progress, Progress, &'static str)> {
         .collect()
 }
 
-const CAUSES: [(Cause, &str); 13] = [
-    (Cause::Pull, "its image is missing and has to be pulled"),
-    (Cause::Create, "its image is on the node, and its container is created"),
-    (Cause::Start, "its container exists and is started"),
-    (Cause::Run, "its process runs"),
+const CAUSES: [(TransitionCause, &str); 13] = [
+    (TransitionCause::Pull, "its image is missing and has to be pulled"),
+    (TransitionCause::Create, "its image is on the node, and its container is created"),
+    (TransitionCause::Start, "its container exists and is started"),
+    (TransitionCause::Run, "its process runs"),
     (
-        Cause::Serve,
+        TransitionCause::Serve,
         "its process runs; health check and startup probe pass, and the readiness probe passed once",
     ),
-    (Cause::Ill, "its health check, startup probe or liveness probe failed, and its container is stopped"),
-    (Cause::Unwanted, "it should stop, and a container of it runs or could still start"),
-    (Cause::EndedAsWished, "it should stop, and no container of it runs"),
-    (Cause::Completed, "its container succeeded, and its restart policy asks for no further attempt"),
-    (Cause::GivenUp, "it failed, and its restart policy allows no further attempt"),
-    (Cause::Refused, "Docker refuses to start it, or its image cannot be had, so it cannot run on this node"),
-    (Cause::Restart, "its container ended or disappeared, and its restart policy asks for another attempt"),
-    (Cause::Later(3), "a later attempt exists: its container was found, or the masters know it"),
+    (
+        TransitionCause::Ill,
+        "its health check, startup probe or liveness probe failed, and its container is stopped",
+    ),
+    (TransitionCause::Unwanted, "it should stop, and a container of it runs or could still start"),
+    (TransitionCause::EndedAsWished, "it should stop, and no container of it runs"),
+    (
+        TransitionCause::Completed,
+        "its container succeeded, and its restart policy asks for no further attempt",
+    ),
+    (TransitionCause::GivenUp, "it failed, and its restart policy allows no further attempt"),
+    (
+        TransitionCause::Refused,
+        "Docker refuses to start it, or its image cannot be had, so it cannot run on this node",
+    ),
+    (
+        TransitionCause::Restart,
+        "its container ended or disappeared, and its restart policy asks for another attempt",
+    ),
+    (TransitionCause::Later(3), "a later attempt exists: its container was found, or the masters know it"),
 ];
 
 #[cfg(test)]
@@ -92,16 +105,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_only_grows_and_the_end_is_final() {
-        for phase in Phase::ALL {
+    fn progress_is_monotonic_and_terminal_phases_are_final() {
+        for phase in InstancePhase::ALL {
             for (cause, text) in CAUSES {
-                let now = Progress { attempt: 2, phase };
+                let now = AttemptProgress { attempt: 2, phase };
                 let then = next(now, cause);
                 assert!(now <= then, "{now} → {then}: {text}");
                 assert!(!phase.is_terminal() || then == now, "{now} → {then}: {text}");
                 assert_eq!(
                     next(then, cause) == then,
-                    !matches!(cause, Cause::Restart) || phase.is_terminal(),
+                    !matches!(cause, TransitionCause::Restart) || phase.is_terminal(),
                     "{text}"
                 );
             }
@@ -109,10 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_attempt_is_no_news() {
-        let now = Progress { attempt: 2, phase: Phase::Ready };
-        assert_eq!(next(now, Cause::Later(1)), now);
-        assert_eq!(next(now, Cause::Later(2)), now);
-        assert_eq!(next(now, Cause::Later(5)), Progress { attempt: 5, phase: Phase::Assigned });
+    fn earlier_attempt_does_not_change_progress() {
+        let now = AttemptProgress { attempt: 2, phase: InstancePhase::Ready };
+        assert_eq!(next(now, TransitionCause::Later(1)), now);
+        assert_eq!(next(now, TransitionCause::Later(2)), now);
+        assert_eq!(
+            next(now, TransitionCause::Later(5)),
+            AttemptProgress { attempt: 5, phase: InstancePhase::Assigned }
+        );
     }
 }

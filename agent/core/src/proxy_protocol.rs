@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_others_are_understood() {
+    fn third_party_headers_are_parsed() {
         let v4 = [192, 0, 2, 1, 10, 0, 0, 1, 0x12, 0x34, 0, 80];
         let with_tlv = [&v4[..], &[3, 0, 4, 1, 2, 3, 4]].concat();
         for (bytes, expected) in [
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_comes_is_answered() {
+    fn fuzzed_headers_do_not_panic() {
         let (v4, v6) = ([192, 0, 2, 1, 10, 0, 0, 1, 0x12, 0x34, 0, 80], [0xab; 36]);
         let corpus = [
             raw(0x21, TCP4, &v4),
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(source in address(), destination in address(), behind in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn header_round_trips(source in address(), destination in address(), behind in prop::collection::vec(any::<u8>(), 0..40)) {
             let mut bytes = header(source, destination);
             let length = bytes.len();
             bytes.extend(behind);
@@ -198,12 +198,12 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             let _ = read(&bytes);
         }
 
         #[test]
-        fn any_bytes_behind_the_signature_are_answered(command in any::<u8>(), family in any::<u8>(), rest in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_after_the_signature_do_not_panic(command in any::<u8>(), family in any::<u8>(), rest in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = read(&raw(command, family, &rest));
         }
     }

@@ -13,30 +13,30 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
     assignment::AssignmentUpdate,
-    instance::{News, Phase},
+    instance::{InstancePhase, ReportedStatus},
 };
 
 use crate::{
-    action::{Action, Finished, Success},
+    action::{ActionOutput, EngineAction, FinishedAction},
     assignments::{Assignments, UpdateOutcome},
     backoff,
     container::{ContainerStatus, RuntimeError, SeenContainer},
     engine_view::{ContainerCheck, ContainerList, EngineView},
-    image::Images,
-    lifecycle::{self, Goal, Next, Situation},
+    image::ImagePulls,
+    lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep},
     probe::{ProbeResult, ProbeRun},
-    record::{Ending, Record},
+    record::{AttemptTermination, InstanceRecord},
 };
 
 /// The state that survives a restart of the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Checkpoint {
+pub struct AgentCheckpoint {
     pub assignments: Assignments,
-    pub records: BTreeMap<InstanceId, Record>,
+    pub records: BTreeMap<InstanceId, InstanceRecord>,
 }
 
 /// The stored form is MessagePack with named fields. Its code is large, and is compiled only here.
-impl Checkpoint {
+impl AgentCheckpoint {
     /// # Errors
     /// Never for the values of this version.
     pub fn to_bytes(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
@@ -54,47 +54,48 @@ impl Checkpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeState {
     assignments: Assignments,
-    records: BTreeMap<InstanceId, Record>,
+    records: BTreeMap<InstanceId, InstanceRecord>,
     seen: EngineView,
-    images: Images,
+    images: ImagePulls,
     /// Instances with a step in flight.
     busy: BTreeSet<InstanceId>,
     /// No master can be reached.
     is_alone: bool,
     /// Node-level problems of services that do not affect the health of their instances.
     warnings: BTreeMap<ServiceId, String>,
-    /// Instances that `news` returned before and does not return any more.
+    /// Instances that `status_report` returned before and does not return any more.
     forgotten: Vec<InstanceId>,
 }
 
 /// The result of one pass.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Plan {
-    pub actions: Vec<Action>,
+pub struct ReconcilePlan {
+    pub actions: Vec<EngineAction>,
     /// Probes to run. The result of each must be passed to [`NodeState::probed`].
     pub probes: Vec<ProbeRun>,
     /// Reconcile again at this time, unless something happens before.
     pub wake_at: Option<Timestamp>,
-    /// Instances whose `news` changed since the last pass.
+    /// Instances whose `status_report` changed since the last pass.
     pub changed: Vec<InstanceId>,
 }
 
 impl NodeState {
     /// Continues from a checkpoint.
     #[must_use]
-    pub fn restore(checkpoint: Checkpoint, now: Timestamp) -> Self {
-        let Checkpoint { assignments, mut records } = checkpoint;
+    pub fn restore(checkpoint: AgentCheckpoint, now: Timestamp) -> Self {
+        let AgentCheckpoint { assignments, mut records } = checkpoint;
         let assignments = assignments.remembered();
         for (instance, record) in &mut records {
-            record.remember(assignments.get(*instance).map(|assignment| &assignment.restart), now);
+            record
+                .prepare_after_restart(assignments.get(*instance).map(|assignment| &assignment.restart), now);
         }
         Self { assignments, records, ..Self::default() }
     }
 
     /// Returns the state that must survive a restart.
     #[must_use]
-    pub fn checkpoint(&self) -> Checkpoint {
-        Checkpoint { assignments: self.assignments.clone(), records: self.records.clone() }
+    pub fn checkpoint(&self) -> AgentCheckpoint {
+        AgentCheckpoint { assignments: self.assignments.clone(), records: self.records.clone() }
     }
 
     #[must_use]
@@ -111,14 +112,14 @@ impl NodeState {
     /// Returns how many earlier attempts of an instance were OOM-killed.
     #[must_use]
     pub fn oom_kills(&self, instance: InstanceId) -> u32 {
-        self.records.get(&instance).map_or(0, Record::oom_kills)
+        self.records.get(&instance).map_or(0, InstanceRecord::oom_kills)
     }
 
     /// Returns what to report about an instance; `None` = nothing, or nothing any more.
     #[must_use]
-    pub fn news(&self, instance: InstanceId) -> Option<News> {
+    pub fn status_report(&self, instance: InstanceId) -> Option<ReportedStatus> {
         let record = self.records.get(&instance)?;
-        Some(if record.gone { News::Gone } else { News::Observed(record.observed()) })
+        Some(if record.gone { ReportedStatus::Gone } else { ReportedStatus::Observed(record.observed()) })
     }
 
     /// Returns all instances that there is something to report about.
@@ -139,13 +140,13 @@ impl NodeState {
     }
 
     /// Records a list of containers from the engine.
-    pub fn look(&mut self, look: ContainerList) {
-        self.seen.absorb(look);
+    pub fn observe_containers(&mut self, look: ContainerList) {
+        self.seen.apply_list(look);
     }
 
     /// Records the state of one container. After a step, call this before [`Self::finish`].
-    pub fn glance(&mut self, glance: ContainerCheck) {
-        self.seen.glance(glance);
+    pub fn observe_container(&mut self, glance: ContainerCheck) {
+        self.seen.apply_check(glance);
     }
 
     /// Records the result of a probe.
@@ -158,9 +159,9 @@ impl NodeState {
 
     /// Sets whether all masters are unreachable. Only masters can move an instance that this node cannot run, so
     /// without them the agent keeps retrying.
-    pub fn set_alone(&mut self, is_alone: bool) {
+    pub fn set_disconnected(&mut self, is_alone: bool) {
         if std::mem::replace(&mut self.is_alone, is_alone) && !is_alone {
-            self.records.values_mut().for_each(Record::end_postponement);
+            self.records.values_mut().for_each(InstanceRecord::end_postponement);
         }
     }
 
@@ -178,10 +179,10 @@ impl NodeState {
     }
 
     /// Records the result of a step.
-    pub fn finish(&mut self, finished: Finished, now: Timestamp) {
-        let Finished { action, at, outcome, look } = finished;
+    pub fn finish(&mut self, finished: FinishedAction, now: Timestamp) {
+        let FinishedAction { action, at, outcome, look } = finished;
         let Some(instance) = action.instance() else {
-            if let Action::Pull { image } = &action {
+            if let EngineAction::Pull { image } = &action {
                 self.finish_pull(image, outcome, now);
             }
             return;
@@ -193,9 +194,9 @@ impl NodeState {
             Err(error) => self.fail(&action, at, &error, now),
         }
         if let Some(look) = look {
-            self.seen.absorb(look);
+            self.seen.apply_list(look);
         }
-        let moved = self.has_moved(&action);
+        let moved = self.had_effect(&action);
         if let Some(record) = self.records.get_mut(&instance) {
             // A postponed instance has its own, longer backoff.
             if moved || now < record.may_begin_at() {
@@ -206,7 +207,7 @@ impl NodeState {
         }
     }
 
-    fn finish_pull(&mut self, image: &str, outcome: Result<Success, RuntimeError>, now: Timestamp) {
+    fn finish_pull(&mut self, image: &str, outcome: Result<ActionOutput, RuntimeError>, now: Timestamp) {
         let given_up = match outcome {
             Ok(_) => {
                 self.images.pulled(image);
@@ -221,16 +222,16 @@ impl NodeState {
             let Some(record) = self.records.get_mut(&assignment.instance) else { continue };
             record.is_fresh = true;
             // The masters place a replacement, if possible on a node where the pull has not failed.
-            let gives_up = record.phase() == Phase::Pulling && !self.is_alone;
+            let gives_up = record.phase() == InstancePhase::Pulling && !self.is_alone;
             if let Some(reason) = given_up.as_deref().filter(|_| gives_up) {
                 record.reject(reason, now);
             }
         }
     }
 
-    fn succeed(&mut self, action: &Action, at: crate::Sequence, success: Success) {
+    fn succeed(&mut self, action: &EngineAction, at: crate::ObservationSequence, success: ActionOutput) {
         match (action, success) {
-            (Action::Create { assignment, attempt, .. }, Success::Created(id)) => {
+            (EngineAction::Create { assignment, attempt, .. }, ActionOutput::Created(id)) => {
                 self.images.present(&assignment.container.image);
                 let (instance, attempt) = (assignment.instance, *attempt);
                 if let Some(record) = self.records.get_mut(&instance) {
@@ -248,95 +249,106 @@ impl NodeState {
                 };
                 self.seen.add(at, container);
             }
-            (Action::Remove { instance, container }, _) => self.seen.remove(at, *instance, container),
+            (EngineAction::Remove { instance, container }, _) => self.seen.remove(at, *instance, container),
             // The inspection that accompanies the result shows the effect of these actions.
-            (Action::Pull { .. } | Action::Create { .. } | Action::Start { .. } | Action::Stop { .. }, _) => {
-            }
+            (
+                EngineAction::Pull { .. }
+                | EngineAction::Create { .. }
+                | EngineAction::Start { .. }
+                | EngineAction::Stop { .. },
+                _,
+            ) => {}
         }
     }
 
-    fn fail(&mut self, action: &Action, at: crate::Sequence, error: &RuntimeError, now: Timestamp) {
+    fn fail(
+        &mut self,
+        action: &EngineAction,
+        at: crate::ObservationSequence,
+        error: &RuntimeError,
+        now: Timestamp,
+    ) {
         let Some(record) = action.instance().and_then(|instance| self.records.get_mut(&instance)) else {
             return;
         };
         match (action, error) {
             // A start requested by an earlier run of the agent came first.
-            (Action::Start { instance, container }, _) if self.seen.runs(*instance, container) => {}
+            (EngineAction::Start { instance, container }, _) if self.seen.runs(*instance, container) => {}
             // Nothing is known to have happened: retry later.
             (_, RuntimeError::Unavailable(_) | RuntimeError::MissingFile(_)) => {
                 record.set_obstacle(&error.to_string(), now);
             }
-            (Action::Create { assignment, .. }, RuntimeError::Image { reason, .. }) => {
+            (EngineAction::Create { assignment, .. }, RuntimeError::Image { reason, .. }) => {
                 self.images.missing(&assignment.container.image, reason, now);
             }
             // The cause may be a port that the last attempt had and that is in use now. Retry once, with any port.
-            (Action::Start { instance, container }, RuntimeError::Rejected(_))
+            (EngineAction::Start { instance, container }, RuntimeError::Rejected(_))
                 if !record.exposed().is_empty() =>
             {
-                record.show_exposed(Vec::new(), now);
-                record.remake();
+                record.set_exposed(Vec::new(), now);
+                record.mark_for_recreation();
                 self.seen.remove(at, *instance, container);
             }
-            (Action::Create { .. } | Action::Start { .. }, RuntimeError::Rejected(reason))
+            (EngineAction::Create { .. } | EngineAction::Start { .. }, RuntimeError::Rejected(reason))
                 if self.is_alone =>
             {
                 record.postpone(reason, now);
                 // The runtime has removed the container that could not start.
-                if let Action::Start { instance, container } = action {
-                    record.remake();
+                if let EngineAction::Start { instance, container } = action {
+                    record.mark_for_recreation();
                     self.seen.remove(at, *instance, container);
                 }
             }
-            (Action::Create { .. } | Action::Start { .. }, RuntimeError::Rejected(reason)) => {
+            (EngineAction::Create { .. } | EngineAction::Start { .. }, RuntimeError::Rejected(reason)) => {
                 record.reject(reason, now);
             }
             (
-                Action::Start { instance, container }
-                | Action::Stop { instance, container, .. }
-                | Action::Remove { instance, container },
+                EngineAction::Start { instance, container }
+                | EngineAction::Stop { instance, container, .. }
+                | EngineAction::Remove { instance, container },
                 RuntimeError::NotFound(_),
             ) => self.seen.remove(at, *instance, container),
-            (Action::Create { .. } | Action::Start { .. }, _) => {
-                record.ending = Some(Ending::failed(error.to_string()));
+            (EngineAction::Create { .. } | EngineAction::Start { .. }, _) => {
+                record.ending = Some(AttemptTermination::failed(error.to_string()));
             }
-            (Action::Stop { .. } | Action::Remove { .. } | Action::Pull { .. }, _) => {
+            (EngineAction::Stop { .. } | EngineAction::Remove { .. } | EngineAction::Pull { .. }, _) => {
                 record.set_obstacle(&error.to_string(), now);
             }
         }
     }
 
     /// Whether the step had an effect, so that the next decision will be a different one.
-    fn has_moved(&self, action: &Action) -> bool {
+    fn had_effect(&self, action: &EngineAction) -> bool {
         let status = |instance: &InstanceId, id: &str| {
             let containers = self.seen.containers(*instance);
             containers.iter().find(|container| container.id == id).map(|container| &container.status)
         };
         match action {
-            Action::Pull { .. } => true,
-            Action::Create { assignment, attempt, .. } => {
+            EngineAction::Pull { .. } => true,
+            EngineAction::Create { assignment, attempt, .. } => {
                 let containers = self.seen.containers(assignment.instance);
                 let record = self.records.get(&assignment.instance);
                 containers.iter().any(|container| container.attempt == *attempt)
                     || record.is_none_or(|record| record.ending.is_some() || record.phase().is_terminal())
                     || self.images.is_missing(&assignment.container.image)
             }
-            Action::Start { instance, container } => {
+            EngineAction::Start { instance, container } => {
                 let record = self.records.get(instance);
                 status(instance, container) != Some(&ContainerStatus::Created)
                     || record.is_none_or(|record| record.ending.is_some() || record.phase().is_terminal())
             }
-            Action::Stop { instance, container, .. } => {
+            EngineAction::Stop { instance, container, .. } => {
                 !status(instance, container).is_some_and(ContainerStatus::is_running)
             }
-            Action::Remove { instance, container } => status(instance, container).is_none(),
+            EngineAction::Remove { instance, container } => status(instance, container).is_none(),
         }
     }
 
     /// Returns everything that must be done now and is not in flight.
-    pub fn reconcile(&mut self, now: Timestamp) -> Plan {
-        let mut plan = Plan::default();
+    pub fn reconcile(&mut self, now: Timestamp) -> ReconcilePlan {
+        let mut plan = ReconcilePlan::default();
         if self.seen.is_complete() {
-            self.enroll(now);
+            self.create_missing_records(now);
             let instances: Vec<InstanceId> = self.records.keys().copied().collect();
             for instance in instances {
                 self.decide(instance, now, &mut plan);
@@ -354,26 +366,26 @@ impl NodeState {
     }
 
     /// Creates a record for every instance that is assigned or was seen.
-    fn enroll(&mut self, now: Timestamp) {
+    fn create_missing_records(&mut self, now: Timestamp) {
         for assignment in self.assignments.iter() {
             let record = match self.records.entry(assignment.instance) {
-                Entry::Vacant(vacant) => vacant.insert(Record::new(assignment.attempt, now)),
+                Entry::Vacant(vacant) => vacant.insert(InstanceRecord::new(assignment.attempt, now)),
                 Entry::Occupied(known) => {
                     let record = known.into_mut();
                     record.adopt(assignment.attempt, now);
                     record
                 }
             };
-            record.recall(assignment.attempt, &assignment.known, now);
+            record.restore_from_masters(assignment.attempt, &assignment.known, now);
         }
         for (instance, containers) in self.seen.instances() {
             if let Some(highest) = containers.last() {
-                self.records.entry(instance).or_insert_with(|| Record::new(highest.attempt, now));
+                self.records.entry(instance).or_insert_with(|| InstanceRecord::new(highest.attempt, now));
             }
         }
     }
 
-    fn decide(&mut self, instance: InstanceId, now: Timestamp, plan: &mut Plan) {
+    fn decide(&mut self, instance: InstanceId, now: Timestamp, plan: &mut ReconcilePlan) {
         let Some(record) = self.records.get_mut(&instance) else { return };
         let assignment = self.assignments.get(instance);
         if let Some(assignment) = assignment {
@@ -381,32 +393,32 @@ impl NodeState {
             let warning = self.warnings.get(&assignment.service).map(String::as_str);
             record.set_warning(warning.unwrap_or_default(), now);
         }
-        let goal = Goal::of(assignment, self.assignments.is_authoritative());
+        let goal = InstanceGoal::of(assignment, self.assignments.is_authoritative());
         let probes = assignment.map(|assignment| &assignment.container.probes);
         let containers = self.seen.containers(instance);
-        let situation = Situation { goal, probes, containers, is_alone: self.is_alone, now };
+        let situation = LifecycleInput { goal, probes, containers, is_alone: self.is_alone, now };
         lifecycle::observe(record, &situation);
         let next = match self.busy.contains(&instance) {
-            true => Next::Wait(None),
+            true => LifecycleStep::Wait(None),
             false => lifecycle::next(record, &situation, |image, anew| self.images.need(image, anew, now)),
         };
         let (probes, next_probe) = lifecycle::probe(record, &situation);
         plan.probes.extend(probes);
         plan.wake_at = earliest(plan.wake_at, next_probe);
         match next {
-            Next::Act(action) => {
+            LifecycleStep::Act(action) => {
                 self.busy.insert(instance);
                 plan.actions.push(action);
             }
-            Next::Pull => {
-                if let Goal::Run(assignment) = goal {
+            LifecycleStep::Pull => {
+                if let InstanceGoal::Run(assignment) = goal {
                     let image = assignment.container.image.clone();
                     self.images.pulling(&image, now);
-                    plan.actions.push(Action::Pull { image });
+                    plan.actions.push(EngineAction::Pull { image });
                 }
             }
-            Next::Wait(until) => plan.wake_at = earliest(plan.wake_at, until),
-            Next::Forget => {
+            LifecycleStep::Wait(until) => plan.wake_at = earliest(plan.wake_at, until),
+            LifecycleStep::Forget => {
                 self.records.remove(&instance);
                 self.forgotten.push(instance);
             }
@@ -417,15 +429,18 @@ impl NodeState {
 /// Whether this change can wait for the next report or heartbeat: a step of the same attempt that usually takes
 /// milliseconds.
 #[must_use]
-pub fn is_passing(before: Option<&News>, now: &News) -> bool {
-    let News::Observed(now) = now else { return false };
-    if !matches!(now.progress.phase, Phase::Assigned | Phase::Creating | Phase::Starting) {
+pub fn is_transient_change(before: Option<&ReportedStatus>, now: &ReportedStatus) -> bool {
+    let ReportedStatus::Observed(now) = now else { return false };
+    if !matches!(
+        now.progress.phase,
+        InstancePhase::Assigned | InstancePhase::Creating | InstancePhase::Starting
+    ) {
         return false;
     }
     match before {
         None => now.message.is_empty(),
-        Some(News::Gone) => false,
-        Some(News::Observed(before)) => {
+        Some(ReportedStatus::Gone) => false,
+        Some(ReportedStatus::Observed(before)) => {
             before.progress.attempt == now.progress.attempt && before.message == now.message
         }
     }
@@ -440,21 +455,21 @@ fn earliest(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestam
 
 #[cfg(test)]
 mod tests {
-    use skein_common::instance::{Observed, Progress};
+    use skein_common::instance::{AttemptProgress, ObservedState};
 
     use super::*;
 
-    fn at(attempt: u32, phase: Phase, message: &str) -> News {
+    fn at(attempt: u32, phase: InstancePhase, message: &str) -> ReportedStatus {
         let message = message.to_owned();
-        News::Observed(Observed {
+        ReportedStatus::Observed(ObservedState {
             message,
-            ..Observed::of(Progress { attempt, phase }, Timestamp::default())
+            ..ObservedState::of(AttemptProgress { attempt, phase }, Timestamp::default())
         })
     }
 
     #[test]
-    fn only_steps_that_pass_by_themselves_can_wait() {
-        use Phase::{Assigned, Creating, Pulling, Ready, Running, Starting, Stopping};
+    fn only_transient_changes_may_be_reported_late() {
+        use InstancePhase::{Assigned, Creating, Pulling, Ready, Running, Starting, Stopping};
         for (before, now, can_wait) in [
             (None, at(1, Assigned, ""), true),
             (None, at(1, Creating, ""), true),
@@ -467,9 +482,9 @@ mod tests {
             // The instance stopped serving, which is urgent.
             (Some(at(1, Ready, "")), at(2, Starting, ""), false),
             (Some(at(1, Ready, "")), at(1, Stopping, ""), false),
-            (Some(at(1, Starting, "")), News::Gone, false),
+            (Some(at(1, Starting, "")), ReportedStatus::Gone, false),
         ] {
-            assert_eq!(is_passing(before.as_ref(), &now), can_wait, "{before:?} → {now:?}");
+            assert_eq!(is_transient_change(before.as_ref(), &now), can_wait, "{before:?} → {now:?}");
         }
     }
 }

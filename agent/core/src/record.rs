@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, Timestamp,
     assignment::ReportedFacts,
-    instance::{self, Observed, Phase, PortBinding, Progress, Readiness},
+    instance::{self, AttemptProgress, InstancePhase, ObservedState, PortBinding, ReadinessCounter},
     service::{DEFAULT_STOP_GRACE, RestartCondition, RestartPolicy},
 };
 
 use crate::{
-    backoff::{self, Retry},
+    backoff::{self, BackoffState},
     interruption::Interruption,
-    probe::Probing,
-    progress::{self, Cause},
+    probe::ContainerProbeState,
+    progress::{self, TransitionCause},
 };
 
 /// How many restarts are remembered for a policy with a window. A policy that allows more within its window allows only
@@ -27,9 +27,9 @@ use crate::{
 const MAX_REMEMBERED: u32 = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    progress: Progress,
-    readiness: Readiness,
+pub struct InstanceRecord {
+    progress: AttemptProgress,
+    readiness: ReadinessCounter,
     /// Its startup probe has passed.
     started: bool,
     /// When anything that is reported about the instance last changed.
@@ -56,10 +56,10 @@ pub struct Record {
     #[serde(skip)]
     warning: String,
     /// Why the attempt has terminated, or is being terminated.
-    pub(crate) ending: Option<Ending>,
+    pub(crate) ending: Option<AttemptTermination>,
     /// The end of the backoff before the attempt.
     pub(crate) not_before: Timestamp,
-    restarts: Restarts,
+    restarts: RestartCounters,
     /// Kept here because it is still needed when the assignment is gone.
     pub(crate) stop_grace: Duration,
     /// The instance has been removed from the node, as the masters requested.
@@ -76,13 +76,13 @@ pub struct Record {
     #[serde(skip)]
     was_ready: bool,
     #[serde(skip)]
-    pub(crate) probing: Probing,
+    pub(crate) probing: ContainerProbeState,
     /// The backoff after a step that the engine did not perform.
     #[serde(skip)]
-    pub(crate) retry: Retry,
+    pub(crate) retry: BackoffState,
     /// The backoff while this node cannot run the instance and no master can choose another node.
     #[serde(skip)]
-    refusals: Retry,
+    refusals: BackoffState,
     /// Whether anything changed since the last `take_changed`.
     #[serde(skip)]
     changed: bool,
@@ -90,7 +90,7 @@ pub struct Record {
 
 /// How an attempt terminated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ending {
+pub(crate) struct AttemptTermination {
     pub(crate) exit_code: Option<i64>,
     pub(crate) failure: bool,
     pub(crate) cause: String,
@@ -104,7 +104,7 @@ pub(crate) struct Ending {
     pub(crate) out_of_memory: bool,
 }
 
-impl Ending {
+impl AttemptTermination {
     /// An attempt that failed without an exit code.
     pub(crate) const fn failed(cause: String) -> Self {
         let (exit_code, finished_at, interruption) = (None, None, None);
@@ -113,7 +113,7 @@ impl Ending {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Restarts {
+struct RestartCounters {
     total: u32,
     /// Consecutive restarts without a long run between them.
     streak: u32,
@@ -124,7 +124,7 @@ struct Restarts {
     interrupted: u32,
 }
 
-impl Restarts {
+impl RestartCounters {
     fn within(&self, window: Duration, now: Timestamp) -> u32 {
         if window.is_zero() {
             return self.total;
@@ -134,9 +134,9 @@ impl Restarts {
     }
 
     /// Returns the counts in the form that the masters keep.
-    fn told(&self, not_before: Timestamp) -> instance::Restarts {
-        let newest = self.recent.len().saturating_sub(instance::Restarts::KEPT);
-        instance::Restarts {
+    fn to_reported(&self, not_before: Timestamp) -> instance::ReportedRestarts {
+        let newest = self.recent.len().saturating_sub(instance::ReportedRestarts::KEPT);
+        instance::ReportedRestarts {
             total: self.total,
             streak: self.streak,
             in_window: u32::try_from(self.recent.len()).unwrap_or(u32::MAX),
@@ -147,7 +147,7 @@ impl Restarts {
     }
 
     /// Restores the counts. A restart whose time is lost counts for as long as the oldest one whose time is known.
-    fn recalled(known: &instance::Restarts) -> Self {
+    fn from_reported(known: &instance::ReportedRestarts) -> Self {
         let oldest = known.recent.first().copied();
         let counted = usize::try_from(known.in_window.min(MAX_REMEMBERED)).unwrap_or_default();
         let unknown = oldest.into_iter().cycle().take(counted.saturating_sub(known.recent.len()));
@@ -179,12 +179,12 @@ impl Restarts {
     }
 }
 
-impl Record {
+impl InstanceRecord {
     #[must_use]
     pub fn new(attempt: u32, now: Timestamp) -> Self {
         Self {
-            progress: Progress { attempt: attempt.max(1), phase: Phase::Assigned },
-            readiness: Readiness::default(),
+            progress: AttemptProgress { attempt: attempt.max(1), phase: InstancePhase::Assigned },
+            readiness: ReadinessCounter::default(),
             started: false,
             at: now,
             container: String::new(),
@@ -198,22 +198,22 @@ impl Record {
             warning: String::new(),
             ending: None,
             not_before: Timestamp::default(),
-            restarts: Restarts::default(),
+            restarts: RestartCounters::default(),
             stop_grace: DEFAULT_STOP_GRACE,
             gone: false,
             remade: false,
             made: String::new(),
             is_fresh: false,
             was_ready: false,
-            probing: Probing::default(),
-            retry: Retry::default(),
-            refusals: Retry::default(),
+            probing: ContainerProbeState::default(),
+            retry: BackoffState::default(),
+            refusals: BackoffState::default(),
             changed: true,
         }
     }
 
     #[must_use]
-    pub const fn progress(&self) -> Progress {
+    pub const fn progress(&self) -> AttemptProgress {
         self.progress
     }
 
@@ -223,13 +223,13 @@ impl Record {
     }
 
     #[must_use]
-    pub const fn phase(&self) -> Phase {
+    pub const fn phase(&self) -> InstancePhase {
         self.progress.phase
     }
 
     /// Returns the instance's state as it is reported to the masters.
     #[must_use]
-    pub fn observed(&self) -> Observed {
+    pub fn observed(&self) -> ObservedState {
         // A running process has no exit code, and the previous attempt's code does not apply to this one.
         let runs = self.progress.phase.is_running();
         let warns = runs && self.obstacle.is_empty() && !self.warning.is_empty();
@@ -240,15 +240,15 @@ impl Record {
             ("", cause) => cause.to_owned(),
             (obstacle, _) => obstacle.to_owned(),
         };
-        Observed {
+        ObservedState {
             container_id: self.container.clone(),
             exit_code: self.exit_code.filter(|_| !runs),
             message,
             readiness: self.readiness,
-            restarts: self.restarts.told(self.not_before),
+            restarts: self.restarts.to_reported(self.not_before),
             exposed: self.exposed.clone(),
             warns,
-            ..Observed::of(self.progress, self.at)
+            ..ObservedState::of(self.progress, self.at)
         }
     }
 
@@ -264,7 +264,7 @@ impl Record {
     }
 
     /// Advances the phase within the attempt, if the cause changes it.
-    pub(crate) fn advance(&mut self, cause: Cause, now: Timestamp) {
+    pub(crate) fn advance(&mut self, cause: TransitionCause, now: Timestamp) {
         let progress = progress::next(self.progress, cause);
         if self.progress != progress {
             self.progress = progress;
@@ -275,13 +275,13 @@ impl Record {
     /// Ready, and may receive traffic.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.progress.phase == Phase::Ready && self.readiness.is_serving()
+        self.progress.phase == InstancePhase::Ready && self.readiness.is_serving()
     }
 
     /// Marks the attempt as Ready, and sets whether it is serving requests.
     pub(crate) fn serve(&mut self, serving: bool, now: Timestamp) {
         let readiness = self.readiness.with(serving);
-        if self.progress.phase == Phase::Ready && self.readiness != readiness {
+        if self.progress.phase == InstancePhase::Ready && self.readiness != readiness {
             self.readiness = readiness;
             self.touch(now);
         }
@@ -295,14 +295,14 @@ impl Record {
 
     /// Whether the startup probe has passed or is no longer needed.
     pub(crate) fn has_started(&self) -> bool {
-        self.started || self.was_ready || self.progress.phase >= Phase::Ready
+        self.started || self.was_ready || self.progress.phase >= InstancePhase::Ready
     }
 
     pub(crate) const fn was_ready(&self) -> bool {
         self.was_ready
     }
 
-    pub(crate) fn show_container(&mut self, container: &str, now: Timestamp) {
+    pub(crate) fn set_container(&mut self, container: &str, now: Timestamp) {
         if self.container != container {
             container.clone_into(&mut self.container);
             self.touch(now);
@@ -314,7 +314,7 @@ impl Record {
         &self.exposed
     }
 
-    pub(crate) fn show_exposed(&mut self, exposed: Vec<PortBinding>, now: Timestamp) {
+    pub(crate) fn set_exposed(&mut self, exposed: Vec<PortBinding>, now: Timestamp) {
         if self.exposed != exposed {
             self.exposed = exposed;
             self.touch(now);
@@ -358,7 +358,7 @@ impl Record {
         &self.image
     }
 
-    pub(crate) fn show_image(&mut self, image: &str) {
+    pub(crate) fn set_image(&mut self, image: &str) {
         if !image.is_empty() && self.image != image {
             image.clone_into(&mut self.image);
             // Only the checkpoint needs this.
@@ -378,20 +378,20 @@ impl Record {
     }
 
     /// The attempt continues with another container.
-    pub(crate) fn remake(&mut self) {
+    pub(crate) fn mark_for_recreation(&mut self) {
         self.remade = true;
     }
 
     /// Whether the attempt has started. If it has and its container is missing, the container has vanished.
     pub(crate) fn has_begun(&self) -> bool {
-        self.progress.phase >= Phase::Starting && !self.remade
+        self.progress.phase >= InstancePhase::Starting && !self.remade
     }
 
     /// This node cannot run the instance.
     pub(crate) fn reject(&mut self, reason: &str, now: Timestamp) {
         self.ending = None;
         self.set_obstacle(reason, now);
-        self.advance(Cause::Refused, now);
+        self.advance(TransitionCause::Refused, now);
     }
 
     /// Schedules a retry when this node cannot run the instance and no master can choose another node.
@@ -413,14 +413,14 @@ impl Record {
 
     /// Continues with a later attempt, which is known from its container or from the masters.
     pub(crate) fn adopt(&mut self, attempt: u32, now: Timestamp) {
-        self.begin(Cause::Later(attempt), now);
+        self.begin(TransitionCause::Later(attempt), now);
     }
 
     /// Restores what the masters know of the attempt, in case this record has lost it. Their knowledge is often
     /// outdated, and then has no effect.
-    pub(crate) fn recall(&mut self, attempt: u32, known: &ReportedFacts, now: Timestamp) {
+    pub(crate) fn restore_from_masters(&mut self, attempt: u32, known: &ReportedFacts, now: Timestamp) {
         if self.restarts.all() < known.restarts.all() {
-            self.restarts = Restarts::recalled(&known.restarts);
+            self.restarts = RestartCounters::from_reported(&known.restarts);
             self.not_before = self.not_before.max(known.restarts.not_before);
             self.touch(now);
         }
@@ -429,23 +429,23 @@ impl Record {
         }
         self.was_ready |= known.was_ready;
         if self.readiness < known.readiness {
-            let own = self.progress.phase >= Phase::Ready;
+            let own = self.progress.phase >= InstancePhase::Ready;
             self.readiness = if own { self.readiness.not_before(known.readiness) } else { known.readiness };
             self.touch(now);
         }
     }
 
     /// Begins another attempt, if this cause leads to one.
-    fn begin(&mut self, cause: Cause, now: Timestamp) {
+    fn begin(&mut self, cause: TransitionCause, now: Timestamp) {
         let progress = progress::next(self.progress, cause);
         if progress.attempt == self.progress.attempt {
             return;
         }
         self.progress = progress;
-        self.readiness = Readiness::default();
+        self.readiness = ReadinessCounter::default();
         self.started = false;
         self.was_ready = false;
-        self.probing = Probing::default();
+        self.probing = ContainerProbeState::default();
         self.remade = false;
         self.started_at = None;
         self.ending = None;
@@ -455,7 +455,7 @@ impl Record {
     }
 
     /// Records that the attempt terminated as requested.
-    pub(crate) fn stop(&mut self, ending: Option<Ending>, now: Timestamp) {
+    pub(crate) fn stop(&mut self, ending: Option<AttemptTermination>, now: Timestamp) {
         if self.progress.phase.is_terminal() {
             return;
         }
@@ -465,7 +465,7 @@ impl Record {
         }
         self.ending = None;
         self.obstacle.clear();
-        self.advance(Cause::EndedAsWished, now);
+        self.advance(TransitionCause::EndedAsWished, now);
     }
 
     /// Records that the attempt terminated although it should be running. Either the next attempt starts, or the
@@ -473,7 +473,7 @@ impl Record {
     pub(crate) fn end_attempt(
         &mut self,
         of: InstanceId,
-        ending: Ending,
+        ending: AttemptTermination,
         policy: &RestartPolicy,
         now: Timestamp,
     ) {
@@ -481,7 +481,7 @@ impl Record {
             .started_at
             .map_or(Duration::ZERO, |started| ending.finished_at.unwrap_or(now).since(started));
         self.restarts.age(ran, now);
-        if ran >= backoff::forgiven_after(policy) {
+        if ran >= backoff::backoff_reset_after(policy) {
             self.restarts.streak = 0;
         }
         self.oom_kills = self.oom_kills.saturating_add(u32::from(ending.out_of_memory));
@@ -499,15 +499,15 @@ impl Record {
         if !again {
             // An interrupted attempt has not finished its work, regardless of its exit code.
             let has_failed = ending.failure || ending.interruption.is_some();
-            self.give_up(if has_failed { Cause::GivenUp } else { Cause::Completed }, now);
+            self.give_up(if has_failed { TransitionCause::GivenUp } else { TransitionCause::Completed }, now);
         } else if let Some(limit) = self.exhausted(policy, now) {
             self.cause = format!("{}; gave up {limit}", self.cause);
-            self.give_up(Cause::GivenUp, now);
+            self.give_up(TransitionCause::GivenUp, now);
         } else {
             let wait = backoff::before_restart(policy, self.restarts.streak, of, self.progress.attempt);
             self.not_before = now + wait;
             self.restarts.note(policy, now);
-            self.begin(Cause::Restart, now);
+            self.begin(TransitionCause::Restart, now);
         }
     }
 
@@ -520,10 +520,10 @@ impl Record {
             self.restarts.streak = self.restarts.streak.saturating_add(1);
         }
         self.restarts.interrupted = self.restarts.interrupted.saturating_add(1);
-        self.begin(Cause::Restart, now);
+        self.begin(TransitionCause::Restart, now);
     }
 
-    fn give_up(&mut self, cause: Cause, now: Timestamp) {
+    fn give_up(&mut self, cause: TransitionCause, now: Timestamp) {
         self.ending = None;
         self.obstacle.clear();
         self.advance(cause, now);
@@ -542,11 +542,11 @@ impl Record {
 
     /// Prepares the record after an agent restart: everything is reported again, and delays are capped at the policy's
     /// maximum in case the clock was set back in the meantime.
-    pub(crate) fn remember(&mut self, policy: Option<&RestartPolicy>, now: Timestamp) {
+    pub(crate) fn prepare_after_restart(&mut self, policy: Option<&RestartPolicy>, now: Timestamp) {
         self.retry.reset();
         self.made.clear();
         self.was_ready = false;
-        self.probing = Probing::default();
+        self.probing = ContainerProbeState::default();
         self.changed = true;
         let longest = policy.map(backoff::longest_restart);
         self.not_before = self.not_before.min(now + longest.unwrap_or_default());

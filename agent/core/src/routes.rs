@@ -45,13 +45,13 @@ impl<T> RouteTable<T> {
     /// Returns the target for this host, as the client wrote it, and this path, without its query.
     #[must_use]
     pub fn find(&self, host: &str, path: &str) -> Option<&T> {
-        self.hosts(&bare(host)).find_map(|paths| longest(paths, path))
+        self.hosts(&normalize_host(host)).find_map(|paths| longest(paths, path))
     }
 
     /// Returns a target for this host, whatever the path.
     #[must_use]
     pub fn find_host(&self, host: &str) -> Option<&T> {
-        self.hosts(&bare(host)).find_map(|paths| paths.first()).map(|(_, target)| target)
+        self.hosts(&normalize_host(host)).find_map(|paths| paths.first()).map(|(_, target)| target)
     }
 
     /// Returns the paths of all matching hosts, the most specific host first.
@@ -72,7 +72,7 @@ fn longest<'a, T>(paths: &'a Paths<T>, path: &str) -> Option<&'a T> {
 }
 
 /// Returns the host in lower case, without port and trailing dot.
-fn bare(host: &str) -> Cow<'_, str> {
+fn normalize_host(host: &str) -> Cow<'_, str> {
     let host = match host.rsplit_once(':') {
         // The colons of an address in brackets are part of the address.
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_takes_what_no_route_names() {
+    fn unmatched_request_has_no_route() {
         let table = table(&[("shop.example", "/api"), ("*.example", "/x")]);
         for (host, path) in [("shop.example", "/"), ("other", "/api"), (".example", "/x"), ("example", "/x")]
         {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_asked_for_is_looked_up() {
+    fn fuzzed_lookups_do_not_panic() {
         let table =
             table(&[("", "/"), ("a", "/b"), ("*.a", "/"), ("shop.example", "/api/v2/"), ("*.example", "/x")]);
         let corpus: &[&[u8]] = &[
@@ -182,7 +182,7 @@ mod tests {
     proptest! {
         /// The result is the same as that of a search through all entries.
         #[test]
-        fn it_is_what_a_look_at_every_entry_finds(
+        fn lookup_matches_a_linear_search(
             entries in prop::collection::vec(("(\\*\\.)?[ab](\\.[ab]){0,2}|", "(/[ab]){1,3}/?|/"), 0..12),
             host in "[ab](\\.[ab]){0,3}", path in "(/[ab]){0,4}/?",
         ) {
@@ -201,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_looked_up(host in ".{0,40}", path in ".{0,40}") {
+        fn arbitrary_hosts_and_paths_do_not_panic(host in ".{0,40}", path in ".{0,40}") {
             let _ = table(&[("a", "/b"), ("*.a", "/")]).find(&host, &path);
         }
     }

@@ -7,13 +7,13 @@ use model::{assignment, instance};
 use skein_agent_core::{Assignments, UpdateOutcome};
 use skein_common::{
     assignment::{AssignmentContent, AssignmentUpdate},
-    instance::Desired,
+    instance::DesiredState,
     service::RestartPolicy,
 };
 
 /// A full set of these instances.
 fn full(term: u64, generation: u64, numbers: &[u64]) -> AssignmentUpdate {
-    let each = |number: &u64| assignment(*number, Desired::Run, RestartPolicy::default());
+    let each = |number: &u64| assignment(*number, DesiredState::Run, RestartPolicy::default());
     AssignmentUpdate {
         term,
         generation,
@@ -22,13 +22,13 @@ fn full(term: u64, generation: u64, numbers: &[u64]) -> AssignmentUpdate {
 }
 
 fn delta(term: u64, from: u64, generation: u64, upsert: u64, removal: u64) -> AssignmentUpdate {
-    let upserts = vec![assignment(upsert, Desired::Run, RestartPolicy::default())];
+    let upserts = vec![assignment(upsert, DesiredState::Run, RestartPolicy::default())];
     let content = AssignmentContent::Delta { from, upserts, removals: vec![instance(removal)] };
     AssignmentUpdate { term, generation, content }
 }
 
 #[test]
-fn updates_are_judged_by_term_and_generation() {
+fn updates_are_validated_by_term_and_generation() {
     let first = || full(5, 10, &[1, 2]);
     for (name, when, verdict, held) in [
         ("the next delta", delta(5, 10, 11, 3, 1), UpdateOutcome::Accepted, vec![2, 3]),

@@ -7,10 +7,10 @@ mod model;
 
 use std::time::Duration;
 
-use model::{World, assignment};
+use model::{TestNode, assignment};
 use skein_common::{
     assignment::{Assignment, ReportedFacts},
-    instance::{Desired, Phase, PortBinding, Readiness, Restarts},
+    instance::{DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts},
     service::{Probe, ProbeKind, ProbeTest, Probes, Protocol, RestartPolicy},
 };
 
@@ -33,7 +33,7 @@ fn probed(kinds: &[ProbeKind], change: impl Fn(&mut Probe)) -> Assignment {
             probe
         })
     };
-    let mut assignment = assignment(1, Desired::Run, RestartPolicy::default());
+    let mut assignment = assignment(1, DesiredState::Run, RestartPolicy::default());
     assignment.container.probes = Probes {
         startup: probe(ProbeKind::Startup).map(Box::new),
         readiness: probe(ProbeKind::Readiness).map(Box::new),
@@ -42,30 +42,30 @@ fn probed(kinds: &[ProbeKind], change: impl Fn(&mut Probe)) -> Assignment {
     assignment
 }
 
-fn running(assignment: Assignment, failing: &[ProbeKind]) -> World {
-    let mut world = World { failing: failing.iter().copied().collect(), ..World::default() };
+fn running(assignment: Assignment, failing: &[ProbeKind]) -> TestNode {
+    let mut world = TestNode { failing: failing.iter().copied().collect(), ..TestNode::default() };
     world.set(vec![assignment]);
     world.settle();
     world
 }
 
-fn is_ready(world: &World) -> bool {
+fn is_ready(world: &TestNode) -> bool {
     world.observed(1).is_ready()
 }
 
 #[test]
-fn ready_is_what_has_started_and_passes() {
+fn instance_is_ready_after_startup_and_readiness_probes_pass() {
     let world = running(probed(&ALL, |_| {}), &[]);
     assert!(is_ready(&world));
-    assert_eq!(world.observed(1).readiness, Readiness(0));
+    assert_eq!(world.observed(1).readiness, ReadinessCounter(0));
     let begun: Vec<_> = world.probed.iter().map(|(_, kind)| *kind).collect();
     assert_eq!(begun, [ProbeKind::Startup, ProbeKind::Readiness, ProbeKind::Liveness]);
 
     let mut world = running(probed(&ALL, |_| {}), &[ProbeKind::Readiness]);
-    assert_eq!(world.progress(1), (1, Phase::Running));
+    assert_eq!(world.progress(1), (1, InstancePhase::Running));
     assert_eq!(world.observed(1).message, "readiness probe: refused");
     world.pass_time(seconds(120));
-    assert_eq!(world.progress(1), (1, Phase::Running), "what is not ready is left alone");
+    assert_eq!(world.progress(1), (1, InstancePhase::Running), "what is not ready is left alone");
     world.failing.clear();
     world.pass_time(seconds(1));
     assert!(is_ready(&world), "asked every second until the first pass");
@@ -73,7 +73,7 @@ fn ready_is_what_has_started_and_passes() {
 }
 
 #[test]
-fn readiness_flaps_and_the_container_stays() {
+fn flapping_readiness_does_not_restart_the_container() {
     let mut world = running(probed(&[ProbeKind::Readiness], |probe| probe.successes = 2), &[]);
     assert!(!is_ready(&world), "two passes are asked for");
     world.pass_time(seconds(10));
@@ -85,17 +85,17 @@ fn readiness_flaps_and_the_container_stays() {
         world.pass_time(seconds(10));
         assert!(!is_ready(&world));
         let observed = world.observed(1);
-        assert_eq!((observed.progress.attempt, observed.progress.phase), (1, Phase::Ready));
+        assert_eq!((observed.progress.attempt, observed.progress.phase), (1, InstancePhase::Ready));
         assert_eq!(
             (observed.readiness, observed.message.as_str()),
-            (Readiness(2 * round + 1), "readiness probe: refused")
+            (ReadinessCounter(2 * round + 1), "readiness probe: refused")
         );
         world.failing.clear();
         world.pass_time(seconds(10));
         assert!(!is_ready(&world));
         world.pass_time(seconds(10));
         assert!(is_ready(&world));
-        assert_eq!(world.observed(1).readiness, Readiness(2 * round + 2));
+        assert_eq!(world.observed(1).readiness, ReadinessCounter(2 * round + 2));
     }
     assert_eq!(world.shown(1), ["1:running"]);
     assert_eq!(world.calls(), ["create 1", "start"]);
@@ -111,20 +111,20 @@ fn a_failing_liveness_restarts_with_grace() {
     world.failing = [ProbeKind::Liveness, ProbeKind::Readiness].into();
     world.pass_time(seconds(10));
     assert_eq!(world.calls(), ["stop 3s", "create 2", "start"]);
-    assert_eq!(world.progress(1), (2, Phase::Running), "readiness begins anew");
+    assert_eq!(world.progress(1), (2, InstancePhase::Running), "readiness begins anew");
     world.failing.clear();
     world.pass_time(seconds(1));
     assert!(is_ready(&world));
     assert_eq!(world.observed(1).message, "previous attempt: liveness probe: refused");
-    assert_eq!(world.observed(1).readiness, Readiness(0));
+    assert_eq!(world.observed(1).readiness, ReadinessCounter(0));
 }
 
 #[test]
-fn a_slow_start_has_its_period_and_no_longer() {
+fn startup_failures_are_ignored_only_during_the_start_period() {
     let slow = || probed(&ALL, |probe| probe.start_period = seconds(60));
     let mut world = running(slow(), &[ProbeKind::Startup, ProbeKind::Liveness, ProbeKind::Readiness]);
     world.pass_time(seconds(59));
-    assert_eq!(world.progress(1), (1, Phase::Running));
+    assert_eq!(world.progress(1), (1, InstancePhase::Running));
     assert!(world.probed.iter().all(|(_, kind)| *kind == ProbeKind::Startup), "the others wait");
     assert_eq!(world.probed.len(), 60, "at first every second");
     let mut late = world.clone();
@@ -133,52 +133,53 @@ fn a_slow_start_has_its_period_and_no_longer() {
     world.pass_time(seconds(1));
     assert!(is_ready(&world));
     let startups =
-        |world: &World| world.probed.iter().filter(|(_, kind)| *kind == ProbeKind::Startup).count();
+        |world: &TestNode| world.probed.iter().filter(|(_, kind)| *kind == ProbeKind::Startup).count();
     let before = startups(&world);
     world.pass_time(seconds(60));
     assert_eq!(startups(&world), before, "once is enough");
 
     late.pass_time(seconds(20));
-    assert_eq!(late.progress(1), (1, Phase::Running));
+    assert_eq!(late.progress(1), (1, InstancePhase::Running));
     late.pass_time(seconds(2));
     assert_eq!(late.progress(1).0, 2, "three failures after the period");
     assert_eq!(late.observed(1).message, "startup probe: refused");
 }
 
 #[test]
-fn a_hanging_test_holds_up_neither_others_nor_a_stop() {
-    let mut world = World { hangs: true, ..World::default() };
-    let mut other = assignment(2, Desired::Run, RestartPolicy::default());
+fn hanging_probe_blocks_neither_other_probes_nor_a_stop() {
+    let mut world = TestNode { hangs: true, ..TestNode::default() };
+    let mut other = assignment(2, DesiredState::Run, RestartPolicy::default());
     world.set(vec![probed(&ALL, |_| {}), other.clone()]);
     world.settle();
     world.pass_time(seconds(100));
-    assert_eq!(world.progress(1), (1, Phase::Running));
-    assert_eq!(world.progress(2), (1, Phase::Ready));
+    assert_eq!(world.progress(1), (1, InstancePhase::Running));
+    assert_eq!(world.progress(2), (1, InstancePhase::Ready));
     assert_eq!(world.probes.len(), 1, "one at a time of each");
     let stale = world.probes.clone();
-    other.desired = Desired::Stop;
-    world.set(vec![Assignment { desired: Desired::Stop, ..probed(&ALL, |_| {}) }, other]);
+    other.desired = DesiredState::Stop;
+    world.set(vec![Assignment { desired: DesiredState::Stop, ..probed(&ALL, |_| {}) }, other]);
     world.settle();
-    assert_eq!(world.progress(1), (1, Phase::Stopped));
+    assert_eq!(world.progress(1), (1, InstancePhase::Stopped));
     stale.into_iter().for_each(|run| world.answer(run));
     world.settle();
-    assert_eq!(world.progress(1), (1, Phase::Stopped));
+    assert_eq!(world.progress(1), (1, InstancePhase::Stopped));
 }
 
 #[test]
-fn a_pull_never_counts() {
-    let mut world = World { failing: ALL.into(), ..World::default() };
+fn probes_do_not_run_while_the_image_is_pulled() {
+    let mut world = TestNode { failing: ALL.into(), ..TestNode::default() };
     world.engine.images.clear();
-    world.engine.faults =
-        (0..8).map(|_| model::Fault::Pull(skein_agent_core::RuntimeError::Failed("slow".into()))).collect();
+    world.engine.faults = (0..8)
+        .map(|_| model::EngineFault::Pull(skein_agent_core::RuntimeError::Failed("slow".into())))
+        .collect();
     world.set(vec![probed(&ALL, |_| {})]);
     world.settle();
     world.pass_time(seconds(60));
-    assert_eq!((world.progress(1), world.probed.len()), ((1, Phase::Pulling), 0));
+    assert_eq!((world.progress(1), world.probed.len()), ((1, InstancePhase::Pulling), 0));
 }
 
 #[test]
-fn a_restarted_agent_leaves_ready_what_was_ready() {
+fn readiness_survives_an_agent_restart() {
     for failing in [&[][..], &[ProbeKind::Readiness, ProbeKind::Startup]] {
         let mut world = running(probed(&ALL, |_| {}), &[]);
         world.failing = failing.iter().copied().collect();
@@ -202,27 +203,30 @@ fn a_restarted_agent_leaves_ready_what_was_ready() {
 /// The agent knows only what the masters report: whether the instance was ready, how often it restarted, and the
 /// counts.
 #[test]
-fn an_agent_without_its_data_goes_on_from_what_masters_know() {
+fn probe_state_is_restored_from_the_masters_after_data_loss() {
     for (readiness, serving) in [(4, true), (5, false)] {
         let mut world = running(probed(&ALL, |_| {}), &[]);
         world.hangs = true;
         world.lose_data();
         world.settle();
-        assert_eq!(world.progress(1), (1, Phase::Running), "not known to have no probes");
-        let restarts = Restarts { total: 7, streak: 6, ..Restarts::default() };
-        let known =
-            ReportedFacts { was_ready: true, readiness: Readiness(readiness), restarts: restarts.clone() };
+        assert_eq!(world.progress(1), (1, InstancePhase::Running), "not known to have no probes");
+        let restarts = ReportedRestarts { total: 7, streak: 6, ..ReportedRestarts::default() };
+        let known = ReportedFacts {
+            was_ready: true,
+            readiness: ReadinessCounter(readiness),
+            restarts: restarts.clone(),
+        };
         world.set(vec![Assignment { known, ..probed(&ALL, |_| {}) }]);
         world.settle();
         let observed = world.observed(1);
-        assert_eq!((observed.is_ready(), observed.readiness), (serving, Readiness(readiness)));
+        assert_eq!((observed.is_ready(), observed.readiness), (serving, ReadinessCounter(readiness)));
         assert_eq!(observed.restarts, restarts);
         world.hangs = false;
         world.failing = if serving { [ProbeKind::Readiness].into() } else { [].into() };
         world.settle();
         world.pass_time(seconds(20));
         let observed = world.observed(1);
-        assert_eq!((observed.is_ready(), observed.readiness), (!serving, Readiness(readiness + 1)));
+        assert_eq!((observed.is_ready(), observed.readiness), (!serving, ReadinessCounter(readiness + 1)));
     }
 }
 
@@ -234,7 +238,7 @@ fn restarts_are_counted_across_the_loss_of_data() {
         window: seconds(100),
         ..RestartPolicy::default()
     };
-    let mut world = World::running(policy);
+    let mut world = TestNode::running(policy);
     for _ in 0..2 {
         world.exit(1, 1);
         world.settle();
@@ -244,11 +248,11 @@ fn restarts_are_counted_across_the_loss_of_data() {
     assert_eq!((told.total, told.in_window, told.recent.len()), (2, 2, 2));
     world.lose_data();
     let known = ReportedFacts { was_ready: true, restarts: told.clone(), ..ReportedFacts::default() };
-    world.set(vec![Assignment { known, attempt: 3, ..assignment(1, Desired::Run, policy) }]);
+    world.set(vec![Assignment { known, attempt: 3, ..assignment(1, DesiredState::Run, policy) }]);
     world.settle();
     assert_eq!(world.observed(1).restarts, told);
     let mut patient = world.clone();
-    for phase in [Phase::Ready, Phase::Failed] {
+    for phase in [InstancePhase::Ready, InstancePhase::Failed] {
         world.exit(1, 1);
         world.settle();
         assert_eq!(world.progress(1).1, phase);
@@ -257,13 +261,13 @@ fn restarts_are_counted_across_the_loss_of_data() {
     for _ in 0..3 {
         patient.exit(1, 1);
         patient.settle();
-        assert_eq!(patient.progress(1).1, Phase::Ready, "the window is over");
+        assert_eq!(patient.progress(1).1, InstancePhase::Ready, "the window is over");
     }
 }
 
 #[test]
-fn the_back_off_goes_on_where_it_was() {
-    let mut world = World::running(RestartPolicy::default());
+fn backoff_resumes_where_it_left_off() {
+    let mut world = TestNode::running(RestartPolicy::default());
     while world.observed(1).restarts.streak < 6 {
         world.exit(1, 1);
         world.settle();
@@ -276,23 +280,27 @@ fn the_back_off_goes_on_where_it_was() {
     assert!(told.not_before > world.now + seconds(12), "16 s, less a quarter at most");
     world.lose_data();
     let known = ReportedFacts { restarts: told.clone(), ..ReportedFacts::default() };
-    world.set(vec![Assignment { known, attempt, ..assignment(1, Desired::Run, RestartPolicy::default()) }]);
+    world.set(vec![Assignment {
+        known,
+        attempt,
+        ..assignment(1, DesiredState::Run, RestartPolicy::default())
+    }]);
     world.settle();
-    assert_eq!(world.progress(1), (attempt, Phase::Assigned));
+    assert_eq!(world.progress(1), (attempt, InstancePhase::Assigned));
     assert_eq!(world.wake_at, Some(told.not_before));
     world.pass_time(seconds(16));
-    assert_eq!(world.progress(1), (attempt, Phase::Ready));
+    assert_eq!(world.progress(1), (attempt, InstancePhase::Ready));
     world.exit(1, 1);
     world.settle();
     assert!(world.observed(1).restarts.not_before > world.now + seconds(24), "32 s, less a quarter at most");
 }
 
 #[test]
-fn tests_go_to_the_container_itself_if_it_can_be_reached() {
+fn probes_target_the_container_address_if_reachable() {
     let mut given = probed(&[ProbeKind::Readiness], |_| {});
     given.ports =
         vec![PortBinding { container_port: 80, host_port: 20_080, protocol: Protocol::Tcp, public: false }];
-    let mut world = World { hangs: true, ..World::default() };
+    let mut world = TestNode { hangs: true, ..TestNode::default() };
     world.set(vec![given]);
     world.settle();
     assert_eq!(world.probes[0].target, Some(([127, 0, 0, 1], 20_080).into()), "it has no address");

@@ -5,12 +5,12 @@ mod model;
 
 use std::time::Duration;
 
-use model::{Fault, IMAGE, World, assignment, exited, instance};
+use model::{EngineFault, IMAGE, TestNode, assignment, exited, instance};
 use proptest::prelude::*;
-use skein_agent_core::{Assignments, ContainerStatus, Health, RuntimeError, UpdateOutcome};
+use skein_agent_core::{Assignments, ContainerHealth, ContainerStatus, RuntimeError, UpdateOutcome};
 use skein_common::{
     assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{Desired, News, Phase},
+    instance::{DesiredState, InstancePhase, ReportedStatus},
     service::{RestartCondition, RestartPolicy},
 };
 
@@ -18,9 +18,9 @@ const INSTANCES: u64 = 3;
 
 /// An event on a node.
 #[derive(Debug, Clone)]
-enum Happening {
+enum NodeEvent {
     /// The desired state of each instance; `None` = not assigned.
-    Told([Option<Desired>; 3]),
+    Told([Option<DesiredState>; 3]),
     Pass,
     /// One of the steps in flight completes.
     Step(usize),
@@ -31,18 +31,18 @@ enum Happening {
     List,
     /// A stale container list arrives late.
     LateLook,
-    Fault(Fault),
+    Fault(EngineFault),
     ImageRemoved,
     AgentRestart {
         done: bool,
     },
 }
 
-fn desired() -> impl Strategy<Value = Option<Desired>> {
+fn desired() -> impl Strategy<Value = Option<DesiredState>> {
     prop_oneof![
-        4 => Just(Some(Desired::Run)),
-        1 => Just(Some(Desired::Stop)),
-        1 => Just(Some(Desired::Remove)),
+        4 => Just(Some(DesiredState::Run)),
+        1 => Just(Some(DesiredState::Stop)),
+        1 => Just(Some(DesiredState::Remove)),
         1 => Just(None),
     ]
 }
@@ -57,30 +57,30 @@ fn error() -> impl Strategy<Value = RuntimeError> {
     ]
 }
 
-fn fault() -> impl Strategy<Value = Fault> {
+fn fault() -> impl Strategy<Value = EngineFault> {
     prop_oneof![
-        error().prop_map(Fault::Create),
-        error().prop_map(Fault::Start),
-        error().prop_map(Fault::Stop),
-        error().prop_map(Fault::Pull),
+        error().prop_map(EngineFault::Create),
+        error().prop_map(EngineFault::Start),
+        error().prop_map(EngineFault::Stop),
+        error().prop_map(EngineFault::Pull),
     ]
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn happening() -> impl Strategy<Value = NodeEvent> {
     let number = 1..=INSTANCES;
     prop_oneof![
-        2 => [desired(), desired(), desired()].prop_map(Happening::Told),
-        8 => Just(Happening::Pass),
-        8 => (0usize..4).prop_map(Happening::Step),
-        3 => (number.clone(), 0i64..3).prop_map(|(number, code)| Happening::Exit(number, code)),
-        1 => number.clone().prop_map(Happening::Unhealthy),
-        1 => number.prop_map(Happening::Vanish),
-        3 => (1u64..20_000).prop_map(Happening::TimePasses),
-        2 => Just(Happening::List),
-        2 => Just(Happening::LateLook),
-        2 => fault().prop_map(Happening::Fault),
-        1 => Just(Happening::ImageRemoved),
-        1 => any::<bool>().prop_map(|done| Happening::AgentRestart { done }),
+        2 => [desired(), desired(), desired()].prop_map(NodeEvent::Told),
+        8 => Just(NodeEvent::Pass),
+        8 => (0usize..4).prop_map(NodeEvent::Step),
+        3 => (number.clone(), 0i64..3).prop_map(|(number, code)| NodeEvent::Exit(number, code)),
+        1 => number.clone().prop_map(NodeEvent::Unhealthy),
+        1 => number.prop_map(NodeEvent::Vanish),
+        3 => (1u64..20_000).prop_map(NodeEvent::TimePasses),
+        2 => Just(NodeEvent::List),
+        2 => Just(NodeEvent::LateLook),
+        2 => fault().prop_map(NodeEvent::Fault),
+        1 => Just(NodeEvent::ImageRemoved),
+        1 => any::<bool>().prop_map(|done| NodeEvent::AgentRestart { done }),
     ]
 }
 
@@ -102,21 +102,21 @@ fn policy() -> impl Strategy<Value = RestartPolicy> {
     )
 }
 
-struct Run {
-    world: World,
+struct PropertyRun {
+    world: TestNode,
     policy: RestartPolicy,
     /// The desired state only advances while an instance is assigned.
-    wishes: [Option<Desired>; 3],
+    wishes: [Option<DesiredState>; 3],
     late: Option<skein_agent_core::ContainerList>,
 }
 
-impl Run {
-    fn tell(&mut self, told: [Option<Desired>; 3]) {
+impl PropertyRun {
+    fn set_desired(&mut self, told: [Option<DesiredState>; 3]) {
         for (wish, told) in self.wishes.iter_mut().zip(told) {
             // An instance that was taken off the node does not come back.
             *wish = match (*wish, told) {
                 (Some(before), Some(told)) => Some(before.max(told)),
-                (_, None) => Some(Desired::Remove),
+                (_, None) => Some(DesiredState::Remove),
                 (None, told) => told,
             };
         }
@@ -125,35 +125,35 @@ impl Run {
         self.world.set(set.collect());
     }
 
-    fn happens(&mut self, happening: Happening) {
+    fn apply_event(&mut self, happening: NodeEvent) {
         let world = &mut self.world;
         let now = world.now;
         match happening {
-            Happening::Told(told) => self.tell(told),
-            Happening::Pass => drop(world.pass()),
-            Happening::Step(number) if number < world.under_way.len() => world.step(number),
-            Happening::Step(_) => {}
-            Happening::Exit(number, code) => self.change(number, exited(code, now)),
-            Happening::Unhealthy(number) => {
-                let health = Health::Unhealthy { output: "no".to_owned() };
+            NodeEvent::Told(told) => self.set_desired(told),
+            NodeEvent::Pass => drop(world.pass()),
+            NodeEvent::Step(number) if number < world.under_way.len() => world.step(number),
+            NodeEvent::Step(_) => {}
+            NodeEvent::Exit(number, code) => self.change(number, exited(code, now)),
+            NodeEvent::Unhealthy(number) => {
+                let health = ContainerHealth::Unhealthy { output: "no".to_owned() };
                 self.change(number, ContainerStatus::Running { health, started_at: now });
             }
-            Happening::Vanish(number) => {
+            NodeEvent::Vanish(number) => {
                 world.engine.containers.retain(|_, each| each.instance != instance(number));
             }
-            Happening::TimePasses(ms) => world.now = now + Duration::from_millis(ms),
-            Happening::List => {
+            NodeEvent::TimePasses(ms) => world.now = now + Duration::from_millis(ms),
+            NodeEvent::List => {
                 self.late = Some(world.look(None));
                 world.list();
             }
-            Happening::LateLook => {
+            NodeEvent::LateLook => {
                 if let Some(look) = self.late.take() {
-                    world.state.look(look);
+                    world.state.observe_containers(look);
                 }
             }
-            Happening::Fault(fault) => world.engine.faults.push(fault),
-            Happening::ImageRemoved => drop(world.engine.images.remove(IMAGE)),
-            Happening::AgentRestart { done } => {
+            NodeEvent::Fault(fault) => world.engine.faults.push(fault),
+            NodeEvent::ImageRemoved => drop(world.engine.images.remove(IMAGE)),
+            NodeEvent::AgentRestart { done } => {
                 world.restart_agent(done);
                 world.list();
             }
@@ -172,7 +172,7 @@ impl Run {
     /// Stops injecting faults, and delivers the periodic container list.
     fn heal(&mut self) {
         self.world.engine.faults.clear();
-        self.tell(self.wishes.map(|wish| wish.or(Some(Desired::Run))));
+        self.set_desired(self.wishes.map(|wish| wish.or(Some(DesiredState::Run))));
         while !self.world.under_way.is_empty() {
             self.world.step(0);
         }
@@ -188,18 +188,21 @@ impl Run {
             let shown = self.world.shown(number);
             let running = shown.iter().filter(|shown| shown.ends_with("running")).count();
             match wish {
-                Some(Desired::Run) if !self.world.progress(number).1.is_terminal() => {
+                Some(DesiredState::Run) if !self.world.progress(number).1.is_terminal() => {
                     let (attempt, phase) = self.world.progress(number);
-                    prop_assert_eq!(phase, Phase::Ready);
+                    prop_assert_eq!(phase, InstancePhase::Ready);
                     prop_assert!(shown.contains(&format!("{attempt}:running")), "{:?}", shown);
                     prop_assert!(running == 1 && shown.len() <= 2, "{:?}", shown);
                 }
-                Some(Desired::Run | Desired::Stop) => {
+                Some(DesiredState::Run | DesiredState::Stop) => {
                     prop_assert!(self.world.progress(number).1.is_terminal());
                     prop_assert_eq!(running, 0);
                 }
-                Some(Desired::Remove) | None => {
-                    prop_assert_eq!(self.world.state.news(instance(number)), Some(News::Gone));
+                Some(DesiredState::Remove) | None => {
+                    prop_assert_eq!(
+                        self.world.state.status_report(instance(number)),
+                        Some(ReportedStatus::Gone)
+                    );
                     prop_assert_eq!(shown.len(), 0);
                 }
             }
@@ -215,9 +218,9 @@ proptest! {
     /// faults stop, the observed state converges to the desired state.
     #[test]
     fn every_history_converges(policy in policy(), history in proptest::collection::vec(happening(), 0..80)) {
-        let mut run = Run { world: World::default(), policy, wishes: [None; 3], late: None };
+        let mut run = PropertyRun { world: TestNode::default(), policy, wishes: [None; 3], late: None };
         for happening in history {
-            run.happens(happening);
+            run.apply_event(happening);
         }
         run.heal();
         run.check_converged()?;
@@ -226,12 +229,12 @@ proptest! {
 
     /// The accepted term and generation never decrease, and a duplicate update changes nothing.
     #[test]
-    fn updates_are_obeyed_in_order(updates in proptest::collection::vec((0u64..4, 0u64..6, proptest::option::of(0u64..6)), 1..40)) {
+    fn updates_are_accepted_in_order(updates in proptest::collection::vec((0u64..4, 0u64..6, proptest::option::of(0u64..6)), 1..40)) {
         let mut assignments = Assignments::default();
         let mut obeyed = (0, 0);
         for (term, generation, from) in updates {
             let content = match from {
-                None => AssignmentContent::Full(vec![assignment(generation, Desired::Run, RestartPolicy::default())]),
+                None => AssignmentContent::Full(vec![assignment(generation, DesiredState::Run, RestartPolicy::default())]),
                 Some(from) => AssignmentContent::Delta { from, upserts: Vec::new(), removals: Vec::new() },
             };
             let update = AssignmentUpdate { term, generation, content };

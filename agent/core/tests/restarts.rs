@@ -5,11 +5,11 @@ mod model;
 
 use std::time::Duration;
 
-use model::{Fault, World, assignment, interrupted};
-use skein_agent_core::{ContainerStatus, Health, Interruption, RuntimeError};
+use model::{EngineFault, TestNode, assignment, interrupted};
+use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeError};
 use skein_common::{
     assignment::ReportedFacts,
-    instance::{Desired, Phase},
+    instance::{DesiredState, InstancePhase},
     service::{PullPolicy, RestartCondition, RestartPolicy},
 };
 
@@ -23,43 +23,43 @@ const fn seconds(seconds: u64) -> Duration {
 
 #[test]
 fn a_backoff_outlives_a_restart_of_the_agent() {
-    let mut world = World::running(RestartPolicy { delay: Some(seconds(5)), ..RestartPolicy::default() });
+    let mut world = TestNode::running(RestartPolicy { delay: Some(seconds(5)), ..RestartPolicy::default() });
     world.exit(1, 1);
     world.settle();
     world.restart_agent(false);
     world.list();
     world.settle();
-    assert_eq!(world.progress(1), (2, Phase::Assigned));
+    assert_eq!(world.progress(1), (2, InstancePhase::Assigned));
     world.pass_time(seconds(5));
-    assert_eq!(world.progress(1), (2, Phase::Ready));
+    assert_eq!(world.progress(1), (2, InstancePhase::Ready));
 }
 
 #[test]
-fn a_container_that_recovers_before_it_could_be_stopped_is_stopped_all_the_same() {
-    let mut world = World::running(RestartPolicy::default());
+fn unhealthy_container_is_stopped_even_if_it_recovers() {
+    let mut world = TestNode::running(RestartPolicy::default());
     world.calls();
-    let health = Health::Unhealthy { output: String::new() };
-    world.engine.faults.push(Fault::Stop(RuntimeError::Failed("try again".to_owned())));
+    let health = ContainerHealth::Unhealthy { output: String::new() };
+    world.engine.faults.push(EngineFault::Stop(RuntimeError::Failed("try again".to_owned())));
     world.set_status(1, ContainerStatus::Running { health, started_at: world.now });
     world.settle();
-    world.set_status(1, ContainerStatus::Running { health: Health::Healthy, started_at: world.now });
+    world.set_status(1, ContainerStatus::Running { health: ContainerHealth::Healthy, started_at: world.now });
     world.pass_time(seconds(1));
     assert_eq!(world.calls(), ["stop 3s", "stop 3s", "create 2", "start"]);
 }
 
 #[test]
-fn an_interrupted_attempt_is_repeated_and_is_no_failure() {
+fn interrupted_attempt_is_retried_and_not_counted_as_failure() {
     use Interruption::{Shutdown, Stopped};
     use RestartCondition::{Any, None, OnFailure};
     for (condition, interruption, exit_code, then) in [
-        (OnFailure, Shutdown, 0, (2, Phase::Ready)),
-        (OnFailure, Stopped, 0, (2, Phase::Ready)),
-        (OnFailure, Shutdown, 255, (2, Phase::Ready)),
-        (Any, Shutdown, 143, (2, Phase::Ready)),
+        (OnFailure, Shutdown, 0, (2, InstancePhase::Ready)),
+        (OnFailure, Stopped, 0, (2, InstancePhase::Ready)),
+        (OnFailure, Shutdown, 255, (2, InstancePhase::Ready)),
+        (Any, Shutdown, 143, (2, InstancePhase::Ready)),
         // The instance may not run twice, and it has not done its work.
-        (None, Shutdown, 0, (1, Phase::Failed)),
+        (None, Shutdown, 0, (1, InstancePhase::Failed)),
     ] {
-        let mut world = World::running(RestartPolicy { max_attempts: Some(0), ..policy(condition) });
+        let mut world = TestNode::running(RestartPolicy { max_attempts: Some(0), ..policy(condition) });
         world.set_status(1, interrupted(exit_code, world.now, Some(interruption)));
         world.settle();
         let observed = world.observed(1);
@@ -68,34 +68,34 @@ fn an_interrupted_attempt_is_repeated_and_is_no_failure() {
         assert_eq!((observed.restarts.total, observed.restarts.interrupted), (0, then.0 - 1));
         assert!(observed.message.contains(&interruption.to_string()), "{}", observed.message);
         // The next attempt exits on its own.
-        if then.1 == Phase::Ready {
+        if then.1 == InstancePhase::Ready {
             world.exit(1, 1);
             world.settle();
-            assert_eq!(world.progress(1), (2, Phase::Failed), "no restarts are allowed");
+            assert_eq!(world.progress(1), (2, InstancePhase::Failed), "no restarts are allowed");
         }
     }
 }
 
 #[test]
-fn a_reboot_is_followed_at_once_and_whoever_stops_containers_again_and_again_is_not() {
+fn reboots_restart_immediately_but_external_stops_back_off() {
     for (interruption, waits) in [(Interruption::Shutdown, false), (Interruption::Stopped, true)] {
-        let mut world = World::running(policy(RestartCondition::OnFailure));
+        let mut world = TestNode::running(policy(RestartCondition::OnFailure));
         for _ in 0..3 {
             let now = world.now;
-            if world.progress(1).1 == Phase::Ready {
+            if world.progress(1).1 == InstancePhase::Ready {
                 world.set_status(1, interrupted(0, now, Some(interruption)));
                 world.settle();
             }
         }
-        assert_eq!(world.progress(1).1 == Phase::Assigned, waits, "{interruption:?}");
+        assert_eq!(world.progress(1).1 == InstancePhase::Assigned, waits, "{interruption:?}");
         world.pass_time(seconds(10));
-        assert_eq!(world.progress(1).1, Phase::Ready, "{interruption:?}");
+        assert_eq!(world.progress(1).1, InstancePhase::Ready, "{interruption:?}");
     }
 }
 
 #[test]
-fn what_was_interrupted_stays_uncounted_when_the_agent_loses_its_data() {
-    let mut world = World::running(policy(RestartCondition::OnFailure));
+fn interruptions_stay_uncounted_after_agent_data_loss() {
+    let mut world = TestNode::running(policy(RestartCondition::OnFailure));
     world.set_status(1, interrupted(0, world.now, Some(Interruption::Shutdown)));
     world.settle();
     let restarts = world.observed(1).restarts;
@@ -104,20 +104,20 @@ fn what_was_interrupted_stays_uncounted_when_the_agent_loses_its_data() {
     world.set(vec![skein_common::assignment::Assignment {
         attempt: 2,
         known,
-        ..assignment(1, Desired::Run, policy(RestartCondition::OnFailure))
+        ..assignment(1, DesiredState::Run, policy(RestartCondition::OnFailure))
     }]);
     world.settle();
     assert_eq!((world.progress(1).0, world.observed(1).failed_attempts()), (2, 0));
 }
 
 #[test]
-fn a_program_that_copes_with_a_killed_child_is_done() {
+fn oom_killed_child_does_not_fail_a_successful_process() {
     for (exit_code, then, message) in [
-        (0, Phase::Stopped, "exit code 0, after a child process ran out of memory"),
-        (137, Phase::Failed, "out of memory (exit code 137); gave up after 0 restarts"),
+        (0, InstancePhase::Stopped, "exit code 0, after a child process ran out of memory"),
+        (137, InstancePhase::Failed, "out of memory (exit code 137); gave up after 0 restarts"),
     ] {
         let mut world =
-            World::running(RestartPolicy { max_attempts: Some(0), ..policy(RestartCondition::OnFailure) });
+            TestNode::running(RestartPolicy { max_attempts: Some(0), ..policy(RestartCondition::OnFailure) });
         let status = ContainerStatus::Exited {
             exit_code,
             oom_killed: true,
@@ -133,41 +133,41 @@ fn a_program_that_copes_with_a_killed_child_is_done() {
 }
 
 #[test]
-fn only_running_ages_restarts() {
+fn only_running_time_advances_the_restart_window() {
     let policy = RestartPolicy {
         delay: Some(seconds(5)),
         max_attempts: Some(2),
         window: seconds(5),
         ..RestartPolicy::default()
     };
-    let mut world = World::running(policy);
+    let mut world = TestNode::running(policy);
     for attempt in [2, 3] {
         world.exit(1, 1);
         world.settle();
         // The engine is also slow.
-        world.engine.faults = vec![Fault::Create(RuntimeError::Unavailable("busy".to_owned())); 5];
+        world.engine.faults = vec![EngineFault::Create(RuntimeError::Unavailable("busy".to_owned())); 5];
         world.pass_time(seconds(9));
-        assert_eq!(world.progress(1), (attempt, Phase::Ready));
+        assert_eq!(world.progress(1), (attempt, InstancePhase::Ready));
         let started_at = world.now;
-        world.set_status(1, ContainerStatus::Running { health: Health::Unchecked, started_at });
+        world.set_status(1, ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at });
     }
     let mut lasting = world.clone();
     world.exit(1, 1);
     world.settle();
-    assert_eq!(world.progress(1), (3, Phase::Failed));
+    assert_eq!(world.progress(1), (3, InstancePhase::Failed));
 
     // An attempt that outlives the window counts for nothing.
     lasting.pass_time(seconds(5));
     lasting.exit(1, 1);
     lasting.settle();
-    assert_eq!(lasting.progress(1), (4, Phase::Assigned));
+    assert_eq!(lasting.progress(1), (4, InstancePhase::Assigned));
 }
 
 #[test]
-fn a_restart_runs_the_image_that_ran() {
-    let mut world = World::default();
+fn restart_reuses_the_same_image() {
+    let mut world = TestNode::default();
     world.engine.image_id = "sha256:1".to_owned();
-    world.set(vec![assignment(1, Desired::Run, RestartPolicy::default())]);
+    world.set(vec![assignment(1, DesiredState::Run, RestartPolicy::default())]);
     world.settle();
     world.list();
     world.settle();
@@ -179,76 +179,76 @@ fn a_restart_runs_the_image_that_ran() {
     world.restart_agent(false);
     world.list();
     world.settle();
-    assert_eq!(world.progress(1), (2, Phase::Ready));
+    assert_eq!(world.progress(1), (2, InstancePhase::Ready));
     let images: Vec<_> = world.engine.containers.values().map(|each| each.image.as_str()).collect();
     assert_eq!(images, ["sha256:1", "sha256:1"]);
     // Another instance gets the image that the name refers to.
     world.engine.images.insert(model::IMAGE.to_owned());
-    world.set(vec![assignment(2, Desired::Run, RestartPolicy::default())]);
+    world.set(vec![assignment(2, DesiredState::Run, RestartPolicy::default())]);
     world.settle();
     assert!(world.engine.containers.values().any(|each| each.image == "sha256:2"));
 }
 
 #[test]
-fn without_masters_whatever_may_pass_is_tried_again() {
+fn rejected_instance_is_retried_while_masters_are_unreachable() {
     let rejected = || RuntimeError::Rejected("bind source path does not exist".to_owned());
-    for fault in [Fault::Create(rejected()), Fault::Start(rejected())] {
-        let mut world = World::default();
-        world.state.set_alone(true);
+    for fault in [EngineFault::Create(rejected()), EngineFault::Start(rejected())] {
+        let mut world = TestNode::default();
+        world.state.set_disconnected(true);
         world.engine.faults = vec![fault.clone(); 3];
-        world.set(vec![assignment(1, Desired::Run, RestartPolicy::default())]);
+        world.set(vec![assignment(1, DesiredState::Run, RestartPolicy::default())]);
         world.settle();
         for wait in [1, 2, 4] {
-            assert!(world.progress(1).1 < Phase::Running, "{fault:?}");
+            assert!(world.progress(1).1 < InstancePhase::Running, "{fault:?}");
             assert_eq!(world.observed(1).message, "bind source path does not exist");
             assert_eq!(world.wake_at, Some(world.now + seconds(wait)), "{fault:?}");
             world.pass_time(seconds(wait));
         }
-        assert_eq!(world.progress(1), (1, Phase::Ready), "{fault:?}");
+        assert_eq!(world.progress(1), (1, InstancePhase::Ready), "{fault:?}");
         assert_eq!(world.observed(1).message, "");
     }
 }
 
 #[test]
-fn a_master_that_can_be_reached_again_hears_of_a_refusal_at_once() {
-    let mut world = World::default();
-    world.state.set_alone(true);
-    world.engine.faults = vec![Fault::Create(RuntimeError::Rejected("port 80 is taken".to_owned())); 9];
-    world.set(vec![assignment(1, Desired::Run, RestartPolicy::default())]);
+fn rejection_is_reported_as_soon_as_a_master_is_reachable() {
+    let mut world = TestNode::default();
+    world.state.set_disconnected(true);
+    world.engine.faults = vec![EngineFault::Create(RuntimeError::Rejected("port 80 is taken".to_owned())); 9];
+    world.set(vec![assignment(1, DesiredState::Run, RestartPolicy::default())]);
     world.settle();
     world.pass_time(seconds(8));
-    assert!(world.progress(1).1 < Phase::Running);
-    world.state.set_alone(false);
+    assert!(world.progress(1).1 < InstancePhase::Running);
+    world.state.set_disconnected(false);
     world.pass_time(seconds(5));
-    assert_eq!(world.progress(1), (1, Phase::Rejected));
+    assert_eq!(world.progress(1), (1, InstancePhase::Rejected));
 }
 
 #[test]
-fn without_masters_an_image_is_waited_for() {
+fn pull_is_retried_while_masters_are_unreachable() {
     for pull in [PullPolicy::ByTag, PullPolicy::Never] {
-        let mut world = World::default();
-        world.state.set_alone(true);
+        let mut world = TestNode::default();
+        world.state.set_disconnected(true);
         world.engine.images.clear();
         let missing = RuntimeError::Image { image: model::IMAGE.to_owned(), reason: "no link".to_owned() };
-        world.engine.faults = vec![Fault::Pull(missing); 20];
-        let mut assignment = assignment(1, Desired::Run, RestartPolicy::default());
+        world.engine.faults = vec![EngineFault::Pull(missing); 20];
+        let mut assignment = assignment(1, DesiredState::Run, RestartPolicy::default());
         assignment.container.pull = pull;
         world.set(vec![assignment]);
         world.settle();
         world.pass_time(seconds(600));
-        assert!(world.progress(1).1 < Phase::Running, "{pull:?}");
+        assert!(world.progress(1).1 < InstancePhase::Running, "{pull:?}");
         // The image was loaded manually, or the network has recovered.
         world.engine.images.insert(model::IMAGE.to_owned());
         world.engine.faults.clear();
         world.pass_time(seconds(60));
-        assert_eq!(world.progress(1), (1, Phase::Ready), "{pull:?}");
+        assert_eq!(world.progress(1), (1, InstancePhase::Ready), "{pull:?}");
     }
 }
 
 #[test]
-fn what_is_wrong_on_the_node_is_told_with_a_well_instance() {
-    let mut world = World::running(RestartPolicy::default());
-    let service = assignment(1, Desired::Run, RestartPolicy::default()).service;
+fn node_warning_is_reported_with_a_healthy_instance() {
+    let mut world = TestNode::running(RestartPolicy::default());
+    let service = assignment(1, DesiredState::Run, RestartPolicy::default()).service;
     for (warnings, message) in
         [(vec![(service, "port 80 is taken".to_owned())], "port 80 is taken"), (vec![], "")]
     {
@@ -262,11 +262,12 @@ fn what_is_wrong_on_the_node_is_told_with_a_well_instance() {
 
 #[test]
 fn a_container_at_an_address_that_the_node_lost_is_replaced() {
-    for (condition, then) in
-        [(RestartCondition::OnFailure, (2, Phase::Ready)), (RestartCondition::None, (1, Phase::Ready))]
-    {
-        let mut world = World::running(policy(condition));
-        let health = Health::Unreachable { address: "10.0.0.5".parse().expect("an address") };
+    for (condition, then) in [
+        (RestartCondition::OnFailure, (2, InstancePhase::Ready)),
+        (RestartCondition::None, (1, InstancePhase::Ready)),
+    ] {
+        let mut world = TestNode::running(policy(condition));
+        let health = ContainerHealth::Unreachable { address: "10.0.0.5".parse().expect("an address") };
         world.set_status(1, ContainerStatus::Running { health, started_at: world.now });
         world.settle();
         assert_eq!(world.progress(1), then, "{condition:?}");

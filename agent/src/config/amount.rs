@@ -8,15 +8,15 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// An amount of memory. Units are powers of 1024, as in Docker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bytes(pub(super) u64);
+pub(super) struct MemoryAmount(pub(super) u64);
 
 /// CPU in thousandths of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Cores(pub(super) u64);
+pub(super) struct CpuAmount(pub(super) u64);
 
 const UNITS: [(&str, u32); 5] = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40), ("B", 0)];
 
-impl FromStr for Bytes {
+impl FromStr for MemoryAmount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -24,14 +24,14 @@ impl FromStr for Bytes {
     }
 }
 
-impl fmt::Display for Bytes {
+impl fmt::Display for MemoryAmount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit = UNITS[..4].iter().rev().find(|(_, shift)| self.0 >> shift > 0).unwrap_or(&UNITS[4]);
         write!(f, "{}{}", self.0 >> unit.1, unit.0)
     }
 }
 
-impl FromStr for Cores {
+impl FromStr for CpuAmount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -47,19 +47,19 @@ impl FromStr for Cores {
     }
 }
 
-impl fmt::Display for Cores {
+impl fmt::Display for CpuAmount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:03}", self.0 / 1000, self.0 % 1000)
     }
 }
 
-impl<'de> Deserialize<'de> for Bytes {
+impl<'de> Deserialize<'de> for MemoryAmount {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
 
-impl<'de> Deserialize<'de> for Cores {
+impl<'de> Deserialize<'de> for CpuAmount {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_read_exactly() {
+    fn memory_and_cpu_amounts_are_parsed_exactly() {
         for (text, bytes) in [
             ("0", Some(0)),
             ("512", Some(512)),
@@ -83,7 +83,7 @@ mod tests {
             ("99999999TiB", None),
             ("5 apples", None),
         ] {
-            assert_eq!(text.parse::<Bytes>().ok().map(|bytes| bytes.0), bytes, "{text:?}");
+            assert_eq!(text.parse::<MemoryAmount>().ok().map(|bytes| bytes.0), bytes, "{text:?}");
         }
         for (text, millis) in [
             ("2", Some(2000)),
@@ -95,10 +95,10 @@ mod tests {
             ("-1", None),
             ("NaN", None),
         ] {
-            assert_eq!(text.parse::<Cores>().ok().map(|cores| cores.0), millis, "{text:?}");
+            assert_eq!(text.parse::<CpuAmount>().ok().map(|cores| cores.0), millis, "{text:?}");
         }
-        assert_eq!(Bytes(3 << 30).to_string(), "3GiB");
-        assert_eq!(Bytes(17).to_string(), "17B");
-        assert_eq!(Cores(2500).to_string(), "2.500");
+        assert_eq!(MemoryAmount(3 << 30).to_string(), "3GiB");
+        assert_eq!(MemoryAmount(17).to_string(), "17B");
+        assert_eq!(CpuAmount(2500).to_string(), "2.500");
     }
 }

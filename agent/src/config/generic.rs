@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_belong_to_devices_that_are_there() {
+    fn device_files_must_refer_to_declared_devices() {
         let resources = check(&["fpga=1:a", "fpga=1:b"].map(str::to_owned), &mut Vec::new());
         let mut wrong = Vec::new();
         let texts = [
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn invalid_generic_resources_are_reported() {
         let mut wrong = Vec::new();
         let texts = ["gpu=4:A100", "licence=8", "gpu", "gpu=0", "=1", "gpu=many"].map(str::to_owned);
         let read = check(&texts, &mut wrong);

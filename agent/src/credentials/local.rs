@@ -100,14 +100,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_local_forms_are_taken() {
+    fn only_local_and_unix_targets_are_parsed() {
         assert_eq!(LocalMaster::parse(" local "), Some(LocalMaster::Any));
         assert_eq!(LocalMaster::parse("unix:/run/m1.sock"), Some(LocalMaster::Socket("/run/m1.sock".into())));
         assert_eq!(LocalMaster::parse("skj_abc@m1:7070"), None);
     }
 
     #[test]
-    fn only_sockets_of_masters_are_asked() {
+    fn socket_discovery_ignores_other_files() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["notes", "m2.sock", "m1.sock"] {
             fs::write(folder.path().join(name), "").unwrap();

@@ -16,7 +16,7 @@ const SPREAD: f64 = 0.3;
 
 /// Why the masters rejected a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum KeyRejection {
     /// The key is accepted only for renewal.
     Expired,
     /// It is not this node's key, or the node was removed.
@@ -24,9 +24,9 @@ pub(super) enum Refusal {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Situation {
+pub(super) struct KeyRenewalState {
     /// Why the last session was rejected; `None` = it was not.
-    pub(super) refusal: Option<Refusal>,
+    pub(super) refusal: Option<KeyRejection>,
     /// There is a second key that has not been rejected.
     pub(super) has_other_key: bool,
     pub(super) has_token: bool,
@@ -36,7 +36,7 @@ pub(super) struct Situation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum KeyAction {
     /// The key does not need renewal for this long, or no action can help.
     Wait(Duration),
     Renew,
@@ -45,14 +45,14 @@ pub(super) enum Step {
     Join,
 }
 
-pub(super) fn next_step(situation: &Situation) -> Step {
+pub(super) fn next_step(situation: &KeyRenewalState) -> KeyAction {
     match situation.refusal {
-        Some(Refusal::Expired) => Step::Renew,
-        Some(Refusal::Unknown) if situation.has_other_key => Step::UseOtherKey,
-        Some(Refusal::Unknown) if situation.has_token => Step::Join,
-        Some(Refusal::Unknown) => Step::Wait(Duration::ZERO),
-        None if situation.renew_at <= situation.now => Step::Renew,
-        None => Step::Wait(situation.renew_at.since(situation.now)),
+        Some(KeyRejection::Expired) => KeyAction::Renew,
+        Some(KeyRejection::Unknown) if situation.has_other_key => KeyAction::UseOtherKey,
+        Some(KeyRejection::Unknown) if situation.has_token => KeyAction::Join,
+        Some(KeyRejection::Unknown) => KeyAction::Wait(Duration::ZERO),
+        None if situation.renew_at <= situation.now => KeyAction::Renew,
+        None => KeyAction::Wait(situation.renew_at.since(situation.now)),
     }
 }
 
@@ -75,28 +75,36 @@ mod tests {
     }
 
     #[test]
-    fn each_situation_has_its_step() {
-        let calm =
-            Situation { refusal: None, has_other_key: true, has_token: true, renew_at: at(20), now: at(5) };
-        let refused = |refusal| Situation { refusal: Some(refusal), ..calm };
-        let unknown = refused(Refusal::Unknown);
+    fn key_action_follows_rejection_and_renewal_time() {
+        let calm = KeyRenewalState {
+            refusal: None,
+            has_other_key: true,
+            has_token: true,
+            renew_at: at(20),
+            now: at(5),
+        };
+        let refused = |refusal| KeyRenewalState { refusal: Some(refusal), ..calm };
+        let unknown = refused(KeyRejection::Unknown);
         for (situation, step) in [
-            (calm, Step::Wait(DAY * 15)),
-            (Situation { now: at(20), ..calm }, Step::Renew),
+            (calm, KeyAction::Wait(DAY * 15)),
+            (KeyRenewalState { now: at(20), ..calm }, KeyAction::Renew),
             // A node that was off for a year, and one whose clock is a year behind.
-            (Situation { now: at(385), ..refused(Refusal::Expired) }, Step::Renew),
-            (refused(Refusal::Expired), Step::Renew),
-            (unknown, Step::UseOtherKey),
-            (Situation { now: at(385), ..unknown }, Step::UseOtherKey),
-            (Situation { has_other_key: false, ..unknown }, Step::Join),
-            (Situation { has_other_key: false, has_token: false, ..unknown }, Step::Wait(Duration::ZERO)),
+            (KeyRenewalState { now: at(385), ..refused(KeyRejection::Expired) }, KeyAction::Renew),
+            (refused(KeyRejection::Expired), KeyAction::Renew),
+            (unknown, KeyAction::UseOtherKey),
+            (KeyRenewalState { now: at(385), ..unknown }, KeyAction::UseOtherKey),
+            (KeyRenewalState { has_other_key: false, ..unknown }, KeyAction::Join),
+            (
+                KeyRenewalState { has_other_key: false, has_token: false, ..unknown },
+                KeyAction::Wait(Duration::ZERO),
+            ),
         ] {
             assert_eq!(next_step(&situation), step, "{situation:?}");
         }
     }
 
     #[test]
-    fn keys_are_renewed_after_50_to_80_percent_of_their_life_whatever_the_clock_says() {
+    fn renewal_is_at_50_to_80_percent_of_lifetime_despite_clock_skew() {
         for (now, expires_at, dice, expected) in [
             (100, 130, 0.0, 115),
             (100, 130, 1.0, 124),

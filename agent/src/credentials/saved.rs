@@ -10,8 +10,8 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use skein_common::{Timestamp, access::Digest};
+use skein_os::durable_file;
 use skein_security::key_pair::{new_key, public_key};
-use skein_shell::durable_file;
 
 const KEY: &str = "node.key";
 const NEXT_KEY: &str = "node.key.next";
@@ -54,13 +54,13 @@ pub(super) struct Membership {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Saved {
+pub(super) struct SavedCredentials {
     pub(super) membership: Option<Membership>,
     pub(super) key: Option<NodeKey>,
     pub(super) next: Option<NodeKey>,
 }
 
-impl Saved {
+impl SavedCredentials {
     /// If `may_join` is set, the node can rejoin, so a corrupt file is not an error.
     pub(super) fn load(folder: &Path, may_join: bool) -> Result<Self, OpenCredentialsError> {
         let saved = Self {
@@ -192,16 +192,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_loaded_and_only_the_owner_reads_keys() {
+    fn credentials_round_trip_and_key_files_are_private() {
         let folder = tempfile::tempdir().unwrap();
         let path = Some(folder.path());
-        assert!(Saved::load(folder.path(), false).unwrap().membership.is_none());
+        assert!(SavedCredentials::load(folder.path(), false).unwrap().membership.is_none());
         let key = NodeKey { renew_at: Some(Timestamp::from_unix_ms(5)), ..NodeKey::generate() };
         let next = NodeKey::generate();
         save_key(path, &key).unwrap();
         save_next_key(path, &next).unwrap();
         save_membership(path, &member()).unwrap();
-        let saved = Saved::load(folder.path(), false).unwrap();
+        let saved = SavedCredentials::load(folder.path(), false).unwrap();
         assert_eq!(
             (saved.membership, saved.key, saved.next),
             (Some(member()), Some(key), Some(next.clone()))
@@ -211,26 +211,26 @@ mod tests {
             assert_eq!(mode & 0o777, 0o600, "{file}");
         }
         replace_key(path).unwrap();
-        let saved = Saved::load(folder.path(), false).unwrap();
+        let saved = SavedCredentials::load(folder.path(), false).unwrap();
         assert_eq!((saved.key, saved.next), (Some(next), None));
     }
 
     #[test]
-    fn a_damaged_file_is_named_unless_the_node_can_join_again() {
+    fn corrupt_key_is_an_error_unless_the_node_can_rejoin() {
         let folder = tempfile::tempdir().unwrap();
         save_membership(Some(folder.path()), &member()).unwrap();
         for damage in [None, Some("nonsense")] {
             if let Some(text) = damage {
                 fs::write(folder.path().join(KEY), text).unwrap();
             }
-            let error = Saved::load(folder.path(), false).unwrap_err().to_string();
+            let error = SavedCredentials::load(folder.path(), false).unwrap_err().to_string();
             assert!(error.contains("node.key") && error.contains("join-token"), "{error}");
-            assert!(Saved::load(folder.path(), true).unwrap().membership.is_none());
+            assert!(SavedCredentials::load(folder.path(), true).unwrap().membership.is_none());
         }
     }
 
     #[test]
-    fn files_of_newer_agents_are_readable() {
+    fn unknown_membership_lines_are_ignored() {
         let text = format!("colour blue\n{}region eu\n", member().to_text());
         assert_eq!(Membership::parse(&text), Some(member()));
     }

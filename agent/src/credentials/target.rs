@@ -4,7 +4,7 @@
 
 use std::str::FromStr;
 
-use skein_security::{Purpose, TokenText};
+use skein_security::{TokenPurpose, TokenText};
 
 /// The cluster that a node joins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl FromStr for JoinTarget {
     fn from_str(text: &str) -> Result<Self, InvalidJoinTarget> {
         let (token, masters) = text.trim().split_once('@').ok_or(InvalidJoinTarget::NoMasters)?;
         let token: TokenText = token.parse()?;
-        if token.purpose != Purpose::Join {
+        if token.purpose != TokenPurpose::Join {
             return Err(InvalidJoinTarget::OtherPurpose);
         }
         let masters = masters.split(',').map(str::trim).filter(|master| !master.is_empty());
@@ -50,15 +50,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_names_the_masters_behind_it() {
-        let token = TokenText::generate(Purpose::Join, Digest([7; 32]));
+    fn join_target_parses_token_and_master_addresses() {
+        let token = TokenText::generate(TokenPurpose::Join, Digest([7; 32]));
         let target: JoinTarget = format!(" {token}@m1:7070, m2:7070\n").parse().unwrap();
         assert_eq!(
             target,
             JoinTarget { token: token.clone(), masters: vec!["m1:7070".into(), "m2:7070".into()] }
         );
         assert!(!format!("{target:?}").contains(&token.to_string()[4..]));
-        let login = TokenText::generate(Purpose::Login, Digest([7; 32]));
+        let login = TokenText::generate(TokenPurpose::Login, Digest([7; 32]));
         for (text, error) in [
             (token.to_string(), InvalidJoinTarget::NoMasters),
             (format!("{token}@"), InvalidJoinTarget::NoMasters),

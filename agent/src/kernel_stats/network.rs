@@ -12,7 +12,7 @@ const VIRTUAL: [&str; 4] = ["veth", "docker", "br-", "virbr"];
 
 /// Counters for one direction, since the interface came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Flow {
+pub struct DirectionCounters {
     pub bytes: u64,
     pub packets: u64,
     pub errors: u64,
@@ -21,8 +21,8 @@ pub struct Flow {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
-    pub receive: Flow,
-    pub transmit: Flow,
+    pub receive: DirectionCounters,
+    pub transmit: DirectionCounters,
 }
 
 /// One line of the machine's table.
@@ -39,7 +39,7 @@ const COLUMNS: usize = 8;
 
 impl Sum for Traffic {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        let add = |sum: Flow, one: Flow| Flow {
+        let add = |sum: DirectionCounters, one: DirectionCounters| DirectionCounters {
             bytes: sum.bytes.wrapping_add(one.bytes),
             packets: sum.packets.wrapping_add(one.packets),
             errors: sum.errors.wrapping_add(one.errors),
@@ -71,11 +71,12 @@ fn lines(table: &str) -> impl Iterator<Item = (&str, Traffic)> {
         let (name, columns) = line.split_once(':')?;
         let mut numbers = columns.split_ascii_whitespace().map_while(|word| word.parse().ok());
         let mut next = || numbers.next();
-        let receive = Flow { bytes: next()?, packets: next()?, errors: next()?, drops: next()? };
+        let receive = DirectionCounters { bytes: next()?, packets: next()?, errors: next()?, drops: next()? };
         for _ in 4..COLUMNS {
             next()?;
         }
-        let transmit = Flow { bytes: next()?, packets: next()?, errors: next()?, drops: next()? };
+        let transmit =
+            DirectionCounters { bytes: next()?, packets: next()?, errors: next()?, drops: next()? };
         Some((name.trim(), Traffic { receive, transmit }))
     })
 }
@@ -93,12 +94,12 @@ broken: 7 x
 ";
 
     #[test]
-    fn sums_all_but_the_loopback() {
+    fn total_traffic_excludes_loopback() {
         let names: Vec<_> = lines(TABLE).map(|(name, _)| name).collect();
         assert_eq!(names, ["lo", "eth0", "vethab"]);
         let all = total(TABLE);
-        assert_eq!(all.receive, Flow { bytes: 1_007, packets: 4, errors: 3, drops: 4 });
-        assert_eq!(all.transmit, Flow { bytes: 2_008, packets: 8, errors: 6, drops: 7 });
+        assert_eq!(all.receive, DirectionCounters { bytes: 1_007, packets: 4, errors: 3, drops: 4 });
+        assert_eq!(all.transmit, DirectionCounters { bytes: 2_008, packets: 8, errors: 6, drops: 7 });
         assert_eq!(total("nonsense"), Traffic::default());
     }
 }

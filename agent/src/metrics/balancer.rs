@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use skein_agent_balancer::{MeasuredDescriptors, MeasuredInstance, MeasuredPort};
 use skein_common::{
-    load::{Counts, Latencies, OutCause, bucket_start},
-    metric::exposition::Exposition,
+    load::{EjectionCause, LatencyHistogram, RequestCounts, bucket_start},
+    metric::exposition::ExpositionWriter,
 };
 
-use super::page::Page;
+use super::page::ScrapePage;
 
 /// The histogram's bucket bounds are 2ⁿ µs, from half a millisecond to 33 s.
 const BOUNDS: std::ops::RangeInclusive<u32> = 9..=25;
 
 /// Labels of one series.
-struct Series<'a> {
+struct SeriesLabels<'a> {
     service: &'a str,
     port: String,
     published: String,
@@ -25,7 +25,7 @@ struct Series<'a> {
     instance: String,
 }
 
-impl Series<'_> {
+impl SeriesLabels<'_> {
     fn labels(&self) -> [(&str, &str); 5] {
         [
             ("service", self.service),
@@ -37,15 +37,15 @@ impl Series<'_> {
     }
 }
 
-pub fn write(page: &mut Page, ports: &[MeasuredPort]) {
+pub fn write(page: &mut ScrapePage, ports: &[MeasuredPort]) {
     write_ports(page, ports);
-    let instances: Vec<(Series<'_>, &MeasuredInstance)> = ports
+    let instances: Vec<(SeriesLabels<'_>, &MeasuredInstance)> = ports
         .iter()
         .flat_map(|port| port.instances.iter().map(move |instance| (series(port, instance), instance)))
         .collect();
     write_gauges(page, &instances);
     write_counters(page, &instances);
-    write_endings(page, &instances);
+    write_request_outcomes(page, &instances);
     let name = "skein_balancer_latency_seconds";
     page.head(name);
     for (series, instance) in &instances {
@@ -54,14 +54,14 @@ pub fn write(page: &mut Page, ports: &[MeasuredPort]) {
 }
 
 /// Writes the file descriptor metrics, which cover all ports.
-pub fn write_descriptors(page: &mut Page, descriptors: MeasuredDescriptors) {
+pub fn write_descriptors(page: &mut ScrapePage, descriptors: MeasuredDescriptors) {
     page.single("skein_balancer_file_descriptors", Some(descriptors.taken));
     page.single("skein_balancer_file_descriptors_limit", Some(descriptors.most));
     page.single("skein_balancer_refused_connections_total", Some(descriptors.refused));
 }
 
-fn series<'a>(port: &'a MeasuredPort, instance: &MeasuredInstance) -> Series<'a> {
-    Series {
+fn series<'a>(port: &'a MeasuredPort, instance: &MeasuredInstance) -> SeriesLabels<'a> {
+    SeriesLabels {
         service: &port.name,
         port: port.container_port.to_string(),
         published: port.published.map(|port| port.to_string()).unwrap_or_default(),
@@ -70,7 +70,7 @@ fn series<'a>(port: &'a MeasuredPort, instance: &MeasuredInstance) -> Series<'a>
     }
 }
 
-fn write_ports(page: &mut Page, ports: &[MeasuredPort]) {
+fn write_ports(page: &mut ScrapePage, ports: &[MeasuredPort]) {
     type Figure = fn(&MeasuredPort) -> u64;
     let families: [(&str, Figure); 5] = [
         ("skein_balancer_endpoints", |port| port.instances.len() as u64),
@@ -98,7 +98,7 @@ fn write_ports(page: &mut Page, ports: &[MeasuredPort]) {
     }
 }
 
-fn write_gauges(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)]) {
+fn write_gauges(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
     let name = "skein_balancer_in_flight_requests";
     page.head(name);
     for (series, instance) in instances {
@@ -108,18 +108,18 @@ fn write_gauges(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)]) 
     page.head(name);
     for (series, out) in instances.iter().filter_map(|(series, instance)| Some((series, instance.out?))) {
         let cause = match out.cause {
-            OutCause::ServerErrors => "server_errors",
-            OutCause::Unreachable => "unreachable",
-            OutCause::Late => "late",
-            OutCause::Broken => "broken",
-            OutCause::Check => "check",
+            EjectionCause::ServerErrors => "server_errors",
+            EjectionCause::Unreachable => "unreachable",
+            EjectionCause::Late => "late",
+            EjectionCause::Broken => "broken",
+            EjectionCause::Check => "check",
         };
         page.0.sample(name, &series.labels(), &[("cause", cause)], 1);
     }
 }
 
-fn write_counters(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)]) {
-    type Figure = fn(&Counts) -> u64;
+fn write_counters(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
+    type Figure = fn(&RequestCounts) -> u64;
     let families: [(&str, Figure); 5] = [
         ("skein_balancer_tries_total", |counts| counts.tries),
         ("skein_balancer_retries_total", |counts| counts.retries),
@@ -135,7 +135,7 @@ fn write_counters(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)]
     }
 }
 
-fn write_endings(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)]) {
+fn write_request_outcomes(page: &mut ScrapePage, instances: &[(SeriesLabels<'_>, &MeasuredInstance)]) {
     let name = "skein_balancer_requests_total";
     page.head(name);
     for (series, instance) in instances {
@@ -155,10 +155,10 @@ fn write_endings(page: &mut Page, instances: &[(Series<'_>, &MeasuredInstance)])
 }
 
 fn write_histogram(
-    text: &mut Exposition,
+    text: &mut ExpositionWriter,
     name: &str,
-    series: &Series<'_>,
-    latencies: &Latencies,
+    series: &SeriesLabels<'_>,
+    latencies: &LatencyHistogram,
     sum: Duration,
 ) {
     let bucket = format!("{name}_bucket");

@@ -1,17 +1,17 @@
 //! Container metrics, with cAdvisor's metric names and labels that use Skein's terms.
 
-use skein_common::{Resources, assignment::Assignment, metric::Labels};
+use skein_common::{Resources, assignment::Assignment, metric::MetricLabels};
 
-use super::page::Page;
+use super::page::ScrapePage;
 use crate::{
     kernel_stats::Stall,
-    runtime::{CPU_PERIOD_MICROS, ContainerSample, Identity, container_name},
+    runtime::{CPU_PERIOD_MICROS, ContainerIdentity, ContainerSample, container_name},
     usage::RunningContainer,
 };
 
-type Figure = fn(&ContainerSample) -> Option<f64>;
+type SampleAccessor = fn(&ContainerSample) -> Option<f64>;
 
-const FIGURES: [(&str, Figure); 28] = [
+const FIGURES: [(&str, SampleAccessor); 28] = [
     ("container_last_seen", |sample| Some((sample.at.unix_ms() / 1_000) as f64)),
     ("container_cpu_usage_seconds_total", |sample| Some(sample.cpu.as_secs_f64())),
     ("container_cpu_cfs_periods_total", |sample| Some(sample.throttling?.periods as f64)),
@@ -51,7 +51,7 @@ fn stalled(stall: Option<Stall>) -> Option<f64> {
 }
 
 /// A container without an assignment from a master is skipped, because its names are not known yet.
-pub fn write(page: &mut Page, node: &str, containers: &[(RunningContainer, ContainerSample)]) {
+pub fn write(page: &mut ScrapePage, node: &str, containers: &[(RunningContainer, ContainerSample)]) {
     let named: Vec<_> = containers
         .iter()
         .filter_map(|(container, sample)| {
@@ -66,7 +66,7 @@ pub fn write(page: &mut Page, node: &str, containers: &[(RunningContainer, Conta
     write_limits(page, &named.iter().map(|(labels, limit, _)| (labels, *limit)).collect::<Vec<_>>());
 }
 
-fn write_limits(page: &mut Page, limits: &[(&Labels, Resources)]) {
+fn write_limits(page: &mut ScrapePage, limits: &[(&MetricLabels, Resources)]) {
     let memory = limits.iter().map(|(labels, limit)| (*labels, limit.memory_bytes));
     page.family("container_spec_memory_limit_bytes", memory);
     let limited: Vec<_> = limits.iter().filter(|(_, limit)| limit.cpu_millis > 0).collect();
@@ -77,8 +77,8 @@ fn write_limits(page: &mut Page, limits: &[(&Labels, Resources)]) {
 }
 
 /// The label `instance` is reserved: Prometheus sets it to the scraped target.
-fn labels(node: &str, container: &RunningContainer, assignment: &Assignment) -> Labels {
-    let name = container_name(&Identity {
+fn labels(node: &str, container: &RunningContainer, assignment: &Assignment) -> MetricLabels {
+    let name = container_name(&ContainerIdentity {
         instance: container.instance,
         attempt: container.attempt,
         service: assignment.service,
@@ -86,7 +86,7 @@ fn labels(node: &str, container: &RunningContainer, assignment: &Assignment) -> 
         slot: assignment.slot,
         generation: assignment.generation,
     });
-    Labels::from([
+    MetricLabels::from([
         ("id", format!("/docker/{}", container.container)),
         ("name", name),
         ("image", assignment.container.image.clone()),

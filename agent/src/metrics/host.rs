@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use skein_common::metric::Labels;
+use skein_common::metric::MetricLabels;
 
-use super::page::Page;
+use super::page::ScrapePage;
 use crate::{
     kernel_stats::{Stall, network::Traffic},
     usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY},
@@ -13,7 +13,7 @@ use crate::{
 /// The name prefix of container interfaces, whose traffic is reported in the container metrics.
 const OF_CONTAINERS: &str = "veth";
 
-pub fn write(page: &mut Page, host: &HostCounters, kernel: &Labels) {
+pub fn write(page: &mut ScrapePage, host: &HostCounters, kernel: &MetricLabels) {
     // Nothing has been measured yet.
     if host.at.unix_ms() == 0 {
         return;
@@ -33,11 +33,11 @@ pub fn write(page: &mut Page, host: &HostCounters, kernel: &Labels) {
     write_disks(page, host);
 }
 
-fn write_processors(page: &mut Page, host: &HostCounters) {
+fn write_processors(page: &mut ScrapePage, host: &HostCounters) {
     let stat = &host.stat;
     page.single("node_boot_time_seconds", stat.boot_time);
     let times = stat.processors.iter().flat_map(|(number, time)| {
-        let labels = Labels::from([("cpu", number.to_string())]);
+        let labels = MetricLabels::from([("cpu", number.to_string())]);
         time.seconds().map(move |(mode, seconds)| (labels.with("mode", mode), seconds))
     });
     let times: Vec<_> = times.collect();
@@ -52,7 +52,7 @@ fn write_processors(page: &mut Page, host: &HostCounters) {
     page.single("node_context_switches_total", stat.context_switches);
 }
 
-fn write_pressure(page: &mut Page, host: &HostCounters) {
+fn write_pressure(page: &mut ScrapePage, host: &HostCounters) {
     let (waiting, stalled) = (
         |stall: Option<Stall>| stall.map(|stall| stall.waiting.as_secs_f64()),
         |stall: Option<Stall>| stall.map(|stall| stall.stalled.as_secs_f64()),
@@ -65,7 +65,7 @@ fn write_pressure(page: &mut Page, host: &HostCounters) {
     page.single("node_pressure_io_stalled_seconds_total", stalled(host.stalls.io));
 }
 
-fn write_file_systems(page: &mut Page, all: &[FileSystem]) {
+fn write_file_systems(page: &mut ScrapePage, all: &[FileSystem]) {
     type Figure = fn(&FileSystem) -> u64;
     let figures: [(&str, Figure); 5] = [
         ("node_filesystem_size_bytes", |one| one.bytes),
@@ -79,7 +79,7 @@ fn write_file_systems(page: &mut Page, all: &[FileSystem]) {
         .map(|one| {
             let mount = &one.mount;
             let labels = [("device", &mount.device), ("fstype", &mount.kind), ("mountpoint", &mount.point)];
-            (Labels::from(labels), one)
+            (MetricLabels::from(labels), one)
         })
         .collect();
     for (name, figure) in figures {
@@ -87,7 +87,7 @@ fn write_file_systems(page: &mut Page, all: &[FileSystem]) {
     }
 }
 
-fn write_network(page: &mut Page, host: &HostCounters) {
+fn write_network(page: &mut ScrapePage, host: &HostCounters) {
     type Figure = fn(&Traffic) -> u64;
     let figures: [(&str, Figure); 8] = [
         ("node_network_receive_bytes_total", |traffic| traffic.receive.bytes),
@@ -100,13 +100,14 @@ fn write_network(page: &mut Page, host: &HostCounters) {
         ("node_network_transmit_drop_total", |traffic| traffic.transmit.drops),
     ];
     let own = host.interfaces.iter().filter(|one| !one.name.starts_with(OF_CONTAINERS));
-    let labelled: Vec<_> = own.map(|one| (Labels::from([("device", &one.name)]), &one.traffic)).collect();
+    let labelled: Vec<_> =
+        own.map(|one| (MetricLabels::from([("device", &one.name)]), &one.traffic)).collect();
     for (name, figure) in figures {
         page.family(name, labelled.iter().map(|(labels, traffic)| (labels, figure(traffic))));
     }
 }
 
-fn write_disks(page: &mut Page, host: &HostCounters) {
+fn write_disks(page: &mut ScrapePage, host: &HostCounters) {
     type Figure = fn(&DiskCounters) -> f64;
     let figures: [(&str, Figure); 7] = [
         ("node_disk_reads_completed_total", |disk| disk.reads as f64),
@@ -119,19 +120,19 @@ fn write_disks(page: &mut Page, host: &HostCounters) {
     ];
     let disks = host.disks.iter();
     let labelled: Vec<_> =
-        disks.map(|disk| (Labels::from([("device", &disk.name)]), &disk.counters)).collect();
+        disks.map(|disk| (MetricLabels::from([("device", &disk.name)]), &disk.counters)).collect();
     for (name, figure) in figures {
         page.family(name, labelled.iter().map(|(labels, disk)| (labels, figure(disk))));
     }
 }
 
 /// The values reported by `uname`, which do not change while the agent runs.
-pub fn kernel() -> Labels {
+pub fn kernel() -> MetricLabels {
     let text = |name: &str| {
         let text = fs::read_to_string(Path::new("/proc/sys/kernel").join(name));
         text.map(|text| text.trim().to_owned()).unwrap_or_default()
     };
-    Labels::from([
+    MetricLabels::from([
         ("sysname", text("ostype")),
         ("release", text("osrelease")),
         ("version", text("version")),

@@ -4,13 +4,13 @@
 
 use std::fmt::Display;
 
-use skein_common::metric::{Labels, catalogue::AGENTS, exposition::Exposition};
+use skein_common::metric::{MetricLabels, catalogue::AGENTS, exposition::ExpositionWriter};
 
 /// The exposition text, written one metric family at a time.
 #[derive(Debug, Default)]
-pub(super) struct Page(pub(super) Exposition);
+pub(super) struct ScrapePage(pub(super) ExpositionWriter);
 
-impl Page {
+impl ScrapePage {
     /// Writes the family's name, type and help text from the catalogue.
     pub(super) fn head(&mut self, name: &str) {
         if let Some(metric) = AGENTS.iter().find(|metric| metric.name == name) {
@@ -22,7 +22,7 @@ impl Page {
     pub(super) fn family<'a, V: Display>(
         &mut self,
         name: &str,
-        samples: impl IntoIterator<Item = (&'a Labels, V)>,
+        samples: impl IntoIterator<Item = (&'a MetricLabels, V)>,
     ) {
         let mut samples = samples.into_iter().peekable();
         if samples.peek().is_some() {
@@ -35,7 +35,7 @@ impl Page {
 
     /// Writes a metric without labels. An unknown value is omitted.
     pub(super) fn single(&mut self, name: &str, value: Option<impl Display>) {
-        let none = Labels::default();
+        let none = MetricLabels::default();
         self.family(name, value.map(|value| (&none, value)));
     }
 }

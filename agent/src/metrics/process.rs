@@ -8,10 +8,10 @@ use skein_common::{
     metric::process::{PAGE_BYTES, parse},
 };
 
-use super::page::Page;
+use super::page::ScrapePage;
 
 /// Sampled during the scrape, because reading these `/proc` files does not block.
-pub fn write(page: &mut Page, started_at: Timestamp) {
+pub fn write(page: &mut ScrapePage, started_at: Timestamp) {
     let usage = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(parse);
     page.single("process_cpu_seconds_total", usage.map(|usage| usage.cpu_seconds));
     page.single("process_resident_memory_bytes", usage.map(|usage| usage.resident_pages * PAGE_BYTES));

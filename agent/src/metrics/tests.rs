@@ -6,9 +6,9 @@ use skein_agent_balancer::{MeasuredInstance, MeasuredPort};
 use skein_common::{
     InstanceId, Resources, ServiceId,
     assignment::{Assignment, ReportedFacts},
-    instance::Desired,
-    load::{Counts, Endings, FrontLoad, Latencies, Out, OutCause},
-    metric::{Kind, catalogue::AGENTS},
+    instance::DesiredState,
+    load::{EjectionCause, EjectionStatus, FrontLoad, LatencyHistogram, RequestCounts, ResultCounts},
+    metric::{MetricType, catalogue::AGENTS},
     service::{ContainerSpec, Generation, Protocol, ResourceRequirements, RestartPolicy},
 };
 
@@ -16,12 +16,15 @@ use super::*;
 use crate::{
     kernel_stats::{
         Stall, Stalls,
-        network::{Flow, Interface, Traffic},
+        network::{DirectionCounters, Interface, Traffic},
     },
-    runtime::{ContainerSample, DiskBytes, MemoryLevels, Throttling},
+    runtime::{ContainerSample, DiskBytes, MemoryGauges, Throttling},
     usage::{
-        Counters, RunningContainer,
-        host::{CpuTime, Disk, DiskCounters, FileSystem, HostCounters, Load, Mount, Stat},
+        RunningContainer, UsageCounters,
+        host::{
+            CpuTime, Disk, DiskCounters, FileSystem, FileSystemMount, HostCounters, LoadAverages,
+            ProcStatCounters,
+        },
     },
 };
 
@@ -31,14 +34,14 @@ fn stalls() -> Stalls {
 }
 
 fn traffic() -> Traffic {
-    let flow = |bytes| Flow { bytes, ..Flow::default() };
+    let flow = |bytes| DirectionCounters { bytes, ..DirectionCounters::default() };
     Traffic { receive: flow(1_000), transmit: flow(2_000) }
 }
 
 fn machine() -> HostCounters {
     let some = Some(7);
     let interface = |name: &str| Interface { name: name.to_owned(), is_physical: true, traffic: traffic() };
-    let mount = Mount {
+    let mount = FileSystemMount {
         folder: PathBuf::from("/var/lib/skein"),
         device: "/dev/vda".to_owned(),
         kind: "ext4".to_owned(),
@@ -47,7 +50,7 @@ fn machine() -> HostCounters {
     let read = DiskCounters { read_bytes: 4_096, ..DiskCounters::default() };
     HostCounters {
         at: Timestamp::from_unix_ms(1_000),
-        stat: Stat {
+        stat: ProcStatCounters {
             total: CpuTime::default(),
             processors: vec![(0, CpuTime::default())],
             context_switches: some,
@@ -58,7 +61,7 @@ fn machine() -> HostCounters {
         },
         memory: [some; _],
         events: [some; _],
-        load: Some(Load { averages: [0.5, 0.25, 0.125], threads: 80 }),
+        load: Some(LoadAverages { averages: [0.5, 0.25, 0.125], threads: 80 }),
         stalls: stalls(),
         interfaces: vec![interface("eth0"), interface("veth12")],
         disks: vec![Disk { name: "vda".to_owned(), is_physical: true, counters: read }],
@@ -82,7 +85,7 @@ fn container(number: u64) -> RunningContainer {
         stack: "shop".to_owned(),
         slot: 2,
         generation: Generation(1),
-        desired: Desired::Run,
+        desired: DesiredState::Run,
         container: ContainerSpec::new("web:1"),
         resources: ResourceRequirements { limit, ..ResourceRequirements::default() },
         restart: RestartPolicy::default(),
@@ -106,7 +109,7 @@ fn used() -> ContainerSample {
         at: Timestamp::from_unix_ms(1_500),
         cpu: Duration::from_millis(1_250),
         throttling: Some(Throttling { periods: 9, throttled_periods: 3, time: Duration::from_millis(10) }),
-        memory: MemoryLevels { usage: 100, working_set: 60, file_cache: Some(50), anonymous: Some(40) },
+        memory: MemoryGauges { usage: 100, working_set: 60, file_cache: Some(50), anonymous: Some(40) },
         traffic: traffic(),
         disk: Some(DiskBytes { read: 5, written: 6 }),
         processes: Some(2),
@@ -117,14 +120,14 @@ fn used() -> ContainerSample {
 }
 
 fn port(instance: InstanceId) -> MeasuredPort {
-    let mut latencies = Latencies::default();
+    let mut latencies = LatencyHistogram::default();
     for micros in [100, 600, 600, 40_000_000] {
         latencies.record(Duration::from_micros(micros));
     }
-    let counts = Counts {
+    let counts = RequestCounts {
         tries: 9,
         retries: 2,
-        endings: Endings { ok: 3, server_errors: 1, unreachable: 5, ..Endings::default() },
+        endings: ResultCounts { ok: 3, server_errors: 1, unreachable: 5, ..ResultCounts::default() },
         bytes_in: 10,
         bytes_out: 20,
         ejections: 1,
@@ -133,7 +136,7 @@ fn port(instance: InstanceId) -> MeasuredPort {
     let measured = MeasuredInstance {
         instance,
         in_flight: 4,
-        out: Some(Out { cause: OutCause::Unreachable, remaining: Duration::from_secs(3) }),
+        out: Some(EjectionStatus { cause: EjectionCause::Unreachable, remaining: Duration::from_secs(3) }),
         counts,
         latency_sum: Duration::from_millis(1_500),
     };
@@ -151,11 +154,11 @@ fn port(instance: InstanceId) -> MeasuredPort {
 fn page() -> String {
     let container = container(1);
     let balanced = port(container.instance);
-    let counters = Arc::new(Counters { host: machine(), containers: vec![(container, used())] });
+    let counters = Arc::new(UsageCounters { host: machine(), containers: vec![(container, used())] });
     let usage = watch::channel(UsageReport { counters, ..UsageReport::default() }).1;
-    let sources = Sources { node: "n1".to_owned(), usage, meter: None };
+    let sources = AgentMetricSources { node: "n1".to_owned(), usage, meter: None };
     let mut text = render(&sources, &host::kernel(), Timestamp::from_unix_ms(2_000));
-    let mut page = Page::default();
+    let mut page = ScrapePage::default();
     balancer::write(&mut page, &[balanced]);
     text.push_str(&page.0.finish());
     text
@@ -168,7 +171,7 @@ fn parts(series: &str) -> (&str, BTreeSet<&str>) {
 }
 
 #[test]
-fn what_is_told_is_the_table() {
+fn served_metrics_match_the_catalogue() {
     let text = page();
     let heads: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     let told: BTreeSet<&str> = heads.iter().filter_map(|head| head.split(' ').next()).collect();
@@ -179,7 +182,7 @@ fn what_is_told_is_the_table() {
     for line in text.lines() {
         if let Some(head) = line.strip_prefix("# TYPE ") {
             family = *AGENTS.iter().find(|metric| head.split(' ').next() == Some(metric.name)).unwrap();
-        } else if !line.starts_with('#') && family.kind != Kind::Histogram {
+        } else if !line.starts_with('#') && family.kind != MetricType::Histogram {
             let (name, labels) = parts(line.rsplit_once(' ').unwrap().0);
             assert_eq!(name, family.name, "a sample stands below its own head");
             let known: BTreeSet<&str> = family.labels.split(", ").filter(|label| !label.is_empty()).collect();
@@ -189,7 +192,7 @@ fn what_is_told_is_the_table() {
 }
 
 #[test]
-fn figures_are_right() {
+fn metric_values_match_the_samples() {
     let text = page();
     let instance = InstanceId::from_random(1);
     let of_container = format!(
@@ -239,12 +242,12 @@ fn figures_are_right() {
 }
 
 #[test]
-fn what_is_not_known_is_not_told() {
+fn unknown_values_are_omitted_from_metrics() {
     let mut unknown = used();
     (unknown.stalls, unknown.oom_kills, unknown.disk) = (Stalls::default(), None, None);
-    let mut page = Page::default();
+    let mut page = ScrapePage::default();
     container::write(&mut page, "n1", &[(container(1), unknown)]);
-    host::write(&mut page, &HostCounters::default(), &Labels::default());
+    host::write(&mut page, &HostCounters::default(), &MetricLabels::default());
     let text = page.0.finish();
     for name in ["container_pressure", "container_oom", "container_fs", "node_"] {
         assert!(

@@ -11,15 +11,15 @@ use tokio::{sync::watch, time};
 /// A container may send a query before the engine has reported its address.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-pub(crate) type Addresses = Arc<BTreeMap<IpAddr, ServiceId>>;
+pub(crate) type ServiceByAddress = Arc<BTreeMap<IpAddr, ServiceId>>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct ContainerAddresses {
-    addresses: watch::Receiver<Addresses>,
+    addresses: watch::Receiver<ServiceByAddress>,
 }
 
 impl ContainerAddresses {
-    pub(crate) const fn new(addresses: watch::Receiver<Addresses>) -> Self {
+    pub(crate) const fn new(addresses: watch::Receiver<ServiceByAddress>) -> Self {
         Self { addresses }
     }
 

@@ -32,13 +32,17 @@ const LONGEST: usize = 65_535;
 
 /// Returns the response of one of this machine's resolvers; `None` = none of them responded. If all fail, the first
 /// response is returned.
-pub(super) async fn ask(packet: &[u8], by_tcp: bool, own: Ipv4Addr) -> Option<Vec<u8>> {
+pub(super) async fn forward_query(packet: &[u8], by_tcp: bool, own: Ipv4Addr) -> Option<Vec<u8>> {
     // The file is read for each query, because it is small and the network configuration can change.
     let text = fs::read_to_string(Path::new(RESOLVERS)).await.unwrap_or_default();
-    ask_of(&resolvers(&text, own), packet, by_tcp).await
+    forward_to_resolvers(&resolvers(&text, own), packet, by_tcp).await
 }
 
-pub(super) async fn ask_of(resolvers: &[SocketAddr], packet: &[u8], by_tcp: bool) -> Option<Vec<u8>> {
+pub(super) async fn forward_to_resolvers(
+    resolvers: &[SocketAddr],
+    packet: &[u8],
+    by_tcp: bool,
+) -> Option<Vec<u8>> {
     let (mut question, mut failure) = (packet.to_vec(), None);
     for resolver in resolvers {
         let number: [u8; 2] = rand::rng().random();
@@ -126,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machines_resolvers_without_itself() {
+    fn resolv_conf_is_parsed_without_the_own_address() {
         let text = "# by hand\nsearch example.org\nnameserver 10.254.0.1\nnameserver 192.0.2.1\n\
                     nameserver  fd00::1 # six\nnameserver nonsense\noptions ndots:1\nnameserver 192.0.2.2\nnameserver 192.0.2.3\n";
         let found = resolvers(text, Ipv4Addr::new(10, 254, 0, 1));

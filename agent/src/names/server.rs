@@ -16,7 +16,7 @@ use std::{
 use arc_swap::ArcSwap;
 use hickory_proto::op::ResponseCode;
 use skein_agent_balancer::{ListeningPart, SocketKey, SocketStore};
-use skein_agent_core::names::{Answer, Zone};
+use skein_agent_core::names::{DnsAnswer, ServiceZone};
 use skein_common::service::Protocol;
 use socket2::Socket;
 use tokio::{
@@ -28,7 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     ContainerAddresses, forward, is_own,
-    wire::{self, Parsed, Question},
+    wire::{self, DnsQuery, ParsedPacket},
 };
 
 const PORT: u16 = 53;
@@ -43,7 +43,7 @@ const STREAM_LIMIT: usize = 65_535;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The name server's UDP and TCP listeners.
-pub(super) struct Server {
+pub(super) struct DnsListener {
     udp: Arc<UdpSocket>,
     tcp: TcpListener,
     responder: Arc<Responder>,
@@ -52,16 +52,16 @@ pub(super) struct Server {
 /// The state needed to answer queries.
 struct Responder {
     own: Ipv4Addr,
-    zone: Arc<ArcSwap<Zone>>,
+    zone: Arc<ArcSwap<ServiceZone>>,
     containers: ContainerAddresses,
     turn: AtomicUsize,
     waiting: Arc<Semaphore>,
 }
 
-impl Server {
+impl DnsListener {
     pub(super) fn bind(
         own: Ipv4Addr,
-        zone: Arc<ArcSwap<Zone>>,
+        zone: Arc<ArcSwap<ServiceZone>>,
         containers: ContainerAddresses,
         sockets: &SocketStore,
     ) -> io::Result<Self> {
@@ -70,7 +70,7 @@ impl Server {
 
     fn bind_at(
         address: SocketAddr,
-        zone: Arc<ArcSwap<Zone>>,
+        zone: Arc<ArcSwap<ServiceZone>>,
         containers: ContainerAddresses,
         sockets: &SocketStore,
     ) -> io::Result<Self> {
@@ -101,7 +101,7 @@ impl Server {
                 // Errors are ignored, because they refer to earlier responses that could not be delivered.
                 received = self.udp.recv_from(&mut buffer) => if let Ok((length, peer)) = received {
                     let packet = buffer.get(..length).unwrap_or_default();
-                    self.take(packet, peer, &tasks, &stop);
+                    self.handle_udp_packet(packet, peer, &tasks, &stop);
                 },
                 accepted = self.tcp.accept() => match accepted {
                     Ok((stream, peer)) => {
@@ -120,23 +120,29 @@ impl Server {
         tasks.wait().await;
     }
 
-    fn take(&self, packet: &[u8], peer: SocketAddr, tasks: &TaskTracker, stop: &CancellationToken) {
+    fn handle_udp_packet(
+        &self,
+        packet: &[u8],
+        peer: SocketAddr,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+    ) {
         let question = match wire::parse(packet) {
-            Parsed::Question(question) => question,
-            Parsed::Refused(answer) => return self.send(&answer, peer),
-            Parsed::Nothing => return,
+            ParsedPacket::Question(question) => question,
+            ParsedPacket::Refused(answer) => return self.send(&answer, peer),
+            ParsedPacket::Nothing => return,
         };
         let limit = question.udp_limit();
-        if let Some(answer) = self.responder.at_once(&question, peer, limit) {
+        if let Some(answer) = self.responder.try_respond_immediately(&question, peer, limit) {
             return self.send(&answer, peer);
         }
         let Ok(place) = Arc::clone(&self.responder.waiting).try_acquire_owned() else {
-            return self.send(&question.refused(ResponseCode::ServFail).unwrap_or_default(), peer);
+            return self.send(&question.encode_error(ResponseCode::ServFail).unwrap_or_default(), peer);
         };
         let (responder, udp, packet) = (Arc::clone(&self.responder), Arc::clone(&self.udp), packet.to_vec());
         let stop = stop.clone();
         tasks.spawn(async move {
-            let answered = responder.answer(&question, &packet, peer, limit, false);
+            let answered = responder.resolve_query(&question, &packet, peer, limit, false);
             if let Some(Some(answer)) = stop.run_until_cancelled(answered).await {
                 let _ = udp.send_to(&answer, peer).await;
             }
@@ -164,19 +170,24 @@ fn open(
 
 impl Responder {
     /// Returns the response if it is available without waiting: the name is in our zone, and the client is known.
-    fn at_once(&self, question: &Question, peer: SocketAddr, limit: usize) -> Option<Vec<u8>> {
+    fn try_respond_immediately(
+        &self,
+        question: &DnsQuery,
+        peer: SocketAddr,
+        limit: usize,
+    ) -> Option<Vec<u8>> {
         if !is_own(peer.ip(), self.own) {
             self.containers.known(peer.ip())?;
         }
         match self.look_up(question, peer) {
-            Answer::NotOurs => None,
-            answer => question.answered(&answer, self.turn.fetch_add(1, Relaxed), limit),
+            DnsAnswer::NotOurs => None,
+            answer => question.encode_answer(&answer, self.turn.fetch_add(1, Relaxed), limit),
         }
     }
 
-    async fn answer(
+    async fn resolve_query(
         &self,
-        question: &Question,
+        question: &DnsQuery,
         packet: &[u8],
         peer: SocketAddr,
         limit: usize,
@@ -187,20 +198,20 @@ impl Responder {
             self.containers.find(peer.ip()).await;
         }
         let answer = self.look_up(question, peer);
-        if answer != Answer::NotOurs {
-            return question.answered(&answer, self.turn.fetch_add(1, Relaxed), limit);
+        if answer != DnsAnswer::NotOurs {
+            return question.encode_answer(&answer, self.turn.fetch_add(1, Relaxed), limit);
         }
         // If the query comes from one of this machine's resolvers, forwarding would send it back to that resolver.
-        if is_own || !wire::is_near(peer.ip()) {
-            return question.refused(ResponseCode::Refused);
+        if is_own || !wire::is_private_source(peer.ip()) {
+            return question.encode_error(ResponseCode::Refused);
         }
-        match forward::ask(packet, by_tcp, self.own).await {
-            Some(answer) => question.forwarded(answer, limit),
-            None => question.refused(ResponseCode::ServFail),
+        match forward::forward_query(packet, by_tcp, self.own).await {
+            Some(answer) => question.fit_upstream_response(answer, limit),
+            None => question.encode_error(ResponseCode::ServFail),
         }
     }
 
-    fn look_up(&self, question: &Question, peer: SocketAddr) -> Answer {
+    fn look_up(&self, question: &DnsQuery, peer: SocketAddr) -> DnsAnswer {
         let zone = self.zone.load();
         let asker = self.containers.known(peer.ip());
         let stack = asker.and_then(|service| zone.stack_of(service));
@@ -211,12 +222,12 @@ impl Responder {
 async fn serve(responder: Arc<Responder>, mut stream: TcpStream, peer: SocketAddr) {
     while let Ok(Ok(packet)) = time::timeout(IDLE, forward::read(&mut stream)).await {
         let answer = match wire::parse(&packet) {
-            Parsed::Question(question) => {
+            ParsedPacket::Question(question) => {
                 let Ok(_place) = responder.waiting.acquire().await else { return };
-                responder.answer(&question, &packet, peer, STREAM_LIMIT, true).await
+                responder.resolve_query(&question, &packet, peer, STREAM_LIMIT, true).await
             }
-            Parsed::Refused(answer) => Some(answer),
-            Parsed::Nothing => return,
+            ParsedPacket::Refused(answer) => Some(answer),
+            ParsedPacket::Nothing => return,
         };
         let Some(answer) = answer else { return };
         if !matches!(time::timeout(IDLE, forward::write(&mut stream, &answer)).await, Ok(Ok(()))) {

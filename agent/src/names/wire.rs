@@ -13,7 +13,7 @@ use hickory_proto::{
     },
     serialize::binary::{BinEncodable, BinEncoder},
 };
-use skein_agent_core::names::{Answer, Fact, Kind};
+use skein_agent_core::names::{DnsAnswer, DnsRecord, ZoneQueryType};
 
 /// Short, because instance addresses change. Service addresses are stable.
 const TTL_SECONDS: u32 = 2;
@@ -30,33 +30,34 @@ const SHORTEST_RECORD: usize = 16;
 
 /// A DNS query to answer.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct DnsQuery {
     message: Message,
     query: Query,
     /// Lowercase, without the trailing dot.
     pub(super) name: String,
-    pub(super) kind: Kind,
+    pub(super) kind: ZoneQueryType,
 }
 
 /// The result of parsing a packet.
 #[derive(Debug)]
-pub(super) enum Parsed {
-    Question(Box<Question>),
+pub(super) enum ParsedPacket {
+    Question(Box<DnsQuery>),
     /// Respond with this packet, without looking up a name.
     Refused(Vec<u8>),
     /// The packet is not a query.
     Nothing,
 }
 
-pub(super) fn parse(packet: &[u8]) -> Parsed {
-    let Some(&[high, low, flags]) = packet.get(..3) else { return Parsed::Nothing };
+pub(super) fn parse(packet: &[u8]) -> ParsedPacket {
+    let Some(&[high, low, flags]) = packet.get(..3) else { return ParsedPacket::Nothing };
     if packet.len() < HEADER || flags & 0x80 != 0 {
-        return Parsed::Nothing;
+        return ParsedPacket::Nothing;
     }
     let op_code = OpCode::from_u8((flags >> 3) & 0x0f);
     let id = u16::from_be_bytes([high, low]);
-    let refuse =
-        |code| encode(&Message::error_msg(id, op_code, code)).map_or(Parsed::Nothing, Parsed::Refused);
+    let refuse = |code| {
+        encode(&Message::error_msg(id, op_code, code)).map_or(ParsedPacket::Nothing, ParsedPacket::Refused)
+    };
     if op_code != OpCode::Query {
         return refuse(ResponseCode::NotImp);
     }
@@ -71,25 +72,27 @@ pub(super) fn parse(packet: &[u8]) -> Parsed {
         name.pop();
     }
     let (query, kind) = (query.clone(), kind(query.query_type()));
-    let question = Question { message, query, name, kind };
+    let question = DnsQuery { message, query, name, kind };
     if question.message.version() > 0 {
-        return question.refused(ResponseCode::BADVERS).map_or(Parsed::Nothing, Parsed::Refused);
+        return question
+            .encode_error(ResponseCode::BADVERS)
+            .map_or(ParsedPacket::Nothing, ParsedPacket::Refused);
     }
-    Parsed::Question(Box::new(question))
+    ParsedPacket::Question(Box::new(question))
 }
 
-fn kind(asked: RecordType) -> Kind {
+fn kind(asked: RecordType) -> ZoneQueryType {
     match asked {
-        RecordType::A => Kind::A,
-        RecordType::SRV => Kind::Srv,
-        RecordType::PTR => Kind::Ptr,
-        RecordType::ANY => Kind::Any,
-        RecordType::NS | RecordType::SOA | RecordType::DS | RecordType::DNSKEY => Kind::Other,
-        _ => Kind::Nothing,
+        RecordType::A => ZoneQueryType::A,
+        RecordType::SRV => ZoneQueryType::Srv,
+        RecordType::PTR => ZoneQueryType::Ptr,
+        RecordType::ANY => ZoneQueryType::Any,
+        RecordType::NS | RecordType::SOA | RecordType::DS | RecordType::DNSKEY => ZoneQueryType::Other,
+        _ => ZoneQueryType::Nothing,
     }
 }
 
-impl Question {
+impl DnsQuery {
     /// The longest packet that the client accepts over UDP.
     pub(super) fn udp_limit(&self) -> usize {
         self.message.max_payload().clamp(UDP_MIN, UDP_MAX).into()
@@ -97,11 +100,11 @@ impl Question {
 
     /// `turn` determines which of several records comes first. If not all of them fit, the response contains as many as
     /// possible and is marked as truncated. Some C libraries use those records and never retry over TCP.
-    pub(super) fn answered(&self, answer: &Answer, turn: usize, limit: usize) -> Option<Vec<u8>> {
+    pub(super) fn encode_answer(&self, answer: &DnsAnswer, turn: usize, limit: usize) -> Option<Vec<u8>> {
         let mut reply = self.reply();
         reply.metadata.authoritative = true;
         match answer {
-            Answer::Facts(facts) => {
+            DnsAnswer::Facts(facts) => {
                 let start = turn.checked_rem(facts.len()).unwrap_or_default();
                 let (first, last) = facts.split_at(start);
                 let (may_fit, mut targets) = (limit / SHORTEST_RECORD + 1, HashSet::new());
@@ -109,14 +112,14 @@ impl Question {
                     self.add(&mut reply, fact, &mut targets);
                 }
             }
-            Answer::NoSuchName => reply.metadata.response_code = ResponseCode::NXDomain,
-            Answer::NotOurs => reply.metadata.response_code = ResponseCode::Refused,
+            DnsAnswer::NoSuchName => reply.metadata.response_code = ResponseCode::NXDomain,
+            DnsAnswer::NotOurs => reply.metadata.response_code = ResponseCode::Refused,
         }
         encode_within(reply, limit)
     }
 
     /// Returns as much of an upstream server's response as fits.
-    pub(super) fn forwarded(&self, answer: Vec<u8>, limit: usize) -> Option<Vec<u8>> {
+    pub(super) fn fit_upstream_response(&self, answer: Vec<u8>, limit: usize) -> Option<Vec<u8>> {
         if answer.len() <= limit {
             return Some(answer);
         }
@@ -127,7 +130,7 @@ impl Question {
         encode_within(answer, limit)
     }
 
-    pub(super) fn refused(&self, code: ResponseCode) -> Option<Vec<u8>> {
+    pub(super) fn encode_error(&self, code: ResponseCode) -> Option<Vec<u8>> {
         let mut reply = self.reply();
         reply.metadata.response_code = code;
         if let Some(edns) = &mut reply.edns {
@@ -137,18 +140,18 @@ impl Question {
     }
 
     /// `targets` holds the SRV targets whose addresses are already in the additional section.
-    fn add<'a>(&self, reply: &mut Message, fact: &'a Fact, targets: &mut HashSet<&'a str>) {
+    fn add<'a>(&self, reply: &mut Message, fact: &'a DnsRecord, targets: &mut HashSet<&'a str>) {
         let own = self.query.name().clone();
         match fact {
-            Fact::Address(address) => {
+            DnsRecord::Address(address) => {
                 reply.add_answer(Record::from_rdata(own, TTL_SECONDS, RData::A(A(*address))));
             }
-            Fact::Name(name) => {
+            DnsRecord::Name(name) => {
                 let Ok(mut name) = Name::from_ascii(name) else { return };
                 name.set_fqdn(true);
                 reply.add_answer(Record::from_rdata(own, TTL_SECONDS, RData::PTR(PTR(name))));
             }
-            Fact::Port { port, target: named, address } => {
+            DnsRecord::Port { port, target: named, address } => {
                 let Ok(mut target) = Name::from_ascii(named) else { return };
                 target.set_fqdn(true);
                 let port = RData::SRV(SRV::new(0, 1, *port, target.clone()));
@@ -251,7 +254,7 @@ pub(super) fn is_answer(question: &[u8], answer: &[u8]) -> bool {
 }
 
 /// Whether queries from this address may be forwarded. Queries from the Internet never are.
-pub(super) const fn is_near(source: IpAddr) -> bool {
+pub(super) const fn is_private_source(source: IpAddr) -> bool {
     match source {
         IpAddr::V4(address) => address.is_private() || address.is_link_local() || address.is_loopback(),
         IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),
@@ -282,72 +285,75 @@ mod tests {
         message.to_vec().unwrap()
     }
 
-    fn question(packet: &[u8]) -> Box<Question> {
+    fn question(packet: &[u8]) -> Box<DnsQuery> {
         match parse(packet) {
-            Parsed::Question(question) => question,
+            ParsedPacket::Question(question) => question,
             other => panic!("{other:?}"),
         }
     }
 
     fn refusal(packet: &[u8]) -> Option<ResponseCode> {
         match parse(packet) {
-            Parsed::Refused(packet) => Some(Message::from_vec(&packet).unwrap().metadata.response_code),
+            ParsedPacket::Refused(packet) => Some(Message::from_vec(&packet).unwrap().metadata.response_code),
             _ => None,
         }
     }
 
     #[test]
-    fn a_question_is_answered_with_what_was_asked() {
+    fn response_echoes_the_query_id_and_name() {
         let question = question(&packet("Web.Shop.", RecordType::A, None));
-        assert_eq!((question.name.as_str(), question.kind), ("web.shop", Kind::A));
-        let facts = Answer::Facts(vec![Fact::Address(Ipv4Addr::new(10, 254, 0, 1))]);
-        let reply = Message::from_vec(&question.answered(&facts, 0, 512).unwrap()).unwrap();
+        assert_eq!((question.name.as_str(), question.kind), ("web.shop", ZoneQueryType::A));
+        let facts = DnsAnswer::Facts(vec![DnsRecord::Address(Ipv4Addr::new(10, 254, 0, 1))]);
+        let reply = Message::from_vec(&question.encode_answer(&facts, 0, 512).unwrap()).unwrap();
         assert_eq!((reply.metadata.id, reply.metadata.response_code), (7, ResponseCode::NoError));
         assert!(reply.metadata.authoritative && reply.metadata.recursion_available);
         assert_eq!(reply.answers.len(), 1);
         assert_eq!(reply.answers[0].name.to_ascii(), "Web.Shop.", "as it was written: askers compare");
         assert!(reply.edns.is_none());
-        let none = question.answered(&Answer::NoSuchName, 0, 512).unwrap();
+        let none = question.encode_answer(&DnsAnswer::NoSuchName, 0, 512).unwrap();
         assert_eq!(Message::from_vec(&none).unwrap().metadata.response_code, ResponseCode::NXDomain);
     }
 
     #[test]
-    fn what_is_too_long_is_cut_and_says_so() {
-        let facts: Vec<_> = (0..100).map(|n| Fact::Address(Ipv4Addr::new(10, 254, 0, n))).collect();
-        let answer = Answer::Facts(facts);
+    fn oversized_response_is_truncated_and_flagged() {
+        let facts: Vec<_> = (0..100).map(|n| DnsRecord::Address(Ipv4Addr::new(10, 254, 0, n))).collect();
+        let answer = DnsAnswer::Facts(facts);
         let question = question(&packet("tasks.web.", RecordType::A, Some(4096)));
         assert_eq!(question.udp_limit(), 1232);
-        let reply = question.answered(&answer, 3, question.udp_limit()).unwrap();
+        let reply = question.encode_answer(&answer, 3, question.udp_limit()).unwrap();
         let reply = Message::from_vec(&reply).unwrap();
         // 12 bytes for the header, 15 for the question, 11 for the OPT record and 16 per address.
         assert!(reply.metadata.truncation && reply.edns.is_some() && reply.queries.len() == 1);
         assert_eq!(reply.answers.len(), (1232 - 12 - 15 - 11) / 16);
-        let whole = question.answered(&answer, 3, 65_535).unwrap();
+        let whole = question.encode_answer(&answer, 3, 65_535).unwrap();
         assert_eq!(Message::from_vec(&whole).unwrap().answers.len(), 100);
         for (limit, answers) in [(512, 29), (40, 0)] {
-            let short = question.forwarded(whole.clone(), limit).unwrap();
+            let short = question.fit_upstream_response(whole.clone(), limit).unwrap();
             assert!(short.len() <= limit, "{} bytes", short.len());
             let short = Message::from_vec(&short).unwrap();
             assert!(short.metadata.truncation && short.edns.is_some() && short.queries.len() == 1);
             assert_eq!(short.answers.len(), answers);
         }
-        let rubbish = question.forwarded(vec![0xff; 600], 512).unwrap();
+        let rubbish = question.fit_upstream_response(vec![0xff; 600], 512).unwrap();
         assert!(Message::from_vec(&rubbish).unwrap().metadata.truncation);
-        assert_eq!(question.forwarded(whole.clone(), whole.len()), Some(whole), "as it came");
+        assert_eq!(question.fit_upstream_response(whole.clone(), whole.len()), Some(whole), "as it came");
     }
 
     #[test]
-    fn a_service_with_very_many_instances_is_answered() {
+    fn response_for_60000_instances_fits_the_size_limit() {
         let address = |number: u32| Ipv4Addr::from_bits(0x0a00_0000 + number);
-        let addresses: Vec<_> = (0..60_000).map(|number| Fact::Address(address(number))).collect();
-        let port =
-            |number| Fact::Port { port: 80, target: format!("{number}.tasks.web"), address: address(number) };
+        let addresses: Vec<_> = (0..60_000).map(|number| DnsRecord::Address(address(number))).collect();
+        let port = |number| DnsRecord::Port {
+            port: 80,
+            target: format!("{number}.tasks.web"),
+            address: address(number),
+        };
         let ports: Vec<_> = (0..60_000).map(port).collect();
         for (facts, kind, fewest) in [(addresses, RecordType::A, 2_500), (ports, RecordType::SRV, 1_500)] {
             let question = question(&packet("tasks.web.", kind, None));
-            let answer = Answer::Facts(facts);
+            let answer = DnsAnswer::Facts(facts);
             for (limit, fewest) in [(512, 10), (65_535, fewest)] {
-                let reply = question.answered(&answer, 59_999, limit).unwrap();
+                let reply = question.encode_answer(&answer, 59_999, limit).unwrap();
                 assert!(reply.len() <= limit);
                 let reply = Message::from_vec(&reply).unwrap();
                 assert!(
@@ -360,17 +366,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_of_an_answer_is_copied() {
+    fn dnssec_flags_are_copied_to_the_response() {
         let mut message = Message::from_vec(&packet("web.", RecordType::A, Some(1232))).unwrap();
         message.metadata.checking_disabled = true;
         message.edns.as_mut().unwrap().set_dnssec_ok(true);
-        let reply = question(&message.to_vec().unwrap()).answered(&Answer::NoSuchName, 0, 512).unwrap();
+        let reply =
+            question(&message.to_vec().unwrap()).encode_answer(&DnsAnswer::NoSuchName, 0, 512).unwrap();
         let reply = Message::from_vec(&reply).unwrap();
         assert!(reply.metadata.checking_disabled && reply.edns.unwrap().flags().dnssec_ok);
     }
 
     #[test]
-    fn another_resolver_is_asked_when_one_fails() {
+    fn upstream_failures_are_classified() {
         for (flags, codes, answers, expected) in [
             (0x81, 0x80, 1, false),
             (0x81, 0x80, 0, false),
@@ -390,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_answered_is_refused_with_its_number() {
+    fn invalid_queries_get_the_right_response_code() {
         let fine = packet("web.", RecordType::A, None);
         let with = |at: usize, value: u8| {
             let mut packet = fine.clone();
@@ -412,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_belongs_to_its_question() {
+    fn response_must_match_the_query_id_and_name() {
         let asked = packet("example.org.", RecordType::A, None);
         let mut answer = asked.clone();
         assert!(!is_answer(&asked, &answer), "a question is no answer");
@@ -432,16 +439,16 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_told_by_name() {
+    fn ptr_query_returns_the_service_name() {
         let question = question(&packet("2.0.254.10.in-addr.arpa.", RecordType::PTR, None));
-        assert_eq!(question.kind, Kind::Ptr);
-        let answer = Answer::Facts(vec![Fact::Name("web.shop".to_owned())]);
-        let reply = Message::from_vec(&question.answered(&answer, 0, 512).unwrap()).unwrap();
+        assert_eq!(question.kind, ZoneQueryType::Ptr);
+        let answer = DnsAnswer::Facts(vec![DnsRecord::Name("web.shop".to_owned())]);
+        let reply = Message::from_vec(&question.encode_answer(&answer, 0, 512).unwrap()).unwrap();
         assert_eq!(reply.answers[0].data.to_string(), "web.shop.");
     }
 
     #[test]
-    fn whatever_comes_gets_an_answer_or_nothing() {
+    fn fuzzed_dns_packets_do_not_panic() {
         let looped = {
             // A compression pointer to itself, and one past the end of the packet.
             let mut packet = packet("web.", RecordType::A, None);
@@ -469,12 +476,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_get_an_answer_or_nothing(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_dns_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
             check(&bytes);
         }
 
         #[test]
-        fn damaged_questions_too(
+        fn corrupted_queries_do_not_panic(
             damage in proptest::collection::vec((0_usize..60, any::<u8>()), 0..6),
             end in 0_usize..60,
             kind in any::<u16>(),
@@ -491,15 +498,15 @@ mod tests {
     }
 
     fn check(bytes: &[u8]) {
-        let facts = Answer::Facts(vec![
-            Fact::Address(Ipv4Addr::LOCALHOST),
-            Fact::Port { port: 1, target: "a.tasks.web".to_owned(), address: Ipv4Addr::LOCALHOST },
-            Fact::Name("web.shop".to_owned()),
+        let facts = DnsAnswer::Facts(vec![
+            DnsRecord::Address(Ipv4Addr::LOCALHOST),
+            DnsRecord::Port { port: 1, target: "a.tasks.web".to_owned(), address: Ipv4Addr::LOCALHOST },
+            DnsRecord::Name("web.shop".to_owned()),
         ]);
-        if let Parsed::Question(question) = parse(bytes) {
-            let _ = question.answered(&facts, 1, question.udp_limit());
-            let _ = question.refused(ResponseCode::ServFail);
-            let _ = question.forwarded(bytes.to_vec(), 20);
+        if let ParsedPacket::Question(question) = parse(bytes) {
+            let _ = question.encode_answer(&facts, 1, question.udp_limit());
+            let _ = question.encode_error(ResponseCode::ServFail);
+            let _ = question.fit_upstream_response(bytes.to_vec(), 20);
         }
         let _ = (question_end(bytes), is_answer(bytes, bytes), is_failure(bytes));
     }

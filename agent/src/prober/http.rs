@@ -34,7 +34,7 @@ pub(super) async fn get(
     let _enough = time::timeout(BODY_LIMIT, rest(&mut stream, &mut answer)).await;
     match status {
         200..=399 => Ok(()),
-        _ => Err(format!("HTTP status {status}{}", said(&answer))),
+        _ => Err(format!("HTTP status {status}{}", body_excerpt(&answer))),
     }
 }
 
@@ -65,7 +65,7 @@ fn status(answer: &[u8]) -> Option<u16> {
 }
 
 /// Returns the first line of the body, as a suffix for an error message.
-fn said(answer: &[u8]) -> String {
+fn body_excerpt(answer: &[u8]) -> String {
     let text = String::from_utf8_lossy(answer);
     let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     match body.lines().next().map(str::trim) {

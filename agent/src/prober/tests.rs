@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use skein_agent_core::Action;
+use skein_agent_core::EngineAction;
 use skein_common::{
     ClusterId, NodeId, ServiceId,
     assignment::{Assignment, ReportedFacts},
-    instance::Desired,
+    instance::DesiredState,
     service::{ContainerSpec, Generation, Probes, ResourceRequirements, RestartPolicy},
 };
 use tokio::{
@@ -19,8 +19,8 @@ use tokio::{
 use super::*;
 use crate::{
     executor::Executor,
-    images::Pulls,
-    runtime::{ExecEnd, Owner, fake::FakeRuntime},
+    images::PulledImageTracker,
+    runtime::{ExecCompletion, Owner, fake::FakeRuntime},
 };
 
 /// Every response arrives within this time, even on a busy machine.
@@ -36,7 +36,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         stack: String::new(),
         slot: 1,
         generation: Generation(1),
-        desired: Desired::Run,
+        desired: DesiredState::Run,
         container: ContainerSpec { probes, ..ContainerSpec::new("web:1") },
         resources: ResourceRequirements::default(),
         restart: RestartPolicy::default(),
@@ -101,7 +101,7 @@ fn failed(outcome: ProbeOutcome) -> String {
 }
 
 #[tokio::test]
-async fn http_is_judged_by_its_status() {
+async fn http_probe_result_depends_on_the_status_code() {
     for (answer, expected) in [
         ("HTTP/1.1 200 OK\r\n\r\nfine", None),
         ("HTTP/1.0 302 Found\r\nLocation: /x\r\n\r\n", None),
@@ -124,7 +124,7 @@ async fn http_is_judged_by_its_status() {
 }
 
 #[tokio::test]
-async fn a_server_that_never_answers_has_its_time() {
+async fn probe_of_an_unresponsive_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let short = Duration::from_millis(300);
@@ -137,7 +137,7 @@ async fn a_server_that_never_answers_has_its_time() {
 }
 
 #[tokio::test]
-async fn what_nobody_listens_on_is_refused() {
+async fn probe_of_a_closed_port_fails() {
     let grpc = ProbeTest::Grpc { port: 80, service: String::new() };
     for test in [http("/"), ProbeTest::Tcp { port: 80 }, grpc] {
         let address = nobody().await;
@@ -148,7 +148,7 @@ async fn what_nobody_listens_on_is_refused() {
 }
 
 #[tokio::test]
-async fn grpc_asks_for_a_service() {
+async fn grpc_probe_checks_the_named_service() {
     let (reporter, service) = tonic_health::server::health_reporter();
     reporter.set_service_status("shop.Cart", tonic_health::ServingStatus::NotServing).await;
     let address = nobody().await;
@@ -167,29 +167,30 @@ async fn grpc_asks_for_a_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn programs_end_hang_and_are_not_piled_up() {
+async fn exec_probes_report_failures_time_out_and_never_overlap() {
     let engine = FakeRuntime::new();
     let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(1) };
-    let (_connection, leader) = tokio::sync::watch::channel(crate::connection::Connection::default());
-    let files = crate::configs_and_secrets::Files::new(None, None, owner.node, leader);
-    let executor = Executor::new(Arc::new(engine.clone()), owner, files, Pulls::default());
+    let (_connection, leader) =
+        tokio::sync::watch::channel(crate::connection::LeaderSessionStatus::default());
+    let files = crate::configs_and_secrets::MountedFiles::new(None, None, owner.node, leader);
+    let executor = Executor::new(Arc::new(engine.clone()), owner, files, PulledImageTracker::default());
     let test = || ProbeTest::Exec(vec!["check".to_owned()]);
-    let create = Action::Create {
+    let create = EngineAction::Create {
         assignment: assignment(test(), PATIENCE),
         attempt: 1,
         image: String::new(),
         exposed: Vec::new(),
     };
-    executor.clone().carry_out(create).await;
+    executor.clone().execute(create).await;
     let container = engine.containers()[0].id.clone();
     let instance = InstanceId::from_random(1);
-    executor.carry_out(Action::Start { instance, container: container.clone() }).await;
+    executor.execute(EngineAction::Start { instance, container: container.clone() }).await;
     let prober = Prober::new(Arc::new(engine.clone()));
     let ask = || async { prober.clone().run(run_of(test(), None, &container)).await.outcome };
     assert_eq!(ask().await, ProbeOutcome::Passed);
 
     let said = format!("no\nanswer {}", "x".repeat(1000));
-    engine.set_faults(|faults| faults.exec = Some(ExecEnd { exit_code: 2, output: said }));
+    engine.set_faults(|faults| faults.exec = Some(ExecCompletion { exit_code: 2, output: said }));
     let cause = failed(ask().await);
     assert!(cause.starts_with("exit code 2: no answer xxx") && cause.len() <= LONGEST_CAUSE, "{cause}");
 
@@ -202,6 +203,6 @@ async fn programs_end_hang_and_are_not_piled_up() {
     engine.set_faults(|faults| faults.unavailable = Some("restarting".to_owned()));
     assert_eq!(ask().await, ProbeOutcome::Unknown, "says nothing of the container");
     engine.set_faults(|faults| faults.unavailable = None);
-    engine.vanish(instance);
+    engine.remove_externally(instance);
     assert_eq!(ask().await, ProbeOutcome::Unknown);
 }

@@ -13,15 +13,15 @@ mod cgroup;
 mod connection;
 mod container_stream;
 mod devices;
-mod end_cause;
 mod events;
 mod exec;
+mod exit_cause;
 mod exposed;
 mod image;
 mod labels;
+mod log_config;
 mod login;
 mod logs;
-mod output;
 mod probe_exec;
 mod pull;
 mod requirements;
@@ -50,7 +50,7 @@ use futures_util::{
 };
 use skein_common::{
     InstanceId,
-    service::{DEFAULT_STOP_GRACE, Logging},
+    service::{DEFAULT_STOP_GRACE, LoggingConfig},
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -58,21 +58,21 @@ use tokio::{
     time::{self, Instant},
 };
 
-use self::bind_addresses::{Doors, address_of, is_here};
+use self::bind_addresses::{BindAddresses, address_of, is_local_address};
 use self::call_error::CallError;
-use self::connection::Connection;
-pub use self::connection::{InvalidHost, Limits};
+use self::connection::EngineConnection;
+pub use self::connection::{EngineTimeouts, InvalidHost};
 pub use self::devices::DevicePaths;
-use self::end_cause::Ends;
-use self::login::Login;
-pub use self::login::Logins;
-use self::output::KnownDefault;
-use self::pull::Progress;
-use self::volumes::Paused;
+use self::exit_cause::ExitCauseCache;
+use self::log_config::DefaultLogCache;
+pub use self::login::DockerCredentialStore;
+use self::login::PullCredentials;
+use self::pull::LastPullProgress;
+use self::volumes::PausedContainerIds;
 use super::{
-    ContainerConfig, ContainerRuntime, ContainerSample, ContainerStream, ContainerView, Exec, ExecCommand,
-    ExecEnd, ImageStore, LogLine, LogQuery, MainProcess, Owner, RegistryLogin, Resolver, RuntimeError,
-    RuntimeEvent, StreamTarget, TerminalSize, container_name,
+    ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
+    ExecCommand, ExecCompletion, ImageStore, LogLine, LogQuery, MainProcess, Owner, RegistryLogin,
+    RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize, container_name,
 };
 
 /// Concurrent calls to the engine while listing.
@@ -87,18 +87,18 @@ const REMOVAL_POLL: Duration = Duration::from_millis(100);
 /// Docker at one address. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DockerRuntime {
-    connection: Connection,
+    connection: EngineConnection,
     devices: Arc<DevicePaths>,
-    logins: Logins,
+    logins: DockerCredentialStore,
     /// The node's advertised address or hostname.
     address: Arc<str>,
     /// What `address` resolved to when containers were last listed; `None` = unknown.
     reached_at: watch::Sender<Option<Ipv4Addr>>,
-    ends: Ends,
-    default_log: KnownDefault,
-    pulls: Progress,
-    paused: Paused,
-    resolver: watch::Sender<Resolver>,
+    ends: ExitCauseCache,
+    default_log: DefaultLogCache,
+    pulls: LastPullProgress,
+    paused: PausedContainerIds,
+    resolver: watch::Sender<ContainerResolver>,
     /// Serializes cgroup reads. Each takes microseconds, and every additional thread would retain memory.
     reading: Arc<Mutex<()>>,
 }
@@ -109,24 +109,24 @@ impl DockerRuntime {
     /// # Errors
     /// [`InvalidHost`] if `host` is neither `unix:///path` nor `tcp://host:port`.
     pub fn new(host: &str) -> Result<Self, InvalidHost> {
-        Self::with_limits(host, Limits::default())
+        Self::with_limits(host, EngineTimeouts::default())
     }
 
     /// Like [`DockerRuntime::new`], with custom timeouts.
     ///
     /// # Errors
     /// As [`DockerRuntime::new`].
-    pub fn with_limits(host: &str, limits: Limits) -> Result<Self, InvalidHost> {
+    pub fn with_limits(host: &str, limits: EngineTimeouts) -> Result<Self, InvalidHost> {
         Ok(Self {
-            connection: Connection::new(host, limits)?,
+            connection: EngineConnection::new(host, limits)?,
             devices: Arc::default(),
-            logins: Logins::default(),
+            logins: DockerCredentialStore::default(),
             address: Arc::from(""),
             reached_at: watch::Sender::default(),
-            ends: Ends::default(),
-            default_log: KnownDefault::default(),
-            pulls: Progress::default(),
-            paused: Paused::default(),
+            ends: ExitCauseCache::default(),
+            default_log: DefaultLogCache::default(),
+            pulls: LastPullProgress::default(),
+            paused: PausedContainerIds::default(),
             resolver: watch::Sender::default(),
             reading: Arc::default(),
         })
@@ -140,25 +140,25 @@ impl DockerRuntime {
 
     /// Sets the credentials for registries. Without them, images are pulled anonymously.
     #[must_use]
-    pub fn with_logins(self, logins: Logins) -> Self {
+    pub fn with_logins(self, logins: DockerCredentialStore) -> Self {
         Self { logins, ..self }
     }
 
     /// Sets the address or name at which balancers of other nodes reach the containers. Ports that only balancers use
     /// are bound there.
     #[must_use]
-    pub fn at(self, address: &str) -> Self {
+    pub fn with_advertised_address(self, address: &str) -> Self {
         Self { address: address.into(), ..self }
     }
 
     /// Returns the address of the agent's name server; `None` if it is disabled or does not start listening in time.
     async fn name_server(&self) -> Option<Ipv4Addr> {
         let mut resolver = self.resolver.subscribe();
-        let known = resolver.wait_for(|resolver| *resolver != Resolver::Expected);
+        let known = resolver.wait_for(|resolver| *resolver != ContainerResolver::Expected);
         match time::timeout(NAMES_WITHIN, known).await {
             Ok(Ok(resolver)) => match *resolver {
-                Resolver::Agent(address) => Some(address),
-                Resolver::Engine | Resolver::Expected => None,
+                ContainerResolver::Agent(address) => Some(address),
+                ContainerResolver::Engine | ContainerResolver::Expected => None,
             },
             Ok(Err(_)) | Err(_) => None,
         }
@@ -180,19 +180,19 @@ impl DockerRuntime {
 
     /// A hostname can resolve to a different local address each time. A container whose ports are bound to any local
     /// address is therefore kept.
-    fn may_be_reached_otherwise(&self, container: &ContainerInspectResponse) -> bool {
+    fn is_bound_to_hostname_alias(&self, container: &ContainerInspectResponse) -> bool {
         let is_name = self.address.parse::<Ipv4Addr>().is_err();
-        is_name && view::open_at(container).any(|address| is_here(&address))
+        is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
     }
 
-    async fn make(
+    async fn create_with_log_defaults(
         &self,
         options: &CreateContainerOptions,
         mut body: ContainerCreateBody,
-        logging: Option<&Logging>,
+        logging: Option<&LoggingConfig>,
     ) -> Result<ContainerCreateResponse, CallError> {
         let default = self.default_log.find(&self.connection, body.image.clone()).await?;
-        body.host_config.get_or_insert_default().log_config = output::config(logging, &default);
+        body.host_config.get_or_insert_default().log_config = log_config::config(logging, &default);
         let (limit, options) = (self.connection.limits.change, options.clone());
         self.connection
             .call(limit, |docker| async move { docker.create_container(Some(options), body).await })
@@ -220,7 +220,7 @@ impl DockerRuntime {
     }
 
     /// Waits for a removal of the container that is already in progress.
-    async fn removed(&self, id: &str) -> Result<(), RuntimeError> {
+    async fn wait_for_removal(&self, id: &str) -> Result<(), RuntimeError> {
         let deadline = Instant::now() + self.connection.limits.change;
         while self.inspect_raw(id).await?.is_some() {
             if Instant::now() >= deadline {
@@ -236,7 +236,7 @@ impl DockerRuntime {
 
 #[async_trait]
 impl ContainerRuntime for DockerRuntime {
-    fn resolve_with(&self, resolver: Resolver) {
+    fn resolve_with(&self, resolver: ContainerResolver) {
         self.resolver.send_replace(resolver);
     }
 
@@ -293,9 +293,11 @@ impl ContainerRuntime for DockerRuntime {
         let Some(container) = self.inspect_raw(id).await? else { return Ok(None) };
         let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
-        let reached_at = self.reached_at.borrow().filter(|_| !self.may_be_reached_otherwise(&container));
+        let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
-        self.ends.explain(&self.connection, &mut view, stop_grace.unwrap_or(DEFAULT_STOP_GRACE)).await?;
+        self.ends
+            .fill_in_interruption(&self.connection, &mut view, stop_grace.unwrap_or(DEFAULT_STOP_GRACE))
+            .await?;
         Ok(Some(view))
     }
 
@@ -313,7 +315,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn pull_as(&self, image: &str, login: &RegistryLogin) -> Result<(), RuntimeError> {
-        pull::pull(&self.connection, &Login::of_cluster(image, login), &self.pulls, image).await
+        pull::pull(&self.connection, &PullCredentials::of_cluster(image, login), &self.pulls, image).await
     }
 
     async fn image_id(&self, image: &str) -> Result<Option<String>, RuntimeError> {
@@ -340,13 +342,14 @@ impl ContainerRuntime for DockerRuntime {
         }
         let chosen = image::choose(&self.connection, config).await?;
         let exposed = exposed::ports(config, &chosen.exposed);
-        let has_services = *self.resolver.borrow() != Resolver::Engine;
-        let doors = Doors::of(&self.address, has_services).await;
+        let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
+        let doors = BindAddresses::of(&self.address, has_services).await;
         let mut body = body::body(owner, config, &self.devices, self.name_server().await);
         body.image = Some(chosen.reference);
         doors.open(config.ports.iter().chain(&exposed), &mut body);
         // Boxed, because the request body makes the future large.
-        let answer = Box::pin(self.make(&options, body, config.container.logging.as_ref())).await;
+        let answer =
+            Box::pin(self.create_with_log_defaults(&options, body, config.container.logging.as_ref())).await;
         match answer {
             Ok(created) => Ok(created.id),
             Err(error) if error.is(409) => self.adopt(owner, config, &name).await,
@@ -378,7 +381,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        self.ends.expect(id);
+        self.ends.record_agent_stop(id);
         let options = StopContainerOptions { t: Some(body::whole_seconds(grace)), signal: None };
         let limit = grace.saturating_add(self.connection.limits.change);
         let answer = self
@@ -400,7 +403,7 @@ impl ContainerRuntime for DockerRuntime {
             .await;
         match answer {
             Err(CallError::Refused { status: 409, message }) if message.contains("already in progress") => {
-                self.removed(id).await
+                self.wait_for_removal(id).await
             }
             Err(error) if !error.is(404) => Err(error.on_change(id)),
             _ => Ok(()),
@@ -422,7 +425,7 @@ impl ContainerRuntime for DockerRuntime {
         probe_exec::prepare(&self.connection, id, words).await
     }
 
-    async fn run_exec(&self, exec: &str) -> Result<ExecEnd, RuntimeError> {
+    async fn run_exec(&self, exec: &str) -> Result<ExecCompletion, RuntimeError> {
         probe_exec::run(&self.connection, exec).await
     }
 
@@ -434,7 +437,7 @@ impl ContainerRuntime for DockerRuntime {
         logs::logs(self.connection.clone(), id.to_owned(), query)
     }
 
-    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<Exec, RuntimeError> {
+    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<RunningExec, RuntimeError> {
         exec::start(&self.connection, id, command).await
     }
 

@@ -23,13 +23,13 @@ use tokio::{
 use tokio_stream::wrappers::BroadcastStream;
 
 use self::{
-    command::Execs,
-    engine::{Engine, FakeContainer},
+    command::FakeExecs,
+    engine::{FakeContainer, FakeEngineState},
 };
 use super::{
-    ContainerConfig, ContainerPath, ContainerRuntime, ContainerSample, ContainerStatus, ContainerStream,
-    ContainerView, Exec, ExecCommand, ExecEnd, Health, ImageStore, LogLine, LogQuery, MainProcess,
-    MemoryLevels, Owner, RuntimeError, RuntimeEvent, StoredImage, StreamTarget, TerminalSize,
+    ContainerConfig, ContainerHealth, ContainerPath, ContainerRuntime, ContainerSample, ContainerStatus,
+    ContainerStream, ContainerView, ExecCommand, ExecCompletion, ImageStore, LogLine, LogQuery, MainProcess,
+    MemoryGauges, Owner, RunningExec, RuntimeError, RuntimeEvent, StoredImage, StreamTarget, TerminalSize,
 };
 use crate::clock::Clock;
 
@@ -57,9 +57,9 @@ pub struct Faults {
     /// Containers exit on their own after this long, with this exit code.
     pub exit_after: Option<(Duration, i64)>,
     /// The health of containers that start; `None` = they have no health check.
-    pub health: Option<Health>,
+    pub health: Option<ContainerHealth>,
     /// The result of commands run in containers; `None` = exit code 0.
-    pub exec: Option<ExecEnd>,
+    pub exec: Option<ExecCompletion>,
     /// Commands run in containers never exit.
     pub exec_hangs: bool,
 }
@@ -77,7 +77,7 @@ pub struct Latency {
 
 /// How often each step was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Calls {
+pub struct EngineCallCounts {
     pub list: u64,
     pub inspect: u64,
     pub pull: u64,
@@ -90,14 +90,14 @@ pub struct Calls {
 /// Cheap to clone. All clones are the same engine, which outlives the agents that use it.
 #[derive(Debug, Clone)]
 pub struct FakeRuntime {
-    shared: Arc<Shared>,
+    shared: Arc<FakeRuntimeShared>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct FakeRuntimeShared {
     clock: Clock,
-    engine: Mutex<Engine>,
-    execs: Execs,
+    engine: Mutex<FakeEngineState>,
+    execs: FakeExecs,
     events: broadcast::Sender<(Owner, RuntimeEvent)>,
     /// Incremented on every engine change, so that tests can wait for a condition.
     changes: watch::Sender<u64>,
@@ -113,17 +113,17 @@ impl FakeRuntime {
     /// Every image is on the node until it is removed. Needs a tokio runtime.
     #[must_use]
     pub fn new() -> Self {
-        let shared = Shared {
+        let shared = FakeRuntimeShared {
             clock: Clock::start(),
             engine: Mutex::default(),
-            execs: Execs::default(),
+            execs: FakeExecs::default(),
             events: broadcast::Sender::new(EVENTS),
             changes: watch::Sender::new(0),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    fn engine(&self) -> MutexGuard<'_, Engine> {
+    fn engine(&self) -> MutexGuard<'_, FakeEngineState> {
         self.shared.engine.lock()
     }
 
@@ -159,7 +159,7 @@ impl FakeRuntime {
     }
 
     #[must_use]
-    pub fn calls(&self) -> Calls {
+    pub fn calls(&self) -> EngineCallCounts {
         self.engine().calls
     }
 
@@ -195,7 +195,7 @@ impl FakeRuntime {
     }
 
     /// Sets the result of the health check of an instance's running container.
-    pub fn set_health(&self, instance: InstanceId, said: Health) -> bool {
+    pub fn set_health(&self, instance: InstanceId, said: ContainerHealth) -> bool {
         let Some(id) = self.engine().running_container(instance) else { return false };
         self.change(&id, |container| {
             if let ContainerStatus::Running { health, .. } = &mut container.view.status {
@@ -205,7 +205,7 @@ impl FakeRuntime {
     }
 
     /// Removes all containers of an instance, as an operator could without the agent's knowledge.
-    pub fn vanish(&self, instance: InstanceId) {
+    pub fn remove_externally(&self, instance: InstanceId) {
         let ids: Vec<String> =
             self.containers().into_iter().filter(|c| c.identity.instance == instance).map(|c| c.id).collect();
         for id in ids {
@@ -214,7 +214,7 @@ impl FakeRuntime {
     }
 
     /// Appends a line to the log of an instance's running container.
-    pub fn say(&self, instance: InstanceId, line: &str) -> bool {
+    pub fn write_log_line(&self, instance: InstanceId, line: &str) -> bool {
         let Some(id) = self.engine().running_container(instance) else { return false };
         let line = LogLine { stderr: false, at: self.now(), line: line.to_owned().into() };
         let mut engine = self.engine();
@@ -245,18 +245,18 @@ impl FakeRuntime {
         let mut engine = self.engine();
         let Some((owner, instance)) = engine.change(id, change) else { return false };
         drop(engine);
-        self.tell(owner, instance, id);
+        self.emit_changed_event(owner, instance, id);
         true
     }
 
     fn drop_container(&self, id: &str) {
         let removed = self.engine().remove(id);
         if let Some(container) = removed {
-            self.tell(container.owner, container.view.identity.instance, id);
+            self.emit_changed_event(container.owner, container.view.identity.instance, id);
         }
     }
 
-    fn tell(&self, owner: Owner, instance: InstanceId, id: &str) {
+    fn emit_changed_event(&self, owner: Owner, instance: InstanceId, id: &str) {
         let event = RuntimeEvent::Changed { instance, container: id.to_owned() };
         let _nobody_listens = self.shared.events.send((owner, event));
         self.changed();
@@ -286,7 +286,7 @@ impl FakeRuntime {
     async fn call(
         &self,
         latency: impl Fn(&Latency) -> Duration,
-        count: impl Fn(&mut Calls),
+        count: impl Fn(&mut EngineCallCounts),
     ) -> Result<(), RuntimeError> {
         let (wait, hang) = {
             let mut engine = self.engine();
@@ -423,7 +423,7 @@ impl ContainerRuntime for FakeRuntime {
         if let Some(reason) = faults.fail_start {
             return Err(RuntimeError::Failed(reason));
         }
-        let (health, started_at) = (faults.health.unwrap_or(Health::Unchecked), self.now());
+        let (health, started_at) = (faults.health.unwrap_or(ContainerHealth::Unchecked), self.now());
         let found = self.change(id, |container| {
             if !container.view.status.is_running() {
                 container.view.status = ContainerStatus::Running { health, started_at };
@@ -463,7 +463,7 @@ impl ContainerRuntime for FakeRuntime {
         Ok(ContainerSample {
             at,
             cpu: at.since(started_at) / 100,
-            memory: MemoryLevels { usage: 8 << 20, working_set: 8 << 20, ..MemoryLevels::default() },
+            memory: MemoryGauges { usage: 8 << 20, working_set: 8 << 20, ..MemoryGauges::default() },
             ..ContainerSample::default()
         })
     }
@@ -475,13 +475,13 @@ impl ContainerRuntime for FakeRuntime {
         if runs { Ok(id.to_owned()) } else { Err(RuntimeError::NotFound(id.to_owned())) }
     }
 
-    async fn run_exec(&self, _exec: &str) -> Result<ExecEnd, RuntimeError> {
+    async fn run_exec(&self, _exec: &str) -> Result<ExecCompletion, RuntimeError> {
         if self.engine().faults.exec_hangs {
             std::future::pending::<()>().await;
         }
         self.call(|latency| latency.start, |_| ()).await?;
         let end = self.engine().faults.exec.clone();
-        Ok(end.unwrap_or_else(|| ExecEnd { exit_code: 0, output: String::new() }))
+        Ok(end.unwrap_or_else(|| ExecCompletion { exit_code: 0, output: String::new() }))
     }
 
     async fn exec_runs(&self, _exec: &str) -> Result<bool, RuntimeError> {
@@ -519,7 +519,7 @@ impl ContainerRuntime for FakeRuntime {
         lines.filter(move |line| std::future::ready(wanted(line))).boxed()
     }
 
-    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<Exec, RuntimeError> {
+    async fn exec(&self, id: &str, command: &ExecCommand) -> Result<RunningExec, RuntimeError> {
         self.call(|_| Duration::ZERO, |_| {}).await?;
         let runs = self.engine().get_mut(id).map(|container| container.view.status.is_running());
         match runs {
@@ -535,7 +535,7 @@ impl ContainerRuntime for FakeRuntime {
             return Err(RuntimeError::Failed("port 1 of the container: connection refused".to_owned()));
         }
         let command = ExecCommand { command: vec!["cat".to_owned()], ..ExecCommand::default() };
-        let Exec { output, input, .. } = self.exec(id, &command).await?;
+        let RunningExec { output, input, .. } = self.exec(id, &command).await?;
         let path = matches!(to, StreamTarget::WritePath(_));
         let path = path.then(|| ContainerPath { exists: true, is_folder: true, ..ContainerPath::default() });
         let main_process =

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use skein_common::Timestamp;
 
-use super::{Identity, Owner, RuntimeError};
+use super::{ContainerIdentity, Owner, RuntimeError};
 
 /// A named volume, regardless of who created it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct VolumeView {
 pub struct VolumeUser {
     pub container: String,
     /// `None` = the container does not belong to the owner.
-    pub instance: Option<Identity>,
+    pub instance: Option<ContainerIdentity>,
     /// Also true for a paused container.
     pub is_running: bool,
 }

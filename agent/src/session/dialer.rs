@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_master_is_tried_before_waiting_and_waits_grow() {
+    fn every_master_is_tried_before_exponential_backoff() {
         let mut dialer = Dialer::new(masters(&["a", "b", "c"]), 0.0);
         let mut seen = Vec::new();
         for _ in 0..24 {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_followed_at_once() {
+    fn redirect_to_the_leader_is_followed_immediately() {
         let mut dialer = Dialer::new(masters(&["a", "b", "c"]), 0.0);
         dial(&mut dialer);
         dialer.redirected("c", masters(&["a", "b", "c", "d"]));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_in_a_circle_are_left() {
+    fn redirect_loop_triggers_backoff() {
         let mut dialer = Dialer::new(masters(&["a", "b"]), 0.0);
         let mut waited = 0;
         for _ in 0..100 {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_is_waited_for_with_short_waits() {
+    fn backoff_stays_short_during_an_election() {
         let mut dialer = Dialer::new(masters(&["a", "b", "c"]), 0.0);
         dialer.welcomed(Vec::new());
         assert_eq!(dial(&mut dialer), ("a".to_owned(), 100));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn learnt_masters_are_dialled_too_and_configured_ones_stay() {
+    fn learned_masters_are_dialed_and_configured_ones_are_kept() {
         let mut dialer = Dialer::new(masters(&["a"]), 0.0);
         dialer.welcomed(masters(&["a", "b"]));
         let addresses: Vec<_> = (0..4).map(|_| dial(&mut dialer).0).collect();

@@ -46,16 +46,16 @@ mod tests {
     };
 
     use super::*;
-    use crate::runtime::{ContainerConfig, Identity, fake::FakeRuntime};
+    use crate::runtime::{ContainerConfig, ContainerIdentity, fake::FakeRuntime};
 
     #[tokio::test(start_paused = true)]
-    async fn only_containers_of_former_nodes_go() {
+    async fn only_containers_of_removed_nodes_are_deleted() {
         let runtime = FakeRuntime::new();
         let cluster = ClusterId::from_random(1);
         let owner = |node| Owner { cluster, node: NodeId::from_random(node) };
         for node in [1, 2, 3] {
             let config = ContainerConfig {
-                identity: Identity {
+                identity: ContainerIdentity {
                     instance: InstanceId::from_random(node),
                     attempt: 1,
                     service: ServiceId::from_random(1),

@@ -8,24 +8,24 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 use skein_common::{
     InstanceId,
-    instance::{InstanceReport, News},
+    instance::{InstanceReport, ReportedStatus},
 };
 
 /// The maximum number of reports per message, at about 200 bytes each.
 const MAX_REPORTS: usize = 1000;
 
 #[derive(Debug, Default)]
-pub(super) struct SentReports(OrdMap<InstanceId, News>);
+pub(super) struct SentReports(OrdMap<InstanceId, ReportedStatus>);
 
 impl SentReports {
     /// Returns reports for all instances, for the Hello.
-    pub(super) fn everything(news: &OrdMap<InstanceId, News>) -> (Self, Vec<InstanceReport>) {
+    pub(super) fn everything(news: &OrdMap<InstanceId, ReportedStatus>) -> (Self, Vec<InstanceReport>) {
         let reports = news.iter().map(|(instance, news)| report(*instance, news.clone()));
         (Self(news.clone()), reports.collect())
     }
 
     /// Returns the changes that fit into one message, and whether there are more.
-    pub(super) fn next(&mut self, news: &OrdMap<InstanceId, News>) -> (Vec<InstanceReport>, bool) {
+    pub(super) fn next(&mut self, news: &OrdMap<InstanceId, ReportedStatus>) -> (Vec<InstanceReport>, bool) {
         let mut reports = Vec::new();
         let mut forgotten = Vec::new();
         let mut is_whole = true;
@@ -38,10 +38,10 @@ impl SentReports {
                 DiffItem::Add(instance, news) | DiffItem::Update { new: (instance, news), .. } => {
                     reports.push(report(*instance, news.clone()));
                 }
-                DiffItem::Remove(instance, News::Gone) => forgotten.push(*instance),
-                DiffItem::Remove(instance, News::Observed(_)) => {
+                DiffItem::Remove(instance, ReportedStatus::Gone) => forgotten.push(*instance),
+                DiffItem::Remove(instance, ReportedStatus::Observed(_)) => {
                     forgotten.push(*instance);
-                    reports.push(report(*instance, News::Gone));
+                    reports.push(report(*instance, ReportedStatus::Gone));
                 }
             }
         }
@@ -59,7 +59,7 @@ impl SentReports {
     }
 }
 
-fn report(instance: InstanceId, news: News) -> InstanceReport {
+fn report(instance: InstanceId, news: ReportedStatus) -> InstanceReport {
     InstanceReport { instance, news }
 }
 
@@ -67,7 +67,7 @@ fn report(instance: InstanceId, news: News) -> InstanceReport {
 mod tests {
     use skein_common::{
         Timestamp,
-        instance::{Observed, Phase, Progress},
+        instance::{AttemptProgress, InstancePhase, ObservedState},
     };
 
     use super::*;
@@ -76,39 +76,49 @@ mod tests {
         InstanceId::from_random(number)
     }
 
-    fn at(phase: Phase) -> News {
-        News::Observed(Observed::of(Progress { attempt: 1, phase }, Timestamp::default()))
+    fn at(phase: InstancePhase) -> ReportedStatus {
+        ReportedStatus::Observed(ObservedState::of(
+            AttemptProgress { attempt: 1, phase },
+            Timestamp::default(),
+        ))
     }
 
     #[test]
-    fn the_difference_is_told_once() {
-        let before: OrdMap<_, _> =
-            [(id(1), at(Phase::Creating)), (id(2), at(Phase::Ready)), (id(3), News::Gone)]
-                .into_iter()
-                .collect();
+    fn each_change_is_reported_once() {
+        let before: OrdMap<_, _> = [
+            (id(1), at(InstancePhase::Creating)),
+            (id(2), at(InstancePhase::Ready)),
+            (id(3), ReportedStatus::Gone),
+        ]
+        .into_iter()
+        .collect();
         let (mut told, hello) = SentReports::everything(&before);
         assert_eq!(hello.len(), 3);
-        let now: OrdMap<_, _> = [(id(1), at(Phase::Ready)), (id(4), at(Phase::Ready))].into_iter().collect();
+        let now: OrdMap<_, _> =
+            [(id(1), at(InstancePhase::Ready)), (id(4), at(InstancePhase::Ready))].into_iter().collect();
         let (reports, more) = told.next(&now);
-        let expected =
-            [report(id(1), at(Phase::Ready)), report(id(2), News::Gone), report(id(4), at(Phase::Ready))];
+        let expected = [
+            report(id(1), at(InstancePhase::Ready)),
+            report(id(2), ReportedStatus::Gone),
+            report(id(4), at(InstancePhase::Ready)),
+        ];
         assert_eq!(reports, expected, "what was told as gone is not told again");
         assert!(!more);
         assert_eq!(told.next(&now), (Vec::new(), false));
     }
 
     #[test]
-    fn much_news_comes_in_several_messages() {
-        let before: OrdMap<_, _> = (0..1500).map(|n| (id(n * 2 + 1), at(Phase::Ready))).collect();
-        let now: OrdMap<_, _> = (0..1500).map(|n| (id(n * 2 + 2), at(Phase::Ready))).collect();
+    fn large_diffs_are_split_across_messages() {
+        let before: OrdMap<_, _> = (0..1500).map(|n| (id(n * 2 + 1), at(InstancePhase::Ready))).collect();
+        let now: OrdMap<_, _> = (0..1500).map(|n| (id(n * 2 + 2), at(InstancePhase::Ready))).collect();
         let (mut told, _) = SentReports::everything(&before);
         let mut gone = 0;
         let mut new = 0;
         loop {
             let (reports, more) = told.next(&now);
             assert!(reports.len() <= MAX_REPORTS);
-            gone += reports.iter().filter(|report| report.news == News::Gone).count();
-            new += reports.iter().filter(|report| report.news != News::Gone).count();
+            gone += reports.iter().filter(|report| report.news == ReportedStatus::Gone).count();
+            new += reports.iter().filter(|report| report.news != ReportedStatus::Gone).count();
             if !more {
                 break;
             }

@@ -12,14 +12,14 @@ use skein_agent_balancer::{AppliedEndpoints, BalancerHandle};
 use skein_agent_core::{HeldInstances, UpdateOutcome};
 use skein_common::{
     ClusterId, NodeId, Timestamp, assignment::AssignmentUpdate, endpoint::EndpointsUpdate,
-    monitoring::Monitoring,
+    monitoring::SamplingSettings,
 };
+use skein_os::clock::now;
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
     convert::{Hello, Joiner, cut, duration_from_wire},
     v1::{self, agent_service_client::AgentServiceClient, session_request, session_response::Message},
 };
-use skein_shell::clock::now;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::{self, Instant},
@@ -29,7 +29,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use super::sent_reports::SentReports;
 use crate::{
-    connection::Master,
+    connection::MasterTarget,
     credentials::CredentialsError,
     exec::ExecServer,
     logs::LogPusher,
@@ -56,7 +56,7 @@ const PAST_WITHIN: f64 = 4.0;
 
 /// Why a stream closed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum DisconnectReason {
     #[error("the master cannot be reached")]
     Unreachable(#[source] tonic::transport::Error),
     #[error("no welcome within {WELCOME_LIMIT:?}")]
@@ -101,7 +101,7 @@ pub(crate) struct Welcome {
 }
 
 /// The parts of the agent that a stream uses.
-pub(crate) struct Parts {
+pub(crate) struct SessionComponents {
     pub(crate) worker: WorkerHandle,
     /// Whether the container engine is responsive.
     pub(crate) engine: watch::Receiver<bool>,
@@ -109,7 +109,7 @@ pub(crate) struct Parts {
     /// The term of the last leader that received the usage history.
     pub(crate) heard: Option<u64>,
     /// The sampling intervals.
-    pub(crate) monitoring: watch::Sender<Arc<Monitoring>>,
+    pub(crate) monitoring: watch::Sender<Arc<SamplingSettings>>,
     pub(crate) logs: LogPusher,
     pub(crate) exec: ExecServer,
     pub(crate) volume_tasks: VolumeTaskServer,
@@ -117,8 +117,8 @@ pub(crate) struct Parts {
     pub(crate) balancer: Option<BalancerHandle>,
 }
 
-impl Parts {
-    fn measure(&self, monitoring: Monitoring) {
+impl SessionComponents {
+    fn set_monitoring(&self, monitoring: SamplingSettings) {
         self.monitoring.send_if_modified(|known| {
             let differs = **known != monitoring;
             if differs {
@@ -130,9 +130,9 @@ impl Parts {
 }
 
 /// A stream after the Welcome.
-pub(crate) struct Stream<'a> {
-    parts: &'a mut Parts,
-    master: &'a Master,
+pub(crate) struct SessionLoop<'a> {
+    parts: &'a mut SessionComponents,
+    master: &'a MasterTarget,
     inbound: Streaming<v1::SessionResponse>,
     outbox: mpsc::Sender<v1::SessionRequest>,
     holdings: watch::Receiver<HeldInstances>,
@@ -159,36 +159,39 @@ pub(crate) struct Stream<'a> {
 /// Opens a stream and sends the Hello, which reports all instances on the node.
 pub(crate) async fn open<'a>(
     channel: Channel,
-    master: &'a Master,
+    master: &'a MasterTarget,
     hello: Hello,
-    parts: &'a mut Parts,
-) -> Result<Stream<'a>, End> {
+    parts: &'a mut SessionComponents,
+) -> Result<SessionLoop<'a>, DisconnectReason> {
     let mut holdings = parts.worker.holdings();
     let held = holdings.borrow_and_update().clone();
     let (told, instances) = SentReports::everything(&held.news);
     let (outbox, messages) = mpsc::channel(OUTBOX);
     let hello = session_request::Message::Hello(v1::Hello::from(&Hello { instances, ..hello }));
-    outbox.try_send(v1::SessionRequest { message: Some(hello) }).map_err(|_| End::Ending)?;
+    outbox.try_send(v1::SessionRequest { message: Some(hello) }).map_err(|_| DisconnectReason::Ending)?;
     let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     let greeted = async {
-        let answer = client.session(ReceiverStream::new(messages)).await.map_err(refused)?;
+        let answer =
+            client.session(ReceiverStream::new(messages)).await.map_err(classify_handshake_status)?;
         let mut inbound = answer.into_inner();
-        let first = inbound.message().await.map_err(refused)?.ok_or(End::Closed)?;
-        Ok::<_, End>((inbound, first))
+        let first =
+            inbound.message().await.map_err(classify_handshake_status)?.ok_or(DisconnectReason::Closed)?;
+        Ok::<_, DisconnectReason>((inbound, first))
     };
-    let (inbound, first) = time::timeout(WELCOME_LIMIT, greeted).await.map_err(|_| End::NoWelcome)??;
+    let (inbound, first) =
+        time::timeout(WELCOME_LIMIT, greeted).await.map_err(|_| DisconnectReason::NoWelcome)??;
     let welcome = match first.message.ok_or(InvalidMessage::Missing { field: "message" })? {
         Message::Welcome(welcome) => welcome,
         Message::Redirect(v1::Redirect { leader, masters }) => {
-            return Err(End::Redirected { leader, masters });
+            return Err(DisconnectReason::Redirected { leader, masters });
         }
         _ => return Err(invalid("message", "the first message must be a Welcome or a Redirect").into()),
     };
     let cluster = welcome.cluster_id.parse().map_err(|error| invalid("cluster_id", error))?;
-    let monitoring = Monitoring::try_from(welcome.monitoring.clone().unwrap_or_default())?;
+    let monitoring = SamplingSettings::try_from(welcome.monitoring.clone().unwrap_or_default())?;
     let welcome = read_welcome(welcome, cluster)?;
-    parts.worker.join(cluster, welcome.term).await.map_err(End::NotObeyed)?;
-    parts.measure(monitoring);
+    parts.worker.join(cluster, welcome.term).await.map_err(DisconnectReason::NotObeyed)?;
+    parts.set_monitoring(monitoring);
     let applied = match &parts.balancer {
         Some(balancer) => Some(balancer.begin_session().await),
         None => None,
@@ -196,7 +199,7 @@ pub(crate) async fn open<'a>(
     let assigned = if welcome.wants_assignments { own_assignments(&parts.worker).await } else { Vec::new() };
     // This leader has not received the latest sample.
     parts.usage.mark_changed();
-    Ok(Stream {
+    Ok(SessionLoop {
         parts,
         master,
         inbound,
@@ -249,23 +252,23 @@ fn invalid(field: &'static str, reason: impl ToString) -> InvalidMessage {
 }
 
 /// Classifies a status received before the Welcome: either the master's response or, in tonic, a lost connection.
-fn refused(status: Status) -> End {
+fn classify_handshake_status(status: Status) -> DisconnectReason {
     // A status sent by a master has no source. One with a source was created locally for a broken connection.
     let is_ours = std::error::Error::source(&status).is_some();
     if is_ours || status.code() == tonic::Code::Unavailable {
-        End::Broken(status)
+        DisconnectReason::Broken(status)
     } else {
-        End::Refused(status)
+        DisconnectReason::Refused(status)
     }
 }
 
-impl Stream<'_> {
+impl SessionLoop<'_> {
     pub(crate) const fn welcome(&self) -> &Welcome {
         &self.welcome
     }
 
     /// Serves the stream until it closes. `dice` in 0..1 offsets this agent's heartbeats from other agents' heartbeats.
-    pub(crate) async fn serve(mut self, dice: f64) -> End {
+    pub(crate) async fn serve(mut self, dice: f64) -> DisconnectReason {
         let interval = self.welcome.interval;
         let first_beat = Instant::now() + interval.mul_f64(dice);
         let mut beats = time::interval_at(first_beat, interval);
@@ -275,39 +278,39 @@ impl Stream<'_> {
         tokio::pin!(silence);
         let meter = self.parts.balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
         // The new leader does not know about requests that were already waiting.
-        self.beat_due = meter.as_ref().is_some_and(|meter| meter.is_waited_for());
+        self.beat_due = meter.as_ref().is_some_and(|meter| meter.has_waiting_requests());
         let demand = meter.as_ref().map(|meter| meter.demand().as_ref());
         let mut next_early = Instant::now();
         let past_at = first_beat + interval.mul_f64(PAST_WITHIN * dice);
         loop {
-            let has_something = self.has_something();
+            let has_something = self.has_pending_message();
             tokio::select! {
                 biased;
                 message = self.inbound.message() => {
                     silence.as_mut().reset(Instant::now() + patience);
                     let taken = match message {
                         Ok(Some(message)) => self.receive(message).await,
-                        Ok(None) => Err(End::Closed),
-                        Err(status) => Err(End::Broken(status)),
+                        Ok(None) => Err(DisconnectReason::Closed),
+                        Err(status) => Err(DisconnectReason::Broken(status)),
                     };
                     if let Err(end) = taken {
                         return end;
                     }
                 }
-                () = &mut silence => return End::Silent(patience),
+                () = &mut silence => return DisconnectReason::Silent(patience),
                 permit = self.outbox.clone().reserve_owned(), if has_something => match permit {
                     Ok(permit) => {
                         if let Some(message) = self.next_message() {
                             permit.send(v1::SessionRequest { message: Some(message) });
                         }
                     }
-                    Err(_) => return End::Closed,
+                    Err(_) => return DisconnectReason::Closed,
                 },
                 changed = self.holdings.changed() => if changed.is_err() {
-                    return End::Ending;
+                    return DisconnectReason::Ending;
                 },
                 () = changed(&mut self.applied), if !has_something => {}
-                () = demanded(demand, next_early) => {
+                () = wait_for_demand(demand, next_early) => {
                     next_early = Instant::now() + EARLY_EVERY;
                     self.beat_due = true;
                 }
@@ -319,7 +322,7 @@ impl Stream<'_> {
         }
     }
 
-    fn has_something(&self) -> bool {
+    fn has_pending_message(&self) -> bool {
         let urgent = self.holdings.borrow().urgent;
         let applied = self.applied.as_ref().is_some_and(|applied| applied.has_changed().unwrap_or(false));
         let is_due = self.beat_due || self.past_due;
@@ -400,7 +403,7 @@ impl Stream<'_> {
         }
     }
 
-    async fn receive(&mut self, wire: v1::SessionResponse) -> Result<(), End> {
+    async fn receive(&mut self, wire: v1::SessionResponse) -> Result<(), DisconnectReason> {
         match wire.message.ok_or(InvalidMessage::Missing { field: "message" })? {
             Message::Heartbeat(v1::HeartbeatAnswer { term }) => self.check_term(term),
             Message::Set(part) => match self.sets.take(part) {
@@ -409,11 +412,11 @@ impl Stream<'_> {
             },
             Message::Delta(delta) => self.assign(delta.try_into()?).await,
             Message::Endpoints(part) => match self.endpoints.take(part) {
-                Some(update) => self.balance(update.into()).await,
+                Some(update) => self.apply_endpoints(update.into()).await,
                 None => Ok(()),
             },
             Message::Monitoring(monitoring) => {
-                self.parts.measure(monitoring.try_into()?);
+                self.parts.set_monitoring(monitoring.try_into()?);
                 Ok(())
             }
             Message::StartLogs(start) => {
@@ -428,35 +431,37 @@ impl Stream<'_> {
                 self.parts.volume_tasks.start(self.master, start);
                 Ok(())
             }
-            Message::Redirect(v1::Redirect { leader, masters }) => Err(End::Redirected { leader, masters }),
+            Message::Redirect(v1::Redirect { leader, masters }) => {
+                Err(DisconnectReason::Redirected { leader, masters })
+            }
             Message::Welcome(_) => Err(invalid("message", "a second Welcome").into()),
         }
     }
 
     /// A leader's term never changes during a session. A different term means that messages were mixed up.
-    fn check_term(&self, sent: u64) -> Result<(), End> {
+    fn check_term(&self, sent: u64) -> Result<(), DisconnectReason> {
         let term = self.welcome.term;
-        if sent == term { Ok(()) } else { Err(End::OtherTerm { term, sent }) }
+        if sent == term { Ok(()) } else { Err(DisconnectReason::OtherTerm { term, sent }) }
     }
 
-    async fn assign(&mut self, update: AssignmentUpdate) -> Result<(), End> {
+    async fn assign(&mut self, update: AssignmentUpdate) -> Result<(), DisconnectReason> {
         self.check_term(update.term)?;
-        let verdict = self.parts.worker.assign(update).await.ok_or(End::Ending)?;
-        self.heed(verdict)
+        let verdict = self.parts.worker.assign(update).await.ok_or(DisconnectReason::Ending)?;
+        self.handle_update_outcome(verdict)
     }
 
-    async fn balance(&mut self, update: EndpointsUpdate) -> Result<(), End> {
+    async fn apply_endpoints(&mut self, update: EndpointsUpdate) -> Result<(), DisconnectReason> {
         self.check_term(update.term)?;
         let Some(balancer) = &self.parts.balancer else { return Ok(()) };
-        let verdict = balancer.apply(update).await.ok_or(End::Ending)?;
-        self.heed(verdict)
+        let verdict = balancer.apply(update).await.ok_or(DisconnectReason::Ending)?;
+        self.handle_update_outcome(verdict)
     }
 
-    fn heed(&mut self, verdict: UpdateOutcome) -> Result<(), End> {
+    fn handle_update_outcome(&mut self, verdict: UpdateOutcome) -> Result<(), DisconnectReason> {
         match verdict {
             UpdateOutcome::Accepted | UpdateOutcome::Known => Ok(()),
             UpdateOutcome::LowerTerm { obeyed, offered } => {
-                Err(End::NotObeyed(JoinError::LowerTerm { obeyed, offered }))
+                Err(DisconnectReason::NotObeyed(JoinError::LowerTerm { obeyed, offered }))
             }
             UpdateOutcome::Gap { held, from } => {
                 self.resync =
@@ -468,14 +473,14 @@ impl Stream<'_> {
 }
 
 /// Waits until a service without instances receives a request, but at least until `not_before`.
-async fn demanded(demand: Option<&Notify>, not_before: Instant) {
+async fn wait_for_demand(demand: Option<&Notify>, not_before: Instant) {
     let Some(demand) = demand else { return std::future::pending().await };
     time::sleep_until(not_before).await;
     demand.notified().await;
 }
 
 /// Waits until the balancer's endpoints change, or forever without a balancer. Each change is reported before waiting
-/// for the next (see `has_something`).
+/// for the next (see `has_pending_message`).
 async fn changed(applied: &mut Option<watch::Receiver<AppliedEndpoints>>) {
     let seen = match applied {
         Some(applied) => applied.changed().await,
@@ -492,19 +497,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_asked_for_is_told_at_once_and_not_all_the_time() {
+    async fn demand_is_signaled_immediately_but_rate_limited() {
         let (demand, began) = (Notify::new(), Instant::now());
         demand.notify_one();
-        demanded(Some(&demand), began).await;
+        wait_for_demand(Some(&demand), began).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
         let next = began + EARLY_EVERY;
         // Canceling the wait does not lose the notification.
         demand.notify_one();
-        assert!(time::timeout(EARLY_EVERY / 2, demanded(Some(&demand), next)).await.is_err());
+        assert!(time::timeout(EARLY_EVERY / 2, wait_for_demand(Some(&demand), next)).await.is_err());
         demand.notify_one();
-        demanded(Some(&demand), next).await;
+        wait_for_demand(Some(&demand), next).await;
         assert_eq!(began.elapsed(), EARLY_EVERY);
-        let again = demanded(Some(&demand), next);
+        let again = wait_for_demand(Some(&demand), next);
         assert!(time::timeout(EARLY_EVERY * 9, again).await.is_err(), "asked for once more");
     }
 }

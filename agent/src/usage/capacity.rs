@@ -29,11 +29,11 @@ pub fn capacity() -> (Resources, Platform) {
 pub fn pids() -> u64 {
     let files = ["/proc/sys/kernel/pid_max", "/sys/fs/cgroup/pids.max", "/sys/fs/cgroup/pids/pids.max"];
     let known = files.iter().filter_map(|file| std::fs::read_to_string(file).ok());
-    fewest(known)
+    lowest_limit(known)
 }
 
 /// Returns the lowest limit. "max" means unlimited.
-fn fewest(limits: impl Iterator<Item = String>) -> u64 {
+fn lowest_limit(limits: impl Iterator<Item = String>) -> u64 {
     limits.filter_map(|text| text.trim().parse::<u64>().ok()).min().unwrap_or(0)
 }
 
@@ -58,15 +58,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_something() {
+    fn host_capacity_and_platform_are_detected() {
         let (resources, platform) = capacity();
         assert!(resources.cpu_millis >= 1000 && resources.memory_bytes > 64 << 20, "{resources:?}");
         assert_eq!(platform.os, "linux");
         assert!(pids() >= 300, "{}", pids());
         let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect::<Vec<_>>().into_iter();
-        assert_eq!(fewest(texts(&["4194304\n", "max\n"])), 4_194_304);
-        assert_eq!(fewest(texts(&["4194304\n", "1000\n"])), 1_000);
-        assert_eq!(fewest(texts(&["max"])), 0);
+        assert_eq!(lowest_limit(texts(&["4194304\n", "max\n"])), 4_194_304);
+        assert_eq!(lowest_limit(texts(&["4194304\n", "1000\n"])), 1_000);
+        assert_eq!(lowest_limit(texts(&["max"])), 0);
         assert_eq!(docker_arch("x86_64"), "amd64");
         assert_eq!(docker_arch("aarch64"), "arm64");
         assert_eq!(docker_arch("riscv64"), "riscv64");

@@ -19,7 +19,7 @@ const SAMPLES: usize = 4_096;
 
 /// The usage at one point in time.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Moment {
+pub struct UsageSnapshot {
     pub host: HostUsage,
     pub instances: Vec<InstanceUsage>,
 }
@@ -27,7 +27,7 @@ pub struct Moment {
 /// Oldest first.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct History {
-    moments: Vector<Arc<Moment>>,
+    moments: Vector<Arc<UsageSnapshot>>,
     samples: usize,
 }
 
@@ -43,15 +43,15 @@ impl History {
         }
         let instances: Vec<_> = instances.into_iter().collect();
         self.samples += instances.len();
-        self.moments.push_back(Arc::new(Moment { host, instances }));
-        let is_over = |oldest: &Arc<Moment>| host.at.since(oldest.host.at) > KEEP;
+        self.moments.push_back(Arc::new(UsageSnapshot { host, instances }));
+        let is_over = |oldest: &Arc<UsageSnapshot>| host.at.since(oldest.host.at) > KEEP;
         while self.samples > SAMPLES || self.moments.front().is_some_and(is_over) {
             let Some(oldest) = self.moments.pop_front() else { return };
             self.samples -= oldest.instances.len();
         }
     }
 
-    pub fn moments(&self) -> impl ExactSizeIterator<Item = &Arc<Moment>> {
+    pub fn moments(&self) -> impl ExactSizeIterator<Item = &Arc<UsageSnapshot>> {
         self.moments.iter()
     }
 }
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quarter_of_an_hour_is_kept() {
+    fn history_retains_15_minutes() {
         let mut history = History::default();
         for round in 0..200 {
             noted(&mut history, round * 10, 50);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn many_instances_are_kept_for_a_shorter_time() {
+    fn history_is_bounded_by_sample_count() {
         let mut history = History::default();
         for round in 0..20 {
             noted(&mut history, round * 20, 1_000);

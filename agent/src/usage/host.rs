@@ -17,8 +17,8 @@ use skein_common::{Timestamp, usage::HostUsage};
 
 pub use self::{
     disks::{Disk, DiskCounters},
-    filesystem::{FileSystem, Mount},
-    stat::{CpuTime, Stat},
+    filesystem::{FileSystem, FileSystemMount},
+    stat::{CpuTime, ProcStatCounters},
 };
 use super::per_second;
 use crate::kernel_stats::{
@@ -50,12 +50,12 @@ pub const EVENTS: [&str; 7] = ["oom_kill", "pgpgin", "pgpgout", "pswpin", "pswpo
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct HostCounters {
     pub at: Timestamp,
-    pub stat: Stat,
+    pub stat: ProcStatCounters,
     /// Bytes, in the order of [`MEMORY`].
     pub memory: [Option<u64>; MEMORY.len()],
     /// In the order of [`EVENTS`].
     pub events: [Option<u64>; EVENTS.len()],
-    pub load: Option<Load>,
+    pub load: Option<LoadAverages>,
     pub stalls: Stalls,
     pub interfaces: Vec<Interface>,
     pub disks: Vec<Disk>,
@@ -65,7 +65,7 @@ pub struct HostCounters {
 
 /// The load averages over one, five and fifteen minutes.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Load {
+pub struct LoadAverages {
     pub averages: [f64; 3],
     /// The total number of processes and threads.
     pub threads: u64,
@@ -77,7 +77,7 @@ pub struct HostSampler {
     /// `/proc`, except in tests.
     kernel: PathBuf,
     data_dir: PathBuf,
-    mounts: Vec<Mount>,
+    mounts: Vec<FileSystemMount>,
     before: (Instant, HostCounters),
 }
 
@@ -123,7 +123,7 @@ impl HostSampler {
             stalls: Stalls::read(|resource| text(&format!("pressure/{resource}"))),
             interfaces: network::interfaces(&some("net/dev")).collect(),
             disks: disks::parse(&some("diskstats"), is_device),
-            file_systems: self.mounts.iter().filter_map(Mount::measure).collect(),
+            file_systems: self.mounts.iter().filter_map(FileSystemMount::measure).collect(),
         }
     }
 }
@@ -132,7 +132,7 @@ impl HostSampler {
 fn usage(before: &HostCounters, now: &HostCounters, passed: Duration) -> HostUsage {
     let cpu_total_millis = now.stat.processors.len() as u64 * CPU_MILLIS_PER_CORE;
     let [total, free, available, ..] = now.memory.map(Option::unwrap_or_default);
-    let (sent_before, sent) = (outside(&before.interfaces), outside(&now.interfaces));
+    let (sent_before, sent) = (external_traffic(&before.interfaces), external_traffic(&now.interfaces));
     let transferred = disks::transferred(&before.disks).zip(disks::transferred(&now.disks));
     let [oom_kills, ..] = now.events;
     HostUsage {
@@ -155,19 +155,19 @@ fn usage(before: &HostCounters, now: &HostCounters, passed: Duration) -> HostUsa
 
 /// Sums the traffic of physical interfaces. If there are none (the agent itself runs in a container), sums all
 /// interfaces except loopback.
-fn outside(interfaces: &[Interface]) -> Traffic {
+fn external_traffic(interfaces: &[Interface]) -> Traffic {
     let is_any_physical = interfaces.iter().any(|one| one.is_physical);
     let counts = |one: &&Interface| if is_any_physical { one.is_physical } else { one.name != "lo" };
     interfaces.iter().filter(counts).map(|one| one.traffic).sum()
 }
 
 /// Parses `0.20 0.18 0.12 1/80 11206`: the load averages, then runnable and total threads.
-fn load(text: &str) -> Option<Load> {
+fn load(text: &str) -> Option<LoadAverages> {
     let mut words = text.split_ascii_whitespace();
     let mut average = || words.next()?.parse().ok();
     let averages = [average()?, average()?, average()?];
     let (_, threads) = words.next()?.split_once('/')?;
-    Some(Load { averages, threads: threads.parse().ok()? })
+    Some(LoadAverages { averages, threads: threads.parse().ok()? })
 }
 
 #[cfg(test)]
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_is_in_use() {
+    fn host_sample_has_plausible_values() {
         let at = Timestamp::from_unix_ms(1);
         let mut sampler = HostSampler::new(std::env::temp_dir());
         let (usage, counters) = sampler.sample(at);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_does_not_tell_is_not_zero() {
+    fn missing_kernel_counters_are_none_rather_than_zero() {
         let kernel = tempfile::tempdir().expect("a folder");
         fs::write(
             kernel.path().join("vmstat"),
@@ -204,15 +204,15 @@ mod tests {
     }
 
     #[test]
-    fn traffic_is_counted_where_it_leaves_the_machine() {
+    fn host_traffic_prefers_physical_interfaces() {
         let interface = |name: &str, is_physical, bytes| {
-            let receive = network::Flow { bytes, ..network::Flow::default() };
+            let receive = network::DirectionCounters { bytes, ..network::DirectionCounters::default() };
             let traffic = Traffic { receive, ..Traffic::default() };
             Interface { name: name.to_owned(), is_physical, traffic }
         };
         let all = [interface("lo", false, 1), interface("veth1", false, 20), interface("eth0", true, 300)];
-        assert_eq!(outside(&all).receive.bytes, 300);
-        assert_eq!(outside(&all[..2]).receive.bytes, 20);
+        assert_eq!(external_traffic(&all).receive.bytes, 300);
+        assert_eq!(external_traffic(&all[..2]).receive.bytes, 20);
         assert_eq!(load("0.20 0.18 0.12 1/80 11206\n").map(|load| load.threads), Some(80));
         assert_eq!(load("0.20 0.18"), None);
     }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::monitoring::Sampling;
+use skein_common::monitoring::SamplingMode;
 use tokio::time::Instant;
 
 /// Each interval varies by up to this fraction, so that agents do not sample in lockstep.
@@ -20,9 +20,9 @@ const SHORTEST: Duration = Duration::from_millis(100);
 
 /// The next round of each interval.
 #[derive(Debug, Default)]
-pub struct Rounds(BTreeMap<Duration, Instant>);
+pub struct SamplingSchedule(BTreeMap<Duration, Instant>);
 
-impl Rounds {
+impl SamplingSchedule {
     /// Replaces the set of intervals; the first round of a new one is at `soon`.
     pub fn keep(&mut self, intervals: &BTreeSet<Duration>, soon: Instant) {
         self.0.retain(|interval, _| intervals.contains(interval));
@@ -41,18 +41,18 @@ impl Rounds {
     }
 
     /// Records that the rounds in `due` have run, and schedules the next ones. `dice` is a random number in 0..1.
-    pub fn done(&mut self, due: &BTreeSet<Duration>, now: Instant, sampling: Sampling, dice: f64) {
+    pub fn done(&mut self, due: &BTreeSet<Duration>, now: Instant, sampling: SamplingMode, dice: f64) {
         for (interval, at) in self.0.iter_mut().filter(|(interval, _)| due.contains(interval)) {
             *at = now + wait(*interval, sampling, dice);
         }
     }
 }
 
-fn wait(interval: Duration, sampling: Sampling, dice: f64) -> Duration {
+fn wait(interval: Duration, sampling: SamplingMode, dice: f64) -> Duration {
     match sampling {
-        Sampling::Periodic => interval.mul_f64(1.0 - JITTER + 2.0 * JITTER * dice),
+        SamplingMode::Periodic => interval.mul_f64(1.0 - JITTER + 2.0 * JITTER * dice),
         // The inter-arrival times of a Poisson process are exponentially distributed.
-        Sampling::Random => {
+        SamplingMode::Random => {
             let wait = uncut_mean(interval.as_secs_f64()) * -(1.0 - dice).ln();
             Duration::from_secs_f64(wait.clamp(SHORTEST.as_secs_f64(), LONGEST.as_secs_f64()))
         }
@@ -72,17 +72,17 @@ mod tests {
 
     const DICE: u32 = 10_000;
 
-    fn waits(interval: u64, sampling: Sampling) -> Vec<f64> {
+    fn waits(interval: u64, sampling: SamplingMode) -> Vec<f64> {
         let interval = Duration::from_secs(interval);
         let all = (0..DICE).map(|dice| wait(interval, sampling, (f64::from(dice) + 0.5) / f64::from(DICE)));
         all.map(|wait| wait.as_secs_f64()).collect()
     }
 
     #[test]
-    fn both_keep_to_the_interval_on_average() {
+    fn mean_wait_equals_the_interval_in_both_modes() {
         for interval in [1, 5, 10, 20, 30] {
             let wanted = f64::from(u32::try_from(interval).expect("small"));
-            for sampling in [Sampling::Periodic, Sampling::Random] {
+            for sampling in [SamplingMode::Periodic, SamplingMode::Random] {
                 let waits = waits(interval, sampling);
                 let mean = waits.iter().sum::<f64>() / f64::from(DICE);
                 assert!((mean / wanted - 1.0).abs() < 0.01, "{sampling} {interval}: {mean}");
@@ -92,23 +92,23 @@ mod tests {
     }
 
     #[test]
-    fn periodic_ones_are_near_and_random_ones_anywhere() {
-        let periodic = waits(10, Sampling::Periodic);
+    fn periodic_waits_are_jittered_and_random_waits_exponential() {
+        let periodic = waits(10, SamplingMode::Periodic);
         assert!(periodic.iter().all(|wait| (9.0..=11.0).contains(wait)));
-        let random = waits(10, Sampling::Random);
+        let random = waits(10, SamplingMode::Random);
         let below = random.iter().filter(|wait| **wait < 5.0).count();
         assert!((3_500..4_500).contains(&below), "{below}: 39 % are below half the mean");
     }
 
     #[test]
-    fn each_interval_has_rounds_of_its_own() {
+    fn intervals_are_scheduled_independently() {
         let (start, second) = (Instant::now(), Duration::from_secs(1));
-        let mut rounds = Rounds::default();
+        let mut rounds = SamplingSchedule::default();
         assert_eq!(rounds.next(), None);
         rounds.keep(&BTreeSet::from([5 * second, 10 * second]), start);
         let due = rounds.due(start);
         assert_eq!(due.len(), 2);
-        rounds.done(&due, start, Sampling::Periodic, 0.5);
+        rounds.done(&due, start, SamplingMode::Periodic, 0.5);
         assert_eq!(rounds.next(), Some(start + 5 * second));
         assert_eq!(rounds.due(start + 6 * second), BTreeSet::from([5 * second]));
         rounds.keep(&BTreeSet::from([10 * second]), start);

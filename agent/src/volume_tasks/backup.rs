@@ -7,53 +7,56 @@
 use std::{fs, path::Path};
 
 use skein_proto::v1::{self, back_up_volumes::Consistency};
-use skein_volumes_protocol::{Backup, Progress, Replica, Repository, VolumeFolder, Work};
+use skein_volumes_protocol::{
+    Backup, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
+};
 use tokio::sync::watch;
 
 use super::{
-    Node, pause,
-    process::{self, Event, Output},
-    program::Program,
+    VolumeTaskContext,
+    container_command::ConsistencyCommand,
+    pause,
+    process::{self, VolumeProcessEvent, VolumeProcessOutput},
 };
 use crate::runtime::VolumeView;
 
 pub(super) async fn back_up(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     task: v1::BackUpVolumes,
     container: Option<String>,
-    progress: &watch::Sender<Progress>,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let v1::BackUpVolumes { instance_id: _, service, slot, volumes, consistency } = task;
     let replica = Replica { service, slot, node: node.name.clone() };
     let container = container.as_deref();
     if let Some(Consistency::Dump(program)) = consistency {
-        let program = Program::start(node, container, program, false).await?;
+        let program = ConsistencyCommand::start(node, container, program, false).await?;
         return save_output(node, repository, replica, program, progress).await;
     }
     let volumes = folders(node, &volumes).await?;
-    let work = Work::BackUp { replica, volumes };
+    let work = RepositoryOperation::BackUp { replica, volumes };
     // The consistency mechanism starts before the first file is read.
     let (mut input, mut output) = match consistency {
         None | Some(Consistency::Dump(_)) => {
             let (input, mut output) = process::start(&node.program, repository, work).await?;
-            copied(&mut output, progress).await?;
+            wait_until_copied(&mut output, progress).await?;
             (input, output)
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
             let pause = pause::pause(node, container).await?;
             let (input, mut output) = process::start(&node.program, repository, work).await?;
-            copied(&mut output, progress).await?;
+            wait_until_copied(&mut output, progress).await?;
             pause.end().await;
             (input, output)
         }
         Some(Consistency::Hold(program)) => {
-            let mut program = Program::start(node, container, program, true).await?;
+            let mut program = ConsistencyCommand::start(node, container, program, true).await?;
             program.first_line().await?;
             let (input, mut output) = process::start(&node.program, repository, work).await?;
             let is_copied = tokio::select! {
-                copied = copied(&mut output, progress) => copied.map(|()| true)?,
+                copied = wait_until_copied(&mut output, progress) => copied.map(|()| true)?,
                 ended = program.read_all() => ended.map(|()| false)?,
             };
             program.finish().await?;
@@ -69,19 +72,22 @@ pub(super) async fn back_up(
 }
 
 /// Waits until all volumes have been read.
-pub(super) async fn copied(output: &mut Output, progress: &watch::Sender<Progress>) -> Result<(), String> {
-    while !matches!(output.next(progress).await?, Event::Copied) {}
+pub(super) async fn wait_until_copied(
+    output: &mut VolumeProcessOutput,
+    progress: &watch::Sender<TransferProgress>,
+) -> Result<(), String> {
+    while !matches!(output.next(progress).await?, VolumeProcessEvent::Copied) {}
     Ok(())
 }
 
 async fn save_output(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     replica: Replica,
-    mut program: Program,
-    progress: &watch::Sender<Progress>,
+    mut program: ConsistencyCommand,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let work = Work::BackUp { replica, volumes: Vec::new() };
+    let work = RepositoryOperation::BackUp { replica, volumes: Vec::new() };
     let (mut input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {
         while let Some(part) = program.next().await? {
@@ -98,7 +104,10 @@ async fn save_output(
     Ok(backups)
 }
 
-pub(super) async fn folders(node: &Node, names: &[String]) -> Result<Vec<VolumeFolder>, String> {
+pub(super) async fn folders(
+    node: &VolumeTaskContext,
+    names: &[String],
+) -> Result<Vec<VolumeDirectory>, String> {
     if names.is_empty() {
         return Err("the service has no volumes to back up: specify volumes or a `dump` command".to_owned());
     }
@@ -107,7 +116,7 @@ pub(super) async fn folders(node: &Node, names: &[String]) -> Result<Vec<VolumeF
         let volume = known.iter().find(|volume| volume.name == *name);
         let volume = volume.ok_or_else(|| format!("node {} has no volume {name}", node.name))?;
         check_content(volume)?;
-        Ok(VolumeFolder { name: name.clone(), folder: volume.folder.clone() })
+        Ok(VolumeDirectory { name: name.clone(), folder: volume.folder.clone() })
     };
     names.iter().map(find).collect()
 }

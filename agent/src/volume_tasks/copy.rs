@@ -16,14 +16,16 @@ use std::{
 };
 
 use skein_proto::v1;
-use skein_volumes_protocol::{Backup, Progress, Repository, VolumeFolder, Work};
+use skein_volumes_protocol::{
+    Backup, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
+};
 use tokio::sync::watch;
 
 use super::{
-    Node, backup,
+    VolumeTaskContext, backup,
     on_drop::OnDrop,
     process,
-    restore::{blocking, known, remove},
+    restore::{blocking, list_engine_volumes, remove},
 };
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
 
@@ -56,16 +58,16 @@ impl NewVolume {
 
 /// Saves the content of a volume in the repository.
 pub(super) async fn save(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     task: v1::SaveVolumeCopy,
-    progress: &watch::Sender<Progress>,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     check_use(node, &task).await?;
     let volumes = backup::folders(node, std::slice::from_ref(&task.volume)).await?;
-    let work = Work::SaveCopy { node: node.name.clone(), volumes };
+    let work = RepositoryOperation::SaveCopy { node: node.name.clone(), volumes };
     let (mut input, mut output) = process::start(&node.program, repository, work).await?;
-    backup::copied(&mut output, progress).await?;
+    backup::wait_until_copied(&mut output, progress).await?;
     // A container may have started in the meantime.
     check_use(node, &task).await?;
     // If this fails, the process has exited, and its output contains the reason.
@@ -75,17 +77,17 @@ pub(super) async fn save(
 
 /// Creates a volume with the saved content.
 pub(super) async fn restore(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     task: v1::RestoreVolumeCopy,
-    progress: &watch::Sender<Progress>,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     let v1::RestoreVolumeCopy { backup_id, source, volume } = task;
     node.has_recovered_copies.get_or_try_init(|| recover(node)).await?;
     let (new, undo) = create(node, volume).await?;
     let written = async {
-        let folder = VolumeFolder { name: source, folder: new.unfinished.join(CONTENT) };
-        let work = Work::Restore { backup: backup_id, volumes: vec![folder] };
+        let folder = VolumeDirectory { name: source, folder: new.unfinished.join(CONTENT) };
+        let work = RepositoryOperation::Restore { backup: backup_id, volumes: vec![folder] };
         let (_input, mut output) = process::start(&node.program, repository, work).await?;
         output.finish(progress).await?;
         if let Some(user) = users(node, &new.name).await?.first() {
@@ -112,8 +114,8 @@ pub(super) async fn restore(
 }
 
 /// Creates a volume that is marked as unfinished, and returns it with a guard that removes it.
-async fn create(node: &Node, name: String) -> Result<(NewVolume, OnDrop), String> {
-    if known(node).await?.iter().any(|volume| volume.name == name) {
+async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, OnDrop), String> {
+    if list_engine_volumes(node).await?.iter().any(|volume| volume.name == name) {
         return Err(format!(
             "node {} already has a volume {name}: choose another name, or delete it first",
             node.name
@@ -157,10 +159,10 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
 }
 
 /// Removes the incomplete copies of a previous agent run.
-async fn recover(node: &Node) -> Result<(), String> {
+async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
     // A node that has not joined a cluster cannot have copied anything.
     let Ok(owner) = node.owner() else { return Ok(()) };
-    let ours = known(node).await?.into_iter().filter(move |volume| volume.owner == Some(owner));
+    let ours = list_engine_volumes(node).await?.into_iter().filter(move |volume| volume.owner == Some(owner));
     let unfinished = blocking(move || {
         let ours = ours.map(|VolumeView { name, folder, .. }| NewVolume::new(name, folder));
         Ok(ours.filter(|volume| volume.unfinished.is_dir()).collect::<Vec<_>>())
@@ -176,19 +178,19 @@ async fn recover(node: &Node) -> Result<(), String> {
 }
 
 /// Runs `recover` at startup. If it fails, the next copy retries it.
-pub(super) async fn recover_at_start(node: Arc<Node>) {
+pub(super) async fn recover_at_start(node: Arc<VolumeTaskContext>) {
     if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
         tracing::debug!(error, "searching for incomplete volume copies failed");
     }
 }
 
-async fn users(node: &Node, name: &str) -> Result<Vec<VolumeUser>, String> {
-    let volume = known(node).await?.into_iter().find(|volume| volume.name == name);
+async fn users(node: &VolumeTaskContext, name: &str) -> Result<Vec<VolumeUser>, String> {
+    let volume = list_engine_volumes(node).await?.into_iter().find(|volume| volume.name == name);
     Ok(volume.map(|volume| volume.users).unwrap_or_default())
 }
 
 /// Rejects a volume that a running container uses, unless `--while-used` is set.
-async fn check_use(node: &Node, task: &v1::SaveVolumeCopy) -> Result<(), String> {
+async fn check_use(node: &VolumeTaskContext, task: &v1::SaveVolumeCopy) -> Result<(), String> {
     if task.while_used {
         return Ok(());
     }

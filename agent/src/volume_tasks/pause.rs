@@ -7,14 +7,14 @@
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_shell::durable_file;
+use skein_os::durable_file;
 use tokio::{
     sync::oneshot,
     task::{self, JoinHandle},
     time,
 };
 
-use super::Node;
+use super::VolumeTaskContext;
 use crate::runtime::ContainerRuntime;
 
 /// One container id per line.
@@ -31,12 +31,12 @@ pub(super) struct PausedContainers {
 }
 
 /// A guard for a paused container. Dropping it resumes the container.
-pub(super) struct Pause {
+pub(super) struct PauseGuard {
     release: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Pause {
+impl PauseGuard {
     /// Resumes the container, and waits until it is running again.
     pub(super) async fn end(self) {
         drop(self.release);
@@ -45,7 +45,7 @@ impl Pause {
     }
 }
 
-pub(super) async fn pause(node: &Node, container: &str) -> Result<Pause, String> {
+pub(super) async fn pause(node: &VolumeTaskContext, container: &str) -> Result<PauseGuard, String> {
     let ((tell, told), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
     let (runtime, known, container) = (Arc::clone(&node.runtime), node.paused.clone(), container.to_owned());
     let task = node.tracker.spawn(async move {
@@ -61,7 +61,7 @@ pub(super) async fn pause(node: &Node, container: &str) -> Result<Pause, String>
     });
     let paused = told.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()));
     paused.map_err(|error| format!("the container cannot be paused: {error}"))?;
-    Ok(Pause { release, task })
+    Ok(PauseGuard { release, task })
 }
 
 impl PausedContainers {

@@ -1,7 +1,7 @@
 //! Runs `skein-volumes`, which reads and writes backup repositories.
 //!
 //! Invariant: the process receives the password on standard input, and does not inherit the agent's environment. It is
-//! killed when its [`Output`] is dropped.
+//! killed when its [`VolumeProcessOutput`] is dropped.
 //!
 //! See `skein_volumes_protocol` for the messages.
 
@@ -9,7 +9,10 @@ use std::{io, path::Path, process::Stdio};
 
 use bytes::Bytes;
 use skein_proto::v1;
-use skein_volumes_protocol::{Backup, FromProcess, Progress, Repository, S3Access, Task, ToProcess, Work};
+use skein_volumes_protocol::{
+    Backup, FromProcess, RepositoryConfig, RepositoryOperation, RepositoryTask, S3Access, ToProcess,
+    TransferProgress,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     process::{Child, ChildStderr, ChildStdin, ChildStdout, Command},
@@ -21,17 +24,17 @@ use tokio::{
 const KEPT_BYTES: u64 = 4096;
 
 /// The process's stdin, which carries messages and data. Closing it cancels the task.
-pub(super) struct Input(ChildStdin);
+pub(super) struct VolumeProcessInput(ChildStdin);
 
 /// The process's output, which carries messages and data.
-pub(super) struct Output {
+pub(super) struct VolumeProcessOutput {
     process: Child,
     messages: BufReader<ChildStdout>,
     complaint: JoinHandle<String>,
 }
 
 /// What the process reports about its task.
-pub(super) enum Event {
+pub(super) enum VolumeProcessEvent {
     /// All volumes have been read.
     Copied,
     /// The next part of a backup's content.
@@ -39,7 +42,7 @@ pub(super) enum Event {
     Done(Vec<Backup>),
 }
 
-pub(super) fn repository(wire: v1::VolumeRepository) -> Result<Repository, String> {
+pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig, String> {
     let v1::VolumeRepository { location, password, s3 } = wire;
     if password.is_empty() {
         return Err(format!("repository {location}: a password is required"));
@@ -50,19 +53,19 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<Repository, Strin
         access_key_id,
         secret_access_key,
     });
-    Ok(Repository { location, password, s3 })
+    Ok(RepositoryConfig { location, password, s3 })
 }
 
 /// A placeholder for tasks that do not use a repository.
-pub(super) const fn no_repository() -> Repository {
-    Repository { location: String::new(), password: String::new(), s3: None }
+pub(super) const fn no_repository() -> RepositoryConfig {
+    RepositoryConfig { location: String::new(), password: String::new(), s3: None }
 }
 
 pub(super) async fn start(
     program: &Path,
-    repository: Repository,
-    work: Work,
-) -> Result<(Input, Output), String> {
+    repository: RepositoryConfig,
+    work: RepositoryOperation,
+) -> Result<(VolumeProcessInput, VolumeProcessOutput), String> {
     let spawned = Command::new(program)
         .env_clear()
         .current_dir("/")
@@ -76,11 +79,11 @@ pub(super) async fn start(
     let (Some(input), Some(messages), Some(complaints)) = pipes else {
         return Err(format!("{} has no pipes", program.display()));
     };
-    let complaint = tokio::spawn(complaint(complaints));
-    let mut input = Input(input);
+    let complaint = tokio::spawn(capture_stderr(complaints));
+    let mut input = VolumeProcessInput(input);
     // If this fails, the process has exited, and its output contains the reason.
-    let _ = input.line(&Task { repository, work }).await;
-    Ok((input, Output { process, messages: BufReader::new(messages), complaint }))
+    let _ = input.line(&RepositoryTask { repository, work }).await;
+    Ok((input, VolumeProcessOutput { process, messages: BufReader::new(messages), complaint }))
 }
 
 fn not_started(program: &Path, error: &io::Error) -> String {
@@ -96,7 +99,7 @@ fn not_started(program: &Path, error: &io::Error) -> String {
     }
 }
 
-async fn complaint(from: ChildStderr) -> String {
+async fn capture_stderr(from: ChildStderr) -> String {
     let (mut kept, mut from) = (Vec::new(), from);
     let _ = (&mut from).take(KEPT_BYTES).read_to_end(&mut kept).await;
     // Drain the rest, so that the process does not block on a full pipe.
@@ -104,7 +107,7 @@ async fn complaint(from: ChildStderr) -> String {
     String::from_utf8_lossy(&kept).trim().to_owned()
 }
 
-impl Input {
+impl VolumeProcessInput {
     async fn line(&mut self, message: &impl serde::Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
@@ -125,28 +128,31 @@ impl Input {
     }
 }
 
-impl Output {
+impl VolumeProcessOutput {
     /// Returns the next event, or why the task has failed.
-    pub(super) async fn next(&mut self, progress: &watch::Sender<Progress>) -> Result<Event, String> {
+    pub(super) async fn next(
+        &mut self,
+        progress: &watch::Sender<TransferProgress>,
+    ) -> Result<VolumeProcessEvent, String> {
         loop {
             let mut line = String::new();
             match self.messages.read_line(&mut line).await {
-                Ok(0) | Err(_) => return Err(self.ended().await),
+                Ok(0) | Err(_) => return Err(self.describe_exit().await),
                 Ok(_) => {}
             }
             match serde_json::from_str(&line) {
                 Ok(FromProcess::Progress(now)) => {
                     progress.send_replace(now);
                 }
-                Ok(FromProcess::Copied) => return Ok(Event::Copied),
-                Ok(FromProcess::Done(backups)) => return Ok(Event::Done(backups)),
+                Ok(FromProcess::Copied) => return Ok(VolumeProcessEvent::Copied),
+                Ok(FromProcess::Done(backups)) => return Ok(VolumeProcessEvent::Done(backups)),
                 Ok(FromProcess::Failed(reason)) => return Err(reason),
                 Ok(FromProcess::Data(size)) => {
                     let mut part = vec![0; size];
                     if self.messages.read_exact(&mut part).await.is_err() {
-                        return Err(self.ended().await);
+                        return Err(self.describe_exit().await);
                     }
-                    return Ok(Event::Data(part.into()));
+                    return Ok(VolumeProcessEvent::Data(part.into()));
                 }
                 Err(_) => return Err("skein-volumes and skein-agent have different versions".to_owned()),
             }
@@ -154,16 +160,19 @@ impl Output {
     }
 
     /// Skips the remaining events and returns the task's result.
-    pub(super) async fn finish(&mut self, progress: &watch::Sender<Progress>) -> Result<Vec<Backup>, String> {
+    pub(super) async fn finish(
+        &mut self,
+        progress: &watch::Sender<TransferProgress>,
+    ) -> Result<Vec<Backup>, String> {
         loop {
-            if let Event::Done(backups) = self.next(progress).await? {
+            if let VolumeProcessEvent::Done(backups) = self.next(progress).await? {
                 return Ok(backups);
             }
         }
     }
 
     /// Describes why the process exited without a result, such as an OOM kill.
-    async fn ended(&mut self) -> String {
+    async fn describe_exit(&mut self) -> String {
         let status = match self.process.wait().await {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),

@@ -15,16 +15,16 @@ use std::{
 };
 
 use skein_common::Timestamp;
+use skein_os::clock::now;
 use skein_proto::v1;
-use skein_shell::clock::now;
-use skein_volumes_protocol::{Progress, Repository, VolumeFolder, Work};
+use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory};
 use tokio::{io::AsyncWriteExt, sync::watch, task};
 
 use super::{
-    Node, TaskFailure,
+    TaskFailure, VolumeTaskContext,
+    container_command::ConsistencyCommand,
     on_drop::OnDrop,
-    process::{self, Event},
-    program::Program,
+    process::{self, VolumeProcessEvent},
 };
 use crate::runtime::{ContainerRuntime, VolumeView};
 
@@ -34,15 +34,15 @@ const UNFINISHED: &str = "restoring";
 
 /// Returns the volumes that hold the previous content. An error states whether some volumes have already been replaced.
 pub(super) async fn restore(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     task: v1::RestoreVolumes,
     container: Option<String>,
-    progress: &watch::Sender<Progress>,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<String>, TaskFailure> {
     let v1::RestoreVolumes { backup_id, volumes, load, instance_id: _ } = task;
     if let Some(program) = load {
-        let program = Program::start(node, container.as_deref(), program, true).await?;
+        let program = ConsistencyCommand::start(node, container.as_deref(), program, true).await?;
         let loaded = load_output(node, repository, backup_id, program, progress).await;
         return loaded.map(|()| Vec::new()).map_err(|reason| TaskFailure { reason, has_changed: true });
     }
@@ -53,8 +53,8 @@ pub(super) async fn restore(
     let (targets, undo) = prepare(node, &volumes).await?;
     let folders = targets
         .iter()
-        .map(|target| VolumeFolder { name: target.name.clone(), folder: target.unfinished.clone() });
-    let work = Work::Restore { backup: backup_id, volumes: folders.collect() };
+        .map(|target| VolumeDirectory { name: target.name.clone(), folder: target.unfinished.clone() });
+    let work = RepositoryOperation::Restore { backup: backup_id, volumes: folders.collect() };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     output.finish(progress).await?;
     // A container may have started in the meantime.
@@ -64,7 +64,10 @@ pub(super) async fn restore(
     Ok(moved_aside)
 }
 
-async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, TaskFailure> {
+async fn exchange_all(
+    node: &VolumeTaskContext,
+    targets: &[VolumeRestoreTarget],
+) -> Result<Vec<String>, TaskFailure> {
     let (mut moved_aside, at) = (Vec::new(), now());
     for (done, target) in targets.iter().enumerate() {
         match exchange(node, target, at).await {
@@ -84,7 +87,7 @@ async fn exchange_all(node: &Node, targets: &[Target]) -> Result<Vec<String>, Ta
 
 /// A volume that is being restored.
 #[derive(Debug, Clone)]
-struct Target {
+struct VolumeRestoreTarget {
     name: String,
     /// The directory that holds the volume's content.
     content: PathBuf,
@@ -93,13 +96,13 @@ struct Target {
     is_new: bool,
 }
 
-pub(super) async fn known(node: &Node) -> Result<Vec<VolumeView>, String> {
+pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }
 
 /// Rejects volumes that are in use or whose content is mounted from elsewhere.
-async fn check_all(node: &Node, names: &[String]) -> Result<(), String> {
-    let volumes = known(node).await?;
+async fn check_all(node: &VolumeTaskContext, names: &[String]) -> Result<(), String> {
+    let volumes = list_engine_volumes(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
         let name = &volume.name;
         if let Some(user) = volume.users.iter().find(|user| user.is_running) {
@@ -118,8 +121,11 @@ async fn check_all(node: &Node, names: &[String]) -> Result<(), String> {
 }
 
 /// Creates missing volumes. Returns the restore targets, and a guard that rolls everything back.
-async fn prepare(node: &Node, names: &[String]) -> Result<(Vec<Target>, OnDrop), String> {
-    let (owner, known) = (node.owner()?, known(node).await?);
+async fn prepare(
+    node: &VolumeTaskContext,
+    names: &[String],
+) -> Result<(Vec<VolumeRestoreTarget>, OnDrop), String> {
+    let (owner, known) = (node.owner()?, list_engine_volumes(node).await?);
     let mut targets = Vec::new();
     for name in names {
         let volume = known.iter().find(|volume| volume.name == *name);
@@ -132,7 +138,12 @@ async fn prepare(node: &Node, names: &[String]) -> Result<(Vec<Target>, OnDrop),
                 .map_err(|error| format!("volume {name} cannot be created: {error}"))?,
         };
         let unfinished = content.with_file_name(UNFINISHED);
-        targets.push(Target { name: name.clone(), content, unfinished, is_new: volume.is_none() });
+        targets.push(VolumeRestoreTarget {
+            name: name.clone(),
+            content,
+            unfinished,
+            is_new: volume.is_none(),
+        });
     }
     let undo = OnDrop::new(&node.tracker, undo(Arc::clone(&node.runtime), targets.clone()));
     for target in &targets {
@@ -142,8 +153,8 @@ async fn prepare(node: &Node, names: &[String]) -> Result<(Vec<Target>, OnDrop),
     Ok((targets, undo))
 }
 
-async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
-    for Target { name, unfinished, is_new, .. } in targets {
+async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<VolumeRestoreTarget>) {
+    for VolumeRestoreTarget { name, unfinished, is_new, .. } in targets {
         if let Err(error) = blocking(move || remove(&unfinished)).await {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(volume = name, error, "an incomplete restore was left next to the volume");
@@ -157,8 +168,12 @@ async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<Target>) {
 }
 
 /// Replaces the current content with the restored content. Returns the volume that holds the previous content.
-async fn exchange(node: &Node, target: &Target, at: Timestamp) -> Result<Option<String>, String> {
-    let Target { name, content, unfinished, .. } = target.clone();
+async fn exchange(
+    node: &VolumeTaskContext,
+    target: &VolumeRestoreTarget,
+    at: Timestamp,
+) -> Result<Option<String>, String> {
+    let VolumeRestoreTarget { name, content, unfinished, .. } = target.clone();
     let failed = |error: &io::Error| cannot_replace(&target.name, error);
     let present = content.clone();
     let is_empty = blocking(move || Ok(fs::read_dir(present)?.next().is_none())).await;
@@ -168,7 +183,7 @@ async fn exchange(node: &Node, target: &Target, at: Timestamp) -> Result<Option<
         blocking(move || fs::rename(unfinished, content)).await.map_err(|error| failed(&error))?;
         return Ok(None);
     }
-    let aside = format!("{name}.before-restore-{}", compact(at));
+    let aside = format!("{name}.before-restore-{}", compact_timestamp(at));
     let made = node.runtime.create_volume(node.owner()?, &aside, Some(&name)).await;
     let folder = made.map_err(|error| format!("volume {aside} cannot be created: {error}"))?;
     let swapped = blocking(move || {
@@ -204,32 +219,32 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Formats a timestamp as `20261223T014500`, for use in a volume name.
-fn compact(at: Timestamp) -> String {
+fn compact_timestamp(at: Timestamp) -> String {
     let text = at.to_string();
     text.split('.').next().unwrap_or_default().replace(['-', ':'], "")
 }
 
 async fn load_output(
-    node: &Node,
-    repository: Repository,
+    node: &VolumeTaskContext,
+    repository: RepositoryConfig,
     backup: String,
-    mut program: Program,
-    progress: &watch::Sender<Progress>,
+    mut program: ConsistencyCommand,
+    progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     let mut input = program.take_input().ok_or("the command has no stdin")?;
-    let work = Work::Restore { backup, volumes: Vec::new() };
+    let work = RepositoryOperation::Restore { backup, volumes: Vec::new() };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {
         loop {
             match output.next(progress).await? {
-                Event::Data(part) => {
+                VolumeProcessEvent::Data(part) => {
                     if input.write_all(&part).await.is_err() {
                         // The command has either read enough or failed. Its exit code shows which.
                         return Ok::<_, String>(());
                     }
                 }
-                Event::Copied => {}
-                Event::Done(_) => {
+                VolumeProcessEvent::Copied => {}
+                VolumeProcessEvent::Done(_) => {
                     let _ = input.shutdown().await;
                     return Ok(());
                 }
@@ -249,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_valid_part_of_a_name() {
-        assert_eq!(compact(Timestamp::from_unix_ms(1_700_000_000_123)), "20231114T221320");
+    fn compact_timestamp_is_valid_in_a_volume_name() {
+        assert_eq!(compact_timestamp(Timestamp::from_unix_ms(1_700_000_000_123)), "20231114T221320");
     }
 }

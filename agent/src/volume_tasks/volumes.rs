@@ -13,7 +13,7 @@ use std::{
 use skein_proto::{convert::timestamp_to_wire, v1};
 use tokio::task;
 
-use super::Node;
+use super::VolumeTaskContext;
 use crate::runtime::VolumeView;
 
 /// The time limit for computing the sizes of all volumes.
@@ -22,7 +22,7 @@ const SIZES_WITHIN: Duration = Duration::from_secs(5);
 const BLOCK: u64 = 512;
 
 /// Returns the volumes that we own or that our containers use. If `name` is set, returns only that volume.
-pub(super) async fn list(node: &Node, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
+pub(super) async fn list(node: &VolumeTaskContext, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
     let mut volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
     volumes.retain(|volume| match name {
@@ -69,7 +69,7 @@ fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
     Ok(total)
 }
 
-pub(super) async fn remove(node: &Node, name: &str) -> Result<(), String> {
+pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), String> {
     let (owner, on) = (node.owner()?, &node.name);
     let volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
     let volume = volumes.into_iter().find(|volume| volume.name == name);

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use skein_agent_core::Checkpoint;
+use skein_agent_core::AgentCheckpoint;
 use tokio::{
     task::{self, JoinHandle},
     time::Instant,
@@ -60,7 +60,7 @@ impl CheckpointWriter {
     }
 
     /// Records a state change.
-    pub(super) fn note(&mut self) {
+    pub(super) fn mark_dirty(&mut self) {
         self.version += 1;
         if self.folder.is_none() {
             self.durable = self.version;
@@ -68,7 +68,7 @@ impl CheckpointWriter {
     }
 
     /// Requests an immediate write of the current state. Returns the version to wait for.
-    pub(super) fn insist(&mut self) -> u64 {
+    pub(super) fn request_immediate_write(&mut self) -> u64 {
         if self.failing {
             self.excused = self.version;
         }
@@ -91,7 +91,7 @@ impl CheckpointWriter {
     }
 
     /// Starts a write if one is due.
-    pub(super) fn write(&mut self, state: impl FnOnce() -> Checkpoint) {
+    pub(super) fn write(&mut self, state: impl FnOnce() -> AgentCheckpoint) {
         let Some(folder) = &self.folder else { return };
         let is_due = self.awaited > self.settled() || self.not_before <= Instant::now();
         if self.writing.is_some() || self.durable >= self.version || !is_due {
@@ -133,7 +133,7 @@ impl CheckpointWriter {
     }
 
     /// Writes the final state when the agent stops.
-    pub(super) async fn close(mut self, state: impl FnOnce() -> Checkpoint) {
+    pub(super) async fn close(mut self, state: impl FnOnce() -> AgentCheckpoint) {
         if self.writing.is_some() {
             self.written().await;
         }

@@ -25,7 +25,7 @@ const RELIST: Duration = Duration::from_secs(30);
 const RETRY: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// An observation.
-pub(super) enum Sight {
+pub(super) enum EngineObservation {
     Listed(ContainerList),
     Glanced(ContainerCheck),
     /// The engine was unresponsive and has recovered.
@@ -63,26 +63,26 @@ impl EngineWatch {
     }
 
     /// Returns the next observation. Cancel safe.
-    pub(super) async fn next(&mut self) -> Sight {
+    pub(super) async fn next(&mut self) -> EngineObservation {
         tokio::select! {
-            Some((container, glance)) = self.glances.next() => self.glanced(&container, glance),
-            Some(event) = self.events.next() => self.told(event),
-            listed = pend(&mut self.listing) => self.listed(listed),
+            Some((container, glance)) = self.glances.next() => self.finish_inspection(&container, glance),
+            Some(event) = self.events.next() => self.handle_event(event),
+            listed = await_or_pending(&mut self.listing) => self.listed(listed),
             () = time::sleep_until(self.list_at), if self.listing.is_none() => {
                 self.list();
-                Sight::Nothing
+                EngineObservation::Nothing
             }
         }
     }
 
-    fn told(&mut self, event: RuntimeEvent) -> Sight {
+    fn handle_event(&mut self, event: RuntimeEvent) -> EngineObservation {
         match event {
-            RuntimeEvent::Changed { instance, container } => self.look_at(instance, container),
+            RuntimeEvent::Changed { instance, container } => self.start_inspection(instance, container),
             RuntimeEvent::Reconnected if self.listing.is_some() => self.list_again = true,
             RuntimeEvent::Reconnected => self.list(),
-            RuntimeEvent::Unavailable { reason } => self.went_away(&reason),
+            RuntimeEvent::Unavailable { reason } => self.mark_unavailable(&reason),
         }
-        Sight::Nothing
+        EngineObservation::Nothing
     }
 
     fn list(&mut self) {
@@ -91,7 +91,7 @@ impl EngineWatch {
         self.list_at = Instant::now() + RELIST;
     }
 
-    fn listed(&mut self, listed: Result<ContainerList, RuntimeError>) -> Sight {
+    fn listed(&mut self, listed: Result<ContainerList, RuntimeError>) -> EngineObservation {
         self.listing = None;
         if std::mem::take(&mut self.list_again) {
             self.list();
@@ -100,27 +100,27 @@ impl EngineWatch {
             Ok(look) => {
                 self.retry = Duration::ZERO;
                 if !std::mem::take(&mut self.is_away) {
-                    return Sight::Listed(look);
+                    return EngineObservation::Listed(look);
                 }
                 tracing::info!("container engine available again");
-                Sight::Back(look)
+                EngineObservation::Back(look)
             }
             Err(error) => {
-                self.went_away(&error.to_string());
+                self.mark_unavailable(&error.to_string());
                 self.retry = RETRY.next(self.retry);
                 self.list_at = Instant::now() + self.retry;
-                Sight::Nothing
+                EngineObservation::Nothing
             }
         }
     }
 
-    fn went_away(&mut self, reason: &str) {
+    fn mark_unavailable(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.is_away, true) {
             tracing::warn!(reason, "container engine unavailable; containers are left as they are");
         }
     }
 
-    fn look_at(&mut self, instance: InstanceId, container: String) {
+    fn start_inspection(&mut self, instance: InstanceId, container: String) {
         if let Some(again) = self.glancing.get_mut(&container) {
             *again = true;
             return;
@@ -136,26 +136,30 @@ impl EngineWatch {
         );
     }
 
-    fn glanced(&mut self, container: &str, glance: Result<ContainerCheck, RuntimeError>) -> Sight {
+    fn finish_inspection(
+        &mut self,
+        container: &str,
+        glance: Result<ContainerCheck, RuntimeError>,
+    ) -> EngineObservation {
         let again = self.glancing.remove(container) == Some(true);
         match glance {
             Ok(glance) => {
                 if again {
-                    self.look_at(glance.instance, glance.container.clone());
+                    self.start_inspection(glance.instance, glance.container.clone());
                 }
-                Sight::Glanced(glance)
+                EngineObservation::Glanced(glance)
             }
             // The next list call picks up the change, or reports an unresponsive engine.
             Err(_) => {
                 self.list_at = self.list_at.min(Instant::now() + RETRY.initial);
-                Sight::Nothing
+                EngineObservation::Nothing
             }
         }
     }
 }
 
 /// Awaits the future, or waits forever if there is none.
-async fn pend<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
+async fn await_or_pending<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,

@@ -8,25 +8,25 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use skein_agent_core::{HeldInstances, NodeState, reconcile::is_passing};
+use skein_agent_core::{HeldInstances, NodeState, reconcile::is_transient_change};
 use skein_common::{
     InstanceId,
-    instance::{News, Phase},
+    instance::{InstancePhase, ReportedStatus},
 };
 use tokio::sync::watch;
 
-use crate::{names::Addresses, usage::RunningContainer};
+use crate::{names::ServiceByAddress, usage::RunningContainer};
 
-pub(super) struct Publisher {
+pub(super) struct InstancePublisher {
     holdings: watch::Sender<HeldInstances>,
     running: watch::Sender<Arc<[RunningContainer]>>,
-    addresses: watch::Sender<Addresses>,
+    addresses: watch::Sender<ServiceByAddress>,
     /// Instances whose reports wait until this version of the checkpoint is on disk.
     held: BTreeMap<InstanceId, u64>,
     assigned: bool,
 }
 
-impl Publisher {
+impl InstancePublisher {
     pub(super) fn new() -> Self {
         let running: Arc<[RunningContainer]> = Arc::from([]);
         Self {
@@ -46,7 +46,7 @@ impl Publisher {
         self.running.subscribe()
     }
 
-    pub(super) fn addresses(&self) -> watch::Receiver<Addresses> {
+    pub(super) fn addresses(&self) -> watch::Receiver<ServiceByAddress> {
         self.addresses.subscribe()
     }
 
@@ -81,7 +81,7 @@ impl Publisher {
     pub(super) fn hold_back(&mut self, state: &NodeState, changed: &[InstanceId], version: u64) -> bool {
         let known = self.holdings.borrow();
         let waits = changed.iter().filter(|id| {
-            let news = state.news(**id);
+            let news = state.status_report(**id);
             is_end(news.as_ref()) || is_later_attempt(known.news.get(*id), news.as_ref())
         });
         let before = self.held.len();
@@ -107,7 +107,7 @@ impl Publisher {
         let mut moved = false;
         self.holdings.send_if_modified(|holdings| {
             for id in &due {
-                moved |= update(holdings, *id, state.news(*id));
+                moved |= update(holdings, *id, state.status_report(*id));
             }
             moved
         });
@@ -125,14 +125,16 @@ impl Publisher {
         let running: Arc<[RunningContainer]> = {
             let holdings = self.holdings.borrow();
             let containers = holdings.news.iter().filter_map(|(instance, news)| match news {
-                News::Observed(observed) if observed.progress.phase.is_running() => Some(RunningContainer {
-                    instance: *instance,
-                    container: observed.container_id.clone(),
-                    attempt: observed.progress.attempt,
-                    oom_kills: state.oom_kills(*instance),
-                    assignment: state.assignments().get(*instance).cloned(),
-                }),
-                News::Observed(_) | News::Gone => None,
+                ReportedStatus::Observed(observed) if observed.progress.phase.is_running() => {
+                    Some(RunningContainer {
+                        instance: *instance,
+                        container: observed.container_id.clone(),
+                        attempt: observed.progress.attempt,
+                        oom_kills: state.oom_kills(*instance),
+                        assignment: state.assignments().get(*instance).cloned(),
+                    })
+                }
+                ReportedStatus::Observed(_) | ReportedStatus::Gone => None,
             });
             containers.collect()
         };
@@ -145,12 +147,12 @@ impl Publisher {
 }
 
 /// Returns whether anything changed.
-fn update(holdings: &mut HeldInstances, instance: InstanceId, news: Option<News>) -> bool {
+fn update(holdings: &mut HeldInstances, instance: InstanceId, news: Option<ReportedStatus>) -> bool {
     let before = holdings.news.get(&instance);
     if before == news.as_ref() {
         return false;
     }
-    if !news.as_ref().is_some_and(|news| is_passing(before, news)) {
+    if !news.as_ref().is_some_and(|news| is_transient_change(before, news)) {
         holdings.urgent += 1;
     }
     match news {
@@ -161,20 +163,23 @@ fn update(holdings: &mut HeldInstances, instance: InstanceId, news: Option<News>
 }
 
 /// An instance that was never reported came from the checkpoint, or is in its first attempt.
-fn is_later_attempt(told: Option<&News>, now: Option<&News>) -> bool {
+fn is_later_attempt(told: Option<&ReportedStatus>, now: Option<&ReportedStatus>) -> bool {
     match (told, now) {
-        (Some(News::Observed(told)), Some(News::Observed(now))) => {
+        (Some(ReportedStatus::Observed(told)), Some(ReportedStatus::Observed(now))) => {
             told.progress.attempt < now.progress.attempt
         }
         _ => false,
     }
 }
 
-fn is_end(news: Option<&News>) -> bool {
+fn is_end(news: Option<&ReportedStatus>) -> bool {
     match news {
-        Some(News::Observed(observed)) => {
-            matches!(observed.progress.phase, Phase::Stopped | Phase::Failed | Phase::Rejected)
+        Some(ReportedStatus::Observed(observed)) => {
+            matches!(
+                observed.progress.phase,
+                InstancePhase::Stopped | InstancePhase::Failed | InstancePhase::Rejected
+            )
         }
-        Some(News::Gone) | None => true,
+        Some(ReportedStatus::Gone) | None => true,
     }
 }

@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 use skein_agent_core::NodeState;
 use skein_common::{
     InstanceId,
-    instance::{News, Observed, Phase, Progress},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
 };
 
 #[derive(Debug, Default)]
 pub(super) struct InstanceLog {
     /// The last logged state of each instance: attempt, phase, readiness and message.
-    said: BTreeMap<InstanceId, (u32, Phase, bool, String)>,
+    said: BTreeMap<InstanceId, (u32, InstancePhase, bool, String)>,
 }
 
 impl InstanceLog {
     /// Marks the checkpoint's instances as logged, because a previous agent run has already logged them.
     pub(super) fn remember(&mut self, state: &NodeState) {
         for instance in state.held() {
-            if let Some(News::Observed(observed)) = state.news(instance) {
-                let Progress { attempt, phase } = observed.progress;
+            if let Some(ReportedStatus::Observed(observed)) = state.status_report(instance) {
+                let AttemptProgress { attempt, phase } = observed.progress;
                 let serves = observed.is_ready();
                 self.said.insert(instance, (attempt, phase, serves, observed.message));
             }
@@ -33,9 +33,9 @@ impl InstanceLog {
 
     pub(super) fn note(&mut self, state: &NodeState, changed: &[InstanceId]) {
         for instance in changed {
-            match state.news(*instance) {
-                Some(News::Observed(observed)) => self.observe(state, *instance, observed),
-                Some(News::Gone) | None => {
+            match state.status_report(*instance) {
+                Some(ReportedStatus::Observed(observed)) => self.observe(state, *instance, observed),
+                Some(ReportedStatus::Gone) | None => {
                     if self.said.remove(instance).is_some() {
                         tracing::info!(%instance, "instance removed");
                     }
@@ -44,18 +44,18 @@ impl InstanceLog {
         }
     }
 
-    fn observe(&mut self, state: &NodeState, instance: InstanceId, observed: Observed) {
+    fn observe(&mut self, state: &NodeState, instance: InstanceId, observed: ObservedState) {
         let phase = observed.progress.phase;
         let attempt = observed.progress.attempt;
         let before = self.said.get(&instance);
         let is_restart = before.is_none_or(|(known, ..)| *known < attempt);
         let what = match phase {
-            Phase::Ready if !observed.is_ready() => "not ready",
-            Phase::Ready => "ready",
-            Phase::Stopped => "stopped",
-            Phase::Failed => "failed",
-            Phase::Rejected => "rejected",
-            Phase::Pulling if !observed.message.is_empty() => "waiting for its image",
+            InstancePhase::Ready if !observed.is_ready() => "not ready",
+            InstancePhase::Ready => "ready",
+            InstancePhase::Stopped => "stopped",
+            InstancePhase::Failed => "failed",
+            InstancePhase::Rejected => "rejected",
+            InstancePhase::Pulling if !observed.message.is_empty() => "waiting for its image",
             _ if attempt > 1 && is_restart => "restarting",
             _ => return,
         };

@@ -5,15 +5,15 @@ use std::{path::Path, time::Duration};
 use skein_common::{
     NodeId, ServiceId,
     assignment::{Assignment, AssignmentContent, ReportedFacts},
-    instance::{Desired, News, Phase},
+    instance::{DesiredState, InstancePhase, ReportedStatus},
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
 use tokio::task::JoinHandle;
 
 use super::*;
 use crate::{
-    checkpoint::{self, Loaded},
-    connection::Connection,
+    checkpoint::{self, LoadedCheckpoint},
+    connection::LeaderSessionStatus,
     runtime::fake::{FakeRuntime, Faults},
 };
 
@@ -27,7 +27,7 @@ fn id(number: u64) -> InstanceId {
     InstanceId::from_random(number)
 }
 
-fn assignment(number: u64, desired: Desired) -> Assignment {
+fn assignment(number: u64, desired: DesiredState) -> Assignment {
     Assignment {
         instance: id(number),
         service: ServiceId::from_random(9),
@@ -47,23 +47,33 @@ fn assignment(number: u64, desired: Desired) -> Assignment {
     }
 }
 
-struct Running {
+struct WorkerFixture {
     handle: WorkerHandle,
     stop: CancellationToken,
     task: JoinHandle<()>,
     generation: u64,
-    connection: watch::Sender<Connection>,
+    connection: watch::Sender<LeaderSessionStatus>,
 }
 
-fn with_leader() -> Connection {
-    Connection { leader: Some("m1:7070".to_owned()), term: 5, sessions: 1, ..Connection::default() }
+fn with_leader() -> LeaderSessionStatus {
+    LeaderSessionStatus {
+        leader: Some("m1:7070".to_owned()),
+        term: 5,
+        sessions: 1,
+        ..LeaderSessionStatus::default()
+    }
 }
 
-impl Running {
-    fn start(engine: &FakeRuntime, identity: Identity, checkpoint: Option<Checkpoint>) -> Self {
-        let files = Files::new(None, None, identity.node, watch::channel(Connection::default()).1);
+impl WorkerFixture {
+    fn start(
+        engine: &FakeRuntime,
+        identity: PersistentIdentity,
+        checkpoint: Option<AgentCheckpoint>,
+    ) -> Self {
+        let files =
+            MountedFiles::new(None, None, identity.node, watch::channel(LeaderSessionStatus::default()).1);
         let connection = watch::Sender::new(with_leader());
-        let (pulled, warnings) = (Pulls::default(), watch::Sender::default().subscribe());
+        let (pulled, warnings) = (PulledImageTracker::default(), watch::Sender::default().subscribe());
         let around = WorkerInputs { files, pulled, connection: connection.subscribe(), warnings };
         let (worker, handle) = Worker::new(Arc::new(engine.clone()), identity, checkpoint, around);
         let stop = CancellationToken::new();
@@ -72,7 +82,7 @@ impl Running {
     }
 
     async fn joined(engine: &FakeRuntime) -> Self {
-        let running = Self::start(engine, Identity::in_memory(NodeId::from_random(3)), None);
+        let running = Self::start(engine, PersistentIdentity::in_memory(NodeId::from_random(3)), None);
         running.handle.join(cluster(), 5).await.unwrap();
         running
     }
@@ -93,7 +103,7 @@ impl Running {
         }
     }
 
-    async fn wait_progress(&self, number: u64, attempt: u32, phase: Phase) {
+    async fn wait_progress(&self, number: u64, attempt: u32, phase: InstancePhase) {
         self.wait(|holdings| progress(holdings, number) == Some((attempt, phase))).await;
     }
 
@@ -103,47 +113,47 @@ impl Running {
     }
 }
 
-fn progress(holdings: &HeldInstances, number: u64) -> Option<(u32, Phase)> {
+fn progress(holdings: &HeldInstances, number: u64) -> Option<(u32, InstancePhase)> {
     match holdings.news.get(&id(number))? {
-        News::Observed(observed) => Some((observed.progress.attempt, observed.progress.phase)),
-        News::Gone => None,
+        ReportedStatus::Observed(observed) => Some((observed.progress.attempt, observed.progress.phase)),
+        ReportedStatus::Gone => None,
     }
 }
 
 fn is_gone(holdings: &HeldInstances, number: u64) -> bool {
-    holdings.news.get(&id(number)) == Some(&News::Gone)
+    holdings.news.get(&id(number)) == Some(&ReportedStatus::Gone)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_masters_tries_again_what_it_could_not_start() {
+async fn rejected_instance_is_retried_only_without_a_leader() {
     for is_alone in [true, false] {
         let engine = FakeRuntime::new();
         let taken = || Some("port is already allocated".to_owned());
         engine.set_faults(|faults| faults.reject_create = taken());
-        let mut running = Running::joined(&engine).await;
+        let mut running = WorkerFixture::joined(&engine).await;
         if is_alone {
-            running.connection.send_replace(Connection::default());
+            running.connection.send_replace(LeaderSessionStatus::default());
         }
-        running.set(vec![assignment(1, Desired::Run)]).await;
+        running.set(vec![assignment(1, DesiredState::Run)]).await;
         let says = |holdings: &HeldInstances| match holdings.news.get(&id(1)) {
-            Some(News::Observed(observed)) => Some(observed.message.clone()),
-            Some(News::Gone) | None => None,
+            Some(ReportedStatus::Observed(observed)) => Some(observed.message.clone()),
+            Some(ReportedStatus::Gone) | None => None,
         };
         running.wait(|holdings| says(holdings) == taken()).await;
         engine.set_faults(|faults| faults.reject_create = None);
-        let then = if is_alone { Phase::Ready } else { Phase::Rejected };
+        let then = if is_alone { InstancePhase::Ready } else { InstancePhase::Rejected };
         running.wait_progress(1, 1, then).await;
         running.end().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_assigned_runs_without_time_passing() {
+async fn assigned_instances_start_without_delay() {
     let engine = FakeRuntime::new();
-    let mut running = Running::joined(&engine).await;
+    let mut running = WorkerFixture::joined(&engine).await;
     let began = Instant::now();
-    running.set((1..=50).map(|number| assignment(number, Desired::Run)).collect()).await;
-    running.wait(|holdings| (1..=50).all(|n| progress(holdings, n) == Some((1, Phase::Ready)))).await;
+    running.set((1..=50).map(|number| assignment(number, DesiredState::Run)).collect()).await;
+    running.wait(|holdings| (1..=50).all(|n| progress(holdings, n) == Some((1, InstancePhase::Ready)))).await;
     assert_eq!(began.elapsed(), Duration::ZERO, "no timer is in the way");
     let calls = engine.calls();
     assert_eq!((calls.create, calls.start, calls.pull), (50, 50, 0));
@@ -154,83 +164,83 @@ async fn what_is_assigned_runs_without_time_passing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_that_ends_is_replaced_at_once() {
+async fn exited_container_restarts_immediately_then_backs_off() {
     let engine = FakeRuntime::new();
-    let mut running = Running::joined(&engine).await;
-    running.set(vec![assignment(1, Desired::Run)]).await;
-    running.wait_progress(1, 1, Phase::Ready).await;
+    let mut running = WorkerFixture::joined(&engine).await;
+    running.set(vec![assignment(1, DesiredState::Run)]).await;
+    running.wait_progress(1, 1, InstancePhase::Ready).await;
     let began = Instant::now();
     assert!(engine.exit(id(1), 137));
-    running.wait_progress(1, 2, Phase::Ready).await;
+    running.wait_progress(1, 2, InstancePhase::Ready).await;
     assert_eq!(began.elapsed(), Duration::ZERO);
     assert!(engine.exit(id(1), 137));
-    running.wait_progress(1, 3, Phase::Ready).await;
+    running.wait_progress(1, 3, InstancePhase::Ready).await;
     assert!(began.elapsed() >= Duration::from_millis(750), "and then backs off");
-    engine.vanish(id(1));
-    running.wait_progress(1, 4, Phase::Ready).await;
+    engine.remove_externally(id(1));
+    running.wait_progress(1, 4, InstancePhase::Ready).await;
     running.end().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_hangs_or_is_away_costs_nothing_but_time() {
+async fn worker_recovers_from_a_hung_or_unavailable_engine() {
     for away in [
         |faults: &mut Faults| faults.hang = true,
         |faults: &mut Faults| faults.unavailable = Some("connection refused".to_owned()),
     ] {
         let engine = FakeRuntime::new();
-        let mut running = Running::joined(&engine).await;
-        running.set(vec![assignment(1, Desired::Run)]).await;
-        running.wait_progress(1, 1, Phase::Ready).await;
+        let mut running = WorkerFixture::joined(&engine).await;
+        running.set(vec![assignment(1, DesiredState::Run)]).await;
+        running.wait_progress(1, 1, InstancePhase::Ready).await;
         engine.set_faults(away);
-        running.set(vec![assignment(1, Desired::Run), assignment(2, Desired::Run)]).await;
+        running.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
         running.wait(|holdings| progress(holdings, 2).is_some()).await;
         time::advance(Duration::from_secs(300)).await;
         engine.set_faults(|faults| *faults = Faults::default());
-        running.wait_progress(2, 1, Phase::Ready).await;
-        running.wait_progress(1, 1, Phase::Ready).await;
+        running.wait_progress(2, 1, InstancePhase::Ready).await;
+        running.wait_progress(1, 1, InstancePhase::Ready).await;
         running.end().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pull_that_fails_says_why_and_goes_on() {
+async fn failed_pull_is_reported_and_retried() {
     let engine = FakeRuntime::new();
     engine.remove_image("web:1");
     engine.set_faults(|faults| faults.pull = Some("no such host".to_owned()));
-    let mut running = Running::joined(&engine).await;
-    running.set(vec![assignment(1, Desired::Run)]).await;
+    let mut running = WorkerFixture::joined(&engine).await;
+    running.set(vec![assignment(1, DesiredState::Run)]).await;
     running
         .wait(|holdings| match holdings.news.get(&id(1)) {
-            Some(News::Observed(observed)) => {
-                observed.progress.phase == Phase::Pulling && observed.message.contains("no such host")
+            Some(ReportedStatus::Observed(observed)) => {
+                observed.progress.phase == InstancePhase::Pulling && observed.message.contains("no such host")
             }
             _ => false,
         })
         .await;
     engine.set_faults(|faults| faults.pull = None);
-    running.wait_progress(1, 1, Phase::Ready).await;
+    running.wait_progress(1, 1, InstancePhase::Ready).await;
     running.end().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_removal_is_told_when_nothing_is_left() {
+async fn removal_is_reported_after_containers_are_deleted() {
     let engine = FakeRuntime::new();
-    let mut running = Running::joined(&engine).await;
-    running.set(vec![assignment(1, Desired::Run)]).await;
-    running.wait_progress(1, 1, Phase::Ready).await;
-    running.set(vec![assignment(1, Desired::Stop)]).await;
-    running.wait_progress(1, 1, Phase::Stopped).await;
+    let mut running = WorkerFixture::joined(&engine).await;
+    running.set(vec![assignment(1, DesiredState::Run)]).await;
+    running.wait_progress(1, 1, InstancePhase::Ready).await;
+    running.set(vec![assignment(1, DesiredState::Stop)]).await;
+    running.wait_progress(1, 1, InstancePhase::Stopped).await;
     assert_eq!(engine.containers().len(), 1);
-    running.set(vec![assignment(1, Desired::Remove)]).await;
+    running.set(vec![assignment(1, DesiredState::Remove)]).await;
     running.wait(|holdings| is_gone(holdings, 1)).await;
     assert_eq!(engine.containers(), []);
     running.end().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_masters_are_not_obeyed() {
+async fn lower_terms_and_other_clusters_are_rejected() {
     let engine = FakeRuntime::new();
-    let running = Running::joined(&engine).await;
+    let running = WorkerFixture::joined(&engine).await;
     let lower = running.handle.join(cluster(), 4).await;
     assert!(matches!(lower, Err(JoinError::LowerTerm { obeyed: 5, offered: 4 })));
     let other = running.handle.join(ClusterId::from_random(2), 9).await;
@@ -239,9 +249,9 @@ async fn other_masters_are_not_obeyed() {
     running.end().await;
 }
 
-fn checkpoint_of(folder: &Path) -> Checkpoint {
+fn checkpoint_of(folder: &Path) -> AgentCheckpoint {
     match checkpoint::load(folder).unwrap() {
-        Loaded::Found(checkpoint) => *checkpoint,
+        LoadedCheckpoint::Found(checkpoint) => *checkpoint,
         other => panic!("{other:?}"),
     }
 }
@@ -250,12 +260,12 @@ fn checkpoint_of(folder: &Path) -> Checkpoint {
 async fn a_restarted_agent_adopts_and_restarts_without_masters() {
     let folder = tempfile::tempdir().unwrap();
     let engine = FakeRuntime::new();
-    let mut first = Running::start(&engine, Identity::open(folder.path(), 3).unwrap(), None);
+    let mut first = WorkerFixture::start(&engine, PersistentIdentity::open(folder.path(), 3).unwrap(), None);
     first.handle.join(cluster(), 5).await.unwrap();
     assert_eq!(checkpoint_of(folder.path()).assignments.term(), 5, "on disk before it is obeyed");
-    first.set(vec![assignment(1, Desired::Run), assignment(2, Desired::Stop)]).await;
-    first.wait_progress(1, 1, Phase::Ready).await;
-    first.wait_progress(2, 1, Phase::Stopped).await;
+    first.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Stop)]).await;
+    first.wait_progress(1, 1, InstancePhase::Ready).await;
+    first.wait_progress(2, 1, InstancePhase::Stopped).await;
     let known = checkpoint_of(folder.path());
     assert!(known.records[&id(2)].phase().is_terminal(), "an end is on disk before it is told");
     first.end().await;
@@ -263,72 +273,78 @@ async fn a_restarted_agent_adopts_and_restarts_without_masters() {
 
     let calls = engine.calls();
     let checkpoint = checkpoint_of(folder.path());
-    let second = Running::start(&engine, Identity::open(folder.path(), 4).unwrap(), Some(checkpoint));
-    second.wait_progress(1, 1, Phase::Ready).await;
+    let second =
+        WorkerFixture::start(&engine, PersistentIdentity::open(folder.path(), 4).unwrap(), Some(checkpoint));
+    second.wait_progress(1, 1, InstancePhase::Ready).await;
     assert!(second.handle.holdings().borrow().complete);
     engine.exit(id(1), 1);
-    second.wait_progress(1, 2, Phase::Ready).await;
+    second.wait_progress(1, 2, InstancePhase::Ready).await;
     assert_eq!(engine.calls().create, calls.create + 1);
     assert_eq!(second.handle.term(), 5);
     second.end().await;
 }
 
 #[tokio::test]
-async fn without_a_checkpoint_nothing_is_told_before_the_engine_was_listed() {
+async fn reports_wait_for_the_container_list_without_a_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let engine = FakeRuntime::new();
-    let mut first = Running::start(&engine, Identity::open(folder.path(), 3).unwrap(), None);
+    let mut first = WorkerFixture::start(&engine, PersistentIdentity::open(folder.path(), 3).unwrap(), None);
     first.handle.join(cluster(), 5).await.unwrap();
-    first.set(vec![assignment(1, Desired::Run)]).await;
-    first.wait_progress(1, 1, Phase::Ready).await;
+    first.set(vec![assignment(1, DesiredState::Run)]).await;
+    first.wait_progress(1, 1, InstancePhase::Ready).await;
     first.end().await;
 
     engine.set_faults(|faults| faults.unavailable = Some("starting".to_owned()));
-    let second = Running::start(&engine, Identity::open(folder.path(), 3).unwrap(), None);
+    let second = WorkerFixture::start(&engine, PersistentIdentity::open(folder.path(), 3).unwrap(), None);
     assert!(!second.handle.holdings().borrow().complete);
     engine.set_faults(|faults| faults.unavailable = None);
     let held = second.wait(|holdings| holdings.complete).await;
-    assert_eq!(progress(&held, 1), Some((1, Phase::Running)), "adopted; it may have probes");
+    assert_eq!(progress(&held, 1), Some((1, InstancePhase::Running)), "adopted; it may have probes");
     assert_eq!(engine.running(), 1);
     second.end().await;
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_holds_nothing_up() {
+async fn checkpoint_write_failures_do_not_block_the_worker() {
     let folder = tempfile::tempdir().unwrap();
     let engine = FakeRuntime::new();
-    let mut running = Running::start(&engine, Identity::open(folder.path(), 3).unwrap(), None);
+    let mut running =
+        WorkerFixture::start(&engine, PersistentIdentity::open(folder.path(), 3).unwrap(), None);
     running.handle.join(cluster(), 5).await.unwrap();
-    running.set(vec![assignment(1, Desired::Run), assignment(2, Desired::Run)]).await;
-    running.wait_progress(1, 1, Phase::Ready).await;
+    running.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
+    running.wait_progress(1, 1, InstancePhase::Ready).await;
     std::fs::remove_dir_all(folder.path()).unwrap();
-    running.set(vec![assignment(1, Desired::Stop), assignment(2, Desired::Run)]).await;
-    running.wait_progress(1, 1, Phase::Stopped).await;
-    running.set(vec![assignment(1, Desired::Stop), assignment(2, Desired::Stop)]).await;
-    running.wait_progress(2, 1, Phase::Stopped).await;
+    running.set(vec![assignment(1, DesiredState::Stop), assignment(2, DesiredState::Run)]).await;
+    running.wait_progress(1, 1, InstancePhase::Stopped).await;
+    running.set(vec![assignment(1, DesiredState::Stop), assignment(2, DesiredState::Stop)]).await;
+    running.wait_progress(2, 1, InstancePhase::Stopped).await;
     running.handle.join(cluster(), 6).await.unwrap();
     running.end().await;
 }
 
 /// Otherwise an agent that lost the new attempt would run the earlier one, which the masters consider terminated.
 #[test]
-fn a_new_attempt_is_told_when_it_is_on_disk() {
-    use skein_agent_core::{ContainerList, Finished, RuntimeError, Sequence};
+fn new_attempt_is_reported_only_after_it_is_persisted() {
+    use skein_agent_core::{ContainerList, FinishedAction, ObservationSequence, RuntimeError};
     let (clock, mut state) = (Clock::start(), NodeState::default());
-    let content = AssignmentContent::Full(vec![assignment(1, Desired::Run)]);
+    let content = AssignmentContent::Full(vec![assignment(1, DesiredState::Run)]);
     state.begin_session(5).unwrap();
     state.assign(AssignmentUpdate { term: 5, generation: 1, content });
-    state.look(ContainerList { at: Sequence(1), only: None, containers: Vec::new() });
-    let mut publisher = Publisher::new();
+    state.observe_containers(ContainerList {
+        at: ObservationSequence(1),
+        only: None,
+        containers: Vec::new(),
+    });
+    let mut publisher = InstancePublisher::new();
     let plan = state.reconcile(clock.now());
     assert!(!publisher.hold_back(&state, &plan.changed, 1), "the first attempt waits for no disk");
     publisher.publish(&state, &plan.changed, 0);
-    let told = |publisher: &Publisher| progress(&publisher.holdings().borrow(), 1);
-    assert_eq!(told(&publisher), Some((1, Phase::Assigned)));
+    let told = |publisher: &InstancePublisher| progress(&publisher.holdings().borrow(), 1);
+    assert_eq!(told(&publisher), Some((1, InstancePhase::Assigned)));
 
     let action = plan.actions[0].clone();
     let outcome = Err(RuntimeError::Failed("no space left".to_owned()));
-    state.finish(Finished { action, at: Sequence(2), outcome, look: None }, clock.now());
+    state.finish(FinishedAction { action, at: ObservationSequence(2), outcome, look: None }, clock.now());
     let plan = state.reconcile(clock.now());
     assert!(publisher.hold_back(&state, &plan.changed, 2));
     publisher.publish(&state, &plan.changed, 1);

@@ -17,7 +17,7 @@ fn rejected(error: &RuntimeError, part: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_foreign_container_of_our_name_is_not_touched() {
+async fn foreign_container_with_the_same_name_is_left_untouched() {
     let sandbox = Sandbox::new().await;
     let config = sample();
     let name = container_name(&config.identity);
@@ -56,7 +56,7 @@ async fn another_nodes_container_is_foreign() {
 }
 
 #[tokio::test]
-async fn a_port_another_container_has_is_rejected_and_leaves_nothing() {
+async fn port_conflict_with_a_container_is_rejected_and_cleaned_up() {
     let sandbox = Sandbox::new().await;
     let (holder, port) = published(sample());
     sandbox.run(&holder).await;
@@ -69,7 +69,7 @@ async fn a_port_another_container_has_is_rejected_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_port_a_process_has_is_rejected_and_leaves_nothing() {
+async fn port_conflict_with_a_process_is_rejected_and_cleaned_up() {
     let sandbox = Sandbox::new().await;
     let process = TcpListener::bind("0.0.0.0:0").expect("a port");
     let host_port = process.local_addr().expect("its number").port();
@@ -83,7 +83,7 @@ async fn a_port_a_process_has_is_rejected_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_path_that_is_not_there_is_rejected() {
+async fn invalid_bind_mounts_are_rejected() {
     let sandbox = Sandbox::new().await;
     let bind = |source: &str, target: &str| Mount {
         kind: MountKind::Bind,
@@ -106,7 +106,7 @@ async fn a_path_that_is_not_there_is_rejected() {
 }
 
 #[tokio::test]
-async fn an_image_that_is_nowhere_says_so() {
+async fn missing_image_yields_an_image_error() {
     let sandbox = Sandbox::new().await;
     // No server listens there, so the daemon's connection is refused immediately.
     let image = "127.0.0.1:1/no/such:image";

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skein_agent::runtime::{ContainerRuntime, Exec, ExecCommand, ExecOutput, RuntimeError, TerminalSize};
+use skein_agent::runtime::{
+    ContainerRuntime, ExecCommand, ExecOutput, RunningExec, RuntimeError, TerminalSize,
+};
 use tokio::{io::AsyncWriteExt, time::timeout};
 
 use crate::sandbox::{Sandbox, sample, wait_for};
@@ -16,8 +18,8 @@ fn command(words: &[&str]) -> ExecCommand {
 }
 
 /// Waits for the command to exit, and returns its stdout, stderr and exit code.
-async fn end(sandbox: &Sandbox, exec: Exec) -> (Vec<u8>, Vec<u8>, i32) {
-    let Exec { id, mut output, input } = exec;
+async fn end(sandbox: &Sandbox, exec: RunningExec) -> (Vec<u8>, Vec<u8>, i32) {
+    let RunningExec { id, mut output, input } = exec;
     let (mut out, mut err) = (Vec::new(), Vec::new());
     while let Some(piece) = timeout(PATIENCE, output.next()).await.expect("in time") {
         let ExecOutput { stderr, bytes } = piece.expect("output");
@@ -79,11 +81,11 @@ async fn ten_megabytes_go_through_stdin() {
 }
 
 #[tokio::test]
-async fn a_terminal_has_a_size() {
+async fn exec_terminal_can_be_resized() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
     let exec = sandbox.runtime.exec(&id, &ExecCommand { tty: true, ..command(&["size"]) }).await;
-    let Exec { id: exec, mut output, input } = exec.expect("it runs");
+    let RunningExec { id: exec, mut output, input } = exec.expect("it runs");
     for (columns, rows) in [(80, 24), (132, 50)] {
         sandbox.runtime.resize_exec(&exec, TerminalSize { columns, rows }).await.expect("resized");
         let wanted = format!("{columns}x{rows}");
@@ -101,7 +103,7 @@ async fn a_terminal_has_a_size() {
 }
 
 #[tokio::test]
-async fn a_command_ends_with_its_container_and_on_demand() {
+async fn exec_terminates_on_request_and_with_its_container() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
     let given_up = sandbox.runtime.exec(&id, &command(&["sleep"])).await.expect("it runs");

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use skein_agent::runtime::{ContainerRuntime, LogLine, LogQuery, RuntimeError};
 use tokio::time::timeout;
 
-use crate::sandbox::{Sandbox, answer, published, sample};
+use crate::sandbox::{Sandbox, published, sample, wait_for_http_ok};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -15,7 +15,7 @@ fn is(line: &LogLine, stderr: bool, text: &str) -> bool {
 }
 
 #[tokio::test]
-async fn lines_are_followed_to_the_end_and_found_again() {
+async fn logs_support_follow_tail_and_since() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(sample());
     let id = sandbox.run(&config).await;
@@ -25,7 +25,7 @@ async fn lines_are_followed_to_the_end_and_found_again() {
     for (path, stderr, text) in
         [("/log?line=one", false, "one"), ("/log?line=two&to=stderr", true, "two"), ("/log?line=", false, "")]
     {
-        answer(port, path).await;
+        wait_for_http_ok(port, path).await;
         let line = async {
             loop {
                 let line = lines.next().await.expect("no end yet").expect("a line");
@@ -55,7 +55,7 @@ async fn read(sandbox: &Sandbox, id: &str, query: LogQuery) -> Vec<LogLine> {
 }
 
 #[tokio::test]
-async fn a_container_that_is_gone_has_no_lines() {
+async fn logs_of_a_missing_container_return_not_found() {
     let sandbox = Sandbox::new().await;
     let mut lines = sandbox.runtime.logs("no-such-container", LogQuery::default());
     let first = lines.next().await;

@@ -7,12 +7,13 @@
 #![allow(clippy::expect_used)]
 
 mod conflicts;
-mod ends;
+mod events;
 mod exec;
+mod exits;
 #[path = "../session/keys.rs"]
 #[allow(dead_code, clippy::unwrap_used)] // a part of it is used here
 mod keys;
-mod life;
+mod lifecycle;
 mod logs;
 mod mapping;
 #[path = "../../../tests/src/ports.rs"]
@@ -23,7 +24,6 @@ mod sandbox;
 #[path = "../session/scripted.rs"]
 #[allow(dead_code, clippy::unwrap_used, clippy::panic)] // a part of it is used here
 mod scripted;
-mod signals;
 mod stats;
 mod streams;
 mod volumes;

@@ -10,7 +10,7 @@ use skein_common::{
 };
 
 use crate::{
-    life::with_health,
+    lifecycle::with_health,
     sandbox::{PORT, Sandbox, daemon, published, sample, with_environment},
 };
 
@@ -46,7 +46,7 @@ fn everything() -> (ContainerConfig, u16) {
 }
 
 #[tokio::test]
-async fn all_of_a_spec_arrives() {
+async fn every_spec_field_reaches_the_engine() {
     let sandbox = Sandbox::new().await;
     let (config, port) = everything();
     let id = sandbox.run(&config).await;
@@ -107,7 +107,7 @@ fn check_host_config(host: &HostConfig, port: u16) {
 
 /// Uses device files that exist on every machine.
 #[tokio::test]
-async fn devices_are_handed_over_to_whom_they_were_given() {
+async fn container_gets_only_its_assigned_devices() {
     use skein_agent::runtime::docker::DevicePaths;
     use skein_common::placement::DeviceShare;
     let mut sandbox = Sandbox::new().await;

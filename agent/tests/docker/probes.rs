@@ -6,38 +6,38 @@ use skein_agent::agent::AgentHandle;
 use skein_common::{
     InstanceId,
     assignment::Assignment,
-    instance::{Desired, News, Observed, Phase},
+    instance::{DesiredState, InstancePhase, ObservedState, ReportedStatus},
     service::{ContainerSpec, Probe, ProbeTest, Probes},
 };
 
 use crate::{
-    sandbox::{IMAGE, PORT, Sandbox, answer, ask, free_port, published, sample},
-    scripted::{Master, Session, agent_on, assignment, cluster, within},
+    sandbox::{IMAGE, PORT, Sandbox, free_port, published, sample, try_http_get, wait_for_http_ok},
+    scripted::{MockMasterHandle, ScriptedSession, agent_on, assignment, cluster, within},
 };
 
-struct Node {
+struct ProbeFixture {
     sandbox: Sandbox,
     /// Random, because container names include it and all tests share one engine.
     instance: InstanceId,
     agent: AgentHandle,
-    _master: Master,
-    session: Session,
+    _master: MockMasterHandle,
+    session: ScriptedSession,
     _folder: tempfile::TempDir,
 }
 
-impl Node {
+impl ProbeFixture {
     async fn start() -> Self {
         let mut sandbox = Sandbox::new().await;
-        let (mut master, folder) = (Master::start().await, tempfile::tempdir().expect("a folder"));
+        let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().expect("a folder"));
         let agent = Self::agent(&sandbox, &master, folder.path()).await;
         sandbox.owner.cluster = cluster();
         sandbox.owner.node = agent.node();
-        let session = master.welcomed(3).await;
+        let session = master.accept_and_welcome(3).await;
         let instance = InstanceId::from_random(rand::random());
         Self { sandbox, instance, agent, _master: master, session, _folder: folder }
     }
 
-    async fn agent(sandbox: &Sandbox, master: &Master, folder: &Path) -> AgentHandle {
+    async fn agent(sandbox: &Sandbox, master: &MockMasterHandle, folder: &Path) -> AgentHandle {
         agent_on(&[master], folder, sandbox.runtime.clone()).await
     }
 
@@ -46,16 +46,16 @@ impl Node {
     }
 
     /// Waits until the instance's observed state satisfies `is_so`, and returns it.
-    async fn wait(&self, what: &str, is_so: impl Fn(&Observed) -> bool) -> Observed {
+    async fn wait(&self, what: &str, is_so: impl Fn(&ObservedState) -> bool) -> ObservedState {
         let mut holdings = self.agent.holdings();
         let found = within(
             what,
             holdings.wait_for(
-                |held| matches!(held.news.get(&self.instance), Some(News::Observed(observed)) if is_so(observed)),
+                |held| matches!(held.news.get(&self.instance), Some(ReportedStatus::Observed(observed)) if is_so(observed)),
             ),
         );
         match found.await.expect("the agent goes on").news.get(&self.instance) {
-            Some(News::Observed(observed)) => observed.clone(),
+            Some(ReportedStatus::Observed(observed)) => observed.clone(),
             _ => unreachable!("it was there"),
         }
     }
@@ -92,24 +92,24 @@ fn probed(probes: Probes, environment: &[(&str, &str)]) -> (Assignment, u16) {
         stop_grace: Duration::from_secs(5),
         ..ContainerSpec::new(IMAGE)
     };
-    (Assignment { container, ports: config.ports, ..assignment(1, Desired::Run) }, port)
+    (Assignment { container, ports: config.ports, ..assignment(1, DesiredState::Run) }, port)
 }
 
 #[tokio::test]
-async fn readiness_follows_the_answer_and_the_container_stays() {
+async fn readiness_follows_the_probe_without_a_restart() {
     for test in [http("/healthz"), exec(&["/skein-sample", "--healthcheck"])] {
-        let mut node = Node::start().await;
+        let mut node = ProbeFixture::start().await;
         let (given, port) =
             probed(Probes { readiness: Some(Box::new(quick(test))), ..Probes::default() }, &[]);
         node.run(&given).await;
-        let first = node.wait("ready", Observed::is_ready).await;
-        answer(port, "/health?set=fail").await;
+        let first = node.wait("ready", ObservedState::is_ready).await;
+        wait_for_http_ok(port, "/health?set=fail").await;
         let off = node.wait("not ready", |observed| !observed.is_ready()).await;
         assert_eq!((off.progress, off.readiness.0), (first.progress, 1));
         assert!(off.message.starts_with("readiness probe: "), "{}", off.message);
         assert!(off.message.contains("503"), "{}", off.message);
-        answer(port, "/health?set=ok").await;
-        let on = node.wait("ready again", Observed::is_ready).await;
+        wait_for_http_ok(port, "/health?set=ok").await;
+        let on = node.wait("ready again", ObservedState::is_ready).await;
         assert_eq!((on.readiness.0, on.message.as_str()), (2, ""));
         assert_eq!(on.container_id, first.container_id);
         assert_eq!(node.containers().await, [first.container_id]);
@@ -118,44 +118,44 @@ async fn readiness_follows_the_answer_and_the_container_stays() {
 }
 
 #[tokio::test]
-async fn a_failing_liveness_restarts_with_grace() {
-    let mut node = Node::start().await;
+async fn failed_liveness_probe_restarts_gracefully() {
+    let mut node = ProbeFixture::start().await;
     let (given, port) =
         probed(Probes { liveness: Some(Box::new(quick(http("/healthz")))), ..Probes::default() }, &[]);
     node.run(&given).await;
-    let first = node.wait("ready", Observed::is_ready).await;
-    answer(port, "/health?set=fail").await;
+    let first = node.wait("ready", ObservedState::is_ready).await;
+    wait_for_http_ok(port, "/health?set=fail").await;
     let second = node.wait("the next attempt", |observed| observed.progress.attempt == 2).await;
     assert!(second.message.contains("liveness probe: HTTP status 503"), "{}", second.message);
     // The container stopped gracefully. A kill would yield 137.
     assert_eq!(second.exit_code, Some(0));
     node.wait("ready", |observed| observed.progress.attempt == 2 && observed.is_ready()).await;
-    assert_eq!(node.sandbox.end(&first.container_id).await.0, 0);
+    assert_eq!(node.sandbox.wait_for_exit(&first.container_id).await.0, 0);
     node.agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_slow_start_is_waited_for_and_a_missing_one_is_not() {
+async fn startup_probe_restarts_only_after_the_start_period() {
     let tcp = |start_period| Probe { start_period, ..quick(ProbeTest::Tcp { port: PORT }) };
     let liveness = Some(quick(http("/healthz")));
     let startup = Some(tcp(Duration::from_secs(20)));
-    let mut node = Node::start().await;
+    let mut node = ProbeFixture::start().await;
     let probes = Probes { startup: startup.map(Box::new), liveness: liveness.map(Box::new), readiness: None };
     let (given, port) = probed(probes, &[("SAMPLE_START_AFTER_MS", "2500")]);
     node.run(&given).await;
     let waiting = node.wait("a first failure", |observed| !observed.message.is_empty()).await;
-    assert_eq!(waiting.progress.phase, Phase::Running);
+    assert_eq!(waiting.progress.phase, InstancePhase::Running);
     assert!(
         waiting.message.contains("startup probe") && waiting.message.contains("refused"),
         "{}",
         waiting.message
     );
-    assert_eq!(ask(port, "/healthz"), None, "it does not listen yet");
-    let ready = node.wait("ready", Observed::is_ready).await;
+    assert_eq!(try_http_get(port, "/healthz"), None, "it does not listen yet");
+    let ready = node.wait("ready", ObservedState::is_ready).await;
     assert_eq!((ready.progress.attempt, ready.message.as_str()), (1, ""));
     node.agent.stop().await;
 
-    let mut node = Node::start().await;
+    let mut node = ProbeFixture::start().await;
     let (given, _) = probed(
         Probes { startup: Some(Box::new(tcp(Duration::ZERO))), ..Probes::default() },
         &[("SAMPLE_START_AFTER_MS", "600000")],
@@ -169,8 +169,8 @@ async fn a_slow_start_is_waited_for_and_a_missing_one_is_not() {
 /// A hung exec probe does not delay anything else. A published port without a listener refuses the probe, because
 /// probes bypass the engine's proxy.
 #[tokio::test]
-async fn hanging_programs_and_published_ports() {
-    let mut node = Node::start().await;
+async fn hung_exec_probe_times_out_and_tcp_probe_bypasses_the_proxy() {
+    let mut node = ProbeFixture::start().await;
     let hanging =
         Probe { timeout: Duration::from_millis(300), ..quick(exec(&["/skein-sample", "--port", "9"])) };
     let refused = quick(ProbeTest::Tcp { port: PORT + 1 });
@@ -178,16 +178,16 @@ async fn hanging_programs_and_published_ports() {
     node.run(&given).await;
     let waiting =
         node.wait("the hanging program", |observed| observed.message.contains("timed out after 300ms")).await;
-    assert_eq!((waiting.progress.attempt, waiting.progress.phase), (1, Phase::Running));
-    answer(port, "/").await;
+    assert_eq!((waiting.progress.attempt, waiting.progress.phase), (1, InstancePhase::Running));
+    wait_for_http_ok(port, "/").await;
     node.agent.stop().await;
 
-    let mut node = Node::start().await;
+    let mut node = ProbeFixture::start().await;
     given.container.probes = Probes { readiness: Some(Box::new(refused)), ..Probes::default() };
     given.ports[0].container_port = PORT + 1;
     given.ports[0].host_port = free_port();
     node.run(&given).await;
     let waiting = node.wait("a refusal", |observed| observed.message.contains("refused")).await;
-    assert_eq!(waiting.progress.phase, Phase::Running);
+    assert_eq!(waiting.progress.phase, InstancePhase::Running);
     node.agent.stop().await;
 }

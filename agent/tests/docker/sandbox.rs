@@ -13,8 +13,8 @@ use bollard::query_parameters::{
     RemoveVolumeOptions,
 };
 use skein_agent::runtime::{
-    ContainerConfig, ContainerRuntime, ContainerStatus, ContainerView, Health, Identity, Owner,
-    docker::DockerRuntime,
+    ContainerConfig, ContainerHealth, ContainerIdentity, ContainerRuntime, ContainerStatus, ContainerView,
+    Owner, docker::DockerRuntime,
 };
 use skein_common::{
     ClusterId, InstanceId, NodeId, ServiceId,
@@ -23,7 +23,7 @@ use skein_common::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::ports::Port;
+use crate::ports::ReservedPort;
 
 pub const IMAGE: &str = "skein-sample:latest";
 /// The port that the sample listens on.
@@ -77,7 +77,7 @@ impl Sandbox {
     }
 
     /// Waits for the container to exit, and returns `(exit code, OOM-killed, message)`.
-    pub async fn end(&self, id: &str) -> (i64, bool, String) {
+    pub async fn wait_for_exit(&self, id: &str) -> (i64, bool, String) {
         wait_for("the end of the container", || async {
             match self.status(id).await {
                 ContainerStatus::Exited { exit_code, oom_killed, message, .. } => {
@@ -89,7 +89,7 @@ impl Sandbox {
         .await
     }
 
-    pub async fn health(&self, id: &str) -> Option<Health> {
+    pub async fn health(&self, id: &str) -> Option<ContainerHealth> {
         match self.status(id).await {
             ContainerStatus::Running { health, .. } => Some(health),
             _ => None,
@@ -136,7 +136,7 @@ async fn clean(cluster: ClusterId, node: NodeId) {
 /// Returns a default configuration for the sample image: service `web`, slot 1, attempt 1.
 pub fn sample() -> ContainerConfig {
     ContainerConfig {
-        identity: Identity {
+        identity: ContainerIdentity {
             instance: InstanceId::from_random(rand::random()),
             attempt: 1,
             service: ServiceId::from_random(rand::random()),
@@ -170,11 +170,11 @@ pub fn published(mut config: ContainerConfig) -> (ContainerConfig, u16) {
 
 /// Reserves a port for the lifetime of this process, because containers may bind it late or repeatedly.
 pub fn free_port() -> u16 {
-    Port::reserve().expect("a free port").keep()
+    ReservedPort::reserve().expect("a free port").keep()
 }
 
 /// Sends a GET request to the sample's published port. Returns `None` unless it responds with status 200.
-pub fn ask(port: u16, path: &str) -> Option<String> {
+pub fn try_http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
@@ -184,8 +184,8 @@ pub fn ask(port: u16, path: &str) -> Option<String> {
 }
 
 /// Retries the request until it succeeds, and returns the response.
-pub async fn answer(port: u16, path: &str) -> String {
-    wait_for(path, || async { ask(port, path) }).await
+pub async fn wait_for_http_ok(port: u16, path: &str) -> String {
+    wait_for(path, || async { try_http_get(port, path) }).await
 }
 
 pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {

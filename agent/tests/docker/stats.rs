@@ -6,20 +6,20 @@ use skein_agent::runtime::{ContainerRuntime, RuntimeError};
 
 use tokio::time::Instant;
 
-use crate::sandbox::{Sandbox, answer, published, sample, wait_for};
+use crate::sandbox::{Sandbox, published, sample, wait_for, wait_for_http_ok};
 
 #[tokio::test]
-async fn counters_grow_with_what_is_done() {
+async fn counters_track_cpu_memory_and_network_usage() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(sample());
     let id = sandbox.run(&config).await;
-    answer(port, "/").await;
+    wait_for_http_ok(port, "/").await;
     let before = sandbox.runtime.sample(&id).await.expect("a sample");
     let begun = Instant::now();
-    answer(port, "/fill?mib=32").await;
+    wait_for_http_ok(port, "/fill?mib=32").await;
     // On a busy machine, a request gets less than the 100 ms of CPU time that it tries to use.
     let after = wait_for("50 ms of CPU", || async {
-        answer(port, "/burn?ms=100").await;
+        wait_for_http_ok(port, "/burn?ms=100").await;
         let sample = sandbox.runtime.sample(&id).await.expect("a sample");
         (sample.cpu > before.cpu + Duration::from_millis(50)).then_some(sample)
     })
@@ -39,7 +39,7 @@ async fn counters_grow_with_what_is_done() {
 }
 
 #[tokio::test]
-async fn what_does_not_run_has_no_counters() {
+async fn sampling_a_stopped_container_returns_not_found() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.create(&sample()).await;
     assert_eq!(sandbox.runtime.sample(&id).await, Err(RuntimeError::NotFound(id)));

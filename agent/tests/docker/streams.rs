@@ -24,7 +24,7 @@ async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeE
 }
 
 #[tokio::test]
-async fn a_port_that_is_not_published_is_reached() {
+async fn stream_connects_to_an_unpublished_port() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
     let port = |port| StreamTarget::Port(port);
@@ -41,7 +41,7 @@ async fn a_port_that_is_not_published_is_reached() {
 }
 
 #[tokio::test]
-async fn files_go_in_and_come_out_without_tar_in_the_image() {
+async fn files_are_copied_in_and_out_without_tar_in_the_image() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
     let open = async |to| sandbox.runtime.connect(&id, &to).await;

@@ -3,7 +3,7 @@
 use skein_agent::runtime::{ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};
 
-use crate::sandbox::{Sandbox, answer, ask, published, sample};
+use crate::sandbox::{Sandbox, published, sample, try_http_get, wait_for_http_ok};
 
 async fn find(sandbox: &Sandbox, name: &str) -> Option<VolumeView> {
     let volumes = sandbox.runtime.volumes(sandbox.owner).await.expect("a list");
@@ -11,7 +11,7 @@ async fn find(sandbox: &Sandbox, name: &str) -> Option<VolumeView> {
 }
 
 #[tokio::test]
-async fn a_volume_says_who_uses_it_and_outlives_its_container() {
+async fn volume_lists_its_users_and_outlives_its_container() {
     let sandbox = Sandbox::new().await;
     let (mut config, port) = published(sample());
     let name = format!("skein-test-{}", sandbox.owner.node);
@@ -23,7 +23,7 @@ async fn a_volume_says_who_uses_it_and_outlives_its_container() {
         options: MountOptions::default(),
     }];
     let id = sandbox.run(&config).await;
-    answer(port, "/").await;
+    wait_for_http_ok(port, "/").await;
     let used = find(&sandbox, &name).await.expect("the volume");
     assert_eq!((used.owner, &used.mounts, &used.moved_from), (Some(sandbox.owner), &None, &None));
     assert!(used.created_at.is_some() && used.folder.ends_with("_data"), "{used:?}");
@@ -37,7 +37,7 @@ async fn a_volume_says_who_uses_it_and_outlives_its_container() {
     for _ in 0..2 {
         sandbox.runtime.unpause(&id).await.expect("it continues");
     }
-    assert!(!sandbox.runtime.is_paused(&id) && ask(port, "/").is_some());
+    assert!(!sandbox.runtime.is_paused(&id) && try_http_get(port, "/").is_some());
 
     sandbox.runtime.remove(&id).await.expect("removed");
     assert_eq!(find(&sandbox, &name).await.expect("the volume").users, []);

@@ -17,16 +17,16 @@ use skein_proto::v1::{session_request, session_response};
 use tokio::net::TcpStream;
 
 use super::{
-    ports::Port,
-    scripted::{CALM, Master, Session, config},
+    ports::ReservedPort,
+    scripted::{CALM, MockMasterHandle, ScriptedSession, config},
 };
 
 /// Reserves a port for this test.
 pub fn free_port() -> u16 {
-    Port::reserve().unwrap().keep()
+    ReservedPort::reserve().unwrap().keep()
 }
 
-pub fn asleep(term: u64, port: u16) -> EndpointsUpdate {
+pub fn scaled_to_zero_update(term: u64, port: u16) -> EndpointsUpdate {
     let mut policy = BalancePolicy::default();
     policy.timeouts.hold = Some(Duration::from_secs(60));
     let port = BalancedPort {
@@ -57,15 +57,15 @@ pub fn asleep(term: u64, port: u16) -> EndpointsUpdate {
 }
 
 /// Sends the agent a service without instances, and waits until the agent listens on its port.
-pub async fn serve(session: &mut Session, term: u64, port: u16) {
-    session.send(session_response::Message::Endpoints((&asleep(term, port)).into())).await;
+pub async fn serve(session: &mut ScriptedSession, term: u64, port: u16) {
+    session.send(session_response::Message::Endpoints((&scaled_to_zero_update(term, port)).into())).await;
     while !matches!(session.next().await, Some(session_request::Message::EndpointsApplied(applied)) if applied.generation == 1)
     {
     }
 }
 
 /// Waits for the first load report with waiting requests, and returns their number.
-async fn told(session: &mut Session) -> u32 {
+async fn wait_for_waiting_requests(session: &mut ScriptedSession) -> u32 {
     loop {
         let Some(session_request::Message::Heartbeat(beat)) = session.next().await else { continue };
         let report = LoadReport::try_from(beat.load.unwrap()).unwrap();
@@ -76,23 +76,23 @@ async fn told(session: &mut Session) -> u32 {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_service_without_instances_is_told_at_once() {
-    let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+async fn request_to_a_scaled_to_zero_service_is_reported_immediately() {
+    let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
     let proxy = Some(ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 });
     let config = AgentConfig { proxy, ..config(&[&master], folder.path()) };
     let agent = Agent::start(config, FakeRuntime::new()).await.unwrap();
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     // Far longer than any wait here, so every heartbeat that arrives was sent early.
     session.welcome(1, CALM * 3).await;
     let port = free_port();
     serve(&mut session, 1, port).await;
     let _client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
-    assert_eq!(told(&mut session).await, 1);
+    assert_eq!(wait_for_waiting_requests(&mut session).await, 1);
 
     // Another leader does not know of the waiting requests, and learns of them from its first heartbeat.
     drop(session);
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(2, CALM * 3).await;
-    assert_eq!(told(&mut session).await, 1);
+    assert_eq!(wait_for_waiting_requests(&mut session).await, 1);
     agent.stop().await;
 }

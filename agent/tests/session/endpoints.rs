@@ -12,8 +12,8 @@ use skein_proto::v1::{self, session_request, session_response};
 use tokio::net::TcpStream;
 
 use super::{
-    demand::{asleep, free_port, serve},
-    scripted::{CALM, Master, config, within},
+    demand::{free_port, scaled_to_zero_update, serve},
+    scripted::{CALM, MockMasterHandle, config, within},
 };
 
 async fn listened(port: u16) {
@@ -23,17 +23,17 @@ async fn listened(port: u16) {
 }
 
 #[tokio::test]
-async fn nonsense_ends_no_session_and_an_agent_without_masters_serves_what_it_knew() {
-    let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+async fn invalid_endpoints_are_ignored_and_saved_ones_served_offline() {
+    let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
     let proxy = Some(ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 });
     let config = AgentConfig { proxy, ..config(&[&master], folder.path()) };
     let agent = Agent::start(config.clone(), FakeRuntime::new()).await.unwrap();
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(1, CALM).await;
     let port = free_port();
     serve(&mut session, 1, port).await;
     // A full update with settings that this agent does not support, for one known service and one new service.
-    let mut update = v1::EndpointsUpdate::from(&asleep(1, port));
+    let mut update = v1::EndpointsUpdate::from(&scaled_to_zero_update(1, port));
     update.generation = 2;
     update.services[0].policy = Some(v1::BalancePolicy { mode: 99, ..Default::default() });
     let other = ServiceId::from_random(10).to_string();

@@ -17,7 +17,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 /// The master's tokens and keys. Without a token, it does not authenticate callers.
 #[derive(Debug, Clone, Default)]
-pub struct Keys(Arc<Mutex<KeyState>>);
+pub struct MockKeyRegistry(Arc<Mutex<KeyState>>);
 
 #[derive(Debug, Default)]
 pub struct KeyState {
@@ -48,7 +48,7 @@ fn peer<T>(request: &Request<T>) -> Option<Digest> {
     request.extensions().get::<Peer>().and_then(|peer| peer.0)
 }
 
-impl Keys {
+impl MockKeyRegistry {
     pub fn with<T>(&self, act: impl FnOnce(&mut KeyState) -> T) -> T {
         act(&mut self.0.lock().unwrap())
     }
@@ -79,7 +79,7 @@ impl Keys {
 }
 
 #[tonic::async_trait]
-impl JoinService for Keys {
+impl JoinService for MockKeyRegistry {
     async fn join_node(
         &self,
         request: Request<v1::JoinNodeRequest>,

@@ -20,61 +20,61 @@ mod volumes;
 use std::time::Duration;
 
 use skein_agent::runtime::fake::FakeRuntime;
-use skein_common::instance::{Desired, Phase};
+use skein_common::instance::{DesiredState, InstancePhase};
 use skein_proto::{
     ProtocolRange,
     convert::duration_to_wire,
     v1::{self, session_request, session_response},
 };
 
-use scripted::{CALM, Master, agent, assignment, cluster, id, progress, wait_held, within};
+use scripted::{CALM, MockMasterHandle, agent, assignment, cluster, id, progress, wait_held, within};
 
 #[tokio::test]
-async fn a_restarted_agent_says_what_runs_and_lets_it_run() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn restarted_agent_reports_and_adopts_running_containers() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let first = agent(&[&master], folder.path(), &engine).await;
     let node = first.node();
-    let mut session = master.welcomed(3).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(3).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     first.stop().await;
     assert_eq!(engine.running(), 1);
 
     let second = agent(&[&master], folder.path(), &engine).await;
-    let (mut session, hello) = master.greeted().await;
+    let (mut session, hello) = master.accept_hello().await;
     assert_eq!((hello.node_id, hello.incarnation, hello.term), (node, 2, 3));
     assert_eq!(hello.cluster_id, Some(scripted::cluster()));
     assert_eq!(hello.instances.len(), 1);
-    assert_eq!(progress(&hello.instances[0].news), Some((1, Phase::Ready)));
+    assert_eq!(progress(&hello.instances[0].news), Some((1, InstancePhase::Ready)));
     session.welcome(3, CALM).await;
-    session.set(vec![assignment(1, Desired::Run), assignment(2, Desired::Run)]).await;
-    session.wait_told(id(2), 1, Phase::Ready).await;
+    session.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
+    session.wait_reported(id(2), 1, InstancePhase::Ready).await;
     assert_eq!(engine.calls().create, 2, "the first one was adopted");
     second.stop().await;
 }
 
 #[tokio::test]
-async fn without_masters_containers_are_restarted_and_the_next_hello_says_so() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
-    let mut other = Master::start().await;
+async fn restarts_without_masters_are_reported_in_the_next_hello() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
+    let mut other = MockMasterHandle::start().await;
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master, &other], folder.path(), &engine).await;
     let mut session = tokio::select! {
-        (session, _) = master.greeted() => session,
-        (session, _) = other.greeted() => session,
+        (session, _) = master.accept_hello() => session,
+        (session, _) = other.accept_hello() => session,
     };
     session.welcome(3, CALM).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     drop(session);
     master.kill();
     assert!(engine.exit(id(1), 1));
-    wait_held(&agent, 1, 2, Phase::Ready).await;
+    wait_held(&agent, 1, 2, InstancePhase::Ready).await;
     // The agent connects to the other master as soon as the session closes, and its Hello contains the current state.
     let hello = loop {
-        let (_, hello) = other.greeted().await;
-        if progress(&hello.instances[0].news) == Some((2, Phase::Ready)) {
+        let (_, hello) = other.accept_hello().await;
+        if progress(&hello.instances[0].news) == Some((2, InstancePhase::Ready)) {
             break hello;
         }
     };
@@ -83,38 +83,38 @@ async fn without_masters_containers_are_restarted_and_the_next_hello_says_so() {
 }
 
 #[tokio::test]
-async fn a_restored_master_is_told_what_runs_and_nothing_is_stopped() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn restored_master_receives_assignments_and_nothing_stops() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(3).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(3).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     drop(session);
 
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome_from(4, CALM, true).await;
     let set = loop {
         if let session_request::Message::Assigned(set) = session.next().await.expect("a session") {
             break set;
         }
     };
-    assert_eq!(set.assignments, [v1::Assignment::from(&assignment(1, Desired::Run))]);
+    assert_eq!(set.assignments, [v1::Assignment::from(&assignment(1, DesiredState::Run))]);
     assert!(!set.more);
     // The agent keeps restarting containers, although this master has not sent any assignments.
     assert!(engine.exit(id(1), 1));
-    session.wait_told(id(1), 2, Phase::Ready).await;
+    session.wait_reported(id(1), 2, InstancePhase::Ready).await;
     session.set(Vec::new()).await;
     session.wait_gone(id(1)).await;
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_master_that_chooses_an_unknown_protocol_is_left() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn unsupported_protocol_version_closes_the_session() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let (mut session, hello) = master.greeted().await;
+    let (mut session, hello) = master.accept_hello().await;
     assert_eq!(hello.protocols, ProtocolRange::OURS);
     let welcome = v1::Welcome {
         cluster_id: cluster().to_string(),
@@ -126,19 +126,19 @@ async fn a_master_that_chooses_an_unknown_protocol_is_left() {
     session.send(session_response::Message::Welcome(welcome)).await;
     session.wait_ended().await;
     // A protocol version that the agent supports.
-    let mut session = master.welcomed(1).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(1).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_new_leader_hears_of_the_minutes_before() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn new_leader_receives_the_usage_history() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
     let often = Duration::from_millis(500);
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(3, often).await;
     let measured = loop {
         match session.next().await {
@@ -152,7 +152,7 @@ async fn a_new_leader_hears_of_the_minutes_before() {
         }
     };
     drop(session);
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(4, often).await;
     let history = loop {
         match session.next().await {
@@ -168,38 +168,38 @@ async fn a_new_leader_hears_of_the_minutes_before() {
 }
 
 #[tokio::test]
-async fn the_leader_is_found() {
-    let (mut follower, mut leader) = (Master::start().await, Master::start().await);
+async fn agent_follows_redirects_to_the_leader() {
+    let (mut follower, mut leader) = (MockMasterHandle::start().await, MockMasterHandle::start().await);
     let (engine, folder) = (FakeRuntime::new(), tempfile::tempdir().unwrap());
     let agent = agent(&[&follower], folder.path(), &engine).await;
-    let (session, _) = follower.greeted().await;
+    let (session, _) = follower.accept_hello().await;
     let redirect = v1::Redirect { leader: leader.address.clone(), masters: vec![leader.address.clone()] };
     session.send(session_response::Message::Redirect(redirect)).await;
-    let mut session = leader.welcomed(5).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = leader.accept_and_welcome(5).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     let connection = agent.connection().borrow().clone();
     assert_eq!(connection.leader, Some(leader.address.clone()));
 
     // The master steps down, and the agent connects to the address that it was given.
     let redirect = v1::Redirect { leader: follower.address.clone(), masters: Vec::new() };
     session.send(session_response::Message::Redirect(redirect)).await;
-    let (_, hello) = follower.greeted().await;
+    let (_, hello) = follower.accept_hello().await;
     assert_eq!(hello.term, 5);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_gap_is_answered_by_asking_for_everything() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn generation_gap_triggers_a_resync() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(1).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
-    session.delta(session.generation(), assignment(2, Desired::Run)).await;
-    session.wait_told(id(2), 1, Phase::Ready).await;
-    session.delta(3, assignment(3, Desired::Run)).await;
+    let mut session = master.accept_and_welcome(1).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
+    session.delta(session.generation(), assignment(2, DesiredState::Run)).await;
+    session.wait_reported(id(2), 1, InstancePhase::Ready).await;
+    session.delta(3, assignment(3, DesiredState::Run)).await;
     let resync = loop {
         match session.next().await.expect("the session goes on") {
             session_request::Message::Resync(resync) => break resync,
@@ -207,28 +207,28 @@ async fn a_gap_is_answered_by_asking_for_everything() {
         }
     };
     assert!(resync.reason.contains("20") && resync.reason.contains('3'), "{}", resync.reason);
-    session.set(vec![assignment(1, Desired::Run), assignment(3, Desired::Run)]).await;
-    session.wait_told(id(3), 1, Phase::Ready).await;
+    session.set(vec![assignment(1, DesiredState::Run), assignment(3, DesiredState::Run)]).await;
+    session.wait_reported(id(3), 1, InstancePhase::Ready).await;
     assert_eq!(engine.running(), 2, "the second is not assigned any more");
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_deposed_leader_is_not_obeyed() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn deposed_leader_is_rejected() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let first = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(5).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(5).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     first.stop().await;
 
     let second = agent(&[&master], folder.path(), &engine).await;
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(4, CALM).await;
     session.set(Vec::new()).await;
     session.wait_ended().await;
-    let (mut session, hello) = master.greeted().await;
+    let (mut session, hello) = master.accept_hello().await;
     assert_eq!(hello.term, 5);
     assert_eq!(engine.running(), 1);
 
@@ -236,38 +236,38 @@ async fn a_deposed_leader_is_not_obeyed() {
     session.welcome(6, CALM).await;
     session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 5 })).await;
     session.wait_ended().await;
-    let (_, hello) = master.greeted().await;
+    let (_, hello) = master.accept_hello().await;
     assert_eq!(hello.term, 6);
     second.stop().await;
 }
 
 #[tokio::test]
-async fn a_malformed_message_ends_the_session_and_nothing_else() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn malformed_message_closes_only_the_session() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(1).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(1).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     let broken = v1::Assignment { instance_id: "no id".to_owned(), ..v1::Assignment::default() };
     let set = v1::AssignmentSet { term: 1, generation: 99, assignments: vec![broken], more: false };
     for message in [None, Some(session_response::Message::Set(set))] {
         session.send(message).await;
         session.wait_ended().await;
-        session = master.welcomed(1).await;
+        session = master.accept_and_welcome(1).await;
     }
-    session.set(vec![assignment(1, Desired::Run), assignment(2, Desired::Run)]).await;
-    session.wait_told(id(2), 1, Phase::Ready).await;
+    session.set(vec![assignment(1, DesiredState::Run), assignment(2, DesiredState::Run)]).await;
+    session.wait_reported(id(2), 1, InstancePhase::Ready).await;
     assert_eq!(engine.running(), 2);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn heartbeats_are_sent_and_a_silent_master_is_left() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+async fn session_closes_when_the_master_misses_heartbeats() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(1, Duration::from_millis(500)).await;
     for _ in 0..5 {
         // Skip any other messages.
@@ -276,19 +276,19 @@ async fn heartbeats_are_sent_and_a_silent_master_is_left() {
     }
     // The master stops responding.
     session.wait_ended().await;
-    master.welcomed(1).await;
+    master.accept_and_welcome(1).await;
     agent.stop().await;
 }
 
 #[tokio::test]
 async fn logs_are_pushed_and_followed_through_a_restart() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let agent = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(1).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
-    assert!(engine.say(id(1), "first"));
+    let mut session = master.accept_and_welcome(1).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
+    assert!(engine.write_log_line(id(1), "first"));
     let start = v1::StartLogs {
         stream_id: "s1".to_owned(),
         instance_id: id(1).to_string(),
@@ -298,7 +298,7 @@ async fn logs_are_pushed_and_followed_through_a_restart() {
         previous: false,
     };
     session.send(session_response::Message::StartLogs(start.clone())).await;
-    let mut pushed = master.pushed().await;
+    let mut pushed = master.accept_log_stream().await;
     let mut next_line = async || loop {
         let push = within("a line", pushed.message()).await.unwrap().expect("an open stream");
         if let Some(line) = push.lines.into_iter().next() {
@@ -308,13 +308,13 @@ async fn logs_are_pushed_and_followed_through_a_restart() {
     };
     assert_eq!(next_line().await, "first");
     engine.exit(id(1), 1);
-    session.wait_told(id(1), 2, Phase::Ready).await;
-    assert!(engine.say(id(1), "second"));
+    session.wait_reported(id(1), 2, InstancePhase::Ready).await;
+    assert!(engine.write_log_line(id(1), "second"));
     assert_eq!(next_line().await, "second");
 
     let previous = v1::StartLogs { previous: true, ..start.clone() };
     session.send(session_response::Message::StartLogs(previous)).await;
-    let mut earlier = master.pushed().await;
+    let mut earlier = master.accept_log_stream().await;
     let line = loop {
         let push = within("a line of the attempt before", earlier.message()).await.unwrap().expect("open");
         if let Some(line) = push.lines.into_iter().next() {
@@ -325,7 +325,7 @@ async fn logs_are_pushed_and_followed_through_a_restart() {
 
     let unknown = v1::StartLogs { instance_id: id(8).to_string(), ..start };
     session.send(session_response::Message::StartLogs(unknown)).await;
-    let mut pushed = master.pushed().await;
+    let mut pushed = master.accept_log_stream().await;
     let error = loop {
         let push = within("an error", pushed.message()).await.unwrap().expect("a last message");
         if !push.error.is_empty() {
@@ -338,22 +338,22 @@ async fn logs_are_pushed_and_followed_through_a_restart() {
 
 #[tokio::test]
 async fn a_corrupt_checkpoint_stops_no_container() {
-    let (mut master, engine) = (Master::start().await, FakeRuntime::new());
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();
     let first = agent(&[&master], folder.path(), &engine).await;
-    let mut session = master.welcomed(3).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    let mut session = master.accept_and_welcome(3).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     first.stop().await;
     std::fs::write(folder.path().join("checkpoint"), b"SKEINAGT and nonsense").unwrap();
 
     let second = agent(&[&master], folder.path(), &engine).await;
-    let (mut session, hello) = master.greeted().await;
-    assert_eq!(progress(&hello.instances[0].news), Some((1, Phase::Running)), "seen in the engine");
+    let (mut session, hello) = master.accept_hello().await;
+    assert_eq!(progress(&hello.instances[0].news), Some((1, InstancePhase::Running)), "seen in the engine");
     session.welcome(3, CALM).await;
-    session.set(vec![assignment(1, Desired::Run)]).await;
+    session.set(vec![assignment(1, DesiredState::Run)]).await;
     engine.exit(id(1), 1);
-    session.wait_told(id(1), 2, Phase::Ready).await;
+    session.wait_reported(id(1), 2, InstancePhase::Ready).await;
     assert_eq!(engine.calls().create, 2);
     second.stop().await;
 }

@@ -5,10 +5,12 @@
 
 use std::{process::Command, time::Instant};
 
-use skein_agent::runtime::{ContainerConfig, ContainerRuntime, Identity, Owner, docker::DockerRuntime};
-use skein_common::instance::{Desired, Phase};
+use skein_agent::runtime::{
+    ContainerConfig, ContainerIdentity, ContainerRuntime, Owner, docker::DockerRuntime,
+};
+use skein_common::instance::{DesiredState, InstancePhase};
 
-use super::scripted::{Master, agent_on, assignment, cluster, id};
+use super::scripted::{MockMasterHandle, agent_on, assignment, cluster, id};
 
 const HOST: &str = "unix:///var/run/docker.sock";
 const IMAGE: &str = "skein-sample:v1";
@@ -16,32 +18,32 @@ const ROUNDS: u64 = 15;
 
 #[tokio::test]
 #[ignore = "measures; needs Docker and the sample image"]
-async fn apply_to_running_beside_bare_docker() {
+async fn measure_start_latency_against_bare_docker() {
     let runtime = DockerRuntime::new(HOST).unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let mut master = Master::start().await;
+    let mut master = MockMasterHandle::start().await;
     let agent = agent_on(&[&master], folder.path(), runtime.clone()).await;
     let owner = Owner { cluster: cluster(), node: agent.node() };
-    let mut session = master.welcomed(1).await;
+    let mut session = master.accept_and_welcome(1).await;
     let (mut bare, mut whole, mut replaced) = (Vec::new(), Vec::new(), Vec::new());
     session.set(Vec::new()).await;
     for round in 1..=ROUNDS {
         bare.push(bare_start(&runtime, owner, round).await);
 
-        let mut wanted = assignment(round, Desired::Run);
+        let mut wanted = assignment(round, DesiredState::Run);
         wanted.container.image = IMAGE.to_owned();
         let began = Instant::now();
         session.delta(session.generation(), wanted.clone()).await;
-        session.wait_told(id(round), 1, Phase::Ready).await;
+        session.wait_reported(id(round), 1, InstancePhase::Ready).await;
         whole.push(began.elapsed().as_secs_f64() * 1e3);
 
         let container = container_of(&agent, round);
         let began = Instant::now();
         assert!(Command::new("docker").args(["kill", &container]).output().unwrap().status.success());
-        session.wait_told(id(round), 2, Phase::Ready).await;
+        session.wait_reported(id(round), 2, InstancePhase::Ready).await;
         replaced.push(began.elapsed().as_secs_f64() * 1e3);
 
-        wanted.desired = Desired::Remove;
+        wanted.desired = DesiredState::Remove;
         session.delta(session.generation(), wanted).await;
         session.wait_gone(id(round)).await;
     }
@@ -57,8 +59,8 @@ async fn apply_to_running_beside_bare_docker() {
 
 /// Creates and starts a container like the instance's without the agent, and returns the time taken in milliseconds.
 async fn bare_start(runtime: &DockerRuntime, owner: Owner, round: u64) -> f64 {
-    let wanted = assignment(round + 1000, Desired::Run);
-    let identity = Identity {
+    let wanted = assignment(round + 1000, DesiredState::Run);
+    let identity = ContainerIdentity {
         instance: wanted.instance,
         attempt: 1,
         service: wanted.service,
@@ -92,7 +94,7 @@ async fn bare_start(runtime: &DockerRuntime, owner: Owner, round: u64) -> f64 {
 
 fn container_of(agent: &skein_agent::agent::AgentHandle, number: u64) -> String {
     match agent.holdings().borrow().news.get(&id(number)) {
-        Some(skein_common::instance::News::Observed(observed)) => observed.container_id.clone(),
+        Some(skein_common::instance::ReportedStatus::Observed(observed)) => observed.container_id.clone(),
         other => panic!("{other:?}"),
     }
 }

@@ -34,8 +34,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    demand::{asleep, free_port},
-    scripted::{CALM, Master, config, id, within},
+    demand::{free_port, scaled_to_zero_update},
+    scripted::{CALM, MockMasterHandle, config, id, within},
 };
 
 const THREADS: usize = 2;
@@ -71,7 +71,7 @@ async fn request(mut stream: TcpStream) -> io::Result<String> {
 }
 
 /// Sends requests one at a time until `done` is cancelled. Returns the number of responses.
-async fn visit(port: u16, done: CancellationToken) -> u64 {
+async fn send_requests_until(port: u16, done: CancellationToken) -> u64 {
     let mut answered = 0;
     while !done.is_cancelled() {
         let answer = request(connect(port).await).await.unwrap();
@@ -82,13 +82,13 @@ async fn visit(port: u16, done: CancellationToken) -> u64 {
 }
 
 /// Runs an agent until it has saved one service, with this port and instance, in its data directory.
-async fn save_endpoints(master: &mut Master, folder: &Path, port: u16, instance: u16) {
+async fn save_endpoints(master: &mut MockMasterHandle, folder: &Path, port: u16, instance: u16) {
     let proxy = Some(ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 });
     let config = AgentConfig { proxy, ..config(&[master], folder) };
     let agent = Agent::start(config, FakeRuntime::new()).await.unwrap();
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     session.welcome(1, CALM).await;
-    let mut update = asleep(1, port);
+    let mut update = scaled_to_zero_update(1, port);
     let host = Ipv4Addr::LOCALHOST.to_string();
     update.services[0].ports[0].endpoints =
         vec![Endpoint { instance: id(1), host, port: instance, weight: 100, place: None }];
@@ -98,16 +98,16 @@ async fn save_endpoints(master: &mut Master, folder: &Path, port: u16, instance:
 }
 
 /// A running agent.
-struct Process(Child);
+struct AgentChildProcess(Child);
 
-impl Process {
+impl AgentChildProcess {
     fn stop(mut self) {
         kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         assert!(self.0.wait().unwrap().success());
     }
 }
 
-impl Drop for Process {
+impl Drop for AgentChildProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -115,13 +115,13 @@ impl Drop for Process {
 }
 
 /// A mock of systemd.
-struct Manager {
+struct MockSystemd {
     name: String,
     socket: UnixDatagram,
     stored: Vec<(String, OwnedFd)>,
 }
 
-impl Manager {
+impl MockSystemd {
     fn start() -> Self {
         let name = format!("skein-test-agent-{}", std::process::id());
         let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
@@ -130,7 +130,7 @@ impl Manager {
     }
 
     /// Starts an agent and passes it the stored sockets, as file descriptors 3 and up.
-    fn start_agent(&self, master: &Master, folder: &Path) -> Process {
+    fn start_agent(&self, master: &MockMasterHandle, folder: &Path) -> AgentChildProcess {
         let sockets = self.stored.iter().zip(3..);
         let moves = sockets.map(|((_, socket), number)| {
             let from = socket.as_raw_fd();
@@ -153,7 +153,7 @@ impl Manager {
             .env("NOTIFY_SOCKET", format!("@{}", self.name))
             .env("LISTEN_FDS", names.len().to_string())
             .env("LISTEN_FDNAMES", names.join(":"));
-        Process(command.spawn().unwrap())
+        AgentChildProcess(command.spawn().unwrap())
     }
 
     /// Reads an agent's notifications until it is ready and has stored this many sockets.
@@ -183,14 +183,14 @@ impl Manager {
 
 #[tokio::test]
 async fn no_connection_is_refused_while_the_agent_restarts() {
-    let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+    let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
     let (port, (instance, serving)) = (free_port(), instance().await);
     save_endpoints(&mut master, folder.path(), port, instance).await;
 
-    let (mut manager, done) = (Manager::start(), CancellationToken::new());
+    let (mut manager, done) = (MockSystemd::start(), CancellationToken::new());
     let mut agent = manager.start_agent(&master, folder.path());
     manager = spawn_blocking(|| manager.follow(THREADS)).await.unwrap();
-    let visitors: Vec<_> = (0..4).map(|_| tokio::spawn(visit(port, done.clone()))).collect();
+    let visitors: Vec<_> = (0..4).map(|_| tokio::spawn(send_requests_until(port, done.clone()))).collect();
     for _ in 0..3 {
         request(connect(port).await).await.unwrap();
         spawn_blocking(|| agent.stop()).await.unwrap();

@@ -19,7 +19,7 @@ use skein_agent_core::HeldInstances;
 use skein_common::{
     ClusterId, InstanceId, Resources, ServiceId,
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
-    instance::{Desired, InstanceReport, News, Phase},
+    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus},
     node::Platform,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
@@ -48,7 +48,7 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-use super::keys::Keys;
+use super::keys::MockKeyRegistry;
 
 /// Far longer than any message takes.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -65,9 +65,9 @@ pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     }
 }
 
-pub struct Master {
+pub struct MockMasterHandle {
     pub address: String,
-    sessions: mpsc::Receiver<Session>,
+    sessions: mpsc::Receiver<ScriptedSession>,
     pushes: mpsc::Receiver<Streaming<v1::PushLogsRequest>>,
     tasks: mpsc::Receiver<VolumeTaskStream>,
     server: JoinHandle<()>,
@@ -80,8 +80,8 @@ pub struct VolumeTaskStream {
 }
 
 struct ScriptedMaster {
-    keys: Keys,
-    sessions: mpsc::Sender<Session>,
+    keys: MockKeyRegistry,
+    sessions: mpsc::Sender<ScriptedSession>,
     pushes: mpsc::Sender<Streaming<v1::PushLogsRequest>>,
     tasks: mpsc::Sender<VolumeTaskStream>,
 }
@@ -96,7 +96,7 @@ impl AgentService for ScriptedMaster {
     ) -> Result<Response<Self::SessionStream>, Status> {
         self.keys.check(&request)?;
         let (outbound, messages) = mpsc::channel(16);
-        let session = Session { inbound: request.into_inner(), outbound, term: 0, generation: 0 };
+        let session = ScriptedSession { inbound: request.into_inner(), outbound, term: 0, generation: 0 };
         self.sessions.send(session).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(messages)))
     }
@@ -138,17 +138,17 @@ impl AgentService for ScriptedMaster {
     }
 }
 
-impl Master {
+impl MockMasterHandle {
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        Self::serve(address, TcpListenerStream::new(listener), Keys::default())
+        Self::serve(address, TcpListenerStream::new(listener), MockKeyRegistry::default())
     }
 
     pub fn serve<C>(
         address: String,
         connections: impl Stream<Item = io::Result<C>> + Send + 'static,
-        keys: Keys,
+        keys: MockKeyRegistry,
     ) -> Self
     where
         C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
@@ -165,7 +165,7 @@ impl Master {
     }
 
     /// Accepts the next session, and returns it with its Hello.
-    pub async fn greeted(&mut self) -> (Session, Hello) {
+    pub async fn accept_hello(&mut self) -> (ScriptedSession, Hello) {
         let mut session = within("a session", self.sessions.recv()).await.unwrap();
         match session.next().await {
             Some(session_request::Message::Hello(hello)) => (session, hello.try_into().unwrap()),
@@ -174,18 +174,18 @@ impl Master {
     }
 
     /// Accepts the next session, and welcomes the agent as the leader of `term`.
-    pub async fn welcomed(&mut self, term: u64) -> Session {
-        let (mut session, _) = self.greeted().await;
+    pub async fn accept_and_welcome(&mut self, term: u64) -> ScriptedSession {
+        let (mut session, _) = self.accept_hello().await;
         session.welcome(term, CALM).await;
         session
     }
 
-    pub async fn pushed(&mut self) -> Streaming<v1::PushLogsRequest> {
+    pub async fn accept_log_stream(&mut self) -> Streaming<v1::PushLogsRequest> {
         within("pushed logs", self.pushes.recv()).await.unwrap()
     }
 
     /// Accepts the next volume task stream.
-    pub async fn opened(&mut self) -> VolumeTaskStream {
+    pub async fn accept_volume_task(&mut self) -> VolumeTaskStream {
         within("a stream for a task", self.tasks.recv()).await.unwrap()
     }
 
@@ -195,14 +195,14 @@ impl Master {
     }
 }
 
-pub struct Session {
+pub struct ScriptedSession {
     inbound: Streaming<v1::SessionRequest>,
     outbound: mpsc::Sender<Result<v1::SessionResponse, Status>>,
     term: u64,
     generation: u64,
 }
 
-impl Session {
+impl ScriptedSession {
     /// Returns `None` if the agent closed the session.
     pub async fn next(&mut self) -> Option<session_request::Message> {
         let message = within("a message of the agent", self.inbound.message()).await.ok()??;
@@ -254,7 +254,7 @@ impl Session {
     }
 
     /// Reads reports until one shows this state of an instance.
-    pub async fn wait_told(&mut self, instance: InstanceId, attempt: u32, phase: Phase) {
+    pub async fn wait_reported(&mut self, instance: InstanceId, attempt: u32, phase: InstancePhase) {
         let mut seen = Vec::new();
         while let Some(message) = self.next().await {
             let session_request::Message::Report(report) = message else { continue };
@@ -274,7 +274,7 @@ impl Session {
         while let Some(message) = self.next().await {
             let session_request::Message::Report(report) = message else { continue };
             let mut reports = report.instances.into_iter().map(|one| InstanceReport::try_from(one).unwrap());
-            if reports.any(|report| report.instance == instance && report.news == News::Gone) {
+            if reports.any(|report| report.instance == instance && report.news == ReportedStatus::Gone) {
                 return;
             }
         }
@@ -287,10 +287,10 @@ impl Session {
     }
 }
 
-pub fn progress(news: &News) -> Option<(u32, Phase)> {
+pub fn progress(news: &ReportedStatus) -> Option<(u32, InstancePhase)> {
     match news {
-        News::Observed(observed) => Some((observed.progress.attempt, observed.progress.phase)),
-        News::Gone => None,
+        ReportedStatus::Observed(observed) => Some((observed.progress.attempt, observed.progress.phase)),
+        ReportedStatus::Gone => None,
     }
 }
 
@@ -302,7 +302,7 @@ pub fn id(number: u64) -> InstanceId {
     InstanceId::from_random(number)
 }
 
-pub fn assignment(number: u64, desired: Desired) -> Assignment {
+pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
     Assignment {
         instance: id(number),
         service: ServiceId::from_random(9),
@@ -322,11 +322,15 @@ pub fn assignment(number: u64, desired: Desired) -> Assignment {
     }
 }
 
-pub async fn agent(masters: &[&Master], folder: &Path, engine: &FakeRuntime) -> AgentHandle {
+pub async fn agent(masters: &[&MockMasterHandle], folder: &Path, engine: &FakeRuntime) -> AgentHandle {
     agent_on(masters, folder, engine.clone()).await
 }
 
-pub async fn agent_on<R: ContainerRuntime>(masters: &[&Master], folder: &Path, engine: R) -> AgentHandle {
+pub async fn agent_on<R: ContainerRuntime>(
+    masters: &[&MockMasterHandle],
+    folder: &Path,
+    engine: R,
+) -> AgentHandle {
     Agent::start(config(masters, folder), engine).await.unwrap()
 }
 
@@ -336,7 +340,7 @@ fn volumes_program() -> PathBuf {
     test.parent().unwrap().with_file_name("skein-volumes")
 }
 
-pub fn config(masters: &[&Master], folder: &Path) -> AgentConfig {
+pub fn config(masters: &[&MockMasterHandle], folder: &Path) -> AgentConfig {
     AgentConfig {
         name: "n1".to_owned(),
         masters: masters.iter().map(|master| master.address.clone()).collect(),
@@ -359,7 +363,7 @@ pub fn config(masters: &[&Master], folder: &Path) -> AgentConfig {
 }
 
 /// Waits until the agent's own state shows the instance in this attempt and phase.
-pub async fn wait_held(agent: &AgentHandle, number: u64, attempt: u32, phase: Phase) {
+pub async fn wait_held(agent: &AgentHandle, number: u64, attempt: u32, phase: InstancePhase) {
     let is_so =
         |held: &HeldInstances| held.news.get(&id(number)).and_then(progress) == Some((attempt, phase));
     let mut holdings = agent.holdings();

@@ -9,10 +9,10 @@ use skein_agent::{
 use skein_common::{
     ConfigId,
     config::ConfigMount,
-    instance::{Desired, Phase},
+    instance::{DesiredState, InstancePhase},
 };
 
-use super::scripted::{CONTENT, Master, assignment, config, id, within};
+use super::scripted::{CONTENT, MockMasterHandle, assignment, config, id, within};
 
 fn files(folder: &Path) -> Vec<Vec<u8>> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
@@ -22,12 +22,12 @@ fn files(folder: &Path) -> Vec<Vec<u8>> {
 
 #[tokio::test]
 async fn a_secret_is_in_memory_as_long_as_its_instance_is_assigned() {
-    let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+    let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     let config = AgentConfig { secrets_dir: memory.path().to_owned(), ..config(&[&master], folder.path()) };
     let agent = Agent::start(config, FakeRuntime::new()).await.unwrap();
-    let mut session = master.welcomed(1).await;
-    let mut with_secret = assignment(1, Desired::Run);
+    let mut session = master.accept_and_welcome(1).await;
+    let mut with_secret = assignment(1, DesiredState::Run);
     // Creating files for other users requires privileges that tests may not have.
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     with_secret.container.configs = vec![ConfigMount {
@@ -41,7 +41,7 @@ async fn a_secret_is_in_memory_as_long_as_its_instance_is_assigned() {
         secret: true,
     }];
     session.set(vec![with_secret]).await;
-    session.wait_told(id(1), 1, Phase::Ready).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
     assert_eq!(files(memory.path()), [CONTENT]);
     assert!(!files(folder.path()).iter().any(|file| file.windows(CONTENT.len()).any(|part| part == CONTENT)));
 

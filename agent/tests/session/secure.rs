@@ -15,7 +15,7 @@ use skein_agent::{
     runtime::fake::FakeRuntime,
 };
 use skein_common::access::Digest;
-use skein_security::{ClusterKey, Purpose, TokenText, issue_certificates::key_digest, tls::ApiServer};
+use skein_security::{ClusterKey, TokenPurpose, TokenText, issue_certificates::key_digest, tls::ApiServer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -26,14 +26,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
 use super::{
-    keys::{Keys, Peer},
-    scripted::{CALM, Master, config, within},
+    keys::{MockKeyRegistry, Peer},
+    scripted::{CALM, MockMasterHandle, config, within},
 };
 
 /// A TLS connection that knows the key of its client.
-struct Secured(TlsStream<TcpStream>);
+struct TlsPeerStream(TlsStream<TcpStream>);
 
-impl Connected for Secured {
+impl Connected for TlsPeerStream {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
@@ -42,7 +42,7 @@ impl Connected for Secured {
     }
 }
 
-impl AsyncRead for Secured {
+impl AsyncRead for TlsPeerStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -52,7 +52,7 @@ impl AsyncRead for Secured {
     }
 }
 
-impl AsyncWrite for Secured {
+impl AsyncWrite for TlsPeerStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -71,13 +71,13 @@ impl AsyncWrite for Secured {
 }
 
 /// A master of a secured cluster, with a token for one node.
-async fn secured() -> (Master, Keys, JoinTarget) {
+async fn secured() -> (MockMasterHandle, MockKeyRegistry, JoinTarget) {
     let cluster = ClusterKey::generate();
     secured_by(&cluster, cluster.pin()).await
 }
 
 /// `pin` is the cluster pin to put in the token.
-async fn secured_by(cluster: &ClusterKey, pin: Digest) -> (Master, Keys, JoinTarget) {
+async fn secured_by(cluster: &ClusterKey, pin: Digest) -> (MockMasterHandle, MockKeyRegistry, JoinTarget) {
     let acceptor = TlsAcceptor::from(ApiServer::new(cluster, &[], SystemTime::now()).unwrap().nodes);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -85,17 +85,17 @@ async fn secured_by(cluster: &ClusterKey, pin: Digest) -> (Master, Keys, JoinTar
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if let Ok(stream) = acceptor.accept(stream).await
-                && accepted.send(Ok(Secured(stream))).await.is_err()
+                && accepted.send(Ok(TlsPeerStream(stream))).await.is_err()
             {
                 return;
             }
         }
     });
-    let token = TokenText::generate(Purpose::Join, pin);
-    let keys = Keys::default();
+    let token = TokenText::generate(TokenPurpose::Join, pin);
+    let keys = MockKeyRegistry::default();
     keys.with(|known| (known.token, known.uses) = (Some(token.clone()), 1));
     let target = JoinTarget { token, masters: vec![address.clone()] };
-    (Master::serve(address, ReceiverStream::new(connections), keys.clone()), keys, target)
+    (MockMasterHandle::serve(address, ReceiverStream::new(connections), keys.clone()), keys, target)
 }
 
 async fn start(folder: &Path, join: Option<JoinTarget>) -> AgentHandle {
@@ -103,9 +103,9 @@ async fn start(folder: &Path, join: Option<JoinTarget>) -> AgentHandle {
 }
 
 /// Starts an agent, waits until it has joined, and stops it.
-async fn joined(master: &mut Master, keys: &Keys, target: &JoinTarget, folder: &Path) {
+async fn joined(master: &mut MockMasterHandle, keys: &MockKeyRegistry, target: &JoinTarget, folder: &Path) {
     let agent = start(folder, Some(target.clone())).await;
-    let _session = master.welcomed(1).await;
+    let _session = master.accept_and_welcome(1).await;
     assert_eq!(keys.calls(), ["JoinNode", "Session"]);
     let mut connection = agent.connection();
     within("the session", connection.wait_for(|connection| connection.leader.is_some())).await.unwrap();
@@ -118,14 +118,14 @@ async fn a_node_joins_once_and_then_needs_neither_token_nor_addresses() {
     joined(&mut master, &keys, &target, folder.path()).await;
     for join in [None, Some(target)] {
         let agent = start(folder.path(), join).await;
-        let _session = master.welcomed(1).await;
+        let _session = master.accept_and_welcome(1).await;
         assert_eq!(keys.calls(), ["Session"]);
         agent.stop().await;
     }
 }
 
 #[tokio::test]
-async fn a_node_follows_when_the_cluster_key_is_replaced() {
+async fn node_follows_a_cluster_key_rotation() {
     let (first, folder) = (ClusterKey::generate(), tempfile::tempdir().unwrap());
     let second = first.successor();
     let (mut master, keys, target) = secured_by(&second, first.pin()).await;
@@ -135,13 +135,13 @@ async fn a_node_follows_when_the_cluster_key_is_replaced() {
     assert_eq!(lines, [format!("pin {}", second.pin()), format!("former {}", first.pin())]);
     // The settings still have the token with the first pin.
     let agent = start(folder.path(), Some(target)).await;
-    let _session = master.welcomed(1).await;
+    let _session = master.accept_and_welcome(1).await;
     assert_eq!(keys.calls(), ["Session"]);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn a_refused_token_ends_the_agent() {
+async fn rejected_join_token_stops_the_agent() {
     let ((_master, keys, target), folder) = (secured().await, tempfile::tempdir().unwrap());
     keys.with(|known| known.uses = 0);
     let agent = start(folder.path(), Some(target)).await;
@@ -153,12 +153,12 @@ async fn a_refused_token_ends_the_agent() {
 }
 
 #[tokio::test]
-async fn a_master_of_another_cluster_gets_no_token() {
+async fn token_is_not_sent_to_a_master_of_another_cluster() {
     let ((_master, keys, target), folder) = (secured().await, tempfile::tempdir().unwrap());
     let (mut right, right_keys, right_target) = secured().await;
     let masters = [target.masters, right_target.masters.clone()].concat();
     let agent = start(folder.path(), Some(JoinTarget { masters, ..right_target })).await;
-    let _session = right.welcomed(1).await;
+    let _session = right.accept_and_welcome(1).await;
     assert_eq!(right_keys.calls(), ["JoinNode", "Session"]);
     assert!(keys.calls().is_empty());
     agent.stop().await;
@@ -175,9 +175,9 @@ async fn a_key_is_renewed_while_the_old_one_works() {
     let first = keys.with(|known| known.key);
 
     let agent = start(folder.path(), None).await;
-    let mut session = master.welcomed(1).await;
+    let mut session = master.accept_and_welcome(1).await;
     session.wait_ended().await;
-    let (mut session, _) = master.greeted().await;
+    let (mut session, _) = master.accept_hello().await;
     assert_eq!(keys.calls(), ["Session", "RenewNodeKey", "Session"]);
     assert_ne!(keys.with(|known| known.key), first);
     assert!(file.exists() && next.exists(), "the old key stays until the new one is welcome");
@@ -191,18 +191,18 @@ async fn a_key_is_renewed_while_the_old_one_works() {
 }
 
 #[tokio::test]
-async fn an_expired_key_is_renewed_at_once() {
+async fn expired_key_is_renewed_immediately() {
     let ((mut master, keys, target), folder) = (secured().await, tempfile::tempdir().unwrap());
     joined(&mut master, &keys, &target, folder.path()).await;
     keys.with(|known| known.has_expired = true);
     let agent = start(folder.path(), None).await;
-    let _session = master.welcomed(1).await;
+    let _session = master.accept_and_welcome(1).await;
     assert_eq!(keys.calls(), ["Session", "RenewNodeKey", "Session"]);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn masters_that_lost_the_new_key_are_shown_the_old_one() {
+async fn node_falls_back_to_the_old_key_if_masters_lost_the_new_one() {
     let ((mut master, keys, target), folder) = (secured().await, tempfile::tempdir().unwrap());
     joined(&mut master, &keys, &target, folder.path()).await;
     // A new key that the masters accepted once, and forgot when they were restored from a backup.
@@ -212,9 +212,9 @@ async fn masters_that_lost_the_new_key_are_shown_the_old_one() {
     fs::copy(other.path().join("node.key"), folder.path().join("node.key.next")).unwrap();
 
     let agent = start(folder.path(), None).await;
-    let mut session = master.welcomed(1).await;
+    let mut session = master.accept_and_welcome(1).await;
     session.wait_ended().await;
-    let _session = master.welcomed(1).await;
+    let _session = master.accept_and_welcome(1).await;
     assert_eq!(keys.calls(), ["Session", "Session", "RenewNodeKey", "Session"]);
     agent.stop().await;
 }
@@ -225,7 +225,7 @@ async fn a_node_that_was_removed_joins_again_with_a_new_token() {
     joined(&mut master, &keys, &target, folder.path()).await;
     keys.with(|known| (known.key, known.uses) = (None, 1));
     let agent = start(folder.path(), Some(target)).await;
-    let _session = master.welcomed(1).await;
+    let _session = master.accept_and_welcome(1).await;
     assert_eq!(keys.calls(), ["Session", "JoinNode", "Session"]);
     agent.stop().await;
 }

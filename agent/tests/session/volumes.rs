@@ -12,21 +12,23 @@ use skein_agent::{
 };
 use skein_common::{
     assignment::Assignment,
-    instance::{Desired, Phase},
+    instance::{DesiredState, InstancePhase},
     service::{Mount, MountKind, MountOptions},
 };
 use skein_proto::v1::{self, back_up_volumes::Consistency, session_response, volume_task::Task};
 use tempfile::TempDir;
 
-use super::scripted::{Master, Session, VolumeTaskStream, assignment, cluster, config, id, within};
+use super::scripted::{
+    MockMasterHandle, ScriptedSession, VolumeTaskStream, assignment, cluster, config, id, within,
+};
 
 /// A script that writes its pid to a file and never responds.
 const ENDLESS: &str = "#!/bin/sh\necho $$ >\"${0%/*}/pid\"\nexec /bin/sleep 1000\n";
 
 /// An agent with one instance that has the volume `data`.
-struct Site {
-    master: Master,
-    session: Session,
+struct VolumeTaskFixture {
+    master: MockMasterHandle,
+    session: ScriptedSession,
     engine: FakeRuntime,
     agent: AgentHandle,
     folder: TempDir,
@@ -35,7 +37,7 @@ struct Site {
 }
 
 fn with_volume() -> Assignment {
-    let mut assignment = assignment(1, Desired::Run);
+    let mut assignment = assignment(1, DesiredState::Run);
     assignment.container.mounts = vec![Mount {
         kind: MountKind::Volume,
         source: "data".to_owned(),
@@ -50,10 +52,10 @@ fn program(words: &[&str]) -> v1::ContainerProgram {
     v1::ContainerProgram { command: words.iter().map(|word| (*word).to_owned()).collect() }
 }
 
-impl Site {
+impl VolumeTaskFixture {
     /// If set, `script` replaces `skein-volumes`.
     async fn start(script: Option<&str>) -> Self {
-        let (mut master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+        let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
         let engine = FakeRuntime::new();
         engine.keep_volumes_in(&folder.path().join("volumes"));
         fs::create_dir(folder.path().join("repository")).unwrap();
@@ -66,16 +68,16 @@ impl Site {
             fs::set_permissions(&config.volumes_program, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let agent = Agent::start(config, engine.clone()).await.unwrap();
-        let mut session = master.welcomed(1).await;
+        let mut session = master.accept_and_welcome(1).await;
         session.set(vec![with_volume()]).await;
-        session.wait_told(id(1), 1, Phase::Ready).await;
+        session.wait_reported(id(1), 1, InstancePhase::Ready).await;
         Self { master, session, engine, agent, folder, data }
     }
 
     async fn begin(&mut self, task: Task) -> VolumeTaskStream {
         let start = v1::StartVolumeTask { stream_id: "7".to_owned() };
         self.session.send(session_response::Message::StartVolumeTask(start)).await;
-        let mut stream = self.master.opened().await;
+        let mut stream = self.master.accept_volume_task().await;
         let first = within("the first message", stream.said.message()).await.unwrap().unwrap();
         assert_eq!(first.stream_id, "7");
         let location = self.folder.path().join("repository").to_str().unwrap().to_owned();
@@ -146,8 +148,8 @@ fn read(folder: &Path) -> String {
 }
 
 #[tokio::test]
-async fn a_restore_moves_the_present_content_aside_and_never_disturbs_a_container() {
-    let mut site = Site::start(None).await;
+async fn restore_keeps_previous_content_and_rejects_volumes_in_use() {
+    let mut site = VolumeTaskFixture::start(None).await;
     let backup = site.back_up(Some(Consistency::Pause(v1::PauseContainer {}))).await.unwrap();
     assert_eq!(
         (backup.service.as_str(), backup.slot, backup.node.as_str(), backup.volumes.clone()),
@@ -193,8 +195,8 @@ fn restore_copy(backup_id: &str, volume: &str) -> Task {
 }
 
 #[tokio::test]
-async fn a_copy_is_a_new_volume_with_all_content_or_none() {
-    let mut site = Site::start(None).await;
+async fn volume_copy_is_atomic() {
+    let mut site = VolumeTaskFixture::start(None).await;
     let reason = site.run(save_copy(false)).await.unwrap_err();
     let expected = "volume data is in use by web.1: stop it (skein service scale web=0), or copy the volume as it is with \
                     --while-used";
@@ -229,7 +231,7 @@ async fn a_copy_is_a_new_volume_with_all_content_or_none() {
 
 #[tokio::test]
 async fn a_copy_that_is_interrupted_leaves_no_volume() {
-    let mut site = Site::start(Some(ENDLESS)).await;
+    let mut site = VolumeTaskFixture::start(Some(ENDLESS)).await;
     let new = site.folder.path().join("volumes/new");
     let appears = async |is_there: bool| {
         within("the volume", async {
@@ -270,8 +272,8 @@ async fn a_copy_that_is_interrupted_leaves_no_volume() {
 }
 
 #[tokio::test]
-async fn programs_in_the_container_make_backups_consistent() {
-    let mut site = Site::start(None).await;
+async fn dump_load_and_hold_commands_run_in_the_container() {
+    let mut site = VolumeTaskFixture::start(None).await;
     let dump = |words: &[&str]| Some(Consistency::Dump(program(words)));
     let saved = site.back_up(dump(&["echo", "all", "tables"])).await.unwrap();
     assert_eq!((saved.size_bytes, saved.volumes.len()), (11, 0));
@@ -303,8 +305,8 @@ async fn programs_in_the_container_make_backups_consistent() {
 }
 
 #[tokio::test]
-async fn a_paused_container_continues_when_its_backup_is_cancelled() {
-    let mut site = Site::start(Some(ENDLESS)).await;
+async fn canceled_backup_resumes_the_paused_container() {
+    let mut site = VolumeTaskFixture::start(Some(ENDLESS)).await;
     let stream = site.begin(backup(Some(Consistency::Pause(v1::PauseContainer {})))).await;
     site.until("a pause", |engine| !engine.paused().is_empty()).await;
     let second = site.begin(backup(None)).await;
@@ -317,8 +319,8 @@ async fn a_paused_container_continues_when_its_backup_is_cancelled() {
 }
 
 #[tokio::test]
-async fn an_agent_that_stops_takes_its_tasks_with_it() {
-    let mut site = Site::start(Some(ENDLESS)).await;
+async fn stopping_the_agent_cancels_its_volume_tasks() {
+    let mut site = VolumeTaskFixture::start(Some(ENDLESS)).await;
     let _stream = site.begin(backup(Some(Consistency::Pause(v1::PauseContainer {})))).await;
     site.until("a pause", |engine| !engine.paused().is_empty()).await;
     let file = site.folder.path().join("pid");
@@ -343,8 +345,8 @@ async fn an_agent_that_stops_takes_its_tasks_with_it() {
 }
 
 #[tokio::test]
-async fn a_process_that_fails_is_explained() {
-    let mut site = Site::start(Some("#!/bin/sh\necho 'out of memory' >&2\nexit 3\n")).await;
+async fn helper_process_failure_reports_the_cause() {
+    let mut site = VolumeTaskFixture::start(Some("#!/bin/sh\necho 'out of memory' >&2\nexit 3\n")).await;
     let reason = site.back_up(Some(Consistency::Pause(v1::PauseContainer {}))).await.unwrap_err();
     assert_eq!(reason, "skein-volumes exited without a result (exit status: 3): out of memory");
     site.until("the end of the pause", |engine| engine.paused().is_empty()).await;
@@ -359,8 +361,8 @@ async fn a_process_that_fails_is_explained() {
 }
 
 #[tokio::test]
-async fn an_agent_that_was_killed_continues_what_it_had_paused() {
-    let (master, folder) = (Master::start().await, tempfile::tempdir().unwrap());
+async fn restarted_agent_resumes_containers_left_paused() {
+    let (master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
     let engine = FakeRuntime::new();
     for container in ["a", "b"] {
         engine.pause(container).await.unwrap();

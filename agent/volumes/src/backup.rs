@@ -16,35 +16,39 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{Metadata, Node, NodeType},
 };
-use skein_volumes_protocol::{Backup, Replica, VolumeFolder};
+use skein_volumes_protocol::{Backup, Replica, VolumeDirectory};
 
 use crate::{
-    pipe::Incoming,
-    problems::Problems,
-    repository::Access,
+    pipe::AgentDataReader,
+    problems::BackupErrors,
+    repository::RepositoryOpener,
     snapshots,
-    volume_source::{VolumeSource, Watched},
+    volume_source::{ErrorRecordingReader, VolumeSource},
 };
 
 /// Saves the current content of the volumes' directories.
 pub(crate) fn volumes(
-    access: &Access,
+    access: &RepositoryOpener,
     replica: &Replica,
-    volumes: Vec<VolumeFolder>,
+    volumes: Vec<VolumeDirectory>,
 ) -> Result<Backup, String> {
     folders(access, &snapshots::tags(replica), replica, volumes)
 }
 
 /// Saves volumes for a copy. The snapshot does not belong to any replica.
-pub(crate) fn copy(access: &Access, node: String, volumes: Vec<VolumeFolder>) -> Result<Backup, String> {
+pub(crate) fn copy(
+    access: &RepositoryOpener,
+    node: String,
+    volumes: Vec<VolumeDirectory>,
+) -> Result<Backup, String> {
     folders(access, snapshots::COPY, &Replica { node, ..Replica::default() }, volumes)
 }
 
 fn folders(
-    access: &Access,
+    access: &RepositoryOpener,
     tags: &str,
     replica: &Replica,
-    mut volumes: Vec<VolumeFolder>,
+    mut volumes: Vec<VolumeDirectory>,
 ) -> Result<Backup, String> {
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     volumes.dedup();
@@ -55,7 +59,7 @@ fn folders(
 }
 
 /// Saves the data that the agent streams as a single file.
-pub(crate) fn content(access: &Access, replica: &Replica) -> Result<Backup, String> {
+pub(crate) fn content(access: &RepositoryOpener, replica: &Replica) -> Result<Backup, String> {
     let path = snapshots::content_path(replica);
     let source = ContentSource { path: path.clone(), problems: access.problems.clone() };
     // Do not use a parent snapshot: rustic detects changes by size and timestamps, and streamed data has neither.
@@ -64,7 +68,7 @@ pub(crate) fn content(access: &Access, replica: &Replica) -> Result<Backup, Stri
 }
 
 fn save<S>(
-    access: &Access,
+    access: &RepositoryOpener,
     tags: &str,
     replica: &Replica,
     source: &S,
@@ -94,11 +98,11 @@ where
 
 struct ContentSource {
     path: PathBuf,
-    problems: Problems,
+    problems: BackupErrors,
 }
 
 impl ReadSource for ContentSource {
-    type Open = Watched<Incoming>;
+    type Open = ErrorRecordingReader<AgentDataReader>;
     type Iter = Once<RusticResult<ReadSourceEntry<Self::Open>>>;
 
     fn size(&self) -> RusticResult<Option<u64>> {
@@ -106,8 +110,11 @@ impl ReadSource for ContentSource {
     }
 
     fn entries(&self) -> Self::Iter {
-        let reader =
-            Watched { reader: Incoming::default(), path: self.path.clone(), problems: self.problems.clone() };
+        let reader = ErrorRecordingReader {
+            reader: AgentDataReader::default(),
+            path: self.path.clone(),
+            problems: self.problems.clone(),
+        };
         let now = Some(Timestamp::now());
         let meta = Metadata { mode: Some(0o600), mtime: now, atime: now, ctime: now, ..Metadata::default() };
         let name = self.path.file_name().ok_or_else(|| RusticError::new(ErrorKind::Internal, "no file name"));

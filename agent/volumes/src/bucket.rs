@@ -45,9 +45,9 @@ const SMALL: u64 = 64 * 1024;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Bucket(Arc<Access>);
+pub(crate) struct S3Backend(Arc<S3BackendClient>);
 
-struct Access {
+struct S3BackendClient {
     location: String,
     address: Address,
     credentials: Credentials,
@@ -76,14 +76,14 @@ struct Object {
 
 /// The parts of a request other than its method and URL.
 #[derive(Default)]
-struct Extra<'a> {
+struct S3RequestOptions<'a> {
     header: Option<(&'a str, String)>,
     body: Bytes,
     /// The maximum expected response size.
     answer: u64,
 }
 
-impl Bucket {
+impl S3Backend {
     pub(crate) fn new(location: &str, access: Option<S3Access>) -> Result<Self, String> {
         let wrong = |reason: &str| format!("repository {location}: {reason}");
         let path = location.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
@@ -103,7 +103,7 @@ impl Bucket {
         // Use path-style URLs, because all servers support them.
         let address = endpoint.parse().ok().filter(|url: &url::Url| url.has_host());
         let address = address.and_then(|url| Address::new(url, UrlStyle::Path, name.to_owned(), region).ok());
-        Ok(Self(Arc::new(Access {
+        Ok(Self(Arc::new(S3BackendClient {
             address: address.ok_or_else(|| wrong(&format!("{endpoint} is not a valid server URL")))?,
             credentials: Credentials::new(access.access_key_id, access.secret_access_key),
             prefix: if folder.is_empty() { String::new() } else { format!("{folder}/") },
@@ -125,7 +125,7 @@ fn http() -> Agent {
     config.max_redirects(0).max_redirects_will_error(false).proxy(None).build().into()
 }
 
-impl Access {
+impl S3BackendClient {
     fn name(&self, kind: FileType, id: &Id) -> String {
         let (folder, id) = (format!("{}{}", self.prefix, kind.dirname()), id.to_hex());
         match kind {
@@ -141,7 +141,7 @@ impl Access {
             let last = u64::from(offset) + u64::from(length).saturating_sub(1);
             ("range", format!("bytes={offset}-{last}"))
         });
-        self.call(&Method::GET, url, &Extra { header, answer, ..Extra::default() })
+        self.call(&Method::GET, url, &S3RequestOptions { header, answer, ..S3RequestOptions::default() })
     }
 
     fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
@@ -160,7 +160,11 @@ impl Access {
                 }
                 list.sign(VALID_FOR)
             };
-            let answer = self.call(&Method::GET, url, &Extra { answer: PAGE_BYTES, ..Extra::default() })?;
+            let answer = self.call(
+                &Method::GET,
+                url,
+                &S3RequestOptions { answer: PAGE_BYTES, ..S3RequestOptions::default() },
+            )?;
             let page =
                 Page::read(&answer).ok_or_else(|| io::Error::other("the endpoint is not an S3 server"))?;
             found.extend(page.contents.iter().filter_map(|object| match kind {
@@ -179,7 +183,8 @@ impl Access {
         let url = || self.address.put_object(Some(&self.credentials), &name).sign(VALID_FOR);
         // If several nodes create a repository concurrently, the first one wins.
         let header = (kind == FileType::Config).then(|| ("if-none-match", "*".to_owned()));
-        let written = self.call(&Method::PUT, url, &Extra { header, body, answer: SMALL }).map(drop);
+        let written =
+            self.call(&Method::PUT, url, &S3RequestOptions { header, body, answer: SMALL }).map(drop);
         let mut new_key = self.new_key.lock();
         match (kind, &written) {
             (FileType::Key, Ok(())) => *new_key = Some(*id),
@@ -196,14 +201,19 @@ impl Access {
     fn remove(&self, kind: FileType, id: &Id) -> io::Result<()> {
         let name = self.name(kind, id);
         let url = || self.address.delete_object(Some(&self.credentials), &name).sign(VALID_FOR);
-        match self.call(&Method::DELETE, url, &Extra::default()) {
+        match self.call(&Method::DELETE, url, &S3RequestOptions::default()) {
             Err(error) if error.kind() != Kind::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
     /// Sends a request, and retries transient failures with backoff. `url` signs the request again for each attempt.
-    fn call(&self, method: &Method, url: impl Fn() -> url::Url, extra: &Extra<'_>) -> io::Result<Bytes> {
+    fn call(
+        &self,
+        method: &Method,
+        url: impl Fn() -> url::Url,
+        extra: &S3RequestOptions<'_>,
+    ) -> io::Result<Bytes> {
         let mut pauses = PAUSES.iter();
         loop {
             match self.send(method, &url(), extra) {
@@ -217,7 +227,12 @@ impl Access {
     }
 
     /// Returns the response body, or an error and whether it is transient.
-    fn send(&self, method: &Method, url: &url::Url, extra: &Extra<'_>) -> Result<Bytes, (io::Error, bool)> {
+    fn send(
+        &self,
+        method: &Method,
+        url: &url::Url,
+        extra: &S3RequestOptions<'_>,
+    ) -> Result<Bytes, (io::Error, bool)> {
         let failed = |error: ureq::Error| (io::Error::other(error.to_string()), true);
         let mut request = Request::builder().method(method).uri(url.as_str());
         if let Some((name, value)) = &extra.header {
@@ -260,7 +275,7 @@ fn failed(what: &str, name: &str) -> impl FnOnce(io::Error) -> Box<RusticError> 
     move |error| RusticError::with_source(ErrorKind::Backend, message, error)
 }
 
-impl ReadBackend for Bucket {
+impl ReadBackend for S3Backend {
     fn location(&self) -> String {
         self.0.location.clone()
     }
@@ -292,7 +307,7 @@ impl ReadBackend for Bucket {
     }
 }
 
-impl WriteBackend for Bucket {
+impl WriteBackend for S3Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: Bytes) -> RusticResult<()> {
         self.0.write(kind, id, bytes).map_err(failed("writing", &self.0.name(kind, id)))
     }

@@ -10,29 +10,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustic_core::{ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 
-use crate::{explain::explain, problems::Problems};
+use crate::{explain::explain, problems::BackupErrors};
 
 /// Blocks until the agent confirms that the backup may be saved, or returns why it may not.
-pub(crate) type Consent = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub(crate) type SaveConfirmation = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-pub(crate) struct Checked {
+pub(crate) struct CheckedBackend {
     pub(crate) files: Arc<dyn WriteBackend>,
-    pub(crate) problems: Problems,
-    pub(crate) consent: Consent,
+    pub(crate) problems: BackupErrors,
+    pub(crate) consent: SaveConfirmation,
 }
 
-impl Checked {
-    fn noted<T>(&self, done: RusticResult<T>) -> RusticResult<T> {
+impl CheckedBackend {
+    fn record_error<T>(&self, done: RusticResult<T>) -> RusticResult<T> {
         done.inspect_err(|error| self.problems.note(explain(&self.files.location(), error)))
     }
 
-    fn agree(&self) -> Result<(), String> {
+    fn confirm_save(&self) -> Result<(), String> {
         self.problems.check()?;
         (self.consent)()
     }
 }
 
-impl ReadBackend for Checked {
+impl ReadBackend for CheckedBackend {
     fn location(&self) -> String {
         self.files.location()
     }
@@ -65,24 +65,24 @@ impl ReadBackend for Checked {
     }
 }
 
-impl WriteBackend for Checked {
+impl WriteBackend for CheckedBackend {
     fn create(&self) -> RusticResult<()> {
-        self.noted(self.files.create())
+        self.record_error(self.files.create())
     }
 
     fn write_bytes(&self, kind: FileType, id: &Id, cacheable: bool, bytes: Bytes) -> RusticResult<()> {
         if kind == FileType::Snapshot {
-            self.agree().map_err(|reason| {
+            self.confirm_save().map_err(|reason| {
                 self.problems.note(reason.clone());
                 RusticError::new(ErrorKind::Other, reason)
             })?;
         }
         let written = self.files.write_bytes(kind, id, cacheable, bytes);
         // If writing the config fails, another node may have created the repository, which is harmless.
-        if kind == FileType::Config { written } else { self.noted(written) }
+        if kind == FileType::Config { written } else { self.record_error(written) }
     }
 
     fn remove(&self, kind: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {
-        self.noted(self.files.remove(kind, id, cacheable))
+        self.record_error(self.files.remove(kind, id, cacheable))
     }
 }

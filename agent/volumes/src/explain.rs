@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_found_below_what_rustic_says_about_it() {
+    fn io_cause_is_extracted_from_a_rustic_error() {
         let full = io::Error::new(ErrorKind::StorageFull, "no space left on device");
         let error = RusticError::with_source(rustic_core::ErrorKind::Backend, "writing failed", full);
         let expected =

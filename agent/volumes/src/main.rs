@@ -8,9 +8,9 @@
 mod backup;
 mod bucket;
 mod checked;
+mod directory;
 mod explain;
-mod folder;
-mod node;
+mod file_metadata;
 mod pipe;
 mod problems;
 mod progress;
@@ -21,9 +21,9 @@ mod volume_source;
 
 use std::{fs, process::ExitCode};
 
-use skein_volumes_protocol::{Backup, FromProcess, Task, Work};
+use skein_volumes_protocol::{Backup, FromProcess, RepositoryOperation, RepositoryTask};
 
-use crate::repository::Access;
+use crate::repository::RepositoryOpener;
 
 /// `EX_USAGE`.
 const WRONG_USAGE: u8 = 64;
@@ -54,23 +54,29 @@ fn main() -> ExitCode {
     if pipe::send(&last).is_ok() { code } else { ExitCode::FAILURE }
 }
 
-fn perform(Task { repository, work }: Task) -> Result<Vec<Backup>, String> {
+fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
     let only = |backup| vec![backup];
-    if let Work::BackUp { replica, volumes } = &work
+    if let RepositoryOperation::BackUp { replica, volumes } = &work
         && volumes.is_empty()
     {
         // No separate confirmation is needed, because the data stream has its own end marker.
-        let access = Access::new(repository, Box::new(|| Ok(())))?;
+        let access = RepositoryOpener::new(repository, Box::new(|| Ok(())))?;
         return backup::content(&access, replica).map(only);
     }
-    let access = Access::new(repository, pipe::consent())?;
+    let access = RepositoryOpener::new(repository, pipe::consent())?;
     match work {
-        Work::BackUp { replica, volumes } => backup::volumes(&access, &replica, volumes).map(only),
-        Work::Restore { backup, volumes } if volumes.is_empty() => restore::content(&access, &backup),
-        Work::Restore { backup, volumes } => restore::volumes(&access, &backup, &volumes),
-        Work::List { service, slot } => snapshots::list(&access, service.as_deref(), slot),
-        Work::Prune { service, keep } => snapshots::prune(&access, &service, keep),
-        Work::SaveCopy { node, volumes } => backup::copy(&access, node, volumes).map(only),
-        Work::DeleteCopy { backup } => snapshots::delete_copy(&access, &backup).map(|()| Vec::new()),
+        RepositoryOperation::BackUp { replica, volumes } => {
+            backup::volumes(&access, &replica, volumes).map(only)
+        }
+        RepositoryOperation::Restore { backup, volumes } if volumes.is_empty() => {
+            restore::content(&access, &backup)
+        }
+        RepositoryOperation::Restore { backup, volumes } => restore::volumes(&access, &backup, &volumes),
+        RepositoryOperation::List { service, slot } => snapshots::list(&access, service.as_deref(), slot),
+        RepositoryOperation::Prune { service, keep } => snapshots::prune(&access, &service, keep),
+        RepositoryOperation::SaveCopy { node, volumes } => backup::copy(&access, node, volumes).map(only),
+        RepositoryOperation::DeleteCopy { backup } => {
+            snapshots::delete_copy(&access, &backup).map(|()| Vec::new())
+        }
     }
 }

@@ -11,15 +11,15 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_volumes_protocol::{FromProcess, Task, ToProcess};
+use skein_volumes_protocol::{FromProcess, RepositoryTask, ToProcess};
 
-use crate::checked::Consent;
+use crate::checked::SaveConfirmation;
 
 /// The exit code after the agent has closed the pipe.
 const ABANDONED: i32 = 1;
 
 /// Reads the task.
-pub(crate) fn task() -> Result<Task, String> {
+pub(crate) fn task() -> Result<RepositoryTask, String> {
     let line = read_line().map_err(|error| format!("no task from the agent: {error}"))?;
     serde_json::from_str(&line).map_err(|error| {
         // Report only the position, because the task contains a password.
@@ -37,9 +37,9 @@ pub(crate) fn send(message: &FromProcess) -> io::Result<()> {
 }
 
 /// Streams backup data to the agent.
-pub(crate) struct Outgoing;
+pub(crate) struct AgentDataWriter;
 
-impl Write for Outgoing {
+impl Write for AgentDataWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut output = io::stdout().lock();
         write_line(&mut output, &FromProcess::Data(bytes.len()))?;
@@ -73,13 +73,13 @@ fn read_message() -> io::Result<ToProcess> {
 
 /// Reads the backup data that the agent streams.
 #[derive(Debug, Default)]
-pub(crate) struct Incoming {
+pub(crate) struct AgentDataReader {
     /// The bytes remaining in the current chunk.
     left: usize,
     has_ended: bool,
 }
 
-impl Read for Incoming {
+impl Read for AgentDataReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.left == 0 && !self.has_ended {
             match read_message()? {
@@ -103,7 +103,7 @@ impl Read for Incoming {
 
 /// Starts watching the agent. Returns a function that notifies the agent that all volumes were read, and waits for its
 /// confirmation to save the backup.
-pub(crate) fn consent() -> Consent {
+pub(crate) fn consent() -> SaveConfirmation {
     let (agreed, answer) = mpsc::channel();
     thread::spawn(move || {
         while let Ok(message) = read_message() {

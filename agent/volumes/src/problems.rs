@@ -8,17 +8,17 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Cheap to clone; clones share the recorded errors.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Problems(Arc<Mutex<Found>>);
+pub(crate) struct BackupErrors(Arc<Mutex<RecordedErrors>>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct RecordedErrors {
     first: Option<String>,
     /// The number of unreadable files. `example` describes the first.
     unreadable: u64,
     example: String,
 }
 
-impl Problems {
+impl BackupErrors {
     /// Records a fatal error from the repository or the agent.
     pub(crate) fn note(&self, reason: String) {
         self.lock().first.get_or_insert(reason);
@@ -37,7 +37,7 @@ impl Problems {
     }
 
     /// Whether a fatal error has occurred, so that reading more files is pointless.
-    pub(crate) fn are_final(&self) -> bool {
+    pub(crate) fn has_fatal_error(&self) -> bool {
         self.lock().first.is_some()
     }
 
@@ -57,7 +57,7 @@ impl Problems {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Found> {
+    fn lock(&self) -> MutexGuard<'_, RecordedErrors> {
         self.0.lock()
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustic_core::{ProgressBars, ProgressType, RusticProgress};
-use skein_volumes_protocol::{FromProcess, Progress as Message};
+use skein_volumes_protocol::{FromProcess, TransferProgress as Message};
 
 use crate::pipe;
 
@@ -20,7 +20,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Cheap to clone; clones share the counters.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Progress(Arc<Counters>);
+pub(crate) struct ProgressReporter(Arc<Counters>);
 
 #[derive(Debug, Default)]
 struct Counters {
@@ -29,7 +29,7 @@ struct Counters {
     done_files: AtomicU64,
 }
 
-impl Progress {
+impl ProgressReporter {
     /// Starts reporting, and continues until the process exits.
     pub(crate) fn report() -> Self {
         let progress = Self::default();
@@ -50,7 +50,7 @@ impl Progress {
         progress
     }
 
-    pub(crate) fn expect(&self, total_bytes: u64) {
+    pub(crate) fn set_total_bytes(&self, total_bytes: u64) {
         self.0.total_bytes.store(total_bytes, Relaxed);
     }
 
@@ -64,7 +64,7 @@ impl Progress {
 }
 
 /// rustic reports several kinds of progress, of which only bytes are used.
-impl ProgressBars for Progress {
+impl ProgressBars for ProgressReporter {
     fn progress(&self, kind: ProgressType, _prefix: &str) -> rustic_core::Progress {
         match kind {
             ProgressType::Bytes => rustic_core::Progress::new(self.clone()),
@@ -73,13 +73,13 @@ impl ProgressBars for Progress {
     }
 }
 
-impl RusticProgress for Progress {
+impl RusticProgress for ProgressReporter {
     fn is_hidden(&self) -> bool {
         false
     }
 
     fn set_length(&self, length: u64) {
-        self.expect(length);
+        self.set_total_bytes(length);
     }
 
     fn set_title(&self, _title: &str) {}

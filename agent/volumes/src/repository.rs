@@ -9,15 +9,15 @@ use rustic_core::{
     ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus, ReadBackend, RepositoryBackends,
     RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
-use skein_volumes_protocol::{Repository as Location, S3Access};
+use skein_volumes_protocol::{RepositoryConfig as Location, S3Access};
 
 use crate::{
-    bucket::{Bucket, SCHEME},
-    checked::{Checked, Consent},
+    bucket::{S3Backend, SCHEME},
+    checked::{CheckedBackend, SaveConfirmation},
+    directory::DirectoryBackend,
     explain::explain,
-    folder::Folder,
-    problems::Problems,
-    progress::Progress,
+    problems::BackupErrors,
+    progress::ProgressReporter,
 };
 
 pub(crate) type Repository<S = OpenStatus> = rustic_core::Repository<S>;
@@ -26,27 +26,27 @@ pub(crate) type Repository<S = OpenStatus> = rustic_core::Repository<S>;
 const CREATED_WITHIN: Duration = Duration::from_secs(30);
 
 /// A repository that may not exist yet.
-pub(crate) struct Access {
+pub(crate) struct RepositoryOpener {
     pub(crate) location: String,
-    pub(crate) problems: Problems,
-    pub(crate) progress: Progress,
+    pub(crate) problems: BackupErrors,
+    pub(crate) progress: ProgressReporter,
     credentials: Credentials,
-    place: Place,
+    place: RepositoryStorage,
     files: Arc<dyn WriteBackend>,
 }
 
 /// Where a repository is stored.
-enum Place {
-    Folder(Folder),
-    Bucket(Bucket),
+enum RepositoryStorage {
+    Folder(DirectoryBackend),
+    Bucket(S3Backend),
 }
 
-impl Place {
+impl RepositoryStorage {
     fn new(location: &str, s3: Option<S3Access>) -> Result<Self, String> {
         if location.starts_with(SCHEME) {
-            Bucket::new(location, s3).map(Self::Bucket)
+            S3Backend::new(location, s3).map(Self::Bucket)
         } else {
-            Folder::open(location).map(Self::Folder)
+            DirectoryBackend::open(location).map(Self::Folder)
         }
     }
 
@@ -58,16 +58,16 @@ impl Place {
     }
 }
 
-impl Access {
-    pub(crate) fn new(location: Location, consent: Consent) -> Result<Self, String> {
+impl RepositoryOpener {
+    pub(crate) fn new(location: Location, consent: SaveConfirmation) -> Result<Self, String> {
         let Location { location, password, s3 } = location;
-        let place = Place::new(&location, s3)?;
-        let problems = Problems::default();
-        let files = Checked { files: place.files(), problems: problems.clone(), consent };
+        let place = RepositoryStorage::new(&location, s3)?;
+        let problems = BackupErrors::default();
+        let files = CheckedBackend { files: place.files(), problems: problems.clone(), consent };
         Ok(Self {
             credentials: Credentials::Password(password),
             files: Arc::new(files),
-            progress: Progress::report(),
+            progress: ProgressReporter::report(),
             location,
             problems,
             place,
@@ -98,7 +98,7 @@ impl Access {
 
     /// Waits until no other node creates or prunes the repository. A bucket has no locks.
     pub(crate) fn lock(&self) -> Result<Option<File>, String> {
-        let Place::Folder(folder) = &self.place else { return Ok(None) };
+        let RepositoryStorage::Folder(folder) = &self.place else { return Ok(None) };
         let locked = folder.lock().map(Some);
         locked.map_err(|error| {
             self.explain(&RusticError::with_source(rustic_core::ErrorKind::Backend, "locking failed", error))
@@ -107,7 +107,7 @@ impl Access {
 
     /// Removes temporary files that killed processes left behind. A failure does not affect other operations.
     pub(crate) fn remove_abandoned(&self) {
-        let Place::Folder(folder) = &self.place else { return };
+        let RepositoryStorage::Folder(folder) = &self.place else { return };
         if let Err(error) = folder.remove_abandoned() {
             eprintln!("incomplete files remain in {}: {error}", self.location);
         }
@@ -134,7 +134,7 @@ impl Access {
             return Err(RusticError::new(rustic_core::ErrorKind::Repository, reason));
         }
         let keys = self.files.list(FileType::Key)?;
-        if !keys.is_empty() && matches!(self.place, Place::Bucket(_)) {
+        if !keys.is_empty() && matches!(self.place, RepositoryStorage::Bucket(_)) {
             thread::sleep(CREATED_WITHIN);
             if let Some(found) = self.find()? {
                 return Ok(found);

@@ -24,13 +24,13 @@ use rustic_core::{
     IndexedFullStatus, LsOptions, RusticResult,
     repofile::{Node, NodeType, SnapshotFile},
 };
-use skein_volumes_protocol::{Backup, VolumeFolder};
+use skein_volumes_protocol::{Backup, VolumeDirectory};
 
 use crate::{
-    node,
-    pipe::Outgoing,
-    progress::Progress,
-    repository::{Access, Repository},
+    file_metadata,
+    pipe::AgentDataWriter,
+    progress::ProgressReporter,
+    repository::{Repository, RepositoryOpener},
     snapshots,
 };
 
@@ -43,16 +43,18 @@ type Indexed = Repository<IndexedFullStatus>;
 
 /// Restores volumes of a backup into directories that do not exist yet.
 pub(crate) fn volumes(
-    access: &Access,
+    access: &RepositoryOpener,
     backup: &str,
-    volumes: &[VolumeFolder],
+    volumes: &[VolumeDirectory],
 ) -> Result<Vec<Backup>, String> {
     let (repository, snapshot) = find(access, backup)?;
     if snapshots::is_content(&snapshot) {
         return Err(format!("backup {backup} is the output of a command: restore it with `load`"));
     }
-    access.progress.expect(snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed));
-    for VolumeFolder { name, folder } in volumes {
+    access
+        .progress
+        .set_total_bytes(snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed));
+    for VolumeDirectory { name, folder } in volumes {
         let root = repository.node_from_snapshot_and_path(&snapshot, &format!("/{name}")).map_err(|_| {
             format!(
                 "backup {backup} has no volume {name}; it has {}",
@@ -69,21 +71,23 @@ pub(crate) fn volumes(
 }
 
 /// Sends the saved output of a command to the agent.
-pub(crate) fn content(access: &Access, backup: &str) -> Result<Vec<Backup>, String> {
+pub(crate) fn content(access: &RepositoryOpener, backup: &str) -> Result<Vec<Backup>, String> {
     let (repository, snapshot) = find(access, backup)?;
     let path = snapshots::saved_content(&snapshot).filter(|_| snapshots::is_content(&snapshot));
     let Some(path) = path else {
         return Err(format!("backup {backup} consists of volumes: restore it without `load`"));
     };
-    access.progress.expect(snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed));
+    access
+        .progress
+        .set_total_bytes(snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed));
     let sent = || -> RusticResult<()> {
         let node = repository.node_from_snapshot_and_path(&snapshot, &path.to_string_lossy())?;
-        repository.dump(&node, &mut Counted { writer: Outgoing, progress: &access.progress })
+        repository.dump(&node, &mut ProgressWriter { writer: AgentDataWriter, progress: &access.progress })
     };
     sent().map_err(|error| access.explain(&error)).map(|()| Vec::new())
 }
 
-fn find(access: &Access, backup: &str) -> Result<(Indexed, SnapshotFile), String> {
+fn find(access: &RepositoryOpener, backup: &str) -> Result<(Indexed, SnapshotFile), String> {
     let missing = || {
         let location = &access.location;
         format!("repository {location} has no backup {backup}: list its backups with `skein volume backups`")
@@ -103,13 +107,13 @@ fn failed(path: &Path, error: impl Display) -> String {
 /// Restores a directory using several threads.
 fn restore(
     repository: &Indexed,
-    progress: &Progress,
+    progress: &ProgressReporter,
     folder: &Path,
     root: &Node,
     entries: impl Iterator<Item = RusticResult<(PathBuf, Node)>> + Send,
 ) -> Result<(), String> {
     fs::create_dir(folder).map_err(|error| failed(folder, error))?;
-    let tree = Mutex::new(Tree {
+    let tree = Mutex::new(TreeRestorer {
         folder: folder.to_owned(),
         entries,
         folders: vec![(folder.to_owned(), root.clone())],
@@ -146,21 +150,24 @@ fn restore(
     tree.into_inner().finish()
 }
 
-fn write(repository: &Indexed, progress: &Progress, path: &Path, file: &Node) -> Result<(), String> {
+fn write(repository: &Indexed, progress: &ProgressReporter, path: &Path, file: &Node) -> Result<(), String> {
     let new = File::create_new(path).map_err(|error| failed(path, error))?;
-    let mut content = Counted { writer: Sparse { file: new, end: 0 }, progress };
+    let mut content = ProgressWriter { writer: SparseFileWriter { file: new, end: 0 }, progress };
     repository.dump(file, &mut content).map_err(|error| {
         // The cause is either the repository or this machine's disk.
         failed(path, error.display_log())
     })?;
-    let Sparse { file: written, end } = content.writer;
-    written.set_len(end).and_then(|()| node::apply(path, file)).map_err(|error| failed(path, error))?;
+    let SparseFileWriter { file: written, end } = content.writer;
+    written
+        .set_len(end)
+        .and_then(|()| file_metadata::apply(path, file))
+        .map_err(|error| failed(path, error))?;
     progress.add_file();
     Ok(())
 }
 
 /// The remaining entries of the directory that is being restored.
-struct Tree<I> {
+struct TreeRestorer<I> {
     folder: PathBuf,
     entries: I,
     /// Directories, whose timestamps are set after all their entries have been created.
@@ -171,7 +178,7 @@ struct Tree<I> {
     links: Vec<(PathBuf, PathBuf)>,
 }
 
-impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> Tree<I> {
+impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> TreeRestorer<I> {
     /// Creates everything up to the next file with content, which the caller writes.
     fn next_file(&mut self) -> Result<Option<(PathBuf, Node)>, String> {
         while let Some(entry) = self.entries.next() {
@@ -193,7 +200,8 @@ impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> Tree<I> {
                     self.folders.push((path, node));
                 }
                 _ => {
-                    let made = node::create_special(&path, &node).and_then(|()| node::apply(&path, &node));
+                    let made = file_metadata::create_special(&path, &node)
+                        .and_then(|()| file_metadata::apply(&path, &node));
                     made.map_err(|error| failed(&path, error))?;
                 }
             }
@@ -220,19 +228,19 @@ impl<I: Iterator<Item = RusticResult<(PathBuf, Node)>>> Tree<I> {
             fs::hard_link(&original, &link).map_err(|error| failed(&link, error))?;
         }
         for (path, node) in self.folders.iter().rev() {
-            node::apply(path, node).map_err(|error| failed(path, error))?;
+            file_metadata::apply(path, node).map_err(|error| failed(path, error))?;
         }
         Ok(())
     }
 }
 
 /// Writes a file sequentially, leaving holes in place of zero blocks.
-struct Sparse {
+struct SparseFileWriter {
     file: File,
     end: u64,
 }
 
-impl Write for Sparse {
+impl Write for SparseFileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -257,12 +265,12 @@ fn is_zero(part: &[u8]) -> bool {
     part == &[0; HOLE][..part.len()]
 }
 
-struct Counted<'a, W> {
+struct ProgressWriter<'a, W> {
     writer: W,
-    progress: &'a Progress,
+    progress: &'a ProgressReporter,
 }
 
-impl<W: Write> Write for Counted<'_, W> {
+impl<W: Write> Write for ProgressWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let size = self.writer.write(bytes)?;
         self.progress.add_bytes(size as u64);

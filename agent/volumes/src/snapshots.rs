@@ -17,9 +17,9 @@ use rustic_core::{
     jiff::{Span, Zoned},
     repofile::{SnapshotFile, SnapshotId},
 };
-use skein_volumes_protocol::{Backup, Keep, Replica};
+use skein_volumes_protocol::{Backup, BackupRetentionRules, Replica};
 
-use crate::repository::{Access, Repository};
+use crate::repository::{Repository, RepositoryOpener};
 
 const SERVICE: &str = "service=";
 const SLOT: &str = "replica=";
@@ -88,7 +88,11 @@ pub(crate) fn all(repository: &Repository) -> RusticResult<Vec<SnapshotFile>> {
 }
 
 /// Returns the backups, most recent first.
-pub(crate) fn list(access: &Access, service: Option<&str>, slot: Option<u32>) -> Result<Vec<Backup>, String> {
+pub(crate) fn list(
+    access: &RepositoryOpener,
+    service: Option<&str>,
+    slot: Option<u32>,
+) -> Result<Vec<Backup>, String> {
     let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let snapshots = all(&repository).map_err(|error| access.explain(&error))?;
     let mut backups: Vec<_> = snapshots.iter().filter_map(describe).collect();
@@ -101,7 +105,11 @@ pub(crate) fn list(access: &Access, service: Option<&str>, slot: Option<u32>) ->
 }
 
 /// Applies the retention policy, and returns the service's remaining backups.
-pub(crate) fn prune(access: &Access, service: &str, keep: Keep) -> Result<Vec<Backup>, String> {
+pub(crate) fn prune(
+    access: &RepositoryOpener,
+    service: &str,
+    keep: BackupRetentionRules,
+) -> Result<Vec<Backup>, String> {
     let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let _turn = access.lock()?;
     let pruned = || -> RusticResult<()> {
@@ -119,7 +127,7 @@ pub(crate) fn prune(access: &Access, service: &str, keep: Keep) -> Result<Vec<Ba
 }
 
 /// Deletes the content of a finished copy, and any left over from earlier copies.
-pub(crate) fn delete_copy(access: &Access, id: &str) -> Result<(), String> {
+pub(crate) fn delete_copy(access: &RepositoryOpener, id: &str) -> Result<(), String> {
     let Some(repository) = access.existing()? else { return Ok(()) };
     let deleted = || -> RusticResult<()> {
         let ended = ended_copies(&all(&repository)?, Some(id), &Zoned::now());
@@ -136,8 +144,12 @@ fn ended_copies(snapshots: &[SnapshotFile], id: Option<&str>, now: &Zoned) -> Ve
     ended.map(|copy| copy.id).collect()
 }
 
-fn unneeded(snapshots: Vec<SnapshotFile>, service: &str, keep: Keep) -> RusticResult<Vec<SnapshotId>> {
-    if keep == Keep::default() {
+fn unneeded(
+    snapshots: Vec<SnapshotFile>,
+    service: &str,
+    keep: BackupRetentionRules,
+) -> RusticResult<Vec<SnapshotId>> {
+    if keep == BackupRetentionRules::default() {
         return Ok(Vec::new());
     }
     let mut replicas: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -158,7 +170,7 @@ fn unneeded(snapshots: Vec<SnapshotFile>, service: &str, keep: Keep) -> RusticRe
     Ok(unneeded)
 }
 
-fn rules(keep: Keep) -> KeepOptions {
+fn rules(keep: BackupRetentionRules) -> KeepOptions {
     let rule = |count: u32| (count > 0).then(|| i32::try_from(count).unwrap_or(i32::MAX));
     KeepOptions::default()
         .keep_last(rule(keep.last))
@@ -199,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_hold_for_each_replica_of_one_service() {
+    fn retention_applies_per_replica_of_one_service() {
         let all = || {
             let mut other = snapshot("2026-03-01T01:00:00+00:00[UTC]", "n1", 1, 9);
             other.tags = "service=shop_web,replica=1".parse().unwrap();
@@ -211,24 +223,32 @@ mod tests {
                 other,
             ]
         };
-        let (last, daily) = (Keep { last: 1, ..Keep::default() }, Keep { daily: 2, ..Keep::default() });
-        for (keep, expected) in [(last, vec![1, 2]), (daily, vec![2]), (Keep::default(), vec![])] {
+        let (last, daily) = (
+            BackupRetentionRules { last: 1, ..BackupRetentionRules::default() },
+            BackupRetentionRules { daily: 2, ..BackupRetentionRules::default() },
+        );
+        for (keep, expected) in
+            [(last, vec![1, 2]), (daily, vec![2]), (BackupRetentionRules::default(), vec![])]
+        {
             assert_eq!(numbers(unneeded(all(), "shop_db", keep).unwrap()), expected, "{keep:?}");
         }
     }
 
     #[test]
-    fn a_global_service_has_other_data_on_each_node() {
+    fn retention_applies_per_node_for_a_global_service() {
         let at = "2026-03-01T01:00:00+00:00[UTC]";
         let all = vec![snapshot(at, "n1", 0, 1), snapshot(at, "n2", 0, 2)];
         assert_eq!(
-            numbers(unneeded(all, "shop_db", Keep { last: 1, ..Keep::default() }).unwrap()),
+            numbers(
+                unneeded(all, "shop_db", BackupRetentionRules { last: 1, ..BackupRetentionRules::default() })
+                    .unwrap()
+            ),
             Vec::<u32>::new()
         );
     }
 
     #[test]
-    fn a_copy_is_no_backup_and_is_deleted_when_it_has_ended() {
+    fn copy_snapshots_are_not_backups_and_expire() {
         let copy =
             |at: &str, number| SnapshotFile { tags: COPY.parse().unwrap(), ..snapshot(at, "n1", 1, number) };
         let old = "2026-03-01T01:00:00+00:00[UTC]";
@@ -248,12 +268,12 @@ mod tests {
         assert_eq!(ended(Some(2), now), [2]);
         assert_eq!(ended(Some(4), now), Vec::<u32>::new(), "a backup of a replica stays");
         assert_eq!(ended(Some(2), "2026-03-03T01:01:00+00:00[UTC]"), [1, 2]);
-        let keep = Keep { last: 1, ..Keep::default() };
+        let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
         assert_eq!(numbers(unneeded(all, "shop_db", keep).unwrap()), Vec::<u32>::new());
     }
 
     #[test]
-    fn a_snapshot_of_somebody_else_is_no_backup() {
+    fn foreign_snapshots_are_ignored() {
         let mut foreign = snapshot("2026-03-01T01:00:00+00:00[UTC]", "n1", 1, 1);
         assert_eq!(describe(&foreign).unwrap().volumes, ["data"]);
         foreign.tags = "mine".parse().unwrap();

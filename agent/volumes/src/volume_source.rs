@@ -15,14 +15,14 @@ use std::{
 };
 
 use rustic_core::{ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult};
-use skein_volumes_protocol::VolumeFolder;
+use skein_volumes_protocol::VolumeDirectory;
 
-use crate::{node, problems::Problems, progress::Progress};
+use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter};
 
 pub(crate) struct VolumeSource {
-    pub(crate) volumes: Vec<VolumeFolder>,
-    pub(crate) problems: Problems,
-    pub(crate) progress: Progress,
+    pub(crate) volumes: Vec<VolumeDirectory>,
+    pub(crate) problems: BackupErrors,
+    pub(crate) progress: ProgressReporter,
 }
 
 impl VolumeSource {
@@ -91,8 +91,8 @@ fn names(folder: &Path) -> io::Result<Vec<(OsString, PathBuf)>> {
 
 pub(crate) struct Entries {
     walk: Walk,
-    problems: Problems,
-    progress: Progress,
+    problems: BackupErrors,
+    progress: ProgressReporter,
 }
 
 impl Entries {
@@ -103,7 +103,7 @@ impl Entries {
         found: &fs::Metadata,
     ) -> Option<ReadSourceEntry<VolumeFile>> {
         let name = saved_as.file_name()?.to_owned();
-        let node = node::describe(&path, &name, found);
+        let node = file_metadata::describe(&path, &name, found);
         let node = node.inspect_err(|error| self.problems.unreadable(&path, error)).ok()?;
         self.progress.add_file();
         let file = VolumeFile { path, size: found.len(), problems: self.problems.clone() };
@@ -115,7 +115,7 @@ impl Iterator for Entries {
     type Item = RusticResult<ReadSourceEntry<VolumeFile>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.problems.are_final() {
+        while !self.problems.has_fatal_error() {
             let entry = match self.walk.next()? {
                 (saved_as, Ok((path, found))) => self.entry(saved_as, path, &found),
                 (_, Err((path, error))) => {
@@ -134,17 +134,17 @@ impl Iterator for Entries {
 pub(crate) struct VolumeFile {
     path: PathBuf,
     size: u64,
-    problems: Problems,
+    problems: BackupErrors,
 }
 
 impl ReadSourceOpen for VolumeFile {
-    type Reader = Watched<Take<File>>;
+    type Reader = ErrorRecordingReader<Take<File>>;
 
     fn open(self) -> RusticResult<Self::Reader> {
         let Self { path, size, problems } = self;
         match File::open(&path) {
             // A growing file, such as a log, is saved only up to the size that it had when it was listed.
-            Ok(file) => Ok(Watched { reader: file.take(size), path, problems }),
+            Ok(file) => Ok(ErrorRecordingReader { reader: file.take(size), path, problems }),
             Err(error) => {
                 problems.unreadable(&path, &error);
                 Err(RusticError::with_source(ErrorKind::InputOutput, path.display().to_string(), error))
@@ -154,13 +154,13 @@ impl ReadSourceOpen for VolumeFile {
 }
 
 /// Records read errors, which rustic would only log.
-pub(crate) struct Watched<R> {
+pub(crate) struct ErrorRecordingReader<R> {
     pub(crate) reader: R,
     pub(crate) path: PathBuf,
-    pub(crate) problems: Problems,
+    pub(crate) problems: BackupErrors,
 }
 
-impl<R: Read> Read for Watched<R> {
+impl<R: Read> Read for ErrorRecordingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(buffer);
         read.inspect_err(|error| {

@@ -8,23 +8,24 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Map, Value as Json, json};
 use skein_common::alert::{
-    AlertConfig, AlertRule, EmailSecurity, EmailTarget, Inhibition, LabelSet, Receiver, ReceiverKind, Route,
+    AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity, EmailTarget, InhibitionRule,
+    LabelSet, ReceiverKind,
 };
 use skein_master_metrics::alerting::violations;
 
 use super::{
     Diagnostic, Severity,
-    diagnostic::{Position, Report},
+    diagnostic::{DiagnosticReport, SourcePosition},
     field::{Field, Section},
     keys::{
-        Fate::{Read, Refused},
-        Keys,
+        KeySupport::{Read, Refused},
+        KeyTable,
     },
     print::put_unless_empty,
-    yaml::{self, Dialect, Node, Value},
+    yaml::{self, Dialect, YamlNode, YamlValue},
 };
 
-const TOP: Keys = &[
+const TOP: KeyTable = &[
     ("labels", Read),
     ("disabled", Read),
     ("rules", Read),
@@ -38,7 +39,7 @@ const TOP: Keys = &[
     ("inhibit_rules", Refused("use inhibit: with source, target and equal")),
     ("global", Refused("global settings are not supported: configure each receiver separately")),
 ];
-const RULE: Keys = &[
+const RULE: KeyTable = &[
     ("alert", Read),
     ("expr", Read),
     ("for", Read),
@@ -47,7 +48,7 @@ const RULE: Keys = &[
     ("labels", Read),
     ("annotations", Read),
 ];
-const ROUTE: Keys = &[
+const ROUTE: KeyTable = &[
     ("matchers", Read),
     ("receiver", Read),
     ("group_by", Read),
@@ -57,7 +58,7 @@ const ROUTE: Keys = &[
     ("continue", Read),
     ("routes", Read),
 ];
-const RECEIVER: Keys = &[
+const RECEIVER: KeyTable = &[
     ("name", Read),
     ("webhook", Read),
     ("alertmanager", Read),
@@ -66,9 +67,9 @@ const RECEIVER: Keys = &[
     ("send_resolved", Read),
     ("timeout", Read),
 ];
-const WEBHOOK: Keys = &[("url", Read), ("headers", Read)];
-const ALERTMANAGER: Keys = &[("urls", Read), ("headers", Read)];
-const EMAIL: Keys = &[
+const WEBHOOK: KeyTable = &[("url", Read), ("headers", Read)];
+const ALERTMANAGER: KeyTable = &[("urls", Read), ("headers", Read)];
+const EMAIL: KeyTable = &[
     ("host", Read),
     ("port", Read),
     ("security", Read),
@@ -81,8 +82,8 @@ const EMAIL: Keys = &[
         Refused("passwords are not stored in the cluster: set password_file to a file on the masters"),
     ),
 ];
-const EXEC: Keys = &[("command", Read)];
-const INHIBITION: Keys = &[("source", Read), ("target", Read), ("equal", Read)];
+const EXEC: KeyTable = &[("command", Read)];
+const INHIBITION: KeyTable = &[("source", Read), ("target", Read), ("equal", Read)];
 const SECURITY: [(&str, EmailSecurity); 3] =
     [("starttls", EmailSecurity::StartTls), ("tls", EmailSecurity::Tls), ("none", EmailSecurity::None)];
 const MAX_DEPTH: usize = 16;
@@ -92,7 +93,7 @@ const MAX_DEPTH: usize = 16;
 pub struct AlertFile {
     pub config: AlertConfig,
     name: String,
-    root: Node,
+    root: YamlNode,
 }
 
 impl AlertFile {
@@ -101,20 +102,23 @@ impl AlertFile {
     /// # Errors
     /// All errors in the file, with line and column.
     pub fn read(name: &str, text: &str) -> Result<Self, Vec<Diagnostic>> {
-        let mut report = Report::new(vec![name.to_owned()]);
+        let mut report = DiagnosticReport::new(vec![name.to_owned()]);
         let file = read(name, text, &mut report);
         let wrong = report.errors() > 0;
         let mut found = report.into_diagnostics();
         let Some(file) = file.filter(|_| !wrong) else { return Err(found) };
         found.extend(
-            violations(&file.config).0.into_iter().map(|one| file.place(&one.field, &one.description)),
+            violations(&file.config)
+                .0
+                .into_iter()
+                .map(|one| file.diagnostic_for_field(&one.field, &one.description)),
         );
         if found.is_empty() { Ok(file) } else { Err(found) }
     }
 
     /// Converts the cluster's message about a field into a diagnostic at that field's source position.
     #[must_use]
-    pub fn place(&self, field: &str, message: &str) -> Diagnostic {
+    pub fn diagnostic_for_field(&self, field: &str, message: &str) -> Diagnostic {
         let path = field.strip_prefix("config.").unwrap_or(field);
         Diagnostic {
             severity: Severity::Error,
@@ -128,7 +132,7 @@ impl AlertFile {
 }
 
 /// Returns the position of a field such as `rules[0].expr`, or of its closest enclosing field.
-fn locate(root: &Node, path: &str) -> Position {
+fn locate(root: &YamlNode, path: &str) -> SourcePosition {
     let (mut node, mut at) = (root, root.at);
     let words = path.split(['.', '[', ']']).filter(|word| !word.is_empty());
     for word in words {
@@ -139,25 +143,25 @@ fn locate(root: &Node, path: &str) -> Position {
     at
 }
 
-fn get<'a>(node: &'a Node, word: &str) -> Option<(Position, &'a Node)> {
+fn get<'a>(node: &'a YamlNode, word: &str) -> Option<(SourcePosition, &'a YamlNode)> {
     match &node.value {
-        Value::Map(entries) => {
+        YamlValue::Map(entries) => {
             let entry = entries.iter().find(|entry| entry.key == word)?;
             Some((entry.value.at, &entry.value))
         }
-        Value::List(items) => items.get(word.parse::<usize>().ok()?).map(|item| (item.at, item)),
-        Value::Scalar(_) => None,
+        YamlValue::List(items) => items.get(word.parse::<usize>().ok()?).map(|item| (item.at, item)),
+        YamlValue::Scalar(_) => None,
     }
 }
 
-fn read(name: &str, text: &str, report: &mut Report) -> Option<AlertFile> {
+fn read(name: &str, text: &str, report: &mut DiagnosticReport) -> Option<AlertFile> {
     let root = yaml::read(text, 0, Dialect::Own, report)?;
     let top = Field { path: String::new(), at: root.at, node: &root };
     let config = top.section(TOP, report).map(|top| config(&top, report))?;
     Some(AlertFile { config, name: name.to_owned(), root })
 }
 
-fn config(top: &Section<'_>, report: &mut Report) -> AlertConfig {
+fn config(top: &Section<'_>, report: &mut DiagnosticReport) -> AlertConfig {
     AlertConfig {
         labels: labels(top, "labels", report),
         disabled: texts(top, "disabled", report),
@@ -166,7 +170,7 @@ fn config(top: &Section<'_>, report: &mut Report) -> AlertConfig {
         receivers: list(top, "receivers", report, receiver),
         inhibit: list(top, "inhibit", report, |field, report| {
             let section = field.section(INHIBITION, report)?;
-            Some(Inhibition {
+            Some(InhibitionRule {
                 source: texts(&section, "source", report),
                 target: texts(&section, "target", report),
                 equal: texts(&section, "equal", report),
@@ -178,31 +182,31 @@ fn config(top: &Section<'_>, report: &mut Report) -> AlertConfig {
 fn list<T>(
     section: &Section<'_>,
     key: &str,
-    report: &mut Report,
-    read: impl Fn(&Field<'_>, &mut Report) -> Option<T>,
+    report: &mut DiagnosticReport,
+    read: impl Fn(&Field<'_>, &mut DiagnosticReport) -> Option<T>,
 ) -> Vec<T> {
     let items = section.get(key).and_then(|field| field.items(report)).unwrap_or_default();
     items.iter().filter_map(|item| read(item, report)).collect()
 }
 
-fn texts(section: &Section<'_>, key: &str, report: &mut Report) -> Vec<String> {
+fn texts(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Vec<String> {
     section.get(key).and_then(|field| field.texts(report)).unwrap_or_default()
 }
 
-fn text(section: &Section<'_>, key: &str, report: &mut Report) -> String {
+fn text(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> String {
     section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
 }
 
-fn duration(section: &Section<'_>, key: &str, report: &mut Report) -> Option<Duration> {
+fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
     section.get(key).and_then(|field| field.duration(report))
 }
 
-fn labels(section: &Section<'_>, key: &str, report: &mut Report) -> LabelSet {
+fn labels(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> LabelSet {
     let pairs = section.get(key).and_then(|field| field.pairs(report)).unwrap_or_default();
     pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
 }
 
-fn rule(field: &Field<'_>, report: &mut Report) -> Option<AlertRule> {
+fn rule(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRule> {
     let section = field.section(RULE, report)?;
     Some(AlertRule {
         name: text(&section, "alert", report),
@@ -215,14 +219,14 @@ fn rule(field: &Field<'_>, report: &mut Report) -> Option<AlertRule> {
     })
 }
 
-fn route(field: &Field<'_>, depth: usize, report: &mut Report) -> Option<Route> {
+fn route(field: &Field<'_>, depth: usize, report: &mut DiagnosticReport) -> Option<AlertRouteSpec> {
     if depth > MAX_DEPTH {
         field.error(report, format!("routes are nested more than {MAX_DEPTH} levels deep"));
         return None;
     }
     let section = field.section(ROUTE, report)?;
     let children = section.get("routes").and_then(|field| field.items(report)).unwrap_or_default();
-    Some(Route {
+    Some(AlertRouteSpec {
         matchers: texts(&section, "matchers", report),
         receiver: text(&section, "receiver", report),
         group_by: section
@@ -237,7 +241,7 @@ fn route(field: &Field<'_>, depth: usize, report: &mut Report) -> Option<Route> 
     })
 }
 
-fn receiver(field: &Field<'_>, report: &mut Report) -> Option<Receiver> {
+fn receiver(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertReceiverSpec> {
     let section = field.section(RECEIVER, report)?;
     let kinds = ["webhook", "alertmanager", "email", "exec"];
     let given: Vec<(&str, Field<'_>)> =
@@ -266,7 +270,7 @@ fn receiver(field: &Field<'_>, report: &mut Report) -> Option<Receiver> {
             ReceiverKind::Exec { command }
         }
     };
-    Some(Receiver {
+    Some(AlertReceiverSpec {
         name: text(&section, "name", report),
         kind,
         send_resolved: section.get("send_resolved").and_then(|field| field.boolean(report)).unwrap_or(true),
@@ -274,7 +278,7 @@ fn receiver(field: &Field<'_>, report: &mut Report) -> Option<Receiver> {
     })
 }
 
-fn email(field: &Field<'_>, report: &mut Report) -> Option<EmailTarget> {
+fn email(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<EmailTarget> {
     let section = field.section(EMAIL, report)?;
     let port = section.get("port").and_then(|field| field.integer(1, u16::MAX.into(), report));
     let security = section.get("security").and_then(|field| field.choice(&SECURITY, report));
@@ -300,7 +304,7 @@ pub fn print(config: &AlertConfig) -> Json {
     put_unless_empty(&mut top, "labels", print_labels(&config.labels));
     put_unless_empty(&mut top, "disabled", json!(config.disabled));
     put_unless_empty(&mut top, "rules", config.rules.iter().map(print_rule).collect());
-    if config.route != Route::default() {
+    if config.route != AlertRouteSpec::default() {
         put_unless_empty(&mut top, "route", print_route(&config.route));
     }
     put_unless_empty(&mut top, "receivers", config.receivers.iter().map(print_receiver).collect());
@@ -342,7 +346,7 @@ pub fn print_rule(rule: &AlertRule) -> Json {
     Json::Object(map)
 }
 
-fn print_route(route: &Route) -> Json {
+fn print_route(route: &AlertRouteSpec) -> Json {
     let mut map = Map::new();
     put_unless_empty(&mut map, "matchers", json!(route.matchers));
     put_unless_empty(&mut map, "receiver", json!(route.receiver));
@@ -360,7 +364,7 @@ fn print_route(route: &Route) -> Json {
     Json::Object(map)
 }
 
-fn print_receiver(receiver: &Receiver) -> Json {
+fn print_receiver(receiver: &AlertReceiverSpec) -> Json {
     let (mut map, mut target) = (Map::new(), Map::new());
     put_unless_empty(&mut map, "name", json!(receiver.name));
     let kind = match &receiver.kind {
@@ -414,7 +418,7 @@ mod tests {
     const EXAMPLE: &str = include_str!("../../../examples/alerts.yaml");
 
     #[test]
-    fn the_example_is_read_and_printed_as_it_is() {
+    fn example_file_round_trips() {
         let file = AlertFile::read("alerts.yaml", EXAMPLE).unwrap();
         let config = &file.config;
         assert!(!config.rules.is_empty() && config.receivers.len() >= 4 && !config.inhibit.is_empty());
@@ -423,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_line_and_column() {
+    fn errors_have_line_and_column() {
         for (text, expected) in [
             ("rules:\n  - alert: A\n    expr: up >\n", "f:3:11: rules[0].expr: line 1, column 5: "),
             ("rules:\n  - alert: A\n    exp: up\n", "f:3:5: rules[0].exp: "),

@@ -7,18 +7,19 @@ use std::time::Duration;
 use skein_common::{
     Violations,
     service::{
-        AutoscaleMode, AutoscalePolicy, Combination, DEFAULT_RATE_PERIOD, Metric, MetricSource, RateAmount,
-        RatePolicy, RateSelect, ScaleRules, ScheduledFloor, Spread, Target,
+        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, DEFAULT_RATE_PERIOD, ExternalTargetType,
+        MetricCombination, MetricSource, MetricTarget, RateAmount, RatePolicy, RateSelect, ScaleRules,
+        ScheduledFloor,
     },
 };
 
 use super::{
     Diagnostic,
-    diagnostic::{Position, Report},
+    diagnostic::{DiagnosticReport, SourcePosition},
     field::{Field, Section},
     keys,
-    origin::Origins,
-    yaml::{self, Dialect, Value},
+    origin::FieldOrigins,
+    yaml::{self, Dialect, YamlValue},
 };
 
 /// Maximum number of instances for a stand-alone policy that sets none.
@@ -29,22 +30,22 @@ const MAX_ALONE: u32 = 100_000;
 /// # Errors
 /// All errors of the policy, with line and column.
 pub fn policy(name: &str, text: &str) -> Result<AutoscalePolicy, Vec<Diagnostic>> {
-    let mut report = Report::new(vec![name.to_owned()]);
-    let policy = alone(text, &mut report);
+    let mut report = DiagnosticReport::new(vec![name.to_owned()]);
+    let policy = read_standalone(text, &mut report);
     let wrong = report.errors() > 0;
     let found = report.into_diagnostics();
     policy.filter(|_| !wrong).ok_or(found)
 }
 
-fn alone(text: &str, report: &mut Report) -> Option<AutoscalePolicy> {
+fn read_standalone(text: &str, report: &mut DiagnosticReport) -> Option<AutoscalePolicy> {
     let root = yaml::read(text, 0, Dialect::Own, report)?;
-    let mut field = Field { path: String::new(), at: Position::start_of(0), node: &root };
+    let mut field = Field { path: String::new(), at: SourcePosition::start_of(0), node: &root };
     for key in ["x-skein", "autoscale"] {
         if let Some(inner) = field.map().and_then(|section| section.get(key)) {
             field = inner;
         }
     }
-    let mut origins = Origins::default();
+    let mut origins = FieldOrigins::default();
     let policy = read_with(&field, Some(MAX_ALONE), &mut origins, report)?;
     let mut found = Violations::default();
     policy.check("spec.autoscale", &mut found);
@@ -57,15 +58,19 @@ fn alone(text: &str, report: &mut Report) -> Option<AutoscalePolicy> {
 }
 
 /// Reads the policy, and records the source position of every field that the cluster may reject.
-pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<AutoscalePolicy> {
+pub fn read(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<AutoscalePolicy> {
     read_with(field, None, origins, report)
 }
 
 fn read_with(
     field: &Field<'_>,
     max: Option<u32>,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Option<AutoscalePolicy> {
     origins.add("spec.autoscale", &field.path, field.node.at);
     let section = field.section(keys::AUTOSCALE, report)?;
@@ -106,7 +111,7 @@ fn read_with(
         burst(&field, &mut policy, report);
     }
     for item in section.get("floors").map(|field| field.one_or_more()).unwrap_or_default() {
-        policy.floors.extend(floor(&item, policy.floors.len(), origins, report));
+        policy.floors.extend(read_scheduled_floor(&item, policy.floors.len(), origins, report));
     }
     if let Some(field) = section.get("forecast") {
         forecast(&field, &mut policy, report);
@@ -116,7 +121,7 @@ fn read_with(
 }
 
 /// Reports invalid cron expressions and time zones at their source positions.
-fn check_times(policy: &AutoscalePolicy, origins: &Origins, report: &mut Report) {
+fn check_times(policy: &AutoscalePolicy, origins: &FieldOrigins, report: &mut DiagnosticReport) {
     let mut found = Violations::default();
     policy.check_times("spec.autoscale", &mut found);
     for violation in found.0 {
@@ -126,19 +131,24 @@ fn check_times(policy: &AutoscalePolicy, origins: &Origins, report: &mut Report)
     }
 }
 
-fn targets(field: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origins, report: &mut Report) {
+fn targets(
+    field: &Field<'_>,
+    policy: &mut AutoscalePolicy,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
     let Some(section) = field.section(keys::AUTOSCALE_TARGETS, report) else { return };
     for (key, metric, unit) in [
-        ("cpu", Metric::Cpu, "%"),
-        ("memory", Metric::Memory, "%"),
-        ("requests", Metric::Requests, ""),
-        ("in_flight", Metric::InFlight, ""),
-        ("load", Metric::Load, "%"),
+        ("cpu", AutoscaleMetric::Cpu, "%"),
+        ("memory", AutoscaleMetric::Memory, "%"),
+        ("requests", AutoscaleMetric::Requests, ""),
+        ("in_flight", AutoscaleMetric::InFlight, ""),
+        ("load", AutoscaleMetric::Load, "%"),
     ] {
         let Some(field) = section.get(key) else { continue };
         origins.add(format!("spec.autoscale.targets.{key}"), &field.path, field.node.at);
         if let Some(value_milli) = milli(&field, unit, report) {
-            policy.targets.push(Target { metric, value_milli });
+            policy.targets.push(MetricTarget { metric, value_milli });
         }
     }
     for item in section.get("external").map(|field| field.one_or_more()).unwrap_or_default() {
@@ -148,13 +158,18 @@ fn targets(field: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origin
         origins.add("spec.autoscale.targets.latency_p95", &field.path, field.node.at);
         if let Some(latency) = field.duration(report) {
             let value_milli = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-            policy.targets.push(Target { metric: Metric::LatencyP95, value_milli });
+            policy.targets.push(MetricTarget { metric: AutoscaleMetric::LatencyP95, value_milli });
         }
     }
 }
 
 /// `{ name, value | average_value, prometheus | json | grpc }`.
-fn external(item: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origins, report: &mut Report) {
+fn external(
+    item: &Field<'_>,
+    policy: &mut AutoscalePolicy,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
     let Some(section) = item.section(keys::EXTERNAL_TARGET, report) else { return };
     let Some(name) = section.get("name").and_then(|field| field.text(report)) else {
         item.error(report, "a name is required");
@@ -164,15 +179,17 @@ fn external(item: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origin
     origins.add(at.clone(), &item.path, item.node.at);
     origins.add(format!("spec.autoscale.targets.{name}"), &item.path, item.node.at);
     let (spread, target) = match (section.get("value"), section.get("average_value")) {
-        (Some(value), None) => (Spread::Whole, value),
-        (None, Some(average)) => (Spread::Each, average),
+        (Some(value), None) => (ExternalTargetType::Whole, value),
+        (None, Some(average)) => (ExternalTargetType::Each, average),
         _ => {
             item.error(report, "expected either value (total) or average_value (per instance)");
             return;
         }
     };
     let Some(value_milli) = milli(&target, "", report) else { return };
-    policy.targets.push(Target { metric: Metric::External { name: name.clone(), spread }, value_milli });
+    policy
+        .targets
+        .push(MetricTarget { metric: AutoscaleMetric::External { name: name.clone(), spread }, value_milli });
     let mut found = Vec::new();
     for (key, allowed) in
         [("prometheus", keys::PROMETHEUS_SOURCE), ("json", keys::JSON_SOURCE), ("grpc", keys::GRPC_SOURCE)]
@@ -199,7 +216,7 @@ fn external(item: &Field<'_>, policy: &mut AutoscalePolicy, origins: &mut Origin
 
 /// Reads `combine: max` or `weighted`. Setting only `alpha` or `beta` implies `weighted`, and the other defaults to 1
 /// minus that value.
-fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
+fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
     let choices = [("max", false), ("weighted", true)];
     let weighted = section.get("combine").and_then(|field| field.choice(&choices, report));
     let mut weight = |key: &str| {
@@ -221,18 +238,18 @@ fn combination(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut
         }
         return;
     }
-    policy.combination = Combination::Weighted { alpha_permille, beta_permille };
+    policy.combination = MetricCombination::Weighted { alpha_permille, beta_permille };
 }
 
 /// One value for both directions, or `{ up, down }`.
-fn tolerance(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
+fn tolerance(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
     let Some(field) = section.get("tolerance") else { return };
-    let (up, down) = if matches!(field.node.value, Value::Map(_)) {
+    let (up, down) = if matches!(field.node.value, YamlValue::Map(_)) {
         let Some(section) = field.section(keys::AUTOSCALE_TOLERANCE, report) else { return };
-        let up = section.get("up").and_then(|field| part(&field, report));
-        (up, section.get("down").and_then(|field| part(&field, report)))
+        let up = section.get("up").and_then(|field| read_ratio(&field, report));
+        (up, section.get("down").and_then(|field| read_ratio(&field, report)))
     } else {
-        let both = part(&field, report);
+        let both = read_ratio(&field, report);
         (both, both)
     };
     policy.tolerance_up_permille = up.unwrap_or(policy.tolerance_up_permille);
@@ -240,13 +257,14 @@ fn tolerance(section: &Section<'_>, policy: &mut AutoscalePolicy, report: &mut R
 }
 
 /// Reads a ratio from 0 to 1 in thousandths; a percentage is accepted too.
-fn part(field: &Field<'_>, report: &mut Report) -> Option<u16> {
-    let percentage = matches!(&field.node.value, Value::Scalar(scalar) if scalar.text.trim().ends_with('%'));
+fn read_ratio(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u16> {
+    let percentage =
+        matches!(&field.node.value, YamlValue::Scalar(scalar) if scalar.text.trim().ends_with('%'));
     let milli = milli(field, "%", report)? / if percentage { 100 } else { 1 };
     Some(u16::try_from(milli).unwrap_or(u16::MAX))
 }
 
-fn rules(field: &Field<'_>, rules: &mut ScaleRules, report: &mut Report) {
+fn rules(field: &Field<'_>, rules: &mut ScaleRules, report: &mut DiagnosticReport) {
     let Some(section) = field.section(keys::SCALE_RULES, report) else { return };
     duration(&section, "window", &mut rules.window, report);
     let selects = [("max", RateSelect::Max), ("min", RateSelect::Min), ("disabled", RateSelect::Disabled)];
@@ -258,7 +276,7 @@ fn rules(field: &Field<'_>, rules: &mut ScaleRules, report: &mut Report) {
 }
 
 /// `{ instances, period }` or `{ percent, period }`.
-fn rate(item: &Field<'_>, report: &mut Report) -> Option<RatePolicy> {
+fn rate(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<RatePolicy> {
     let section = item.section(keys::RATE_POLICY, report)?;
     let amount = match (section.get("instances"), section.get("percent")) {
         (Some(number), None) => RateAmount::Instances(number.count(1, report)?),
@@ -274,8 +292,8 @@ fn rate(item: &Field<'_>, report: &mut Report) -> Option<RatePolicy> {
 }
 
 /// `off`, or `{ threshold, window }`.
-fn burst(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
-    if !matches!(field.node.value, Value::Map(_)) {
+fn burst(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         if field.choice(&[("off", ()), ("false", ())], report).is_some() {
             policy.burst.threshold_percent = 0;
         }
@@ -288,11 +306,11 @@ fn burst(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
     duration(&section, "window", &mut policy.burst.window, report);
 }
 
-fn floor(
+fn read_scheduled_floor(
     item: &Field<'_>,
     position: usize,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Option<ScheduledFloor> {
     let section = item.section(keys::FLOOR, report)?;
     origins.add(format!("spec.autoscale.floors[{position}]"), &item.path, item.node.at);
@@ -318,7 +336,7 @@ fn floor(
     })
 }
 
-fn forecast(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Report) {
+fn forecast(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut DiagnosticReport) {
     let Some(section) = field.section(keys::FORECAST, report) else { return };
     if let Some(quantile) = section.get("quantile").and_then(|field| field.permille(report)) {
         policy.forecast.quantile_permille = quantile;
@@ -328,13 +346,13 @@ fn forecast(field: &Field<'_>, policy: &mut AutoscalePolicy, report: &mut Report
 }
 
 /// `200%` or `200`.
-fn whole_percent(field: &Field<'_>, report: &mut Report) -> Option<u32> {
+fn whole_percent(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
     let milli = milli(field, "%", report)?;
     Some(u32::try_from(milli.div_ceil(1000)).unwrap_or(u32::MAX))
 }
 
 /// Reads a non-negative number in thousandths; `unit` may follow it.
-fn milli(field: &Field<'_>, unit: &str, report: &mut Report) -> Option<u64> {
+fn milli(field: &Field<'_>, unit: &str, report: &mut DiagnosticReport) -> Option<u64> {
     let example = if unit.is_empty() { "12.5" } else { "80%" };
     let scalar = field.scalar(&format!("a number such as {example}"), report)?;
     let text = scalar.text.trim();
@@ -350,7 +368,7 @@ fn milli(field: &Field<'_>, unit: &str, report: &mut Report) -> Option<u64> {
     Some(milli)
 }
 
-fn duration(section: &Section<'_>, key: &str, into: &mut Duration, report: &mut Report) {
+fn duration(section: &Section<'_>, key: &str, into: &mut Duration, report: &mut DiagnosticReport) {
     if let Some(given) = section.get(key).and_then(|field| field.duration(report)) {
         *into = given;
     }

@@ -9,24 +9,24 @@ use skein_common::{
 };
 
 use super::{
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    origin::Origins,
-    volumes::{self, Volumes},
-    yaml::Value,
+    origin::FieldOrigins,
+    volumes::{self, DeclaredVolumes},
+    yaml::YamlValue,
 };
 
 /// `"0 3 * * *"`, or a section.
 pub fn read(
     field: &Field<'_>,
-    declared: &Volumes,
-    origins: &mut Origins,
-    report: &mut Report,
+    declared: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Option<BackupPolicy> {
     origins.add("spec.backup", &field.path, field.node.at);
-    let policy = if matches!(field.node.value, Value::Map(_)) {
-        whole(field, declared, origins, report)?
+    let policy = if matches!(field.node.value, YamlValue::Map(_)) {
+        read_section(field, declared, origins, report)?
     } else {
         origins.add("spec.backup.cron", &field.path, field.node.at);
         BackupPolicy { cron: field.text(report)?, ..BackupPolicy::default() }
@@ -41,11 +41,11 @@ pub fn read(
     Some(policy)
 }
 
-fn whole(
+fn read_section(
     field: &Field<'_>,
-    declared: &Volumes,
-    origins: &mut Origins,
-    report: &mut Report,
+    declared: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Option<BackupPolicy> {
     let section = field.section(keys::BACKUP, report)?;
     for key in ["schedule", "time_zone", "keep", "on_node_loss"] {
@@ -54,7 +54,7 @@ fn whole(
             origins.add(format!("spec.backup.{spec_field}"), &field.path, field.node.at);
         }
     }
-    let text = |key: &str, report: &mut Report| {
+    let text = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
     };
     let mut names = Vec::new();
@@ -73,9 +73,9 @@ fn whole(
 }
 
 /// `restore`, or a section that specifies when to restore.
-fn node_loss(field: &Field<'_>, report: &mut Report) -> Option<NodeLossRestore> {
+fn node_loss(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<NodeLossRestore> {
     let rule = NodeLossRestore::default();
-    if !matches!(field.node.value, Value::Map(_)) {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         return field.choice(&[("restore", Some(rule)), ("wait", None)], report)?;
     }
     let section = field.section(keys::NODE_LOSS, report)?;
@@ -86,7 +86,7 @@ fn node_loss(field: &Field<'_>, report: &mut Report) -> Option<NodeLossRestore> 
     })
 }
 
-fn keep(field: &Field<'_>, report: &mut Report) -> Option<BackupKeep> {
+fn keep(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<BackupKeep> {
     let section = field.section(keys::BACKUP_KEEP, report)?;
     let mut count = |key: &str| section.get(key).and_then(|field| field.count(0, report)).unwrap_or_default();
     Some(BackupKeep {
@@ -98,9 +98,10 @@ fn keep(field: &Field<'_>, report: &mut Report) -> Option<BackupKeep> {
 }
 
 /// At most one of `dump` with `load`, `hold`, `pause` and `stop`.
-fn method(field: &Field<'_>, section: &Section<'_>, report: &mut Report) -> Option<BackupMethod> {
-    let program = |key: &str, report: &mut Report| section.get(key).and_then(|field| field.words(report));
-    let flag = |key: &str, report: &mut Report| {
+fn method(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport) -> Option<BackupMethod> {
+    let program =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.words(report));
+    let flag = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.boolean(report)).filter(|is_set| *is_set)
     };
     let (dump, load) = (program("dump", report), program("load", report));

@@ -3,18 +3,18 @@
 //! Invariant: a missing key gets the default of the API.
 
 use skein_common::service::{
-    ActiveCheck, Algorithm, BalanceMode, BalancePolicy, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, HashBy,
-    NodeWeight, Prefer, Upstream,
+    ActiveCheck, BalanceMode, BalancePolicy, BalancingAlgorithm, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, HashBy,
+    LocalityPreference, NodeWeight, UpstreamProtocol,
 };
 
 use super::{
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    yaml::Value,
+    yaml::YamlValue,
 };
 
-pub fn read(field: &Field<'_>, report: &mut Report) -> BalancePolicy {
+pub fn read(field: &Field<'_>, report: &mut DiagnosticReport) -> BalancePolicy {
     let mut policy = BalancePolicy::default();
     let Some(section) = field.section(keys::BALANCE, report) else { return policy };
     let modes = [("tcp", BalanceMode::Tcp), ("http", BalanceMode::Http)];
@@ -22,7 +22,7 @@ pub fn read(field: &Field<'_>, report: &mut Report) -> BalancePolicy {
         policy.mode = mode;
     }
     algorithm(&section, &mut policy, report);
-    edge(&section, &mut policy, report);
+    read_proxy_settings(&section, &mut policy, report);
     shares(&section, &mut policy, report);
     policy.affinity = section.get("affinity").and_then(|field| field.duration(report));
     policy.prefer = prefer(&section, report);
@@ -60,8 +60,8 @@ pub fn read(field: &Field<'_>, report: &mut Report) -> BalancePolicy {
 
 /// Reads the protocol of the instances, whether they receive a PROXY header, and which peers are trusted to state the
 /// client address.
-fn edge(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report) {
-    let upstreams = [("http1", Upstream::Http1), ("h2c", Upstream::H2c)];
+fn read_proxy_settings(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
+    let upstreams = [("http1", UpstreamProtocol::Http1), ("h2c", UpstreamProtocol::H2c)];
     if let Some(upstream) = section.get("upstream").and_then(|field| field.choice(&upstreams, report)) {
         policy.upstream = upstream;
     }
@@ -82,7 +82,7 @@ fn edge(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report) 
 }
 
 /// Reads the weights by node label, and the share of requests that canaries receive.
-fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report) {
+fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
     policy.canary_permille = section.get("canary_share").and_then(|field| field.permille(report));
     let rules = section.get("weights").and_then(|field| field.items(report)).unwrap_or_default();
     for rule in &rules {
@@ -100,22 +100,22 @@ fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report
 }
 
 /// Reads `local-node`, or `same-zone` with the node label that names the zone.
-fn prefer(section: &Section<'_>, report: &mut Report) -> Option<Prefer> {
+fn prefer(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<LocalityPreference> {
     let label = section.get("zone_label");
     let name = label.as_ref().and_then(|field| field.text(report));
-    let zone = Prefer::SameZone { label: name.unwrap_or_else(|| DEFAULT_ZONE_LABEL.to_owned()) };
-    let choices = [("local-node", Prefer::LocalNode), ("same-zone", zone)];
+    let zone = LocalityPreference::SameZone { label: name.unwrap_or_else(|| DEFAULT_ZONE_LABEL.to_owned()) };
+    let choices = [("local-node", LocalityPreference::LocalNode), ("same-zone", zone)];
     let prefer = section.get("prefer").and_then(|field| field.choice(&choices, report));
-    if let (Some(label), None | Some(Prefer::LocalNode)) = (label, &prefer) {
+    if let (Some(label), None | Some(LocalityPreference::LocalNode)) = (label, &prefer) {
         label.error(report, "applies only with prefer: same-zone");
     }
     prefer
 }
 
 /// `tcp`, a path, or a section.
-fn check(field: &Field<'_>, report: &mut Report) -> Option<ActiveCheck> {
+fn check(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ActiveCheck> {
     let mut check = ActiveCheck::default();
-    if !matches!(field.node.value, Value::Map(_)) {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         let text = field.text(report)?;
         check.path = (text != "tcp").then_some(text);
         return Some(check);
@@ -133,24 +133,24 @@ fn check(field: &Field<'_>, report: &mut Report) -> Option<ActiveCheck> {
 }
 
 /// `consistent_hash` uses the key in `hash_by`: source, path, or `{ header }` or `{ cookie }`.
-fn algorithm(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut Report) {
+fn algorithm(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
     let by = section.get("hash_by").and_then(|field| hash_by(&field, report)).unwrap_or(HashBy::Source);
     let algorithms = [
-        ("round_robin", Algorithm::RoundRobin),
+        ("round_robin", BalancingAlgorithm::RoundRobin),
         // Weighted round-robin interleaves requests evenly by weight, so `weighted` is the same algorithm.
-        ("weighted", Algorithm::RoundRobin),
-        ("random", Algorithm::Random),
-        ("least_requests", Algorithm::LeastRequests),
-        ("adaptive", Algorithm::Adaptive),
-        ("consistent_hash", Algorithm::ConsistentHash { by }),
+        ("weighted", BalancingAlgorithm::RoundRobin),
+        ("random", BalancingAlgorithm::Random),
+        ("least_requests", BalancingAlgorithm::LeastRequests),
+        ("adaptive", BalancingAlgorithm::Adaptive),
+        ("consistent_hash", BalancingAlgorithm::ConsistentHash { by }),
     ];
     if let Some(algorithm) = section.get("algorithm").and_then(|field| field.choice(&algorithms, report)) {
         policy.algorithm = algorithm;
     }
 }
 
-fn hash_by(field: &Field<'_>, report: &mut Report) -> Option<HashBy> {
-    if !matches!(field.node.value, Value::Map(_)) {
+fn hash_by(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HashBy> {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         return field.choice(&[("source", HashBy::Source), ("path", HashBy::Path)], report);
     }
     let section = field.section(keys::HASH_BY, report)?;
@@ -163,7 +163,7 @@ fn hash_by(field: &Field<'_>, report: &mut Report) -> Option<HashBy> {
     by
 }
 
-fn duration(section: &Section<'_>, key: &str, into: &mut std::time::Duration, report: &mut Report) {
+fn duration(section: &Section<'_>, key: &str, into: &mut std::time::Duration, report: &mut DiagnosticReport) {
     if let Some(given) = section.get(key).and_then(|field| field.duration(report)) {
         *into = given;
     }

@@ -17,12 +17,12 @@ use skein_master_state::access::MAX_SECRET_BYTES;
 
 use super::{
     STACK_LABEL,
-    diagnostic::{Position, Report},
-    environment::Files,
+    diagnostic::{DiagnosticReport, SourcePosition},
+    environment::FileContext,
     field::{Field, Section},
-    keys::{self, Keys},
-    origin::Origins,
-    yaml::Value,
+    keys::{self, KeyTable},
+    origin::FieldOrigins,
+    yaml::YamlValue,
 };
 
 /// The config label that holds the config's name in the Compose file.
@@ -30,20 +30,20 @@ pub const CONFIG_LABEL: &str = "skein.config";
 
 /// The declared configs and secrets by their name in the file.
 #[derive(Debug, Default)]
-pub struct Configs {
-    configs: BTreeMap<String, Declared>,
-    secrets: BTreeMap<String, Declared>,
+pub struct ConfigsAndSecrets {
+    configs: BTreeMap<String, DeclaredFile>,
+    secrets: BTreeMap<String, DeclaredFile>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ConfigOrSecret {
     Config,
     Secret,
 }
 
 /// A declared config or secret.
 #[derive(Debug)]
-struct Declared {
+struct DeclaredFile {
     /// Name in the cluster.
     name: String,
     /// `None` if it is external.
@@ -58,10 +58,10 @@ pub struct StackFile {
     /// A secret has the same fields as a config.
     pub spec: ConfigSpec,
     pub path: String,
-    pub at: Position,
+    pub at: SourcePosition,
 }
 
-impl Kind {
+impl ConfigOrSecret {
     const fn word(self) -> &'static str {
         match self {
             Self::Config => "config",
@@ -69,7 +69,7 @@ impl Kind {
         }
     }
 
-    const fn keys(self) -> Keys {
+    const fn keys(self) -> KeyTable {
         match self {
             Self::Config => keys::CONFIG,
             Self::Secret => keys::SECRET,
@@ -94,14 +94,22 @@ impl Kind {
     }
 }
 
-impl Configs {
+impl ConfigsAndSecrets {
     /// Reads both sections of the file.
-    pub fn read(top: &Section<'_>, stack: &str, files: &Files<'_>, report: &mut Report) -> Self {
+    pub fn read(
+        top: &Section<'_>,
+        stack: &str,
+        files: &FileContext<'_>,
+        report: &mut DiagnosticReport,
+    ) -> Self {
         let mut read = |kind, key| match top.get(key) {
             Some(field) => declared(kind, &field, stack, files, report),
             None => BTreeMap::new(),
         };
-        Self { configs: read(Kind::Config, "configs"), secrets: read(Kind::Secret, "secrets") }
+        Self {
+            configs: read(ConfigOrSecret::Config, "configs"),
+            secrets: read(ConfigOrSecret::Secret, "secrets"),
+        }
     }
 
     /// Returns the cluster-wide name of a certificate or key. As in the cluster, a secret takes precedence over a
@@ -116,35 +124,35 @@ impl Configs {
     }
 
     /// Returns the configs and the secrets that the stack defines.
-    pub fn into_made(self) -> (Vec<StackFile>, Vec<StackFile>) {
-        let made = |declared: BTreeMap<String, Declared>| {
+    pub fn into_defined(self) -> (Vec<StackFile>, Vec<StackFile>) {
+        let made = |declared: BTreeMap<String, DeclaredFile>| {
             declared.into_values().filter_map(|declared| declared.made).collect()
         };
         (made(self.configs), made(self.secrets))
     }
 
-    const fn of(&self, kind: Kind) -> &BTreeMap<String, Declared> {
+    const fn of(&self, kind: ConfigOrSecret) -> &BTreeMap<String, DeclaredFile> {
         match kind {
-            Kind::Config => &self.configs,
-            Kind::Secret => &self.secrets,
+            ConfigOrSecret::Config => &self.configs,
+            ConfigOrSecret::Secret => &self.secrets,
         }
     }
 }
 
 fn declared(
-    kind: Kind,
+    kind: ConfigOrSecret,
     field: &Field<'_>,
     stack: &str,
-    files: &Files<'_>,
-    report: &mut Report,
-) -> BTreeMap<String, Declared> {
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> BTreeMap<String, DeclaredFile> {
     let Some(section) = field.free_section(report) else { return BTreeMap::new() };
     let mut found = BTreeMap::new();
     for (key, field) in section.all().filter(|(key, _)| !key.starts_with("x-")) {
         // The error of this object was already reported. It still counts as declared, to avoid a second error where it
         // is mounted.
         let declared = declaration(kind, key, &field, stack, files, report);
-        let declared = declared.unwrap_or_else(|| Declared {
+        let declared = declared.unwrap_or_else(|| DeclaredFile {
             name: format!("{stack}_{key}"),
             made: None,
             template: false,
@@ -155,26 +163,27 @@ fn declared(
 }
 
 fn declaration(
-    kind: Kind,
+    kind: ConfigOrSecret,
     key: &str,
     field: &Field<'_>,
     stack: &str,
-    files: &Files<'_>,
-    report: &mut Report,
-) -> Option<Declared> {
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<DeclaredFile> {
     let errors_before = report.errors();
     let section = field.section(kind.keys(), report)?;
     let keys_are_valid = report.errors() == errors_before;
     let given = section.get("name").and_then(|field| field.text(report));
-    let driver = section.get("template_driver").filter(|_| kind == Kind::Config);
+    let driver = section.get("template_driver").filter(|_| kind == ConfigOrSecret::Config);
     let template = driver.as_ref().is_some_and(|field| field.choice(&[("golang", ())], report).is_some());
     if let Some(external) = external(kind, key, &section, report) {
-        return Some(Declared { name: given.unwrap_or(external), made: None, template });
+        return Some(DeclaredFile { name: given.unwrap_or(external), made: None, template });
     }
     let content = content(kind, field, &section, keys_are_valid, files, report)?;
     if let Some(driver) = driver.filter(|_| template)
-        && let Some(name) =
-            std::str::from_utf8(&content).ok().and_then(|text| placeholder::foreign(text).next())
+        && let Some(name) = std::str::from_utf8(&content)
+            .ok()
+            .and_then(|text| placeholder::unsupported_placeholders(text).next())
     {
         let message = format!(
             "{{{{{name}}}}} is not supported: use names such as {{{{.Node.Hostname}}}}; functions and secrets cannot be \
@@ -184,11 +193,11 @@ fn declaration(
     }
     let mut labels = section.get("labels").map(|field| field.labels(report)).unwrap_or_default();
     let name = given.unwrap_or_else(|| match kind {
-        Kind::Config => format!("{stack}_{key}-{}", version(&content, &labels)),
-        Kind::Secret => format!("{stack}_{key}"),
+        ConfigOrSecret::Config => format!("{stack}_{key}-{}", version(&content, &labels)),
+        ConfigOrSecret::Secret => format!("{stack}_{key}"),
     });
     labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
-    if kind == Kind::Config {
+    if kind == ConfigOrSecret::Config {
         labels.insert(CONFIG_LABEL.to_owned(), key.to_owned());
     }
     let spec = ConfigSpec { name, labels, content: content.into() };
@@ -196,14 +205,19 @@ fn declaration(
         return None;
     }
     let made = StackFile { spec, path: field.path.clone(), at: field.at };
-    Some(Declared { name: made.spec.name.clone(), made: Some(made), template })
+    Some(DeclaredFile { name: made.spec.name.clone(), made: Some(made), template })
 }
 
 /// Returns the name of an object that exists already: `external: true`, or the old syntax `external: { name: data }`.
-fn external(kind: Kind, key: &str, section: &Section<'_>, report: &mut Report) -> Option<String> {
+fn external(
+    kind: ConfigOrSecret,
+    key: &str,
+    section: &Section<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<String> {
     let field = section.get("external")?;
     let name = match &field.node.value {
-        Value::Map(_) => {
+        YamlValue::Map(_) => {
             let inner = field.free_section(report)?.get("name").and_then(|field| field.text(report));
             inner.unwrap_or_else(|| key.to_owned())
         }
@@ -220,11 +234,16 @@ fn external(kind: Kind, key: &str, section: &Section<'_>, report: &mut Report) -
 }
 
 /// Reports violations that the cluster would reject.
-fn is_valid(kind: Kind, spec: &ConfigSpec, field: &Field<'_>, report: &mut Report) -> bool {
+fn is_valid(
+    kind: ConfigOrSecret,
+    spec: &ConfigSpec,
+    field: &Field<'_>,
+    report: &mut DiagnosticReport,
+) -> bool {
     let (name, size) = (&spec.name, spec.content.len());
     let found: Vec<String> = match kind {
-        Kind::Secret if size == 0 => vec!["a secret cannot be empty".to_owned()],
-        Kind::Secret if size > MAX_SECRET_BYTES => {
+        ConfigOrSecret::Secret if size == 0 => vec!["a secret cannot be empty".to_owned()],
+        ConfigOrSecret::Secret if size > MAX_SECRET_BYTES => {
             vec![format!("{size} bytes exceed the limit of {MAX_SECRET_BYTES} for a secret")]
         }
         _ => spec.violations().0.into_iter().map(|violation| violation.description).collect(),
@@ -237,12 +256,12 @@ fn is_valid(kind: Kind, spec: &ConfigSpec, field: &Field<'_>, report: &mut Repor
 
 /// Reads the content from exactly one source.
 fn content(
-    kind: Kind,
+    kind: ConfigOrSecret,
     field: &Field<'_>,
     section: &Section<'_>,
     keys_are_valid: bool,
-    files: &Files<'_>,
-    report: &mut Report,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
 ) -> Option<Vec<u8>> {
     let sources = kind.sources();
     let given: Vec<_> = sources.iter().filter_map(|key| Some((*key, section.get(key)?))).collect();
@@ -258,7 +277,7 @@ fn content(
     match *source {
         "content" => Some(text.into_bytes()),
         "environment" => {
-            let value = files.variables.take(&text).cloned();
+            let value = files.variables.lookup_and_record(&text).cloned();
             if value.is_none() {
                 from.error(report, format!("the variable {text} is not set"));
             }
@@ -289,15 +308,15 @@ fn version(content: &[u8], labels: &BTreeMap<String, String>) -> String {
 /// Reads the configs and secrets that a service mounts.
 pub fn mounts(
     section: &Section<'_>,
-    configs: &Configs,
-    origins: &mut Origins,
-    report: &mut Report,
+    configs: &ConfigsAndSecrets,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<ConfigMount> {
     let mut found = Vec::new();
-    for (kind, key) in [(Kind::Config, "configs"), (Kind::Secret, "secrets")] {
+    for (kind, key) in [(ConfigOrSecret::Config, "configs"), (ConfigOrSecret::Secret, "secrets")] {
         for item in section.get(key).and_then(|field| field.items(report)).unwrap_or_default() {
             let mount = match &item.node.value {
-                Value::Map(_) => long(kind, &item, configs, report),
+                YamlValue::Map(_) => long(kind, &item, configs, report),
                 _ => item.text(report).and_then(|source| mount(kind, &item, &source, configs, report)),
             };
             if let Some(mount) = mount {
@@ -311,11 +330,11 @@ pub fn mounts(
 }
 
 fn mount(
-    kind: Kind,
+    kind: ConfigOrSecret,
     item: &Field<'_>,
     source: &str,
-    configs: &Configs,
-    report: &mut Report,
+    configs: &ConfigsAndSecrets,
+    report: &mut DiagnosticReport,
 ) -> Option<ConfigMount> {
     let (word, declared) = (kind.word(), configs.of(kind));
     let Some(declared) = declared.get(source) else {
@@ -331,11 +350,16 @@ fn mount(
         gid: 0,
         mode: None,
         template: declared.template,
-        secret: kind == Kind::Secret,
+        secret: kind == ConfigOrSecret::Secret,
     })
 }
 
-fn long(kind: Kind, item: &Field<'_>, configs: &Configs, report: &mut Report) -> Option<ConfigMount> {
+fn long(
+    kind: ConfigOrSecret,
+    item: &Field<'_>,
+    configs: &ConfigsAndSecrets,
+    report: &mut DiagnosticReport,
+) -> Option<ConfigMount> {
     let section = item.section(keys::CONFIG_MOUNT, report)?;
     let Some(source) = section.get("source") else {
         let word = kind.word();
@@ -346,7 +370,7 @@ fn long(kind: Kind, item: &Field<'_>, configs: &Configs, report: &mut Report) ->
     if let Some(target) = section.get("target").and_then(|field| field.text(report)) {
         mount.target = kind.path(&target);
     }
-    let number = |key: &str, report: &mut Report| {
+    let number = |key: &str, report: &mut DiagnosticReport| {
         let found = section.get(key)?.integer(0, u32::MAX.into(), report);
         found.and_then(|number| u32::try_from(number).ok())
     };

@@ -11,34 +11,38 @@ use std::{
 use skein_common::service::{self, DependencyCondition};
 
 use super::{
-    Condition, Dependency, StackService, diagnostic::Report, extension::Names, field::Field, keys,
-    yaml::Value,
+    StackDependency, StackService, StartCondition, diagnostic::DiagnosticReport,
+    extension::ServiceNameResolver, field::Field, keys, yaml::YamlValue,
 };
 
-const CONDITIONS: [(&str, Condition); 3] = [
-    ("service_started", Condition::Started),
-    ("service_healthy", Condition::Healthy),
-    ("service_completed_successfully", Condition::Completed),
+const CONDITIONS: [(&str, StartCondition); 3] = [
+    ("service_started", StartCondition::Started),
+    ("service_healthy", StartCondition::Healthy),
+    ("service_completed_successfully", StartCondition::Completed),
 ];
 
 /// Returns the dependency with the name that its service has in the cluster.
-pub fn in_cluster(dependency: &Dependency, names: &Names<'_>) -> service::Dependency {
+pub fn in_cluster(dependency: &StackDependency, names: &ServiceNameResolver<'_>) -> service::Dependency {
     let condition = match dependency.condition {
-        Condition::Started => DependencyCondition::Started,
-        Condition::Healthy => DependencyCondition::Healthy,
-        Condition::Completed => DependencyCondition::CompletedSuccessfully,
+        StartCondition::Started => DependencyCondition::Started,
+        StartCondition::Healthy => DependencyCondition::Healthy,
+        StartCondition::Completed => DependencyCondition::CompletedSuccessfully,
     };
     service::Dependency { service: names.full(&dependency.service), condition }
 }
 
 /// Reads `[db, cache]`, or a map from names to conditions.
-pub fn read(field: &Field<'_>, services: &BTreeSet<String>, report: &mut Report) -> Vec<Dependency> {
+pub fn read(
+    field: &Field<'_>,
+    services: &BTreeSet<String>,
+    report: &mut DiagnosticReport,
+) -> Vec<StackDependency> {
     let mut found = Vec::new();
-    if matches!(field.node.value, Value::List(_)) {
+    if matches!(field.node.value, YamlValue::List(_)) {
         for item in field.items(report).unwrap_or_default() {
             let Some(service) = item.text(report) else { continue };
             if is_known(&item, &service, services, report) {
-                found.push(Dependency { service, condition: Condition::Started });
+                found.push(StackDependency { service, condition: StartCondition::Started });
             }
         }
         return found;
@@ -51,20 +55,25 @@ pub fn read(field: &Field<'_>, services: &BTreeSet<String>, report: &mut Report)
             continue;
         }
         let condition = match part.get("condition") {
-            None => Some(Condition::Started),
+            None => Some(StartCondition::Started),
             Some(field) => field.choice(&CONDITIONS, report),
         };
         if is_known(&field, name, services, report)
             && let Some(condition) = condition
         {
-            found.push(Dependency { service: name.to_owned(), condition });
+            found.push(StackDependency { service: name.to_owned(), condition });
         }
     }
     found
 }
 
 /// `docker stack deploy` ignores the order, so its files may depend on services that do not exist.
-fn is_known(field: &Field<'_>, name: &str, services: &BTreeSet<String>, report: &mut Report) -> bool {
+fn is_known(
+    field: &Field<'_>,
+    name: &str,
+    services: &BTreeSet<String>,
+    report: &mut DiagnosticReport,
+) -> bool {
     if services.contains(name) {
         return true;
     }
@@ -74,14 +83,14 @@ fn is_known(field: &Field<'_>, name: &str, services: &BTreeSet<String>, report: 
 }
 
 /// Checks that only jobs are used as dependencies that must complete.
-pub fn check(services: &[StackService], report: &mut Report) {
+pub fn check(services: &[StackService], report: &mut DiagnosticReport) {
     let jobs: BTreeMap<&str, bool> =
         services.iter().map(|service| (service.key.as_str(), service.spec.mode.is_job())).collect();
     for service in services {
         for dependency in &service.depends_on {
             let is_job = jobs.get(dependency.service.as_str()).copied().unwrap_or(false);
             let Some(origin) = service.origins.find("depends_on") else { continue };
-            if dependency.condition == Condition::Completed && !is_job {
+            if dependency.condition == StartCondition::Completed && !is_job {
                 let name = &dependency.service;
                 report.error(
                     origin.at,
@@ -96,19 +105,19 @@ pub fn check(services: &[StackService], report: &mut Report) {
 }
 
 /// Sorts services after their dependencies, and otherwise keeps the order of the files.
-pub fn sort(mut services: Vec<StackService>, report: &mut Report) -> Vec<StackService> {
-    let mut order = Order::new(&services);
+pub fn sort(mut services: Vec<StackService>, report: &mut DiagnosticReport) -> Vec<StackService> {
+    let mut order = TopologicalSort::new(&services);
     loop {
-        order.take_free();
-        let Some(circle) = order.circle(&services) else { break };
-        order.open_circle(&mut services, &circle, report);
+        order.drain_unblocked();
+        let Some(circle) = order.find_cycle(&services) else { break };
+        order.break_cycle(&mut services, &circle, report);
     }
     let mut services: Vec<Option<StackService>> = services.into_iter().map(Some).collect();
     order.places.iter().filter_map(|place| services.get_mut(*place)?.take()).collect()
 }
 
 /// A topological sort. Services are indexes in the order of the files, and each service and dependency is visited once.
-struct Order {
+struct TopologicalSort {
     names: HashMap<String, usize>,
     /// Indexes in sorted order.
     places: Vec<usize>,
@@ -120,7 +129,7 @@ struct Order {
     start: usize,
 }
 
-impl Order {
+impl TopologicalSort {
     fn new(services: &[StackService]) -> Self {
         let names: HashMap<String, usize> =
             services.iter().enumerate().map(|(place, service)| (service.key.clone(), place)).collect();
@@ -136,7 +145,7 @@ impl Order {
         Self { names, places: Vec::with_capacity(services.len()), waiting, open, free, start: 0 }
     }
 
-    fn take_free(&mut self) {
+    fn drain_unblocked(&mut self) {
         while let Some(Reverse(place)) = self.free.pop() {
             self.places.push(place);
             for next in std::mem::take(&mut self.waiting[place]) {
@@ -153,7 +162,7 @@ impl Order {
     }
 
     /// Finds a cycle by following dependencies. This always succeeds if every remaining service has a dependency.
-    fn circle(&mut self, services: &[StackService]) -> Option<Vec<usize>> {
+    fn find_cycle(&mut self, services: &[StackService]) -> Option<Vec<usize>> {
         while *self.open.get(self.start)? == 0 {
             self.start += 1;
         }
@@ -170,7 +179,12 @@ impl Order {
     }
 
     /// Breaks a cycle: its last service no longer waits for the first.
-    fn open_circle(&mut self, services: &mut [StackService], circle: &[usize], report: &mut Report) {
+    fn break_cycle(
+        &mut self,
+        services: &mut [StackService],
+        circle: &[usize],
+        report: &mut DiagnosticReport,
+    ) {
         let (Some(first), Some(last)) = (circle.first().copied(), circle.last().copied()) else { return };
         let names: Vec<&str> = circle.iter().map(|place| services[*place].key.as_str()).collect();
         let names = names.join(" -> ");

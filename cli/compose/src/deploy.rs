@@ -3,17 +3,17 @@
 use skein_common::{
     Resources,
     service::{
-        DEFAULT_PIDS, DEFAULT_REPLICAS, Mode, ResourceRequirements, RestartCondition, RestartPolicy,
+        DEFAULT_PIDS, DEFAULT_REPLICAS, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
         ServiceSpec,
     },
 };
 
 use super::{
     STACK_LABEL,
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    origin::Origins,
+    origin::FieldOrigins,
     placement, rollout,
 };
 
@@ -21,8 +21,8 @@ use super::{
 pub fn read(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<usize> {
     let Some(section) = field.section(keys::DEPLOY, report) else { return Vec::new() };
     let mut roles = Vec::new();
@@ -72,7 +72,12 @@ pub fn read(
 }
 
 /// The replicas of a job are the number of successful completions; `x-skein.job` sets how many run at a time.
-fn mode(section: &Section<'_>, spec: &mut ServiceSpec, origins: &mut Origins, report: &mut Report) {
+fn mode(
+    section: &Section<'_>,
+    spec: &mut ServiceSpec,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
     let kind = section.get("mode").and_then(|field| {
         let kind = field.text(report)?;
         let known = matches!(kind.as_str(), "replicated" | "global" | "replicated-job" | "global-job");
@@ -94,21 +99,25 @@ fn mode(section: &Section<'_>, spec: &mut ServiceSpec, origins: &mut Origins, re
     });
     let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
     spec.mode = match kind {
-        "global" => Mode::Global,
-        "global-job" => Mode::GlobalJob,
-        "replicated-job" => Mode::Job { completions: replicas, parallelism: 0 },
-        _ => Mode::Replicated { replicas },
+        "global" => ServiceMode::Global,
+        "global-job" => ServiceMode::GlobalJob,
+        "replicated-job" => ServiceMode::Job { completions: replicas, parallelism: 0 },
+        _ => ServiceMode::Replicated { replicas },
     };
     if spec.mode.is_job() {
         spec.restart.condition = RestartCondition::OnFailure;
     }
 }
 
-fn resources(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> ResourceRequirements {
+fn resources(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> ResourceRequirements {
     let mut found = ResourceRequirements::default();
     let Some(section) = field.section(keys::RESOURCES, report) else { return found };
     origins.add("spec.resources", &field.path, field.node.at);
-    let limits = section.get("limits").and_then(|field| field.free_section(&mut Report::default()));
+    let limits = section.get("limits").and_then(|field| field.free_section(&mut DiagnosticReport::default()));
     if let Some(field) = limits.and_then(|limits| limits.get("pids")) {
         origins.add("spec.resources.pids", &field.path, field.node.at);
         found.pids = pids(&field, report);
@@ -134,7 +143,7 @@ fn resources(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> R
 
 /// Docker's 0 and -1 mean no limit. Skein does not allow that, because one service could use up all processes of a
 /// node.
-pub fn pids(field: &Field<'_>, report: &mut Report) -> Option<u32> {
+pub fn pids(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
     match field.signed(report)? {
         0 | -1 => {
             field.warn(
@@ -153,8 +162,13 @@ pub fn pids(field: &Field<'_>, report: &mut Report) -> Option<u32> {
 }
 
 /// [`resources`] reports errors in their type.
-fn generic_resources(field: &Field<'_>, spec: &mut ServiceSpec, origins: &mut Origins, report: &mut Report) {
-    let mut ignored = Report::default();
+fn generic_resources(
+    field: &Field<'_>,
+    spec: &mut ServiceSpec,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
+    let mut ignored = DiagnosticReport::default();
     let reservations = field.free_section(&mut ignored).and_then(|section| section.get("reservations"));
     let reservations = reservations.and_then(|field| field.free_section(&mut ignored));
     let Some(field) = reservations.and_then(|section| section.get("generic_resources")) else { return };
@@ -162,7 +176,7 @@ fn generic_resources(field: &Field<'_>, spec: &mut ServiceSpec, origins: &mut Or
     spec.placement.generic = placement::generic_resources(&field, report);
 }
 
-fn restart(field: &Field<'_>, usual: RestartCondition, report: &mut Report) -> RestartPolicy {
+fn restart(field: &Field<'_>, usual: RestartCondition, report: &mut DiagnosticReport) -> RestartPolicy {
     let Some(section) = field.section(keys::RESTART, report) else { return RestartPolicy::default() };
     let conditions = [
         ("any", RestartCondition::Any),

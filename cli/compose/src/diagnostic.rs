@@ -1,7 +1,7 @@
 //! Errors and warnings about Compose files, each with its source position.
 //!
 //! Invariant: if a file is valid YAML, reading never stops at the first error. All diagnostics are collected in one
-//! [`Report`], sorted by position.
+//! [`DiagnosticReport`], sorted by position.
 
 use std::{collections::HashMap, fmt};
 
@@ -14,7 +14,7 @@ const MAX_LINES: usize = 10;
 
 /// A position in a file. Lines and columns start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Position {
+pub struct SourcePosition {
     /// Index of the file among those that are read together.
     pub file: usize,
     pub line: usize,
@@ -41,7 +41,7 @@ pub struct Diagnostic {
     /// The file that the diagnostic is about: a Compose file, or a file that it refers to.
     pub file: String,
     /// `None` if it is about the file as a whole.
-    pub at: Option<Position>,
+    pub at: Option<SourcePosition>,
     /// Path of the key in the file, `services.web.ports[0]`; empty for the file as a whole.
     pub path: String,
     pub message: String,
@@ -75,9 +75,9 @@ impl fmt::Display for Diagnostic {
 
 /// All diagnostics of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct DiagnosticReport {
     files: Vec<String>,
-    found: Vec<Finding>,
+    found: Vec<IndexedDiagnostic>,
     errors: usize,
     /// Indexes of warnings in `found`, by file, key and message.
     warnings: HashMap<(usize, String, String), usize>,
@@ -85,25 +85,25 @@ pub struct Report {
 }
 
 /// A diagnostic and the index of its file, which determines the order.
-type Finding = (usize, Diagnostic);
+type IndexedDiagnostic = (usize, Diagnostic);
 
-impl Position {
+impl SourcePosition {
     pub const fn start_of(file: usize) -> Self {
         Self { file, line: 1, column: 1 }
     }
 }
 
-impl Report {
+impl DiagnosticReport {
     /// Creates a report for files that are read together, with their display names.
     pub fn new(files: Vec<String>) -> Self {
         Self { files, ..Self::default() }
     }
 
-    pub fn error(&mut self, at: Position, path: &str, message: impl Into<String>) {
+    pub fn error(&mut self, at: SourcePosition, path: &str, message: impl Into<String>) {
         self.add(Severity::Error, at, path, message.into());
     }
 
-    pub fn warn(&mut self, at: Position, path: &str, message: impl Into<String>) {
+    pub fn warn(&mut self, at: SourcePosition, path: &str, message: impl Into<String>) {
         self.add(Severity::Warning, at, path, message.into());
     }
 
@@ -136,7 +136,7 @@ impl Report {
         let found = Diagnostic {
             severity,
             file: file.to_owned(),
-            at: line.map(|line| Position { file: 0, line, column: 1 }),
+            at: line.map(|line| SourcePosition { file: 0, line, column: 1 }),
             path: String::new(),
             message: message.into(),
             also: Vec::new(),
@@ -145,7 +145,7 @@ impl Report {
     }
 
     /// Adds a diagnostic. Identical warnings about the same key are merged into one that lists all lines.
-    pub fn add(&mut self, severity: Severity, at: Position, path: &str, message: String) {
+    pub fn add(&mut self, severity: Severity, at: SourcePosition, path: &str, message: String) {
         if severity == Severity::Warning {
             let key = (at.file, last_key(path).to_owned(), message.clone());
             let place = *self.warnings.entry(key).or_insert(self.found.len());

@@ -5,19 +5,23 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Input,
-    diagnostic::{Report, path_of_key},
+    ComposeInput,
+    diagnostic::{DiagnosticReport, path_of_key},
     field::Field,
     merge, substitute_variables,
-    variable_values::Variables,
-    yaml::{self, Dialect, Node, Value},
+    variable_values::VariableResolver,
+    yaml::{self, Dialect, YamlNode, YamlValue},
 };
 
 /// Sections in which variables are replaced. As in Docker, extensions are not among them.
 const SUBSTITUTED: [&str; 6] = ["name", "services", "volumes", "networks", "secrets", "configs"];
 
 /// Returns the merged tree, or `None` if a file cannot be parsed.
-pub fn load(input: &Input<'_>, variables: &Variables, report: &mut Report) -> Option<Node> {
+pub fn load(
+    input: &ComposeInput<'_>,
+    variables: &VariableResolver,
+    report: &mut DiagnosticReport,
+) -> Option<YamlNode> {
     let mut warned = BTreeSet::new();
     let mut roots = Vec::with_capacity(input.files.len());
     for (file, source) in input.files.iter().enumerate() {
@@ -33,17 +37,17 @@ pub fn load(input: &Input<'_>, variables: &Variables, report: &mut Report) -> Op
         return None;
     }
     let mut root = roots.into_iter().reduce(merge::roots)?;
-    merge::settle(&mut root);
+    merge::remove_reset_values(&mut root);
     Some(root)
 }
 
 fn substitute_sections(
-    root: &mut Node,
-    variables: &Variables,
+    root: &mut YamlNode,
+    variables: &VariableResolver,
     warned: &mut BTreeSet<String>,
-    report: &mut Report,
+    report: &mut DiagnosticReport,
 ) {
-    let Value::Map(entries) = &mut root.value else { return };
+    let YamlValue::Map(entries) = &mut root.value else { return };
     for entry in entries.iter_mut().filter(|entry| SUBSTITUTED.contains(&entry.key.as_str())) {
         substitute(&mut entry.value, &entry.key, variables, warned, report);
     }
@@ -51,18 +55,20 @@ fn substitute_sections(
 
 /// As in Docker, an interpolated value is always a string, even if it looks like another type.
 fn substitute(
-    node: &mut Node,
+    node: &mut YamlNode,
     path: &str,
-    variables: &Variables,
+    variables: &VariableResolver,
     warned: &mut BTreeSet<String>,
-    report: &mut Report,
+    report: &mut DiagnosticReport,
 ) {
     match &mut node.value {
-        Value::Scalar(scalar) if scalar.text.contains('$') => {
-            match substitute_variables::substitute(&scalar.text, &|name| variables.take(name).cloned()) {
+        YamlValue::Scalar(scalar) if scalar.text.contains('$') => {
+            match substitute_variables::substitute(&scalar.text, &|name| {
+                variables.lookup_and_record(name).cloned()
+            }) {
                 Ok(done) => {
                     for name in &done.unset {
-                        variables.miss(node.at, name);
+                        variables.record_unset(node.at, name);
                         if warned.insert(name.clone()) {
                             report.warn(
                                 node.at,
@@ -89,13 +95,13 @@ fn substitute(
                 Err(error) => report.error(node.at, path, error.to_string()),
             }
         }
-        Value::Scalar(_) => {}
-        Value::List(items) => {
+        YamlValue::Scalar(_) => {}
+        YamlValue::List(items) => {
             for (position, item) in items.iter_mut().enumerate() {
                 substitute(item, &format!("{path}[{position}]"), variables, warned, report);
             }
         }
-        Value::Map(entries) => {
+        YamlValue::Map(entries) => {
             for entry in entries {
                 substitute(&mut entry.value, &path_of_key(path, &entry.key), variables, warned, report);
             }

@@ -39,7 +39,7 @@ pub fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
         }
         let line = 1 + text[..text.len() - rest.len()].matches('\n').count();
         match statement(rest, outer, &found.variables) {
-            Ok(Statement { name, value, rest: left }) => {
+            Ok(DotenvStatement { name, value, rest: left }) => {
                 found.variables.extend(value.map(|value| (name, value)));
                 rest = left;
             }
@@ -52,7 +52,7 @@ pub fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
 }
 
 /// One variable and the text after it.
-struct Statement<'t> {
+struct DotenvStatement<'t> {
     name: String,
     value: Option<String>,
     rest: &'t str,
@@ -66,14 +66,14 @@ fn statement<'t>(
     text: &'t str,
     outer: &BTreeMap<String, String>,
     known: &BTreeMap<String, String>,
-) -> Result<Statement<'t>, String> {
+) -> Result<DotenvStatement<'t>, String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
     let text = exported.map_or(text, str::trim_start);
     let end = text.find(['=', ':', '\n']).unwrap_or(text.len());
     let name = checked_name(&text[..end])?;
     let Some(value) = text[end..].strip_prefix(['=', ':']) else {
         // A name without a value takes its value from the environment.
-        return Ok(Statement { value: outer.get(&name).cloned(), name, rest: &text[end..] });
+        return Ok(DotenvStatement { value: outer.get(&name).cloned(), name, rest: &text[end..] });
     };
     let value = value.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
     let substitute = |template: &str| {
@@ -86,12 +86,12 @@ fn statement<'t>(
         let (line, rest) = value.split_at(value.find('\n').unwrap_or(value.len()));
         // A # starts a comment only after a space, so a value may begin with #.
         let line = line.split_once(" #").map_or(line, |(value, _)| value);
-        return Ok(Statement { name, value: Some(substitute(line.trim_end())?), rest });
+        return Ok(DotenvStatement { name, value: Some(substitute(line.trim_end())?), rest });
     };
     let (body, rest) =
         quoted(&value[1..], quote).ok_or_else(|| format!("the quote {quote} is not closed"))?;
     let value = if quote == '"' { substitute(&unescape(&body))? } else { body };
-    Ok(Statement { name, value: Some(value), rest })
+    Ok(DotenvStatement { name, value: Some(value), rest })
 }
 
 fn checked_name(text: &str) -> Result<String, String> {
@@ -202,7 +202,7 @@ mod tests {
 
     /// These cases correspond to the tests of Compose itself.
     #[test]
-    fn dotenv_is_read_as_compose_reads_it() {
+    fn dotenv_parsing_matches_compose() {
         for (line, expected) in [
             ("X=1", "1"),
             ("X = 1", "1"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_of_dotenv_is_left_out_alone() {
+    fn invalid_dotenv_line_does_not_affect_other_lines() {
         for (text, line) in [
             ("A=1\n(B)=2\nC=3", 2),
             ("A=1\n\n#\nX=\"open\nC=3", 4),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn env_file_keeps_lines_as_they_are() {
+    fn env_file_lines_are_literal() {
         let found = parse_env_file("\u{feff}A=\"quoted\" # kept\n  B=x=y\n#no\nC\n").unwrap();
         let expected = [("A", Some("\"quoted\" # kept")), ("B", Some("x=y")), ("C", None)];
         let expected = expected.map(|(name, value)| (name.to_owned(), value.map(str::to_owned)));

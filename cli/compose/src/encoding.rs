@@ -5,7 +5,7 @@
 
 /// The line at which decoding failed, and the file's likely encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
+pub enum TextDecodeError {
     #[error("line {line} is not UTF-8 (it looks like {looks_like}): save the file as UTF-8")]
     OtherEncoding { line: usize, looks_like: &'static str },
     #[error("the file is UTF-16 and corrupt on line {line}: save it as UTF-8")]
@@ -18,7 +18,7 @@ pub enum NotText {
 ///
 /// # Errors
 /// When the bytes are in another encoding, or are binary data.
-pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
+pub fn decode(bytes: Vec<u8>) -> Result<String, TextDecodeError> {
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
@@ -30,14 +30,14 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
         _ => return utf8(bytes),
     };
     match text.find('\0') {
-        Some(end) => Err(NotText::Binary { line: line_of(text.as_bytes(), end) }),
+        Some(end) => Err(TextDecodeError::Binary { line: line_of(text.as_bytes(), end) }),
         None => Ok(text),
     }
 }
 
-fn utf8(bytes: Vec<u8>) -> Result<String, NotText> {
+fn utf8(bytes: Vec<u8>) -> Result<String, TextDecodeError> {
     if let Some(end) = bytes.iter().position(|byte| *byte == 0) {
-        return Err(NotText::Binary { line: line_of(&bytes, end) });
+        return Err(TextDecodeError::Binary { line: line_of(&bytes, end) });
     }
     String::from_utf8(bytes).map_err(|error| {
         let end = error.utf8_error().valid_up_to();
@@ -45,23 +45,23 @@ fn utf8(bytes: Vec<u8>) -> Result<String, NotText> {
         // These five bytes are undefined in Windows-1252.
         let is_windows = !bytes.iter().any(|byte| [0x81, 0x8d, 0x8f, 0x90, 0x9d].contains(byte));
         let looks_like = if is_windows { "Windows-1252" } else { "a single-byte encoding" };
-        NotText::OtherEncoding { line: line_of(bytes, end), looks_like }
+        TextDecodeError::OtherEncoding { line: line_of(bytes, end), looks_like }
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextDecodeError> {
     let (units, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(units.len());
     for unit in char::decode_utf16(units.iter().map(|pair| unit(*pair))) {
         let Ok(unit) = unit else {
-            return Err(NotText::BrokenUtf16 { line: line_of(text.as_bytes(), text.len()) });
+            return Err(TextDecodeError::BrokenUtf16 { line: line_of(text.as_bytes(), text.len()) });
         };
         text.push(unit);
     }
     if rest.is_empty() {
         Ok(text)
     } else {
-        Err(NotText::BrokenUtf16 { line: line_of(text.as_bytes(), text.len()) })
+        Err(TextDecodeError::BrokenUtf16 { line: line_of(text.as_bytes(), text.len()) })
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_as_it_was_saved() {
+    fn decodes_utf8_and_utf16() {
         let text = "services:\r\n  café: 😀\n";
         for (name, bytes) in [
             ("UTF-8", text.as_bytes().to_vec()),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused_with_their_line() {
+    fn other_encodings_are_rejected_with_a_line_number() {
         for (bytes, message) in [
             (
                 &b"a: 1\nb: caf\xe9\n"[..],

@@ -10,26 +10,26 @@ use std::{
 };
 
 use super::{
-    diagnostic::{Report, Severity},
+    diagnostic::{DiagnosticReport, Severity},
     dotenv, encoding,
     field::{Field, Section},
     keys,
-    variable_values::Variables,
-    yaml::Value,
+    variable_values::VariableResolver,
+    yaml::YamlValue,
 };
 
 /// Access to everything outside the Compose file: its directory, the variables, and other files.
-pub struct Files<'a> {
+pub struct FileContext<'a> {
     /// The absolute directory that relative paths are resolved against.
     pub folder: &'a Path,
-    pub variables: &'a Variables,
+    pub variables: &'a VariableResolver,
     pub read: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
 }
 
-impl Files<'_> {
+impl FileContext<'_> {
     /// Returns an absolute path without `.` and `..`, with `~` replaced by HOME.
     pub fn resolve(&self, path: &str) -> PathBuf {
-        let home = || self.variables.take("HOME").map(String::as_str).unwrap_or_default();
+        let home = || self.variables.lookup_and_record("HOME").map(String::as_str).unwrap_or_default();
         let path = match path.strip_prefix('~') {
             Some(rest) if (rest.is_empty() || rest.starts_with('/')) && !home().is_empty() => {
                 format!("{}{rest}", home())
@@ -52,30 +52,34 @@ impl Files<'_> {
 
 /// The environment of a container.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Environment {
+pub struct ContainerEnvironment {
     pub values: BTreeMap<String, String>,
     /// Variables of the image that must be removed.
     pub removed: BTreeSet<String>,
 }
 
 /// `None` means that only the name is given.
-type Layer = BTreeMap<String, Option<String>>;
+type EnvironmentLayer = BTreeMap<String, Option<String>>;
 
-pub fn read(section: &Section<'_>, files: &Files<'_>, report: &mut Report) -> Environment {
+pub fn read(
+    section: &Section<'_>,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> ContainerEnvironment {
     let env_files = section.get("env_file").map(|field| field.one_or_more()).unwrap_or_default();
     let pairs = section.get("environment").and_then(|field| field.pairs(report)).unwrap_or_default();
     let places = env_files.iter().map(|field| field.node.at.file);
     let sources: BTreeSet<usize> = places.chain(pairs.iter().map(|(_, _, field)| field.at.file)).collect();
-    let mut found = Layer::new();
+    let mut found = EnvironmentLayer::new();
     for source in sources {
-        let mut layer = Layer::new();
+        let mut layer = EnvironmentLayer::new();
         for field in env_files.iter().filter(|field| field.node.at.file == source) {
             if let Some((path, required)) = path(field, report) {
                 read_file(field, &path, required, files, &mut layer, report);
             }
         }
         for (name, value, field) in pairs.iter().filter(|(_, _, field)| field.at.file == source) {
-            layer.insert(name.clone(), outside(name, value.as_deref(), field, files, report));
+            layer.insert(name.clone(), value_or_inherited(name, value.as_deref(), field, files, report));
         }
         for (name, value) in layer {
             // A name without a value does not override the value from an earlier file.
@@ -84,7 +88,7 @@ pub fn read(section: &Section<'_>, files: &Files<'_>, report: &mut Report) -> En
             }
         }
     }
-    let mut environment = Environment::default();
+    let mut environment = ContainerEnvironment::default();
     for (name, value) in found {
         match value {
             Some(value) => drop(environment.values.insert(name, value)),
@@ -95,17 +99,17 @@ pub fn read(section: &Section<'_>, files: &Files<'_>, report: &mut Report) -> En
 }
 
 /// Returns the value, or the value from the environment of the command if there is none.
-fn outside(
+fn value_or_inherited(
     name: &str,
     value: Option<&str>,
     field: &Field<'_>,
-    files: &Files<'_>,
-    report: &mut Report,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
 ) -> Option<String> {
     if let Some(value) = value.filter(|value| !value.is_empty()) {
         return Some(value.to_owned());
     }
-    let outside = files.variables.take(name).cloned();
+    let outside = files.variables.lookup_and_record(name).cloned();
     match (value, &outside) {
         (None, None) => {
             let message = format!(
@@ -126,8 +130,8 @@ fn outside(
 }
 
 /// A path, or `{ path, required }`.
-fn path(field: &Field<'_>, report: &mut Report) -> Option<(String, bool)> {
-    if !matches!(field.node.value, Value::Map(_)) {
+fn path(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<(String, bool)> {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         return Some((field.text(report)?, true));
     }
     let section = field.section(keys::ENV_FILE, report)?;
@@ -143,9 +147,9 @@ fn read_file(
     field: &Field<'_>,
     path: &str,
     required: bool,
-    files: &Files<'_>,
-    found: &mut Layer,
-    report: &mut Report,
+    files: &FileContext<'_>,
+    found: &mut EnvironmentLayer,
+    report: &mut DiagnosticReport,
 ) {
     let full = files.resolve(path);
     let text = match (files.read)(&full) {
@@ -167,7 +171,7 @@ fn read_file(
     for (name, value) in pairs {
         let value = match value {
             Some(value) if !value.is_empty() => Some(value),
-            value => files.variables.take(&name).cloned().or(value),
+            value => files.variables.lookup_and_record(&name).cloned().or(value),
         };
         if value.as_ref().is_some_and(|value| is_quoted(value)) {
             field.warn(report, format!("in {path} the quotes around {name} are part of its value"));

@@ -5,26 +5,29 @@
 use std::collections::BTreeSet;
 
 use skein_common::{
-    placement::{Affinity, Direction, GenericRequest, Strategy, TopologyKey, TopologySpread, WHOLE_MILLIS},
-    service::{Disruption, Mode, ServiceSpec, UpdateOrder},
+    placement::{
+        Affinity, AffinityKind, GenericRequest, PlacementStrategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
+    },
+    service::{DisruptionBudget, ServiceMode, ServiceSpec, UpdateOrder},
 };
 
 use super::{
     autoscale, backup, balance,
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
+    extension_probes,
     field::{Field, Section},
     keys,
-    origin::Origins,
+    origin::FieldOrigins,
     placement::topology,
-    probe, schedule,
-    volumes::Volumes,
-    yaml::Value,
+    schedule,
+    volumes::DeclaredVolumes,
+    yaml::YamlValue,
 };
 
 /// The keyword that a service can use to refer to itself.
 const SELF: &str = "self";
 /// Resolves the names of services in a Compose file.
-pub struct Names<'a> {
+pub struct ServiceNameResolver<'a> {
     pub stack: &'a str,
     /// Names of all services in the files.
     pub services: &'a BTreeSet<String>,
@@ -32,7 +35,7 @@ pub struct Names<'a> {
     pub own: &'a str,
 }
 
-impl Names<'_> {
+impl ServiceNameResolver<'_> {
     /// Returns the name in the cluster. A name that is not in the files belongs to another stack.
     pub fn full(&self, name: &str) -> String {
         match name {
@@ -46,10 +49,10 @@ impl Names<'_> {
 pub fn read(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
-    names: &Names<'_>,
-    volumes: &Volumes,
-    origins: &mut Origins,
-    report: &mut Report,
+    names: &ServiceNameResolver<'_>,
+    volumes: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) {
     let Some(section) = field.section(keys::EXTENSION, report) else { return };
     placement(&section, spec, names, origins, report);
@@ -68,7 +71,7 @@ pub fn read(
         spec.autoscale = autoscale::read(&field, origins, report).map(Box::new);
     }
     if let Some(field) = section.get("probes") {
-        spec.container.probes = probe::read(&field, origins, report);
+        spec.container.probes = extension_probes::read(&field, origins, report);
     }
     if let Some(field) = section.get("canary") {
         origins.add("spec.update.canary", &field.path, field.node.at);
@@ -105,9 +108,9 @@ pub fn read(
 fn placement(
     section: &Section<'_>,
     spec: &mut ServiceSpec,
-    names: &Names<'_>,
-    origins: &mut Origins,
-    report: &mut Report,
+    names: &ServiceNameResolver<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) {
     let policy = &mut spec.placement;
     if let Some(field) = section.get("priority") {
@@ -115,11 +118,11 @@ fn placement(
         let priority = field.integer(0, 100, report).and_then(|priority| u8::try_from(priority).ok());
         policy.priority = priority.unwrap_or(policy.priority);
     }
-    let strategies = [Strategy::Spread, Strategy::Binpack, Strategy::Balanced];
+    let strategies = [PlacementStrategy::Spread, PlacementStrategy::Binpack, PlacementStrategy::Balanced];
     let strategies = strategies.map(|strategy| (strategy.to_string(), strategy));
     let strategies = strategies.each_ref().map(|(name, strategy)| (name.as_str(), *strategy));
     policy.strategy = section.get("strategy").and_then(|field| field.choice(&strategies, report));
-    for (key, direction) in [("affinity", Direction::Near), ("anti_affinity", Direction::Away)] {
+    for (key, direction) in [("affinity", AffinityKind::Near), ("anti_affinity", AffinityKind::Away)] {
         for item in section.get(key).map(|field| field.one_or_more()).unwrap_or_default() {
             let position = policy.affinities.len();
             if let Some(affinity) = affinity(&item, direction, names, report) {
@@ -154,11 +157,11 @@ fn placement(
 /// Reads the name of a service (required on the same node), or `{ service, across, weight }`.
 fn affinity(
     item: &Field<'_>,
-    direction: Direction,
-    names: &Names<'_>,
-    report: &mut Report,
+    direction: AffinityKind,
+    names: &ServiceNameResolver<'_>,
+    report: &mut DiagnosticReport,
 ) -> Option<Affinity> {
-    if !matches!(item.node.value, Value::Map(_)) {
+    if !matches!(item.node.value, YamlValue::Map(_)) {
         let service = names.full(&item.text(report)?);
         return Some(Affinity { service, key: TopologyKey::Node, direction, weight: None });
     }
@@ -179,8 +182,8 @@ fn affinity(
 }
 
 /// Reads a topology key (with a skew of 1), or `{ across, max_skew, min_domains }`.
-fn spread(item: &Field<'_>, report: &mut Report) -> Option<TopologySpread> {
-    if !matches!(item.node.value, Value::Map(_)) {
+fn spread(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<TopologySpread> {
+    if !matches!(item.node.value, YamlValue::Map(_)) {
         return Some(TopologySpread { key: topology(item, report)?, max_skew: 1, min_domains: 0 });
     }
     let section = item.section(keys::SPREAD, report)?;
@@ -196,9 +199,9 @@ fn spread(item: &Field<'_>, report: &mut Report) -> Option<TopologySpread> {
 }
 
 /// Reads `gpu: 2`, `gpu: 0.5` (half of one device), or `gpu: { count, share, models }`.
-fn device(name: &str, field: &Field<'_>, report: &mut Report) -> Option<GenericRequest> {
+fn device(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericRequest> {
     let request = |count, millis, models| GenericRequest { name: name.to_owned(), count, millis, models };
-    if !matches!(field.node.value, Value::Map(_)) {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         let millis = field.cpu_millis(report)?;
         let whole = millis / u64::from(WHOLE_MILLIS);
         return match (whole, millis % u64::from(WHOLE_MILLIS)) {
@@ -224,7 +227,12 @@ fn device(name: &str, field: &Field<'_>, report: &mut Report) -> Option<GenericR
 }
 
 /// Reads the backoff between restarts. All other restart settings are in `deploy.restart_policy`.
-fn restart(field: &Field<'_>, spec: &mut ServiceSpec, origins: &mut Origins, report: &mut Report) {
+fn restart(
+    field: &Field<'_>,
+    spec: &mut ServiceSpec,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
     let Some(section) = field.section(keys::BACKOFF, report) else { return };
     for (key, time) in
         [("max_delay", &mut spec.restart.max_delay), ("reset_after", &mut spec.restart.reset_after)]
@@ -236,11 +244,11 @@ fn restart(field: &Field<'_>, spec: &mut ServiceSpec, origins: &mut Origins, rep
     }
 }
 
-fn disruption(field: &Field<'_>, report: &mut Report) -> Option<Disruption> {
+fn disruption(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<DisruptionBudget> {
     let section = field.section(keys::DISRUPTION, report)?;
     match (section.get("max_unavailable"), section.get("min_available")) {
-        (Some(most), None) => most.count(0, report).map(Disruption::MaxUnavailable),
-        (None, Some(least)) => least.count(0, report).map(Disruption::MinAvailable),
+        (Some(most), None) => most.count(0, report).map(DisruptionBudget::MaxUnavailable),
+        (None, Some(least)) => least.count(0, report).map(DisruptionBudget::MinAvailable),
         _ => {
             field.error(report, "expected either max_unavailable or min_available");
             None
@@ -251,8 +259,8 @@ fn disruption(field: &Field<'_>, report: &mut Report) -> Option<Disruption> {
 /// A stop-first update stops an instance before it starts the replacement, so the disruption budget must allow one
 /// instance to be down.
 fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
-    let Mode::Replicated { replicas } = spec.mode else { return None };
-    let Some(Disruption::MinAvailable(least)) = spec.disruption else { return None };
+    let ServiceMode::Replicated { replicas } = spec.mode else { return None };
+    let Some(DisruptionBudget::MinAvailable(least)) = spec.disruption else { return None };
     let is_blocked = replicas > 0 && least >= replicas && spec.update.order == UpdateOrder::StopFirst;
     is_blocked.then(|| {
         format!(
@@ -262,14 +270,14 @@ fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut Report) {
+fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let Some(section) = field.section(keys::JOB, report) else { return };
     if !spec.mode.is_job() {
         field.error(report, "applies only to deploy.mode replicated-job or global-job");
         return;
     }
     let at_a_time = section.get("parallelism").and_then(|field| field.count(0, report));
-    if let (Mode::Job { parallelism, .. }, Some(at_a_time)) = (&mut spec.mode, at_a_time) {
+    if let (ServiceMode::Job { parallelism, .. }, Some(at_a_time)) = (&mut spec.mode, at_a_time) {
         *parallelism = at_a_time;
     }
     spec.job.gang = section.get("gang").and_then(|field| field.boolean(report)).unwrap_or_default();
@@ -280,8 +288,8 @@ fn job(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut Report) {
 }
 
 /// A number of instances, or `{ instances, promote: auto|manual }`.
-fn canary(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut Report) {
-    if !matches!(field.node.value, Value::Map(_)) {
+fn canary(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         spec.update.canary = field.count(0, report).unwrap_or_default();
         return;
     }

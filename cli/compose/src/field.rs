@@ -8,26 +8,26 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::amount;
 
 use super::{
-    diagnostic::{Position, Report, path_of_key},
-    keys::{self, Keys},
+    diagnostic::{DiagnosticReport, SourcePosition, path_of_key},
+    keys::{self, KeyTable},
     lookalikes,
-    scalar::Meaning,
-    yaml::{Entry, Node, Scalar, Value},
+    scalar::ScalarValue,
+    yaml::{Scalar, YamlEntry, YamlNode, YamlValue},
 };
 
 /// A value with its key path and source position.
 #[derive(Debug, Clone)]
 pub struct Field<'a> {
     pub path: String,
-    pub at: Position,
-    pub node: &'a Node,
+    pub at: SourcePosition,
+    pub node: &'a YamlNode,
 }
 
 /// A map whose keys have been checked.
 #[derive(Debug, Clone)]
 pub struct Section<'a> {
     pub path: String,
-    entries: &'a [Entry],
+    entries: &'a [YamlEntry],
 }
 
 impl<'a> Section<'a> {
@@ -47,19 +47,19 @@ impl<'a> Section<'a> {
 
 impl<'a> Field<'a> {
     pub fn is_null(&self) -> bool {
-        matches!(&self.node.value, Value::Scalar(scalar) if scalar.is_null())
+        matches!(&self.node.value, YamlValue::Scalar(scalar) if scalar.is_null())
     }
 
-    pub fn error(&self, report: &mut Report, message: impl Into<String>) {
+    pub fn error(&self, report: &mut DiagnosticReport, message: impl Into<String>) {
         report.error(self.node.at, &self.path, message);
     }
 
-    pub fn warn(&self, report: &mut Report, message: impl Into<String>) {
+    pub fn warn(&self, report: &mut DiagnosticReport, message: impl Into<String>) {
         report.warn(self.node.at, &self.path, message);
     }
 
     /// Returns the map after checking its keys against the known ones.
-    pub fn section(&self, keys: Keys, report: &mut Report) -> Option<Section<'a>> {
+    pub fn section(&self, keys: KeyTable, report: &mut DiagnosticReport) -> Option<Section<'a>> {
         let section = self.free_section(report)?;
         keys::check(section.entries, &section.path, keys, report);
         Some(section)
@@ -67,14 +67,16 @@ impl<'a> Field<'a> {
 
     /// Returns the map without checking its keys, or `None` if it is not a map. The caller reports the error.
     pub fn map(&self) -> Option<Section<'a>> {
-        matches!(self.node.value, Value::Map(_)).then(|| self.free_section(&mut Report::default())).flatten()
+        matches!(self.node.value, YamlValue::Map(_))
+            .then(|| self.free_section(&mut DiagnosticReport::default()))
+            .flatten()
     }
 
     /// Returns a map with user-defined keys.
-    pub fn free_section(&self, report: &mut Report) -> Option<Section<'a>> {
+    pub fn free_section(&self, report: &mut DiagnosticReport) -> Option<Section<'a>> {
         match &self.node.value {
-            Value::Map(entries) => Some(Section { path: self.path.clone(), entries }),
-            Value::Scalar(scalar) if scalar.is_null() => {
+            YamlValue::Map(entries) => Some(Section { path: self.path.clone(), entries }),
+            YamlValue::Scalar(scalar) if scalar.is_null() => {
                 Some(Section { path: self.path.clone(), entries: &[] })
             }
             _ => self.unexpected("a map of keys and values", report),
@@ -82,15 +84,15 @@ impl<'a> Field<'a> {
     }
 
     /// Returns the items of a list.
-    pub fn items(&self, report: &mut Report) -> Option<Vec<Self>> {
+    pub fn items(&self, report: &mut DiagnosticReport) -> Option<Vec<Self>> {
         match &self.node.value {
-            Value::List(items) => Some(self.item_fields(items)),
+            YamlValue::List(items) => Some(self.item_fields(items)),
             _ => self.unexpected("a list", report),
         }
     }
 
-    fn item_fields(&self, items: &'a [Node]) -> Vec<Self> {
-        let field = |(position, node): (usize, &'a Node)| Self {
+    fn item_fields(&self, items: &'a [YamlNode]) -> Vec<Self> {
+        let field = |(position, node): (usize, &'a YamlNode)| Self {
             path: format!("{}[{position}]", self.path),
             at: node.at,
             node,
@@ -98,21 +100,21 @@ impl<'a> Field<'a> {
         items.iter().enumerate().map(field).collect()
     }
 
-    pub fn scalar(&self, expected: &str, report: &mut Report) -> Option<&'a Scalar> {
+    pub fn scalar(&self, expected: &str, report: &mut DiagnosticReport) -> Option<&'a Scalar> {
         match &self.node.value {
-            Value::Scalar(scalar) => Some(scalar),
+            YamlValue::Scalar(scalar) => Some(scalar),
             _ => self.unexpected(expected, report),
         }
     }
 
     /// Returns a string, and warns about a number that Docker would print differently.
-    pub fn text(&self, report: &mut Report) -> Option<String> {
+    pub fn text(&self, report: &mut DiagnosticReport) -> Option<String> {
         let scalar = self.scalar("text", report)?;
         if scalar.is_null() {
             return self.unexpected("text", report);
         }
         let printed = scalar.as_docker_prints();
-        if printed != scalar.text && !matches!(scalar.meaning(), Meaning::Bool(_)) {
+        if printed != scalar.text && !matches!(scalar.meaning(), ScalarValue::Bool(_)) {
             let written = &scalar.text;
             self.warn(
                 report,
@@ -125,7 +127,7 @@ impl<'a> Field<'a> {
     }
 
     /// Returns a list of strings.
-    pub fn texts(&self, report: &mut Report) -> Option<Vec<String>> {
+    pub fn texts(&self, report: &mut DiagnosticReport) -> Option<Vec<String>> {
         let items = self.items(report)?;
         let texts: Vec<Option<String>> = items.iter().map(|item| item.text(report)).collect();
         texts.into_iter().collect()
@@ -134,16 +136,16 @@ impl<'a> Field<'a> {
     /// Returns the items of a list, or a single value as the only item.
     pub fn one_or_more(&self) -> Vec<Self> {
         match &self.node.value {
-            Value::List(items) => self.item_fields(items),
-            Value::Scalar(_) | Value::Map(_) => vec![self.clone()],
+            YamlValue::List(items) => self.item_fields(items),
+            YamlValue::Scalar(_) | YamlValue::Map(_) => vec![self.clone()],
         }
     }
 
     /// Returns a command line, written as in a shell or as a list of words.
-    pub fn words(&self, report: &mut Report) -> Option<Vec<String>> {
+    pub fn words(&self, report: &mut DiagnosticReport) -> Option<Vec<String>> {
         match &self.node.value {
-            Value::List(_) => self.texts(report),
-            Value::Scalar(_) => {
+            YamlValue::List(_) => self.texts(report),
+            YamlValue::Scalar(_) => {
                 let text = self.text(report)?;
                 let words = shlex::split(&text);
                 if words.is_none() {
@@ -151,22 +153,22 @@ impl<'a> Field<'a> {
                 }
                 words
             }
-            Value::Map(_) => self.unexpected("a command line or a list of words", report),
+            YamlValue::Map(_) => self.unexpected("a command line or a list of words", report),
         }
     }
 
     /// Returns pairs from a map or from a list of `KEY=value`. The value is `None` if there is none.
-    pub fn pairs(&self, report: &mut Report) -> Option<Vec<(String, Option<String>, Self)>> {
+    pub fn pairs(&self, report: &mut DiagnosticReport) -> Option<Vec<(String, Option<String>, Self)>> {
         match &self.node.value {
-            Value::Map(_) => {
-                let pair = |(name, field): (&str, Self), report: &mut Report| {
+            YamlValue::Map(_) => {
+                let pair = |(name, field): (&str, Self), report: &mut DiagnosticReport| {
                     let value = if field.is_null() { None } else { Some(field.text(report)?) };
                     Some((name.to_owned(), value, field))
                 };
                 Some(self.free_section(report)?.all().filter_map(|entry| pair(entry, report)).collect())
             }
-            Value::List(_) => {
-                let pair = |item: Self, report: &mut Report| {
+            YamlValue::List(_) => {
+                let pair = |item: Self, report: &mut DiagnosticReport| {
                     let text = item.text(report)?;
                     let (name, value) = match text.split_once('=') {
                         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
@@ -176,22 +178,22 @@ impl<'a> Field<'a> {
                 };
                 Some(self.items(report)?.into_iter().filter_map(|item| pair(item, report)).collect())
             }
-            Value::Scalar(_) => self.unexpected("a map, or a list of KEY=value", report),
+            YamlValue::Scalar(_) => self.unexpected("a map, or a list of KEY=value", report),
         }
     }
 
     /// Returns labels from a map or from a list. A label without a value gets an empty string.
-    pub fn labels(&self, report: &mut Report) -> BTreeMap<String, String> {
+    pub fn labels(&self, report: &mut DiagnosticReport) -> BTreeMap<String, String> {
         let pairs = self.pairs(report).unwrap_or_default();
         pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
     }
 
     /// Returns an integer. Quoted numbers are accepted, because variables are always strings.
-    pub fn integer(&self, low: u64, high: u64, report: &mut Report) -> Option<u64> {
+    pub fn integer(&self, low: u64, high: u64, report: &mut DiagnosticReport) -> Option<u64> {
         let expected = format!("a whole number from {low} to {high}");
         let scalar = self.scalar(&expected, report)?;
         let value = match scalar.meaning() {
-            Meaning::Integer(value) => u64::try_from(value).ok(),
+            ScalarValue::Integer(value) => u64::try_from(value).ok(),
             _ => scalar.text.parse().ok(),
         };
         match value {
@@ -207,23 +209,23 @@ impl<'a> Field<'a> {
     }
 
     /// Returns a count of at least `low`.
-    pub fn count(&self, low: u32, report: &mut Report) -> Option<u32> {
+    pub fn count(&self, low: u32, report: &mut DiagnosticReport) -> Option<u32> {
         self.integer(low.into(), u32::MAX.into(), report).and_then(|count| u32::try_from(count).ok())
     }
 
     /// Returns a signed integer.
-    pub fn signed(&self, report: &mut Report) -> Option<i64> {
+    pub fn signed(&self, report: &mut DiagnosticReport) -> Option<i64> {
         let expected = "a whole number";
         let scalar = self.scalar(expected, report)?;
         let value = match scalar.meaning() {
-            Meaning::Integer(value) => i64::try_from(value).ok(),
+            ScalarValue::Integer(value) => i64::try_from(value).ok(),
             _ => scalar.text.parse().ok(),
         };
         value.or_else(|| self.unexpected(expected, report))
     }
 
     /// Returns a ratio from 0 to 1, in thousandths.
-    pub fn permille(&self, report: &mut Report) -> Option<u16> {
+    pub fn permille(&self, report: &mut DiagnosticReport) -> Option<u16> {
         let expected = "a fraction from 0 to 1, such as 0.25";
         let scalar = self.scalar(expected, report)?;
         match amount::parse_permille(&scalar.text) {
@@ -233,26 +235,26 @@ impl<'a> Field<'a> {
     }
 
     /// Returns file permissions.
-    pub fn mode(&self, report: &mut Report) -> Option<u32> {
+    pub fn mode(&self, report: &mut DiagnosticReport) -> Option<u32> {
         let expected = "permissions such as 0440";
         let scalar = self.scalar(expected, report)?;
         scalar.mode().or_else(|| self.unexpected(expected, report))
     }
 
-    pub fn boolean(&self, report: &mut Report) -> Option<bool> {
+    pub fn boolean(&self, report: &mut DiagnosticReport) -> Option<bool> {
         let scalar = self.scalar("true or false", report)?;
         scalar.flag().or_else(|| self.unexpected("true or false", report))
     }
 
-    pub fn duration(&self, report: &mut Report) -> Option<Duration> {
+    pub fn duration(&self, report: &mut DiagnosticReport) -> Option<Duration> {
         self.amount("a duration such as 1m30s", amount::parse_duration, report)
     }
 
-    pub fn bytes(&self, report: &mut Report) -> Option<u64> {
+    pub fn bytes(&self, report: &mut DiagnosticReport) -> Option<u64> {
         self.amount("a size such as 512M", amount::parse_bytes, report)
     }
 
-    pub fn cpu_millis(&self, report: &mut Report) -> Option<u64> {
+    pub fn cpu_millis(&self, report: &mut DiagnosticReport) -> Option<u64> {
         self.amount("a number of CPUs such as '0.5'", amount::parse_cpu_millis, report)
     }
 
@@ -260,14 +262,14 @@ impl<'a> Field<'a> {
         &self,
         expected: &str,
         parse: fn(&str) -> Result<T, String>,
-        report: &mut Report,
+        report: &mut DiagnosticReport,
     ) -> Option<T> {
         let scalar = self.scalar(expected, report)?;
         parse(&scalar.text).map_err(|message| self.error(report, message)).ok()
     }
 
     /// Returns the choice that matches the keyword.
-    pub fn choice<T: Clone>(&self, choices: &[(&str, T)], report: &mut Report) -> Option<T> {
+    pub fn choice<T: Clone>(&self, choices: &[(&str, T)], report: &mut DiagnosticReport) -> Option<T> {
         let text = self.text(report)?;
         let found = choices.iter().find(|(name, _)| *name == text).map(|(_, value)| value.clone());
         if found.is_none() {
@@ -277,18 +279,18 @@ impl<'a> Field<'a> {
         found
     }
 
-    fn unexpected<T>(&self, expected: &str, report: &mut Report) -> Option<T> {
-        if let Value::Scalar(scalar) = &self.node.value
+    fn unexpected<T>(&self, expected: &str, report: &mut DiagnosticReport) -> Option<T> {
+        if let YamlValue::Scalar(scalar) = &self.node.value
             && let Some((_, message)) = lookalikes::space(&scalar.text)
         {
             self.error(report, format!("expected {expected}: {message}"));
             return None;
         }
         let found = match &self.node.value {
-            Value::List(_) => "a list".to_owned(),
-            Value::Map(_) => "a map".to_owned(),
-            Value::Scalar(scalar) if scalar.is_null() => "nothing".to_owned(),
-            Value::Scalar(scalar) => format!("{:?}", scalar.text.chars().take(60).collect::<String>()),
+            YamlValue::List(_) => "a list".to_owned(),
+            YamlValue::Map(_) => "a map".to_owned(),
+            YamlValue::Scalar(scalar) if scalar.is_null() => "nothing".to_owned(),
+            YamlValue::Scalar(scalar) => format!("{:?}", scalar.text.chars().take(60).collect::<String>()),
         };
         self.error(report, format!("expected {expected}, found {found}"));
         None

@@ -9,47 +9,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value as Json, json};
 use skein_common::service::ServiceSpec;
 
-use super::{StackService, diagnostic::Report};
+use super::{StackService, diagnostic::DiagnosticReport};
 
 type Labels = BTreeMap<String, String>;
 
 /// A tool, the labels that it reads, and what to use instead.
-struct Tool {
+struct ForeignTool {
     name: &'static str,
     is_its: fn(&str) -> bool,
     has_key: fn(&ServiceSpec) -> bool,
-    read: fn(&Labels) -> Meaning,
+    read: fn(&Labels) -> LabelIntent,
 }
 
 /// The behavior that a tool's labels configure.
-enum Meaning {
-    Routes(Routes),
+enum LabelIntent {
+    Routes(LabelRoutes),
     Schedule { cron: String, skips_running: bool },
 }
 
 /// Labels of other tools, translated to Skein keys.
 #[derive(Debug, Default, PartialEq)]
-pub struct Translation {
+pub struct LabelTranslation {
     /// Keys of `x-skein`.
     pub extension: Map<String, Json>,
     /// What cannot be derived from the labels and must be added by the user.
     pub notes: Vec<String>,
 }
 
-const TOOLS: [Tool; 3] = [
-    Tool {
+const TOOLS: [ForeignTool; 3] = [
+    ForeignTool {
         name: "Traefik",
         is_its: |label| label.starts_with("traefik."),
         has_key: |spec| !spec.routes.is_empty(),
-        read: |labels| Meaning::Routes(of_traefik(labels)),
+        read: |labels| LabelIntent::Routes(of_traefik(labels)),
     },
-    Tool {
+    ForeignTool {
         name: "Caddy",
         is_its: |label| label == "caddy" || label.starts_with("caddy.") || label.starts_with("caddy_"),
         has_key: |spec| !spec.routes.is_empty(),
-        read: |labels| Meaning::Routes(of_caddy(labels)),
+        read: |labels| LabelIntent::Routes(of_caddy(labels)),
     },
-    Tool {
+    ForeignTool {
         name: "swarm-cronjob",
         is_its: |label| label.starts_with("swarm.cronjob."),
         has_key: |spec| spec.schedule.is_some(),
@@ -58,7 +58,7 @@ const TOOLS: [Tool; 3] = [
 ];
 
 /// Warns about labels that their tool cannot read from Skein.
-pub fn check(services: &[StackService], report: &mut Report) {
+pub fn check(services: &[StackService], report: &mut DiagnosticReport) {
     for service in services {
         let Some(labels) = service.origins.find("spec.labels") else { continue };
         for warning in warnings(&service.spec) {
@@ -69,20 +69,20 @@ pub fn check(services: &[StackService], report: &mut Report) {
 
 /// Returns the warnings for one service, at most one for each tool.
 fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
-    let has_some = |tool: &&Tool| spec.labels.keys().any(|label| (tool.is_its)(label));
+    let has_some = |tool: &&ForeignTool| spec.labels.keys().any(|label| (tool.is_its)(label));
     let is_off = spec.labels.get("traefik.enable").is_some_and(|value| value == "false");
     let missed = TOOLS.iter().filter(has_some).filter(|tool| !(tool.has_key)(spec));
     let missed = missed.filter(move |tool| !(is_off && tool.name == "Traefik"));
     missed.map(|tool| {
-        let (name, instead) = (tool.name, (tool.read)(&spec.labels).instead());
+        let (name, instead) = (tool.name, (tool.read)(&spec.labels).describe_replacement());
         format!("{name} cannot read these labels, because Skein does not provide the Swarm API: use {instead} instead")
     })
 }
 
 /// Removes the labels that have equivalent Skein keys from `labels`. Labels that lack the necessary information are
 /// kept, with a note.
-pub fn translate(labels: &mut Labels) -> Translation {
-    let mut done = Translation::default();
+pub fn translate(labels: &mut Labels) -> LabelTranslation {
+    let mut done = LabelTranslation::default();
     for tool in &TOOLS {
         if !labels.keys().any(|label| (tool.is_its)(label)) {
             continue;
@@ -96,23 +96,23 @@ pub fn translate(labels: &mut Labels) -> Translation {
             done.notes.push(format!(
                 "Skein does not read the labels of {}: use {}",
                 tool.name,
-                meaning.instead()
+                meaning.describe_replacement()
             ));
         }
     }
     done
 }
 
-impl Translation {
+impl LabelTranslation {
     /// Whether the labels turned the service into a job.
     pub fn is_job(&self) -> bool {
         self.extension.contains_key("schedule")
     }
 }
 
-impl Meaning {
+impl LabelIntent {
     /// Describes the equivalent Skein keys in one line.
-    fn instead(&self) -> String {
+    fn describe_replacement(&self) -> String {
         match self {
             Self::Routes(found) => routes(found),
             Self::Schedule { cron, .. } => {
@@ -124,7 +124,7 @@ impl Meaning {
     }
 
     /// Adds the equivalent Skein keys, unless required information is missing.
-    fn put_into(&self, done: &mut Translation) -> bool {
+    fn put_into(&self, done: &mut LabelTranslation) -> bool {
         match self {
             Self::Routes(found) => {
                 let port = found.port.as_deref().and_then(|port| port.parse::<u16>().ok());
@@ -156,14 +156,14 @@ impl Meaning {
 
 /// The requests that the labels route to a service, as far as they can be interpreted unambiguously.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Routes {
+struct LabelRoutes {
     hosts: BTreeSet<String>,
     path: Option<String>,
     port: Option<String>,
     has_tls: bool,
 }
 
-fn routes(found: &Routes) -> String {
+fn routes(found: &LabelRoutes) -> String {
     let port = found.port.as_deref().unwrap_or("PORT");
     let path = found.path.as_ref().map(|path| format!(", path: {path}")).unwrap_or_default();
     let tls = if found.has_tls { ", tls: CONFIG" } else { "" };
@@ -175,8 +175,8 @@ fn routes(found: &Routes) -> String {
     format!("x-skein: {{ routes: [{}] }}", routes.join(", "))
 }
 
-fn of_traefik(labels: &Labels) -> Routes {
-    let mut found = Routes::default();
+fn of_traefik(labels: &Labels) -> LabelRoutes {
+    let mut found = LabelRoutes::default();
     for (label, value) in labels {
         if label.starts_with("traefik.http.routers.") && label.ends_with(".rule") {
             found.hosts.extend(arguments(value, "Host("));
@@ -197,11 +197,11 @@ fn arguments(rule: &str, function: &str) -> Vec<String> {
 }
 
 /// Reads `caddy: shop.example` and `caddy.reverse_proxy: "{{upstreams 8080}}"`. Caddy serves https by default.
-fn of_caddy(labels: &Labels) -> Routes {
+fn of_caddy(labels: &Labels) -> LabelRoutes {
     let hosts = labels.get("caddy").into_iter().flat_map(|hosts| hosts.split([',', ' ']));
     let upstream = labels.get("caddy.reverse_proxy").and_then(|value| value.split("upstreams").nth(1));
     let port = upstream.map(|rest| rest.trim_matches([' ', '}']).to_owned());
-    Routes {
+    LabelRoutes {
         hosts: hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect(),
         path: None,
         port: port.filter(|port| port.parse::<u16>().is_ok()),
@@ -209,8 +209,8 @@ fn of_caddy(labels: &Labels) -> Routes {
     }
 }
 
-fn of_cronjob(labels: &Labels) -> Meaning {
-    Meaning::Schedule {
+fn of_cronjob(labels: &Labels) -> LabelIntent {
+    LabelIntent::Schedule {
         cron: labels.get("swarm.cronjob.schedule").map_or("30 2 * * *", String::as_str).to_owned(),
         skips_running: labels.get("swarm.cronjob.skip-running").is_some_and(|value| value == "true"),
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_to_write_instead() {
+    fn warning_suggests_the_equivalent_setting() {
         for (labels, instead) in [
             (
                 &[
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_become_keys_if_they_tell_enough() {
+    fn labels_with_enough_information_are_translated() {
         let host = ("traefik.http.routers.a.rule", "Host(`a.example`)");
         let port = ("traefik.http.services.a.loadbalancer.server.port", "80");
         let tls = ("traefik.http.routers.a.tls", "true");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn is_silent_where_there_is_nothing_to_say() {
+    fn no_warning_for_irrelevant_labels_or_existing_settings() {
         for labels in [&[][..], &[("traefik.enable", "false")], &[("caddyshack", "1")], &[("team", "web")]] {
             assert_eq!(warnings(&spec(labels)).count(), 0, "{labels:?}");
         }

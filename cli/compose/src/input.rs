@@ -4,16 +4,16 @@ use std::{collections::BTreeMap, io, path::Path};
 
 /// One Compose file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct ComposeSource {
     /// The file name shown in diagnostics.
     pub name: String,
     pub text: String,
 }
 
 /// Compose files that are read together, and their environment.
-pub struct Input<'a> {
+pub struct ComposeInput<'a> {
     /// At least one file; later files override earlier ones.
-    pub files: &'a [Source],
+    pub files: &'a [ComposeSource],
     /// The absolute directory of the first file. Relative paths are resolved against it, and `.env` is read from it.
     pub folder: &'a Path,
     /// The stack name from the command line. Without it, the name comes from `name:` or the directory.

@@ -9,24 +9,24 @@
 use std::net::IpAddr;
 
 use super::{
-    diagnostic::{Report, path_of_key},
+    diagnostic::{DiagnosticReport, path_of_key},
     lookalikes,
-    scalar::Meaning,
-    yaml::{Entry, Node, Value},
+    scalar::ScalarValue,
+    yaml::{YamlEntry, YamlNode, YamlValue},
 };
 use crate::suggest::closest_word;
 
 /// How a key is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum KeySupport {
     Read,
     Ignored(&'static str),
     Refused(&'static str),
 }
 
-pub type Keys = &'static [(&'static str, Fate)];
+pub type KeyTable = &'static [(&'static str, KeySupport)];
 
-use Fate::{Ignored, Read, Refused};
+use KeySupport::{Ignored, Read, Refused};
 
 const AS_STACK: &str = "ignored, as in docker stack deploy";
 pub const FLAT: &str = "ignored: all services share one flat network";
@@ -41,7 +41,7 @@ const SECRET_STORE: &str =
     "not supported: the masters store secrets themselves, so set file or environment instead";
 const LIMITS: &str = "not supported: set deploy.resources.limits instead";
 
-pub const TOP: Keys = &[
+pub const TOP: KeyTable = &[
     // All versions of the format are read in the same way.
     ("version", Read),
     ("name", Read),
@@ -54,7 +54,7 @@ pub const TOP: Keys = &[
     ("models", Refused(AS_SERVICE)),
 ];
 
-pub const SERVICE: Keys = &[
+pub const SERVICE: KeyTable = &[
     ("annotations", Ignored("ignored: use labels")),
     ("attach", Ignored(AS_STACK)),
     (
@@ -185,7 +185,7 @@ pub const SERVICE: Keys = &[
     ("x-skein", Read),
 ];
 
-pub const DEPLOY: Keys = &[
+pub const DEPLOY: KeyTable = &[
     ("endpoint_mode", Read),
     ("labels", Read),
     ("mode", Read),
@@ -196,8 +196,9 @@ pub const DEPLOY: Keys = &[
     ("rollback_config", Read),
     ("update_config", Read),
 ];
-pub const PLACEMENT: Keys = &[("constraints", Read), ("max_replicas_per_node", Read), ("preferences", Read)];
-pub const UPDATE: Keys = &[
+pub const PLACEMENT: KeyTable =
+    &[("constraints", Read), ("max_replicas_per_node", Read), ("preferences", Read)];
+pub const UPDATE: KeyTable = &[
     ("delay", Read),
     ("failure_action", Read),
     ("max_failure_ratio", Read),
@@ -205,23 +206,23 @@ pub const UPDATE: Keys = &[
     ("order", Read),
     ("parallelism", Read),
 ];
-pub const ENV_FILE: Keys = &[
+pub const ENV_FILE: KeyTable = &[
     ("format", Ignored("ignored: every line is read literally, as in docker stack deploy")),
     ("path", Read),
     ("required", Read),
 ];
-pub const DEPENDENCY: Keys = &[
+pub const DEPENDENCY: KeyTable = &[
     ("condition", Read),
     ("required", Read),
     ("restart", Ignored("ignored: a service is not restarted when one of its dependencies restarts")),
 ];
-pub const PREFERENCE: Keys = &[("spread", Read)];
-pub const GENERIC_RESOURCE: Keys = &[("discrete_resource_spec", Read)];
-pub const DISCRETE_RESOURCE: Keys = &[("kind", Read), ("value", Read)];
-pub const LOGGING: Keys = &[("driver", Read), ("options", Read)];
-pub const ULIMIT: Keys = &[("hard", Read), ("soft", Read)];
+pub const PREFERENCE: KeyTable = &[("spread", Read)];
+pub const GENERIC_RESOURCE: KeyTable = &[("discrete_resource_spec", Read)];
+pub const DISCRETE_RESOURCE: KeyTable = &[("kind", Read), ("value", Read)];
+pub const LOGGING: KeyTable = &[("driver", Read), ("options", Read)];
+pub const ULIMIT: KeyTable = &[("hard", Read), ("soft", Read)];
 /// Keys of `x-skein`.
-pub const EXTENSION: Keys = &[
+pub const EXTENSION: KeyTable = &[
     ("affinity", Read),
     ("anti_affinity", Read),
     ("autoscale", Read),
@@ -242,8 +243,8 @@ pub const EXTENSION: Keys = &[
     ("strategy", Read),
     ("tolerations", Read),
 ];
-pub const MONITORING: Keys = &[("interval", Read)];
-pub const BACKUP: Keys = &[
+pub const MONITORING: KeyTable = &[("interval", Read)];
+pub const BACKUP: KeyTable = &[
     ("dump", Read),
     ("hold", Read),
     ("keep", Read),
@@ -255,12 +256,12 @@ pub const BACKUP: Keys = &[
     ("time_zone", Read),
     ("volumes", Read),
 ];
-pub const NODE_LOSS: Keys = &[("max_age", Read), ("restore_after", Read)];
-pub const BACKUP_KEEP: Keys = &[("daily", Read), ("last", Read), ("monthly", Read), ("weekly", Read)];
-pub const AFFINITY: Keys = &[("across", Read), ("service", Read), ("weight", Read)];
-pub const SPREAD: Keys = &[("across", Read), ("max_skew", Read), ("min_domains", Read)];
-pub const DEVICE: Keys = &[("count", Read), ("models", Read), ("share", Read)];
-pub const AUTOSCALE: Keys = &[
+pub const NODE_LOSS: KeyTable = &[("max_age", Read), ("restore_after", Read)];
+pub const BACKUP_KEEP: KeyTable = &[("daily", Read), ("last", Read), ("monthly", Read), ("weekly", Read)];
+pub const AFFINITY: KeyTable = &[("across", Read), ("service", Read), ("weight", Read)];
+pub const SPREAD: KeyTable = &[("across", Read), ("max_skew", Read), ("min_domains", Read)];
+pub const DEVICE: KeyTable = &[("count", Read), ("models", Read), ("share", Read)];
+pub const AUTOSCALE: KeyTable = &[
     ("activation", Read),
     ("alpha", Read),
     ("beta", Read),
@@ -279,7 +280,7 @@ pub const AUTOSCALE: Keys = &[
     ("up", Read),
     ("warm_up", Read),
 ];
-pub const AUTOSCALE_TARGETS: Keys = &[
+pub const AUTOSCALE_TARGETS: KeyTable = &[
     ("cpu", Read),
     ("external", Read),
     ("in_flight", Read),
@@ -288,7 +289,7 @@ pub const AUTOSCALE_TARGETS: Keys = &[
     ("memory", Read),
     ("requests", Read),
 ];
-pub const EXTERNAL_TARGET: Keys = &[
+pub const EXTERNAL_TARGET: KeyTable = &[
     ("average_value", Read),
     ("grpc", Read),
     ("json", Read),
@@ -296,16 +297,16 @@ pub const EXTERNAL_TARGET: Keys = &[
     ("prometheus", Read),
     ("value", Read),
 ];
-pub const PROMETHEUS_SOURCE: Keys = &[("query", Read), ("url", Read)];
-pub const JSON_SOURCE: Keys = &[("pointer", Read), ("url", Read)];
-pub const GRPC_SOURCE: Keys = &[("address", Read), ("query", Read)];
-pub const AUTOSCALE_TOLERANCE: Keys = &[("down", Read), ("up", Read)];
-pub const SCALE_RULES: Keys = &[("policies", Read), ("select", Read), ("window", Read)];
-pub const RATE_POLICY: Keys = &[("instances", Read), ("percent", Read), ("period", Read)];
-pub const BURST: Keys = &[("threshold", Read), ("window", Read)];
-pub const FLOOR: Keys = &[("cron", Read), ("for", Read), ("min", Read), ("time_zone", Read)];
-pub const FORECAST: Keys = &[("horizon", Read), ("only", Read), ("quantile", Read)];
-pub const BALANCE: Keys = &[
+pub const PROMETHEUS_SOURCE: KeyTable = &[("query", Read), ("url", Read)];
+pub const JSON_SOURCE: KeyTable = &[("pointer", Read), ("url", Read)];
+pub const GRPC_SOURCE: KeyTable = &[("address", Read), ("query", Read)];
+pub const AUTOSCALE_TOLERANCE: KeyTable = &[("down", Read), ("up", Read)];
+pub const SCALE_RULES: KeyTable = &[("policies", Read), ("select", Read), ("window", Read)];
+pub const RATE_POLICY: KeyTable = &[("instances", Read), ("percent", Read), ("period", Read)];
+pub const BURST: KeyTable = &[("threshold", Read), ("window", Read)];
+pub const FLOOR: KeyTable = &[("cron", Read), ("for", Read), ("min", Read), ("time_zone", Read)];
+pub const FORECAST: KeyTable = &[("horizon", Read), ("only", Read), ("quantile", Read)];
+pub const BALANCE: KeyTable = &[
     ("access_log", Read),
     ("affinity", Read),
     ("algorithm", Read),
@@ -329,27 +330,27 @@ pub const BALANCE: Keys = &[
     ("weights", Read),
     ("zone_label", Read),
 ];
-pub const NODE_WEIGHT: Keys = &[("label", Read), ("weight", Read)];
-pub const ACTIVE_CHECK: Keys =
+pub const NODE_WEIGHT: KeyTable = &[("label", Read), ("weight", Read)];
+pub const ACTIVE_CHECK: KeyTable =
     &[("fall", Read), ("interval", Read), ("path", Read), ("rise", Read), ("timeout", Read)];
-pub const ROUTE: Keys =
+pub const ROUTE: KeyTable =
     &[("host", Read), ("listen", Read), ("path", Read), ("port", Read), ("timeouts", Read), ("tls", Read)];
-pub const ROUTE_TIMEOUTS: Keys = &[("request", Read)];
-pub const ROUTE_TLS: Keys = &[("certificate", Read), ("key", Read), ("redirect", Read)];
-pub const EJECTION: Keys = &[("failures", Read), ("time", Read)];
-pub const HASH_BY: Keys = &[("cookie", Read), ("header", Read)];
-pub const TIMEOUTS: Keys =
+pub const ROUTE_TIMEOUTS: KeyTable = &[("request", Read)];
+pub const ROUTE_TLS: KeyTable = &[("certificate", Read), ("key", Read), ("redirect", Read)];
+pub const EJECTION: KeyTable = &[("failures", Read), ("time", Read)];
+pub const HASH_BY: KeyTable = &[("cookie", Read), ("header", Read)];
+pub const TIMEOUTS: KeyTable =
     &[("connect", Read), ("drain", Read), ("hold", Read), ("idle", Read), ("request", Read)];
-pub const BACKOFF: Keys = &[("max_delay", Read), ("reset_after", Read)];
-pub const DISRUPTION: Keys = &[("max_unavailable", Read), ("min_available", Read)];
-pub const JOB: Keys = &[
+pub const BACKOFF: KeyTable = &[("max_delay", Read), ("reset_after", Read)];
+pub const DISRUPTION: KeyTable = &[("max_unavailable", Read), ("min_available", Read)];
+pub const JOB: KeyTable = &[
     ("active_deadline", Read),
     ("backoff_limit", Read),
     ("gang", Read),
     ("parallelism", Read),
     ("ttl_after_finished", Read),
 ];
-pub const SCHEDULE: Keys = &[
+pub const SCHEDULE: KeyTable = &[
     ("concurrency", Read),
     ("cron", Read),
     ("keep_completed", Read),
@@ -359,13 +360,14 @@ pub const SCHEDULE: Keys = &[
     ("suspend", Read),
     ("time_zone", Read),
 ];
-pub const CANARY: Keys = &[("instances", Read), ("promote", Read)];
-pub const RESOURCES: Keys = &[("limits", Read), ("reservations", Read)];
-pub const LIMIT: Keys = &[("cpus", Read), ("memory", Read), ("pids", Read)];
-pub const RESERVATION: Keys =
+pub const CANARY: KeyTable = &[("instances", Read), ("promote", Read)];
+pub const RESOURCES: KeyTable = &[("limits", Read), ("reservations", Read)];
+pub const LIMIT: KeyTable = &[("cpus", Read), ("memory", Read), ("pids", Read)];
+pub const RESERVATION: KeyTable =
     &[("cpus", Read), ("memory", Read), ("devices", Refused(DEVICES)), ("generic_resources", Read)];
-pub const RESTART: Keys = &[("condition", Read), ("delay", Read), ("max_attempts", Read), ("window", Read)];
-pub const HEALTHCHECK: Keys = &[
+pub const RESTART: KeyTable =
+    &[("condition", Read), ("delay", Read), ("max_attempts", Read), ("window", Read)];
+pub const HEALTHCHECK: KeyTable = &[
     ("disable", Read),
     ("interval", Read),
     ("retries", Read),
@@ -375,8 +377,8 @@ pub const HEALTHCHECK: Keys = &[
     ("timeout", Read),
 ];
 /// Keys of `x-skein.probes`.
-pub const PROBES: Keys = &[("liveness", Read), ("readiness", Read), ("startup", Read)];
-pub const PROBE: Keys = &[
+pub const PROBES: KeyTable = &[("liveness", Read), ("readiness", Read), ("startup", Read)];
+pub const PROBE: KeyTable = &[
     ("exec", Read),
     ("grpc", Read),
     ("http", Read),
@@ -388,9 +390,9 @@ pub const PROBE: Keys = &[
     ("tcp", Read),
     ("timeout", Read),
 ];
-pub const PROBE_HTTP: Keys = &[("headers", Read), ("path", Read), ("port", Read)];
-pub const PROBE_GRPC: Keys = &[("port", Read), ("service", Read)];
-pub const PORT: Keys = &[
+pub const PROBE_HTTP: KeyTable = &[("headers", Read), ("path", Read), ("port", Read)];
+pub const PROBE_GRPC: KeyTable = &[("port", Read), ("service", Read)];
+pub const PORT: KeyTable = &[
     ("app_protocol", Ignored(AS_STACK)),
     ("host_ip", Ignored(EVERY_ADDRESS)),
     ("mode", Read),
@@ -399,7 +401,7 @@ pub const PORT: Keys = &[
     ("published", Read),
     ("target", Read),
 ];
-pub const MOUNT: Keys = &[
+pub const MOUNT: KeyTable = &[
     ("bind", Read),
     (
         "cluster",
@@ -414,17 +416,17 @@ pub const MOUNT: Keys = &[
     ("type", Read),
     ("volume", Read),
 ];
-pub const MOUNT_BIND: Keys = &[
+pub const MOUNT_BIND: KeyTable = &[
     ("create_host_path", Ignored("ignored, as in docker stack deploy: the path must exist on the node")),
     ("propagation", Read),
     ("recursive", Refused("not supported: remove it; mounts below the path are always visible")),
     ("selinux", Ignored("ignored: label the path on the node with chcon")),
 ];
-pub const MOUNT_VOLUME: Keys = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
-pub const MOUNT_TMPFS: Keys = &[("mode", Read), ("size", Read)];
-pub const VOLUME: Keys =
+pub const MOUNT_VOLUME: KeyTable = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
+pub const MOUNT_TMPFS: KeyTable = &[("mode", Read), ("size", Read)];
+pub const VOLUME: KeyTable =
     &[("driver", Read), ("driver_opts", Read), ("external", Read), ("labels", Read), ("name", Read)];
-pub const CONFIG: Keys = &[
+pub const CONFIG: KeyTable = &[
     ("content", Read),
     ("environment", Read),
     ("external", Read),
@@ -433,7 +435,7 @@ pub const CONFIG: Keys = &[
     ("name", Read),
     ("template_driver", Read),
 ];
-pub const SECRET: Keys = &[
+pub const SECRET: KeyTable = &[
     (
         "content",
         Refused(
@@ -455,9 +457,9 @@ pub const SECRET: Keys = &[
     ),
 ];
 /// Keys of a config or secret mount.
-pub const CONFIG_MOUNT: Keys =
+pub const CONFIG_MOUNT: KeyTable =
     &[("gid", Read), ("mode", Read), ("source", Read), ("target", Read), ("uid", Read)];
-pub const NETWORK: Keys = &[
+pub const NETWORK: KeyTable = &[
     ("attachable", Read),
     ("driver", Read),
     ("driver_opts", Ignored(FLAT)),
@@ -469,7 +471,7 @@ pub const NETWORK: Keys = &[
     ("labels", Read),
     ("name", Read),
 ];
-pub const ATTACHMENT: Keys = &[
+pub const ATTACHMENT: KeyTable = &[
     ("aliases", Read),
     ("driver_opts", Ignored(FLAT)),
     ("gw_priority", Ignored(FLAT)),
@@ -483,7 +485,7 @@ pub const ATTACHMENT: Keys = &[
 
 /// Reports every key of a map that is not simply read. Extensions (`x-*`) are skipped, except `x-skein`, which must not
 /// be ignored.
-pub fn check(entries: &[Entry], path: &str, keys: Keys, report: &mut Report) {
+pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut DiagnosticReport) {
     for entry in entries {
         let at = entry.key_at;
         let path = path_of_key(path, &entry.key);
@@ -501,22 +503,22 @@ pub fn check(entries: &[Entry], path: &str, keys: Keys, report: &mut Report) {
     }
 }
 
-fn is_without_effect(node: &Node) -> bool {
+fn is_without_effect(node: &YamlNode) -> bool {
     match &node.value {
-        Value::List(items) => items.is_empty(),
-        Value::Map(entries) => entries.is_empty(),
-        Value::Scalar(scalar) => {
+        YamlValue::List(items) => items.is_empty(),
+        YamlValue::Map(entries) => entries.is_empty(),
+        YamlValue::Scalar(scalar) => {
             // 0.0.0.0 means all addresses, which is also the effect of ignoring the key.
             let is_every_address =
                 scalar.text.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
             is_every_address
                 || scalar.text.is_empty()
-                || matches!(scalar.meaning(), Meaning::Null | Meaning::Bool(false))
+                || matches!(scalar.meaning(), ScalarValue::Null | ScalarValue::Bool(false))
         }
     }
 }
 
-fn unknown(key: &str, keys: Keys) -> String {
+fn unknown(key: &str, keys: KeyTable) -> String {
     if let Some((_, message)) = lookalikes::space(key) {
         return message;
     }
@@ -534,9 +536,9 @@ fn unknown(key: &str, keys: Keys) -> String {
 }
 
 /// Keys of a pool file.
-pub const POOLS: Keys = &[("pools", Read)];
+pub const POOLS: KeyTable = &[("pools", Read)];
 
-pub const POOL: Keys = &[
+pub const POOL: KeyTable = &[
     ("provider", Read),
     ("min", Read),
     ("max", Read),
@@ -552,14 +554,14 @@ pub const POOL: Keys = &[
     ("headroom", Read),
 ];
 
-pub const POOL_PROVIDER: Keys = &[("static", Read), ("exec", Read), ("external_grpc", Read)];
-pub const POOL_EXEC: Keys = &[("create", Read), ("delete", Read), ("list", Read)];
-pub const POOL_GRPC: Keys = &[("address", Read), ("group", Read)];
-pub const POOL_AMOUNTS: Keys = &[("cpus", Read), ("memory", Read)];
-pub const POOL_LIMITS: Keys =
+pub const POOL_PROVIDER: KeyTable = &[("static", Read), ("exec", Read), ("external_grpc", Read)];
+pub const POOL_EXEC: KeyTable = &[("create", Read), ("delete", Read), ("list", Read)];
+pub const POOL_GRPC: KeyTable = &[("address", Read), ("group", Read)];
+pub const POOL_AMOUNTS: KeyTable = &[("cpus", Read), ("memory", Read)];
+pub const POOL_LIMITS: KeyTable =
     &[("cpus", Read), ("memory", Read), ("added_per_hour", Read), ("removed_per_hour", Read)];
 
-pub const POOL_TEMPLATE: Keys = &[
+pub const POOL_TEMPLATE: KeyTable = &[
     ("cpus", Read),
     ("memory", Read),
     ("reserved", Read),
@@ -573,7 +575,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_the_nearest() {
+    fn suggests_the_closest_key() {
         let names = || SERVICE.iter().map(|(name, _)| *name);
         for (typed, meant) in [
             ("imgae", Some("image")),
@@ -597,7 +599,7 @@ mod tests {
         working_dir";
 
     #[test]
-    fn every_key_of_a_stack_has_a_fate() {
+    fn every_docker_stack_service_key_is_known() {
         for key in STACK_KEYS.split_whitespace() {
             assert!(SERVICE.iter().any(|(name, _)| *name == key), "{key}");
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: this runs only after an error, because each of these characters is valid inside a string.
 
-use super::diagnostic::Position;
+use super::diagnostic::SourcePosition;
 
 const FENCE: &str = "```";
 /// Characters that look like a space, or are invisible.
@@ -16,11 +16,11 @@ const SPACES: [(char, &str); 6] = [
 ];
 
 /// Checks the line where the parser stopped and the two lines before it, which it may have misread.
-pub fn near(text: &str, at: Position) -> Option<(Position, String)> {
+pub fn near(text: &str, at: SourcePosition) -> Option<(SourcePosition, String)> {
     let first = at.line.saturating_sub(3);
     let lines: Vec<(usize, &str)> = text.lines().enumerate().skip(first).take(at.line - first).collect();
     let found = |line: usize, column: usize, message: String| {
-        Some((Position { file: at.file, line: line + 1, column: column + 1 }, message))
+        Some((SourcePosition { file: at.file, line: line + 1, column: column + 1 }, message))
     };
     for (number, line) in lines.iter().rev() {
         if line.trim_start().starts_with(FENCE) {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_what_cannot_be_seen() {
+    fn reports_invisible_and_confusable_characters() {
         for (text, line, expected) in [
             ("```yaml\nservices:\n```\n", 1, Some((1, 1, "code fence"))),
             (
@@ -75,7 +75,7 @@ mod tests {
             ("services: [unclosed", 1, None),
             ("", 1, None),
         ] {
-            let found = near(text, Position { file: 0, line, column: 1 });
+            let found = near(text, SourcePosition { file: 0, line, column: 1 });
             let found = found.as_ref().map(|(at, message)| (at.line, at.column, message.as_str()));
             match (found, expected) {
                 (Some((line, column, message)), Some((at, place, part))) => {

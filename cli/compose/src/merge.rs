@@ -11,12 +11,12 @@ use std::collections::{HashMap, HashSet};
 
 use super::{
     ports,
-    yaml::{Entry, MergeTag, Node, Scalar, Value},
+    yaml::{MergeTag, Scalar, YamlEntry, YamlNode, YamlValue},
 };
 
 /// How two values of a key are merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Rule {
+enum MergeRule {
     /// Merges maps by key, concatenates lists, and replaces anything else.
     Deep,
     /// Uses only the later value.
@@ -44,7 +44,7 @@ enum Rule {
 
 /// The part of the file that a map belongs to, as far as the merge rules depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum MergeScope {
     File,
     Services,
     Service,
@@ -58,63 +58,63 @@ enum Part {
     Other,
 }
 
-impl Part {
+impl MergeScope {
     /// Returns the merge rule of a key, and the part that its value belongs to.
-    fn key(self, key: &str) -> (Rule, Self) {
+    fn key(self, key: &str) -> (MergeRule, Self) {
         match (self, key) {
-            (Self::File, "services") => (Rule::Deep, Self::Services),
+            (Self::File, "services") => (MergeRule::Deep, Self::Services),
             // As in Docker, a volume that becomes external loses its driver.
-            (Self::File, "volumes" | "networks" | "configs" | "secrets") => (Rule::Deep, Self::Objects),
-            (Self::Services, _) => (Rule::Deep, Self::Service),
-            (Self::Service, "deploy") => (Rule::Deep, Self::Deploy),
-            (Self::Service, "healthcheck") => (Rule::Healthcheck, Self::Healthcheck),
-            (Self::Service, "x-skein") => (Rule::Deep, Self::Extension),
-            (Self::Service, "ulimits") => (Rule::Deep, Self::Objects),
-            (Self::Service, "networks") => (Rule::Attachments, Self::Networks),
-            (Self::Service, "depends_on") => (Rule::Attachments, Self::Other),
+            (Self::File, "volumes" | "networks" | "configs" | "secrets") => (MergeRule::Deep, Self::Objects),
+            (Self::Services, _) => (MergeRule::Deep, Self::Service),
+            (Self::Service, "deploy") => (MergeRule::Deep, Self::Deploy),
+            (Self::Service, "healthcheck") => (MergeRule::Healthcheck, Self::Healthcheck),
+            (Self::Service, "x-skein") => (MergeRule::Deep, Self::Extension),
+            (Self::Service, "ulimits") => (MergeRule::Deep, Self::Objects),
+            (Self::Service, "networks") => (MergeRule::Attachments, Self::Networks),
+            (Self::Service, "depends_on") => (MergeRule::Attachments, Self::Other),
             (Self::Service, "command" | "entrypoint")
             | (Self::Healthcheck, "test")
             | (Self::Extension, "schedule")
             | (Self::Attachment, "aliases")
-            | (Self::Objects, _) => (Rule::Replace, Self::Other),
-            (Self::Service, "environment") => (Rule::Pairs('='), Self::Other),
-            (Self::Service, "extra_hosts") => (Rule::Pairs(':'), Self::Other),
+            | (Self::Objects, _) => (MergeRule::Replace, Self::Other),
+            (Self::Service, "environment") => (MergeRule::Pairs('='), Self::Other),
+            (Self::Service, "extra_hosts") => (MergeRule::Pairs(':'), Self::Other),
             (Self::Service, "labels" | "annotations" | "sysctls") | (Self::Deploy, "labels") => {
-                (Rule::Labels, Self::Other)
+                (MergeRule::Labels, Self::Other)
             }
-            (Self::Service, "env_file" | "dns" | "dns_search") => (Rule::Names, Self::Other),
-            (Self::Service, "tmpfs") => (Rule::Tmpfs, Self::Other),
-            (Self::Service, "volumes") => (Rule::Mounts, Self::Other),
-            (Self::Service, "ports") => (Rule::Ports, Self::Other),
-            (Self::Service, "configs" | "secrets") => (Rule::Sources, Self::Other),
-            (Self::Service, "logging") => (Rule::Logging, Self::Other),
-            (Self::Networks, _) => (Rule::Deep, Self::Attachment),
-            _ => (Rule::Deep, Self::Other),
+            (Self::Service, "env_file" | "dns" | "dns_search") => (MergeRule::Names, Self::Other),
+            (Self::Service, "tmpfs") => (MergeRule::Tmpfs, Self::Other),
+            (Self::Service, "volumes") => (MergeRule::Mounts, Self::Other),
+            (Self::Service, "ports") => (MergeRule::Ports, Self::Other),
+            (Self::Service, "configs" | "secrets") => (MergeRule::Sources, Self::Other),
+            (Self::Service, "logging") => (MergeRule::Logging, Self::Other),
+            (Self::Networks, _) => (MergeRule::Deep, Self::Attachment),
+            _ => (MergeRule::Deep, Self::Other),
         }
     }
 }
 
 /// Merges the root of a later file into the root of an earlier one.
-pub fn roots(base: Node, over: Node) -> Node {
-    deep(base, over, Part::File)
+pub fn roots(base: YamlNode, over: YamlNode) -> YamlNode {
+    deep(base, over, MergeScope::File)
 }
 
 /// Removes values marked with `!reset`.
-pub fn settle(node: &mut Node) {
+pub fn remove_reset_values(node: &mut YamlNode) {
     match &mut node.value {
-        Value::Scalar(_) => {}
-        Value::List(items) => {
+        YamlValue::Scalar(_) => {}
+        YamlValue::List(items) => {
             items.retain(|item| item.tag != Some(MergeTag::Reset));
-            items.iter_mut().for_each(settle);
+            items.iter_mut().for_each(remove_reset_values);
         }
-        Value::Map(entries) => {
+        YamlValue::Map(entries) => {
             entries.retain(|entry| entry.value.tag != Some(MergeTag::Reset));
-            entries.iter_mut().for_each(|entry| settle(&mut entry.value));
+            entries.iter_mut().for_each(|entry| remove_reset_values(&mut entry.value));
         }
     }
 }
 
-fn merge(base: Node, over: Node, (rule, part): (Rule, Part)) -> Node {
+fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) -> YamlNode {
     // A value that an earlier `!reset` removed is set again, not merged.
     if over.tag.is_some() || base.tag == Some(MergeTag::Reset) {
         return over;
@@ -127,26 +127,26 @@ fn merge(base: Node, over: Node, (rule, part): (Rule, Part)) -> Node {
         return over;
     }
     match rule {
-        Rule::Deep => deep(base, over, part),
-        Rule::Replace => over,
-        Rule::Pairs(separator) => pairs(base, over, separator),
-        Rule::Labels => pairs(base, with_values(as_map(over, '=')), '='),
-        Rule::Names => append(as_list(base), as_list(over)),
-        Rule::Attachments => attachments(base, over, part),
-        Rule::Mounts => by_identity(base, over, &mount_target),
-        Rule::Tmpfs => by_identity(as_list(base), as_list(over), &tmpfs_target),
-        Rule::Ports => published(base, over),
-        Rule::Sources => by_identity(base, over, &|item| text_of(item, "source")),
-        Rule::Logging if driver(&base) != driver(&over) && driver(&over).is_some() => over,
-        Rule::Logging => deep(base, over, part),
-        Rule::Healthcheck => healthcheck(base, over, part),
+        MergeRule::Deep => deep(base, over, part),
+        MergeRule::Replace => over,
+        MergeRule::Pairs(separator) => pairs(base, over, separator),
+        MergeRule::Labels => pairs(base, with_values(as_map(over, '=')), '='),
+        MergeRule::Names => append(as_list(base), as_list(over)),
+        MergeRule::Attachments => attachments(base, over, part),
+        MergeRule::Mounts => by_identity(base, over, &mount_target),
+        MergeRule::Tmpfs => by_identity(as_list(base), as_list(over), &tmpfs_target),
+        MergeRule::Ports => published(base, over),
+        MergeRule::Sources => by_identity(base, over, &|item| text_of(item, "source")),
+        MergeRule::Logging if driver(&base) != driver(&over) && driver(&over).is_some() => over,
+        MergeRule::Logging => deep(base, over, part),
+        MergeRule::Healthcheck => healthcheck(base, over, part),
     }
 }
 
-fn deep(base: Node, over: Node, part: Part) -> Node {
+fn deep(base: YamlNode, over: YamlNode, part: MergeScope) -> YamlNode {
     let (at, tag) = (base.at, base.tag);
     match (base.value, over.value) {
-        (Value::Map(mut entries), Value::Map(others)) => {
+        (YamlValue::Map(mut entries), YamlValue::Map(others)) => {
             let known: HashMap<String, usize> =
                 entries.iter().enumerate().map(|(position, entry)| (entry.key.clone(), position)).collect();
             for other in others {
@@ -159,35 +159,39 @@ fn deep(base: Node, over: Node, part: Part) -> Node {
                 let before = std::mem::replace(&mut entry.value, nothing(&other.value));
                 let said_again = !is_empty(&other.value);
                 entry.value = merge(before, other.value, rule);
-                if said_again && !matches!(entry.value.value, Value::Map(_)) {
+                if said_again && !matches!(entry.value.value, YamlValue::Map(_)) {
                     entry.key_at = other.key_at;
                 }
             }
-            Node { at, value: Value::Map(entries), tag }
+            YamlNode { at, value: YamlValue::Map(entries), tag }
         }
-        (Value::List(items), Value::List(others)) => {
-            Node { at, value: Value::List(appended(items, others)), tag }
+        (YamlValue::List(items), YamlValue::List(others)) => {
+            YamlNode { at, value: YamlValue::List(appended(items, others)), tag }
         }
-        (_, value) => Node { at: over.at, value, tag: over.tag },
+        (_, value) => YamlNode { at: over.at, value, tag: over.tag },
     }
 }
 
-fn append(base: Node, over: Node) -> Node {
+fn append(base: YamlNode, over: YamlNode) -> YamlNode {
     both_lists(base, over, appended)
 }
 
 /// Joins two lists. If either value is not a list, the later one replaces the earlier one.
-fn both_lists(base: Node, over: Node, join: impl FnOnce(Vec<Node>, Vec<Node>) -> Vec<Node>) -> Node {
+fn both_lists(
+    base: YamlNode,
+    over: YamlNode,
+    join: impl FnOnce(Vec<YamlNode>, Vec<YamlNode>) -> Vec<YamlNode>,
+) -> YamlNode {
     match (base.value, over.value) {
-        (Value::List(items), Value::List(others)) => {
-            Node { at: base.at, value: Value::List(join(items, others)), tag: base.tag }
+        (YamlValue::List(items), YamlValue::List(others)) => {
+            YamlNode { at: base.at, value: YamlValue::List(join(items, others)), tag: base.tag }
         }
-        (_, value) => Node { at: over.at, value, tag: over.tag },
+        (_, value) => YamlNode { at: over.at, value, tag: over.tag },
     }
 }
 
 /// Concatenates two lists without duplicates.
-fn appended(mut items: Vec<Node>, others: Vec<Node>) -> Vec<Node> {
+fn appended(mut items: Vec<YamlNode>, others: Vec<YamlNode>) -> Vec<YamlNode> {
     let texts: HashSet<String> = items.iter().filter_map(|item| Some(scalar(item)?.text.clone())).collect();
     for other in others {
         let is_known = match scalar(&other) {
@@ -201,19 +205,19 @@ fn appended(mut items: Vec<Node>, others: Vec<Node>) -> Vec<Node> {
     items
 }
 
-fn pairs(base: Node, over: Node, separator: char) -> Node {
-    deep(as_map(base, separator), as_map(over, separator), Part::Objects)
+fn pairs(base: YamlNode, over: YamlNode, separator: char) -> YamlNode {
+    deep(as_map(base, separator), as_map(over, separator), MergeScope::Objects)
 }
 
-fn attachments(base: Node, over: Node, part: Part) -> Node {
+fn attachments(base: YamlNode, over: YamlNode, part: MergeScope) -> YamlNode {
     match (&base.value, &over.value) {
-        (Value::List(_), Value::List(_)) => append(base, over),
+        (YamlValue::List(_), YamlValue::List(_)) => append(base, over),
         _ => deep(as_map(base, '\0'), as_map(over, '\0'), part),
     }
 }
 
 /// Replaces items with the same identity in place, and appends the others.
-fn by_identity(base: Node, over: Node, identity: &dyn Fn(&Node) -> Option<String>) -> Node {
+fn by_identity(base: YamlNode, over: YamlNode, identity: &dyn Fn(&YamlNode) -> Option<String>) -> YamlNode {
     both_lists(base, over, |mut items, others| {
         let places: HashMap<String, usize> = items
             .iter()
@@ -232,20 +236,20 @@ fn by_identity(base: Node, over: Node, identity: &dyn Fn(&Node) -> Option<String
 }
 
 /// A port that the later file publishes replaces any earlier use of the same published port.
-fn published(base: Node, over: Node) -> Node {
+fn published(base: YamlNode, over: YamlNode) -> YamlNode {
     both_lists(base, over, |items, others| {
-        let taken: HashSet<ports::Outside> = others.iter().flat_map(ports::outside).collect();
+        let taken: HashSet<ports::PortIdentity> = others.iter().flat_map(ports::port_identities).collect();
         items.into_iter().flat_map(|item| ports::without(item, &taken)).chain(others).collect()
     })
 }
 
-fn healthcheck(base: Node, over: Node, part: Part) -> Node {
-    let has = |key: &str| matches!(&over.value, Value::Map(entries) if entries.iter().any(|entry| entry.key == key));
+fn healthcheck(base: YamlNode, over: YamlNode, part: MergeScope) -> YamlNode {
+    let has = |key: &str| matches!(&over.value, YamlValue::Map(entries) if entries.iter().any(|entry| entry.key == key));
     if text_of(&over, "disable").is_some_and(|text| text == "true") {
         return over;
     }
     let mut base = base;
-    if let Value::Map(entries) = &mut base.value
+    if let YamlValue::Map(entries) = &mut base.value
         && has("test")
     {
         entries.retain(|entry| entry.key != "disable");
@@ -254,9 +258,9 @@ fn healthcheck(base: Node, over: Node, part: Part) -> Node {
 }
 
 /// `data:/path:ro` and `target: /path` are mounts of `/path`.
-fn mount_target(item: &Node) -> Option<String> {
+fn mount_target(item: &YamlNode) -> Option<String> {
     match &item.value {
-        Value::Scalar(scalar) => {
+        YamlValue::Scalar(scalar) => {
             let parts: Vec<&str> = scalar.text.split(':').collect();
             parts.get(usize::from(parts.len() > 1)).map(|target| (*target).to_owned())
         }
@@ -265,51 +269,51 @@ fn mount_target(item: &Node) -> Option<String> {
 }
 
 /// `/path:size=64m` is a mount of `/path`.
-fn tmpfs_target(item: &Node) -> Option<String> {
+fn tmpfs_target(item: &YamlNode) -> Option<String> {
     scalar(item)?.text.split(':').next().map(str::to_owned)
 }
 
-fn scalar(node: &Node) -> Option<&Scalar> {
+fn scalar(node: &YamlNode) -> Option<&Scalar> {
     match &node.value {
-        Value::Scalar(scalar) => Some(scalar),
+        YamlValue::Scalar(scalar) => Some(scalar),
         _ => None,
     }
 }
 
 /// Returns the item if it is a string, or the string at `key` if it is a map.
-fn text_of(item: &Node, key: &str) -> Option<String> {
+fn text_of(item: &YamlNode, key: &str) -> Option<String> {
     match &item.value {
-        Value::Scalar(scalar) => Some(scalar.text.clone()),
-        Value::Map(entries) => match &entries.iter().find(|entry| entry.key == key)?.value.value {
-            Value::Scalar(scalar) => Some(scalar.text.clone()),
+        YamlValue::Scalar(scalar) => Some(scalar.text.clone()),
+        YamlValue::Map(entries) => match &entries.iter().find(|entry| entry.key == key)?.value.value {
+            YamlValue::Scalar(scalar) => Some(scalar.text.clone()),
             _ => None,
         },
-        Value::List(_) => None,
+        YamlValue::List(_) => None,
     }
 }
 
-fn driver(node: &Node) -> Option<String> {
+fn driver(node: &YamlNode) -> Option<String> {
     match &node.value {
-        Value::Map(_) => text_of(node, "driver"),
+        YamlValue::Map(_) => text_of(node, "driver"),
         _ => None,
     }
 }
 
 /// Converts a list of `KEY=value` into a map. Anything else stays as it is.
-fn as_map(node: Node, separator: char) -> Node {
-    let Node { at, value, tag } = node;
+fn as_map(node: YamlNode, separator: char) -> YamlNode {
+    let YamlNode { at, value, tag } = node;
     let items = match value {
-        Value::List(items) if items.iter().all(|item| scalar(item).is_some()) => items,
-        value => return Node { at, value, tag },
+        YamlValue::List(items) if items.iter().all(|item| scalar(item).is_some()) => items,
+        value => return YamlNode { at, value, tag },
     };
-    let entry = |item: Node| {
+    let entry = |item: YamlNode| {
         let text = text_of(&item, "").unwrap_or_default();
         let (key, value) = match text.split_once(separator) {
             Some((key, value)) => (key.to_owned(), Scalar { text: value.to_owned(), plain: false }),
             None => (text, Scalar { text: String::new(), plain: true }),
         };
-        let value = Node { at: item.at, value: Value::Scalar(value), tag: item.tag };
-        Entry { key, key_at: item.at, value }
+        let value = YamlNode { at: item.at, value: YamlValue::Scalar(value), tag: item.tag };
+        YamlEntry { key, key_at: item.at, value }
     };
     // If a name occurs several times, the last one wins.
     let (mut entries, mut seen) = (Vec::new(), HashSet::new());
@@ -319,40 +323,42 @@ fn as_map(node: Node, separator: char) -> Node {
         }
     }
     entries.reverse();
-    Node { at, value: Value::Map(entries), tag }
+    YamlNode { at, value: YamlValue::Map(entries), tag }
 }
 
 /// Gives keys without a value an empty one.
-fn with_values(mut node: Node) -> Node {
-    if let Value::Map(entries) = &mut node.value {
+fn with_values(mut node: YamlNode) -> YamlNode {
+    if let YamlValue::Map(entries) = &mut node.value {
         for entry in entries.iter_mut().filter(|entry| is_empty(&entry.value)) {
-            entry.value.value = Value::Scalar(Scalar { text: String::new(), plain: false });
+            entry.value.value = YamlValue::Scalar(Scalar { text: String::new(), plain: false });
         }
     }
     node
 }
 
-fn as_list(node: Node) -> Node {
+fn as_list(node: YamlNode) -> YamlNode {
     match node.value {
-        Value::Scalar(_) => Node { at: node.at, tag: node.tag, value: Value::List(vec![node]) },
+        YamlValue::Scalar(_) => YamlNode { at: node.at, tag: node.tag, value: YamlValue::List(vec![node]) },
         _ => node,
     }
 }
 
-fn is_empty(node: &Node) -> bool {
+fn is_empty(node: &YamlNode) -> bool {
     scalar(node).is_some_and(Scalar::is_null)
 }
 
-fn nothing(like: &Node) -> Node {
-    Node { at: like.at, value: Value::Scalar(Scalar { text: String::new(), plain: true }), tag: None }
+fn nothing(like: &YamlNode) -> YamlNode {
+    YamlNode { at: like.at, value: YamlValue::Scalar(Scalar { text: String::new(), plain: true }), tag: None }
 }
 
 /// Compares two nodes by content, without their positions.
-fn is_same(a: &Node, b: &Node) -> bool {
+fn is_same(a: &YamlNode, b: &YamlNode) -> bool {
     match (&a.value, &b.value) {
-        (Value::Scalar(a), Value::Scalar(b)) => a.text == b.text,
-        (Value::List(a), Value::List(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
-        (Value::Map(a), Value::Map(b)) => {
+        (YamlValue::Scalar(a), YamlValue::Scalar(b)) => a.text == b.text,
+        (YamlValue::List(a), YamlValue::List(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
+        }
+        (YamlValue::Map(a), YamlValue::Map(b)) => {
             a.len() == b.len()
                 && a.iter().all(|x| b.iter().any(|y| x.key == y.key && is_same(&x.value, &y.value)))
         }
@@ -365,7 +371,7 @@ mod tests {
     use skein_output::yaml::render;
 
     use super::*;
-    use crate::{diagnostic::Report, print, yaml};
+    use crate::{diagnostic::DiagnosticReport, print, yaml};
 
     /// An earlier service, a later one, and the merged result.
     const RULES: &[(&str, &str, &str)] = &[
@@ -448,15 +454,17 @@ mod tests {
         ("image: a", "user: [wrong]", "image: a\nuser:\n  - wrong"),
     ];
 
-    fn service(text: &str) -> Node {
+    fn service(text: &str) -> YamlNode {
         let text: String = text.lines().map(|line| format!("    {line}\n")).collect();
         let text = format!("services:\n  web:\n{text}");
-        yaml::read(&text, 0, yaml::Dialect::Compose, &mut Report::default()).unwrap()
+        yaml::read(&text, 0, yaml::Dialect::Compose, &mut DiagnosticReport::default()).unwrap()
     }
 
     #[test]
     fn volumes_and_networks_are_replaced_as_a_whole() {
-        let tree = |text: &str| yaml::read(text, 0, yaml::Dialect::Compose, &mut Report::default()).unwrap();
+        let tree = |text: &str| {
+            yaml::read(text, 0, yaml::Dialect::Compose, &mut DiagnosticReport::default()).unwrap()
+        };
         let base = tree("volumes: { a: { driver: x, labels: { b: c } }, d: { driver: y } }");
         let result = roots(base, tree("volumes: { a: { external: true }, d: }"));
         let text = render(&print::document(&result, &[]));
@@ -464,10 +472,10 @@ mod tests {
     }
 
     #[test]
-    fn each_key_by_its_rule() {
+    fn each_key_follows_its_merge_rule() {
         for (base, over, merged) in RULES.iter().copied() {
             let mut result = roots(service(base), service(over));
-            settle(&mut result);
+            remove_reset_values(&mut result);
             let text = render(&print::document(&result, &[])["services"]["web"]);
             assert_eq!(text.trim_end(), merged, "{base}\n{over}");
         }

@@ -7,25 +7,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    yaml::Value,
+    yaml::YamlValue,
 };
 
 const DRIVERS: [&str; 2] = ["overlay", "bridge"];
 
 /// Networks of the container engine that Skein's services cannot join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Special {
+pub enum EngineNetwork {
     Host,
     None,
 }
 
 /// Declared networks by their name in the file.
-pub type Networks = BTreeMap<String, Option<Special>>;
+pub type DeclaredNetworks = BTreeMap<String, Option<EngineNetwork>>;
 
-impl Special {
+impl EngineNetwork {
     const fn named(name: &str) -> Option<Self> {
         match name.as_bytes() {
             b"host" => Some(Self::Host),
@@ -34,7 +34,7 @@ impl Special {
         }
     }
 
-    fn report(self, name: &str, field: &Field<'_>, report: &mut Report) {
+    fn report(self, name: &str, field: &Field<'_>, report: &mut DiagnosticReport) {
         match self {
             Self::Host => field.warn(
                 report,
@@ -56,12 +56,12 @@ impl Special {
 }
 
 /// Reads the top-level section.
-pub fn declared(field: &Field<'_>, report: &mut Report) -> Networks {
-    let Some(section) = field.free_section(report) else { return Networks::new() };
+pub fn declared(field: &Field<'_>, report: &mut DiagnosticReport) -> DeclaredNetworks {
+    let Some(section) = field.free_section(report) else { return DeclaredNetworks::new() };
     if section.all().any(|(name, _)| name != "default") {
         report.warn(field.at, &field.path, keys::FLAT);
     }
-    let mut found = Networks::new();
+    let mut found = DeclaredNetworks::new();
     for (name, field) in section.all() {
         found.insert(name.to_owned(), None);
         let Some(network) = field.section(keys::NETWORK, report) else { continue };
@@ -86,22 +86,22 @@ pub fn declared(field: &Field<'_>, report: &mut Report) -> Networks {
 }
 
 /// Returns the engine's network that an external network refers to. Errors in its keys are not reported here.
-fn of_engine(name: &str, network: &Section<'_>) -> Option<Special> {
+fn of_engine(name: &str, network: &Section<'_>) -> Option<EngineNetwork> {
     let external = network.get("external")?;
-    let ignored = &mut Report::default();
+    let ignored = &mut DiagnosticReport::default();
     let called = match external.map() {
         // The old syntax: external: { name: host }.
         Some(inner) => inner.get("name"),
         None => external.boolean(ignored)?.then(|| network.get("name"))?,
     };
     let called = called.and_then(|field| field.text(ignored)).unwrap_or_else(|| name.to_owned());
-    Special::named(&called)
+    EngineNetwork::named(&called)
 }
 
 /// Returns the aliases of a service in all of its networks, without duplicates.
-pub fn aliases(field: &Field<'_>, networks: &Networks, report: &mut Report) -> Vec<String> {
+pub fn aliases(field: &Field<'_>, networks: &DeclaredNetworks, report: &mut DiagnosticReport) -> Vec<String> {
     let attachments: Vec<(String, Field<'_>)> = match &field.node.value {
-        Value::List(_) => {
+        YamlValue::List(_) => {
             let items = field.items(report).unwrap_or_default();
             items.into_iter().filter_map(|item| Some((item.text(report)?, item))).collect()
         }
@@ -125,7 +125,7 @@ pub fn aliases(field: &Field<'_>, networks: &Networks, report: &mut Report) -> V
                 format!("the network {name} is not declared under the top-level networks{hint}"),
             );
         }
-        if matches!(attachment.node.value, Value::Map(_)) {
+        if matches!(attachment.node.value, YamlValue::Map(_)) {
             let section = attachment.section(keys::ATTACHMENT, report);
             let names = section.and_then(|section| section.get("aliases")?.items(report));
             found.extend(names.into_iter().flatten().filter_map(|name| name.text(report)));

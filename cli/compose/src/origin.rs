@@ -3,25 +3,25 @@
 //! The cluster reports errors about `spec.container.mounts[1].target`, but the author wrote `services.web.volumes[1]`.
 //! This mapping works for the errors of any validator.
 
-use super::diagnostic::Position;
+use super::diagnostic::SourcePosition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Origin {
+pub struct FieldOrigin {
     pub path: String,
-    pub at: Position,
+    pub at: SourcePosition,
 }
 
 /// The origins of the fields of one service, by protobuf path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Origins(Vec<(String, Origin)>);
+pub struct FieldOrigins(Vec<(String, FieldOrigin)>);
 
-impl Origins {
-    pub fn add(&mut self, field: impl Into<String>, path: &str, at: Position) {
-        self.0.push((field.into(), Origin { path: path.to_owned(), at }));
+impl FieldOrigins {
+    pub fn add(&mut self, field: impl Into<String>, path: &str, at: SourcePosition) {
+        self.0.push((field.into(), FieldOrigin { path: path.to_owned(), at }));
     }
 
     /// Returns the origin of the field, or of its closest enclosing field.
-    pub fn find(&self, field: &str) -> Option<&Origin> {
+    pub fn find(&self, field: &str) -> Option<&FieldOrigin> {
         self.0
             .iter()
             .filter(|(known, _)| {
@@ -39,9 +39,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_the_nearest_around() {
-        let at = Position::start_of(0);
-        let mut origins = Origins::default();
+    fn falls_back_to_the_closest_enclosing_field() {
+        let at = SourcePosition::start_of(0);
+        let mut origins = FieldOrigins::default();
         origins.add("spec", "services.web", at);
         origins.add("spec.ports[1]", "services.web.ports[0]", at);
         origins.add("spec.container.image", "services.web.image", at);

@@ -9,10 +9,10 @@ use skein_common::{
 };
 
 use super::{
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    origin::Origins,
+    origin::FieldOrigins,
 };
 
 const ROLE: &str = "node.role";
@@ -25,8 +25,8 @@ const OF_EVERY_NODE: [&str; 7] =
 pub fn read(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<usize> {
     let Some(section) = field.section(keys::PLACEMENT, report) else { return Vec::new() };
     let policy = &mut spec.placement;
@@ -59,15 +59,15 @@ pub fn read(
 fn constraints(
     section: &Section<'_>,
     policy: &mut PlacementPolicy,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<usize> {
     // Constraints on roles come last, because they are removed for clusters without nodes of that role.
     let mut roles = Vec::new();
     for item in section.get("constraints").and_then(|field| field.items(report)).unwrap_or_default() {
         let Some(text) = item.text(report) else { continue };
         match swarm_spelling(&text).parse::<Constraint>() {
-            Ok(constraint) if asks_for_role(&text) => roles.push((constraint, item)),
+            Ok(constraint) if is_role_constraint(&text) => roles.push((constraint, item)),
             Ok(constraint) => add(constraint, &item, policy, origins),
             Err(error) => item.error(report, error.to_string()),
         }
@@ -79,19 +79,19 @@ fn constraints(
     (first..policy.constraints.len()).collect()
 }
 
-fn add(constraint: Constraint, item: &Field<'_>, policy: &mut PlacementPolicy, origins: &mut Origins) {
+fn add(constraint: Constraint, item: &Field<'_>, policy: &mut PlacementPolicy, origins: &mut FieldOrigins) {
     let position = policy.constraints.len();
     origins.add(format!("spec.placement.constraints[{position}]"), &item.path, item.node.at);
     policy.constraints.push(constraint);
 }
 
-fn asks_for_role(text: &str) -> bool {
+fn is_role_constraint(text: &str) -> bool {
     text.trim_start().get(..ROLE.len()).is_some_and(|key| key.eq_ignore_ascii_case(ROLE))
 }
 
 /// Returns the path where the container writes data that stays on its node. On another node the service would start
 /// without it.
-pub fn data(container: &ContainerSpec) -> Option<&str> {
+pub fn local_data_path(container: &ContainerSpec) -> Option<&str> {
     let is_own = |mount: &Mount| !OF_EVERY_NODE.iter().any(|path| Path::new(&mount.source).starts_with(path));
     let is_data = |mount: &&Mount| {
         !mount.read_only && (mount.is_local_volume() || (mount.kind == MountKind::Bind && is_own(mount)))
@@ -107,13 +107,13 @@ fn swarm_spelling(text: &str) -> String {
     }
 }
 
-pub fn topology(field: &Field<'_>, report: &mut Report) -> Option<TopologyKey> {
+pub fn topology(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<TopologyKey> {
     let text = field.text(report)?;
     swarm_spelling(&text).parse().map_err(|error| field.error(report, format!("{error}"))).ok()
 }
 
 /// Reads Swarm's `generic_resources`, which are whole devices.
-pub fn generic_resources(field: &Field<'_>, report: &mut Report) -> Vec<GenericRequest> {
+pub fn generic_resources(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<GenericRequest> {
     let mut found = Vec::new();
     for item in field.items(report).unwrap_or_default() {
         let inner = item

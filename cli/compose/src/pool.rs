@@ -13,10 +13,10 @@ use skein_common::{
 
 use super::{
     Diagnostic,
-    diagnostic::{Position, Report},
+    diagnostic::{DiagnosticReport, SourcePosition},
     field::{Field, Section},
     keys,
-    origin::Origins,
+    origin::FieldOrigins,
     yaml::{self, Dialect},
 };
 
@@ -25,15 +25,15 @@ use super::{
 /// # Errors
 /// All errors of the file, with line and column.
 pub fn pools(name: &str, text: &str) -> Result<Vec<PoolSpec>, Vec<Diagnostic>> {
-    let mut report = Report::new(vec![name.to_owned()]);
+    let mut report = DiagnosticReport::new(vec![name.to_owned()]);
     let pools = read(text, &mut report);
     let wrong = report.errors() > 0;
     if wrong { Err(report.into_diagnostics()) } else { Ok(pools) }
 }
 
-fn read(text: &str, report: &mut Report) -> Vec<PoolSpec> {
+fn read(text: &str, report: &mut DiagnosticReport) -> Vec<PoolSpec> {
     let Some(root) = yaml::read(text, 0, Dialect::Own, report) else { return Vec::new() };
-    let top = Field { path: String::new(), at: Position::start_of(0), node: &root };
+    let top = Field { path: String::new(), at: SourcePosition::start_of(0), node: &root };
     let Some(section) = top.section(keys::POOLS, report) else { return Vec::new() };
     let Some(pools) = section.get("pools") else {
         top.error(report, "pools is required: a map of pool names to pool definitions");
@@ -43,8 +43,8 @@ fn read(text: &str, report: &mut Report) -> Vec<PoolSpec> {
     pools.all().filter_map(|(name, field)| pool(name, &field, report)).collect()
 }
 
-fn pool(name: &str, field: &Field<'_>, report: &mut Report) -> Option<PoolSpec> {
-    let mut origins = Origins::default();
+fn pool(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<PoolSpec> {
+    let mut origins = FieldOrigins::default();
     origins.add("spec", &field.path, field.node.at);
     let section = field.section(keys::POOL, report)?;
     for (key, inner) in section.all() {
@@ -63,7 +63,8 @@ fn pool(name: &str, field: &Field<'_>, report: &mut Report) -> Option<PoolSpec> 
         field.error(report, "max is required: the maximum number of nodes");
         return None;
     };
-    let duration = |key: &str, report: &mut Report| section.get(key).and_then(|field| field.duration(report));
+    let duration =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.duration(report));
     let spec = PoolSpec {
         name: name.to_owned(),
         provider: provider(field, &section, &mut origins, report)?,
@@ -102,14 +103,14 @@ fn pool(name: &str, field: &Field<'_>, report: &mut Report) -> Option<PoolSpec> 
 fn provider(
     pool: &Field<'_>,
     section: &Section<'_>,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Option<ProviderSpec> {
     let Some(field) = section.get("provider") else {
         pool.error(report, "provider is required: static, exec or external_grpc");
         return None;
     };
-    if let yaml::Value::Scalar(_) = field.node.value {
+    if let yaml::YamlValue::Scalar(_) = field.node.value {
         return field.choice(&[("static", ProviderSpec::Static)], report);
     }
     let section = field.section(keys::POOL_PROVIDER, report)?;
@@ -146,7 +147,11 @@ fn provider(
     }
 }
 
-fn template(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<NodeTemplate> {
+fn template(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<NodeTemplate> {
     let section = field.section(keys::POOL_TEMPLATE, report)?;
     for (key, inner) in section.all() {
         let spelled = match key {
@@ -181,7 +186,7 @@ fn template(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Op
     Some(template)
 }
 
-fn amounts(section: &Section<'_>, report: &mut Report) -> Resources {
+fn amounts(section: &Section<'_>, report: &mut DiagnosticReport) -> Resources {
     Resources {
         cpu_millis: section.get("cpus").and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
         memory_bytes: section.get("memory").and_then(|field| field.bytes(report)).unwrap_or_default(),
@@ -189,7 +194,7 @@ fn amounts(section: &Section<'_>, report: &mut Report) -> Resources {
 }
 
 /// Reads a resource in the agent's syntax: `gpu=2`, `gpu=4:A100`.
-fn resource(item: &Field<'_>, report: &mut Report) -> Option<GenericResource> {
+fn resource(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericResource> {
     let text = item.text(report)?;
     let read = text.split_once('=').and_then(|(name, rest)| {
         let (count, model) = rest.split_once(':').unwrap_or((rest, ""));
@@ -202,7 +207,11 @@ fn resource(item: &Field<'_>, report: &mut Report) -> Option<GenericResource> {
     read
 }
 
-fn limits(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<PoolLimits> {
+fn limits(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<PoolLimits> {
     let section = field.section(keys::POOL_LIMITS, report)?;
     for (key, inner) in section.all() {
         let spelled = match key {
@@ -221,7 +230,7 @@ fn limits(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Opti
 }
 
 /// Reads a decimal number, in thousandths.
-fn cost(field: &Field<'_>, report: &mut Report) -> Option<u64> {
+fn cost(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u64> {
     let scalar = field.scalar("a cost such as 0.25", report)?;
     let (whole, part) = scalar.text.split_once('.').unwrap_or((&scalar.text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -235,7 +244,7 @@ fn cost(field: &Field<'_>, report: &mut Report) -> Option<u64> {
 }
 
 /// `10%` or `10`.
-fn percent(field: &Field<'_>, report: &mut Report) -> Option<u32> {
+fn percent(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
     let scalar = field.scalar("a percentage such as 10%", report)?;
     let read = scalar.text.trim().trim_end_matches('%').parse().ok();
     if read.is_none() {
@@ -280,7 +289,7 @@ pools:
 ";
 
     #[test]
-    fn what_is_written_is_read() {
+    fn parses_a_valid_pool_file() {
         let pools = pools("pools.yaml", FINE).unwrap();
         let names: Vec<_> =
             pools.iter().map(|pool| (pool.name.as_str(), pool.provider.name(), pool.max)).collect();
@@ -296,7 +305,7 @@ pools:
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
+    fn errors_have_their_source_position() {
         for (from, to, told) in [
             ("max: 4", "max: 0", "6:10: pools.burst.max: expected a whole number from 1"),
             ("min: 1", "min: 5", "5:10: pools.burst.min: 5 is greater than max (4)"),

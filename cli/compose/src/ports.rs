@@ -5,14 +5,14 @@
 
 use std::{collections::HashSet, net::IpAddr, ops::RangeInclusive};
 
-use skein_common::service::{PortSpec, Protocol, Publish};
+use skein_common::service::{PortPublishing, PortSpec, Protocol};
 
 use super::{
-    diagnostic::{Position, Report},
+    diagnostic::{DiagnosticReport, SourcePosition},
     field::Field,
     keys,
-    origin::Origins,
-    yaml::{Node, Scalar, Value},
+    origin::FieldOrigins,
+    yaml::{Scalar, YamlNode, YamlValue},
 };
 
 /// A larger range is treated as a mistake. The cluster has the same limit for the ports of a service.
@@ -27,13 +27,13 @@ const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protoc
 pub fn read(
     ports: Option<&Field<'_>>,
     expose: Option<&Field<'_>>,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<PortSpec> {
-    let mut found: Vec<(PortSpec, String, Position)> = Vec::new();
+    let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
         let ports = match &item.node.value {
-            Value::Map(_) => long(&item, report).into_iter().collect(),
+            YamlValue::Map(_) => long(&item, report).into_iter().collect(),
             _ => short(&item, report).unwrap_or_default(),
         };
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
@@ -60,13 +60,13 @@ pub fn read(
 
 fn published(port: &PortSpec) -> Option<u16> {
     match port.publish {
-        Publish::Ingress { port } => port,
-        Publish::Host { port } => Some(port),
+        PortPublishing::Ingress { port } => port,
+        PortPublishing::Host { port } => Some(port),
     }
 }
 
 /// `80`, `8000-8010`, `53/udp`.
-fn exposed(item: &Field<'_>, report: &mut Report) -> Vec<PortSpec> {
+fn exposed(item: &Field<'_>, report: &mut DiagnosticReport) -> Vec<PortSpec> {
     let ports = short(item, report).unwrap_or_default();
     if ports.iter().any(|port| published(port).is_some()) {
         item.error(report, "to publish a port, list it under ports");
@@ -74,9 +74,10 @@ fn exposed(item: &Field<'_>, report: &mut Report) -> Vec<PortSpec> {
     ports
 }
 
-fn short(item: &Field<'_>, report: &mut Report) -> Option<Vec<PortSpec>> {
+fn short(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Vec<PortSpec>> {
     let text = item.text(report)?;
-    let Short { address, ports } = parse_short(&text).map_err(|message| item.error(report, message)).ok()?;
+    let ShortPortSyntax { address, ports } =
+        parse_short(&text).map_err(|message| item.error(report, message)).ok()?;
     if let Some(address) = address {
         check_address(item, address, report);
     }
@@ -84,7 +85,7 @@ fn short(item: &Field<'_>, report: &mut Report) -> Option<Vec<PortSpec>> {
 }
 
 /// Warns about a bind address, because every port is open on all addresses.
-fn check_address(field: &Field<'_>, address: IpAddr, report: &mut Report) {
+fn check_address(field: &Field<'_>, address: IpAddr, report: &mut DiagnosticReport) {
     if !address.is_unspecified() {
         field.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
     }
@@ -92,13 +93,13 @@ fn check_address(field: &Field<'_>, address: IpAddr, report: &mut Report) {
 
 /// A port in the short form.
 #[derive(Debug, PartialEq, Eq)]
-struct Short {
+struct ShortPortSyntax {
     address: Option<IpAddr>,
     ports: Vec<PortSpec>,
 }
 
 /// `80`, `8080:80`, `8000-8010:80-90/udp`, `8000-8010:80`, `127.0.0.1:8080:80`.
-fn parse_short(text: &str) -> Result<Short, String> {
+fn parse_short(text: &str) -> Result<ShortPortSyntax, String> {
     let (ports, protocol) = match text.split_once('/') {
         Some((ports, name)) => {
             let known = PROTOCOLS.iter().find(|(known, _)| *known == name.to_lowercase());
@@ -122,9 +123,12 @@ fn parse_short(text: &str) -> Result<Short, String> {
         Some(outside) if target.len() == 1 => outside.map(|port| (*target.start(), Some(port))).collect(),
         Some(_) => return Err(format!("the two ranges in {text} differ in length")),
     };
-    let port =
-        |(container_port, port)| PortSpec { container_port, protocol, publish: Publish::Ingress { port } };
-    Ok(Short { address, ports: pairs.into_iter().map(port).collect() })
+    let port = |(container_port, port)| PortSpec {
+        container_port,
+        protocol,
+        publish: PortPublishing::Ingress { port },
+    };
+    Ok(ShortPortSyntax { address, ports: pairs.into_iter().map(port).collect() })
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
@@ -150,14 +154,14 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     Ok(start..=end)
 }
 
-fn long(item: &Field<'_>, report: &mut Report) -> Option<PortSpec> {
+fn long(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<PortSpec> {
     let section = item.section(keys::PORT, report)?;
     let protocol = section.get("protocol").map(|field| field.choice(&PROTOCOLS, report));
     let is_host = section
         .get("mode")
         .map(|field| field.choice(&[("ingress", false), ("host", true)], report))
         .unwrap_or(Some(false));
-    let number = |field: Field<'_>, low: u64, report: &mut Report| {
+    let number = |field: Field<'_>, low: u64, report: &mut DiagnosticReport| {
         field.integer(low, 65_535, report).and_then(|number| u16::try_from(number).ok())
     };
     let outside = section.get("published").map(|field| number(field, 0, report));
@@ -171,23 +175,23 @@ fn long(item: &Field<'_>, report: &mut Report) -> Option<PortSpec> {
         None => None,
     };
     let publish = match (is_host?, outside) {
-        (true, Some(port)) => Publish::Host { port },
+        (true, Some(port)) => PortPublishing::Host { port },
         // In host mode without a published port, Docker chooses a node port. In Skein every instance gets its own port.
-        (_, port) => Publish::Ingress { port },
+        (_, port) => PortPublishing::Ingress { port },
     };
     Some(PortSpec { container_port, protocol: protocol.unwrap_or(Some(Protocol::Tcp))?, publish })
 }
 
 /// Identifies a port as clients see it. If several files publish it, the last one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Outside {
+pub struct PortIdentity {
     /// `None` if it is not published. It is then identified by the port in the container.
     published: Option<u16>,
     target: Option<u16>,
     protocol: Protocol,
 }
 
-impl From<&PortSpec> for Outside {
+impl From<&PortSpec> for PortIdentity {
     fn from(port: &PortSpec) -> Self {
         let published = published(port);
         let target = if published.is_some() { None } else { Some(port.container_port) };
@@ -196,30 +200,30 @@ impl From<&PortSpec> for Outside {
 }
 
 /// Returns the ports that an item of `ports` publishes, or none if it cannot be parsed.
-pub fn outside(item: &Node) -> Vec<Outside> {
-    let ignored = &mut Report::default();
+pub fn port_identities(item: &YamlNode) -> Vec<PortIdentity> {
+    let ignored = &mut DiagnosticReport::default();
     let field = Field { path: String::new(), at: item.at, node: item };
     match &item.value {
-        Value::Map(_) => long(&field, ignored).iter().map(Outside::from).collect(),
-        _ => short(&field, ignored).unwrap_or_default().iter().map(Outside::from).collect(),
+        YamlValue::Map(_) => long(&field, ignored).iter().map(PortIdentity::from).collect(),
+        _ => short(&field, ignored).unwrap_or_default().iter().map(PortIdentity::from).collect(),
     }
 }
 
 /// Removes the `taken` ports from an item of `ports`. The rest of a range is split into individual ports.
-pub fn without(item: Node, taken: &HashSet<Outside>) -> Vec<Node> {
-    let named = outside(&item);
-    let is_free = |port: &Outside| !taken.contains(port);
+pub fn without(item: YamlNode, taken: &HashSet<PortIdentity>) -> Vec<YamlNode> {
+    let named = port_identities(&item);
+    let is_free = |port: &PortIdentity| !taken.contains(port);
     if named.iter().all(is_free) {
         return vec![item];
     }
-    let Value::Scalar(Scalar { text, .. }) = &item.value else { return Vec::new() };
+    let YamlValue::Scalar(Scalar { text, .. }) = &item.value else { return Vec::new() };
     let Ok(short) = parse_short(text) else { return vec![item] };
     let single = |port: &PortSpec| {
         let outside = published(port).map(|port| format!("{port}:")).unwrap_or_default();
         let text = format!("{outside}{}/{}", port.container_port, port.protocol);
-        Node { at: item.at, value: Value::Scalar(Scalar { text, plain: false }), tag: None }
+        YamlNode { at: item.at, value: YamlValue::Scalar(Scalar { text, plain: false }), tag: None }
     };
-    short.ports.iter().filter(|port| is_free(&Outside::from(*port))).map(single).collect()
+    short.ports.iter().filter(|port| is_free(&PortIdentity::from(*port))).map(single).collect()
 }
 
 #[cfg(test)]
@@ -227,11 +231,11 @@ mod tests {
     use super::*;
 
     fn ingress(container_port: u16, port: Option<u16>, protocol: Protocol) -> PortSpec {
-        PortSpec { container_port, protocol, publish: Publish::Ingress { port } }
+        PortSpec { container_port, protocol, publish: PortPublishing::Ingress { port } }
     }
 
     #[test]
-    fn short_form() {
+    fn parses_short_syntax() {
         use Protocol::{Tcp, Udp};
         for (text, ports) in [
             ("80", vec![ingress(80, None, Tcp)]),
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn short_form_refused() {
+    fn rejects_invalid_short_syntax() {
         for (text, error) in [
             ("", "not a valid port"),
             ("http", "not a valid port"),

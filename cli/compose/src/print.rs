@@ -10,13 +10,13 @@ use serde_json::{Map, Number, Value as Json};
 
 use super::{
     StackService,
-    scalar::Meaning,
-    yaml::{Node, Scalar, Value},
+    scalar::ScalarValue,
+    yaml::{Scalar, YamlNode, YamlValue},
 };
 
 /// The type that a key requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum SchemaType {
     Text,
     Number,
     Flag,
@@ -41,7 +41,7 @@ pub fn put_unless_empty(map: &mut Map<String, Json>, key: &str, value: Json) {
 }
 
 /// Returns the whole file. The variables of each service are those that its containers receive.
-pub fn document(root: &Node, services: &[StackService]) -> Json {
+pub fn document(root: &YamlNode, services: &[StackService]) -> Json {
     let mut document = value(root, &mut Vec::new());
     let known: BTreeMap<&str, &StackService> =
         services.iter().map(|service| (service.key.as_str(), service)).collect();
@@ -62,16 +62,16 @@ fn variables(service: &StackService) -> Json {
     Json::Object(values.chain(removed).collect())
 }
 
-fn value<'a>(node: &'a Node, path: &mut Vec<&'a str>) -> Json {
+fn value<'a>(node: &'a YamlNode, path: &mut Vec<&'a str>) -> Json {
     match &node.value {
-        Value::Scalar(scalar) => of_scalar(scalar, kind(path)),
-        Value::List(items) => {
+        YamlValue::Scalar(scalar) => of_scalar(scalar, kind(path)),
+        YamlValue::List(items) => {
             path.push("[]");
             let items = items.iter().map(|item| value(item, path)).collect();
             path.pop();
             Json::Array(items)
         }
-        Value::Map(entries) => {
+        YamlValue::Map(entries) => {
             let mut map = Map::new();
             for entry in entries {
                 path.push(&entry.key);
@@ -84,20 +84,20 @@ fn value<'a>(node: &'a Node, path: &mut Vec<&'a str>) -> Json {
 }
 
 /// Returns the type of a key according to the schema of `docker stack deploy`.
-fn kind(path: &[&str]) -> Kind {
+fn kind(path: &[&str]) -> SchemaType {
     match path {
-        [section, ..] if section.starts_with("x-") => Kind::AsWritten,
-        ["services", _, key, ..] if key.starts_with("x-") => Kind::AsWritten,
+        [section, ..] if section.starts_with("x-") => SchemaType::AsWritten,
+        ["services", _, key, ..] if key.starts_with("x-") => SchemaType::AsWritten,
         ["services", _, service @ ..] => of_service(service),
         ["networks" | "volumes" | "configs" | "secrets", _, "external" | "internal" | "attachable"] => {
-            Kind::Flag
+            SchemaType::Flag
         }
-        ["networks", _, "enable_ipv4" | "enable_ipv6"] => Kind::Flag,
-        _ => Kind::Text,
+        ["networks", _, "enable_ipv4" | "enable_ipv6"] => SchemaType::Flag,
+        _ => SchemaType::Text,
     }
 }
 
-fn of_service(path: &[&str]) -> Kind {
+fn of_service(path: &[&str]) -> SchemaType {
     match path {
         ["init" | "privileged" | "read_only" | "stdin_open" | "tty"]
         | ["healthcheck", "disable"]
@@ -105,8 +105,8 @@ fn of_service(path: &[&str]) -> Kind {
         | ["volumes", "[]", "volume", "nocopy"]
         | ["volumes", "[]", "bind", "create_host_path"]
         | ["depends_on", _, "required" | "restart"]
-        | ["env_file", "[]", "required"] => Kind::Flag,
-        ["configs" | "secrets", "[]", "mode"] | ["volumes", "[]", "tmpfs", "mode"] => Kind::Mode,
+        | ["env_file", "[]", "required"] => SchemaType::Flag,
+        ["configs" | "secrets", "[]", "mode"] | ["volumes", "[]", "tmpfs", "mode"] => SchemaType::Mode,
         ["oom_score_adj" | "pids_limit"]
         | ["healthcheck", "retries"]
         | ["ports", "[]", "target" | "published"]
@@ -126,23 +126,23 @@ fn of_service(path: &[&str]) -> Kind {
             "[]",
             "discrete_resource_spec",
             "value",
-        ] => Kind::Number,
-        _ => Kind::Text,
+        ] => SchemaType::Number,
+        _ => SchemaType::Text,
     }
 }
 
-fn of_scalar(scalar: &Scalar, kind: Kind) -> Json {
+fn of_scalar(scalar: &Scalar, kind: SchemaType) -> Json {
     if scalar.is_null() {
         return Json::Null;
     }
     let typed = match kind {
-        Kind::Text => None,
-        Kind::Flag => scalar.flag().map(Json::Bool),
-        Kind::Number => number(scalar).map(Json::Number),
-        Kind::Mode => scalar.mode().map(|mode| Json::Number(mode.into())),
-        Kind::AsWritten => match scalar.meaning() {
-            Meaning::Bool(flag) => Some(Json::Bool(flag)),
-            Meaning::Text => None,
+        SchemaType::Text => None,
+        SchemaType::Flag => scalar.flag().map(Json::Bool),
+        SchemaType::Number => number(scalar).map(Json::Number),
+        SchemaType::Mode => scalar.mode().map(|mode| Json::Number(mode.into())),
+        SchemaType::AsWritten => match scalar.meaning() {
+            ScalarValue::Bool(flag) => Some(Json::Bool(flag)),
+            ScalarValue::Text => None,
             _ => number(scalar).map(Json::Number),
         },
     };
@@ -152,8 +152,8 @@ fn of_scalar(scalar: &Scalar, kind: Kind) -> Json {
 /// Parses a number even if it is quoted, because variables are always strings.
 fn number(scalar: &Scalar) -> Option<Number> {
     match scalar.meaning() {
-        Meaning::Integer(value) => Number::from_i128(value),
-        Meaning::Float(value) => Number::from_f64(value),
+        ScalarValue::Integer(value) => Number::from_i128(value),
+        ScalarValue::Float(value) => Number::from_f64(value),
         _ => {
             let whole = scalar.text.parse::<i64>().ok().map(Number::from);
             whole.or_else(|| scalar.text.parse().ok().and_then(Number::from_f64))

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::service::{ContainerSpec, Logging, PullPolicy, Ulimit};
+use skein_common::service::{ContainerSpec, LoggingConfig, PullPolicy, Ulimit};
 
 use super::{
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    origin::Origins,
-    yaml::Value,
+    origin::FieldOrigins,
+    yaml::YamlValue,
 };
 
 const PULL: &[(&str, PullPolicy)] = &[
@@ -24,16 +24,16 @@ const PULL: &[(&str, PullPolicy)] = &[
 pub fn read(
     section: &Section<'_>,
     container: &mut ContainerSpec,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) {
-    let text = |key: &str, report: &mut Report| {
+    let text = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
     };
-    let flag = |key: &str, report: &mut Report| {
+    let flag = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.boolean(report)).unwrap_or_default()
     };
-    let texts = |key: &str, report: &mut Report| {
+    let texts = |key: &str, report: &mut DiagnosticReport| {
         let fields = section.get(key).map(|field| field.one_or_more()).unwrap_or_default();
         fields.iter().filter_map(|field| field.text(report)).collect::<Vec<String>>()
     };
@@ -78,7 +78,11 @@ pub fn read(
     container.ulimits = section.get("ulimits").map(|field| ulimits(&field, report)).unwrap_or_default();
 }
 
-fn logging(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<Logging> {
+fn logging(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<LoggingConfig> {
     let section = field.section(keys::LOGGING, report)?;
     origins.add("spec.container.logging", &field.path, field.node.at);
     let driver = section.get("driver").and_then(|field| field.text(report)).unwrap_or_default();
@@ -86,16 +90,16 @@ fn logging(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Opt
         field.warn(report, "skein logs will show no output");
     }
     let options = section.get("options").map(|field| field.labels(report)).unwrap_or_default();
-    Some(Logging { driver, options })
+    Some(LoggingConfig { driver, options })
 }
 
 /// `name:address`, `name=address`, or a map. The address may be enclosed in brackets.
-fn extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<String> {
+fn extra_hosts(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<String> {
     let line = |name: &str, address: &str| {
         let address = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address);
         format!("{name}:{address}")
     };
-    if matches!(field.node.value, Value::Map(_)) {
+    if matches!(field.node.value, YamlValue::Map(_)) {
         let pairs = field.pairs(report).unwrap_or_default();
         return pairs
             .iter()
@@ -115,18 +119,18 @@ fn extra_hosts(field: &Field<'_>, report: &mut Report) -> Vec<String> {
     found
 }
 
-fn sysctls(field: &Field<'_>, report: &mut Report) -> BTreeMap<String, String> {
+fn sysctls(field: &Field<'_>, report: &mut DiagnosticReport) -> BTreeMap<String, String> {
     let pairs = field.pairs(report).unwrap_or_default();
     pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
 }
 
 /// `nofile: 1024`, or `nofile: { soft: 1024, hard: 2048 }`.
-fn ulimits(field: &Field<'_>, report: &mut Report) -> Vec<Ulimit> {
+fn ulimits(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<Ulimit> {
     let Some(section) = field.free_section(report) else { return Vec::new() };
     let mut found = Vec::new();
     for (name, field) in section.all() {
         let limit = match &field.node.value {
-            Value::Map(_) => {
+            YamlValue::Map(_) => {
                 let Some(part) = field.section(keys::ULIMIT, report) else { continue };
                 let (Some(soft), Some(hard)) = (part.get("soft"), part.get("hard")) else {
                     field.error(report, "soft and hard are required");

@@ -6,18 +6,18 @@
 //! Invariant: a service never stays pending because no node has the role, unless it would start without its data
 //! elsewhere.
 
-use skein_common::constraint::{MANAGER, ROLE_LABEL, Test};
+use skein_common::constraint::{ConstraintTest, MANAGER, ROLE_LABEL};
 
 use super::{Diagnostic, Severity, Stack, placement};
 
 /// The number of nodes with each role.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Roles {
+pub struct RoleCounts {
     pub managers: usize,
     pub workers: usize,
 }
 
-impl Roles {
+impl RoleCounts {
     /// Counts nodes by their label.
     pub fn count<'a>(labels: impl Iterator<Item = Option<&'a str>>) -> Self {
         let mut roles = Self::default();
@@ -33,31 +33,33 @@ impl Roles {
 
 impl Stack {
     /// Returns whether any service requires a role.
-    pub fn asks_for_roles(&self) -> bool {
+    pub fn has_role_constraints(&self) -> bool {
         self.services.iter().any(|service| !service.roles.is_empty())
     }
 
     /// Removes constraints on roles that no node has, unless the service would start without its data. Returns a
     /// warning for each of them.
-    pub fn settle_roles(&mut self, roles: Roles) -> Vec<Diagnostic> {
+    pub fn drop_unmatched_roles(&mut self, roles: RoleCounts) -> Vec<Diagnostic> {
         let mut found = Vec::new();
         // Without nodes there is nothing to compare with, because future nodes may have any role.
-        if roles == Roles::default() {
+        if roles == RoleCounts::default() {
             return found;
         }
         for place in 0..self.services.len() {
             for position in std::mem::take(&mut self.services[place].roles).into_iter().rev() {
                 let service = &self.services[place];
                 let Some(constraint) = service.spec.placement.constraints.get(position) else { continue };
-                let wants_manager = matches!(constraint.test, Test::Equal(_));
+                let wants_manager = matches!(constraint.test, ConstraintTest::Equal(_));
                 if (if wants_manager { roles.managers } else { roles.workers }) > 0 {
                     continue;
                 }
-                let data = placement::data(&service.spec.container).filter(|_| wants_manager);
+                let data = placement::local_data_path(&service.spec.container).filter(|_| wants_manager);
                 let message = message(wants_manager, data);
                 let field = format!("spec.placement.constraints[{position}]");
-                found
-                    .push(Diagnostic { severity: Severity::Warning, ..self.place(service, &field, message) });
+                found.push(Diagnostic {
+                    severity: Severity::Warning,
+                    ..self.diagnostic_for_field(service, &field, message)
+                });
                 if data.is_none() {
                     self.services[place].spec.placement.constraints.remove(position);
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_common::service::{FailureAction, UpdateOrder, UpdatePolicy};
 
-use super::{diagnostic::Report, field::Field, keys};
+use super::{diagnostic::DiagnosticReport, field::Field, keys};
 
 const ORDERS: [(&str, UpdateOrder); 2] =
     [("stop-first", UpdateOrder::StopFirst), ("start-first", UpdateOrder::StartFirst)];
@@ -16,7 +16,7 @@ const ACTIONS: [(&str, FailureAction); 3] = [
     ("rollback", FailureAction::Rollback),
 ];
 
-pub fn read(field: &Field<'_>, is_rollback: bool, report: &mut Report) -> UpdatePolicy {
+pub fn read(field: &Field<'_>, is_rollback: bool, report: &mut DiagnosticReport) -> UpdatePolicy {
     let mut policy = UpdatePolicy::default();
     let Some(section) = field.section(keys::UPDATE, report) else { return policy };
     if let Some(parallelism) = section.get("parallelism").and_then(|field| field.count(0, report)) {

@@ -5,24 +5,24 @@
 
 use skein_common::{
     config::ConfigRef,
-    service::{HTTP_PORT, HTTPS_PORT, PortSpec, Protocol, Publish, Route, RouteTls, ServiceSpec},
+    service::{HTTP_PORT, HTTPS_PORT, PortPublishing, PortSpec, Protocol, Route, RouteTls, ServiceSpec},
 };
 
 use super::{
-    configs_and_secrets::Configs,
-    diagnostic::Report,
+    configs_and_secrets::ConfigsAndSecrets,
+    diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
-    origin::Origins,
-    yaml::Value,
+    origin::FieldOrigins,
+    yaml::YamlValue,
 };
 
 pub fn read(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
-    configs: &Configs,
-    origins: &mut Origins,
-    report: &mut Report,
+    configs: &ConfigsAndSecrets,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) {
     origins.add("spec.routes", &field.path, field.node.at);
     for item in field.items(report).unwrap_or_default() {
@@ -30,7 +30,7 @@ pub fn read(
         origins.add(format!("spec.routes[{}]", spec.routes.len()), &item.path, item.node.at);
         let is_known = |port: &PortSpec| (port.container_port, port.protocol) == (route.port, Protocol::Tcp);
         if !spec.ports.iter().any(is_known) {
-            let publish = Publish::Ingress { port: None };
+            let publish = PortPublishing::Ingress { port: None };
             spec.ports.push(PortSpec { container_port: route.port, protocol: Protocol::Tcp, publish });
         }
         spec.routes.push(route);
@@ -39,9 +39,15 @@ pub fn read(
     spec.ports.sort_by_key(|port| (port.container_port, port.protocol));
 }
 
-fn route(item: &Field<'_>, spec: &ServiceSpec, configs: &Configs, report: &mut Report) -> Option<Route> {
+fn route(
+    item: &Field<'_>,
+    spec: &ServiceSpec,
+    configs: &ConfigsAndSecrets,
+    report: &mut DiagnosticReport,
+) -> Option<Route> {
     let section = item.section(keys::ROUTE, report)?;
-    let text = |key: &str, report: &mut Report| section.get(key).and_then(|field| field.text(report));
+    let text =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.text(report));
     let tls = match section.get("tls") {
         Some(field) => Some(tls(&field, configs, report)?),
         None => None,
@@ -64,7 +70,7 @@ fn route(item: &Field<'_>, spec: &ServiceSpec, configs: &Configs, report: &mut R
     })
 }
 
-fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut Report) -> Option<u16> {
+fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut DiagnosticReport) -> Option<u16> {
     let mut ports: Vec<u16> = spec.ports.iter().map(|port| port.container_port).collect();
     ports.dedup();
     if let [port] = ports.as_slice() {
@@ -74,13 +80,13 @@ fn only_port(item: &Field<'_>, spec: &ServiceSpec, report: &mut Report) -> Optio
     None
 }
 
-fn port(field: &Field<'_>, report: &mut Report) -> Option<u16> {
+fn port(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u16> {
     field.integer(1, 65_535, report).and_then(|number| u16::try_from(number).ok())
 }
 
 /// Reads the name of a secret or config with certificate and key, or `{ certificate, key, redirect }`.
-fn tls(field: &Field<'_>, configs: &Configs, report: &mut Report) -> Option<RouteTls> {
-    if !matches!(field.node.value, Value::Map(_)) {
+fn tls(field: &Field<'_>, configs: &ConfigsAndSecrets, report: &mut DiagnosticReport) -> Option<RouteTls> {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
         let certificate = config(field, configs, report)?;
         return Some(RouteTls { certificate, key: None, redirect_from: Some(HTTP_PORT) });
     }
@@ -98,17 +104,21 @@ fn tls(field: &Field<'_>, configs: &Configs, report: &mut Report) -> Option<Rout
 }
 
 /// `true` (port 80, the default), `false`, or another port.
-fn redirect(section: &Section<'_>, report: &mut Report) -> Option<Option<u16>> {
+fn redirect(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<Option<u16>> {
     let Some(field) = section.get("redirect") else { return Some(Some(HTTP_PORT)) };
     match &field.node.value {
-        Value::Scalar(scalar) if scalar.text.starts_with(|first: char| first.is_ascii_digit()) => {
+        YamlValue::Scalar(scalar) if scalar.text.starts_with(|first: char| first.is_ascii_digit()) => {
             port(&field, report).map(Some)
         }
         _ => field.boolean(report).map(|redirects| redirects.then_some(HTTP_PORT)),
     }
 }
 
-fn config(field: &Field<'_>, configs: &Configs, report: &mut Report) -> Option<ConfigRef> {
+fn config(
+    field: &Field<'_>,
+    configs: &ConfigsAndSecrets,
+    report: &mut DiagnosticReport,
+) -> Option<ConfigRef> {
     let name = field.text(report)?;
     let found = configs.certificate(&name).map(ConfigRef::named);
     if found.is_none() {

@@ -6,7 +6,7 @@
 use super::yaml::Scalar;
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Meaning {
+pub enum ScalarValue {
     Null,
     Bool(bool),
     Integer(i128),
@@ -17,20 +17,20 @@ pub enum Meaning {
 impl Scalar {
     /// Returns whether the value is missing, `null` or `~`.
     pub fn is_null(&self) -> bool {
-        self.meaning() == Meaning::Null
+        self.meaning() == ScalarValue::Null
     }
 
-    pub fn meaning(&self) -> Meaning {
+    pub fn meaning(&self) -> ScalarValue {
         if !self.plain {
-            return Meaning::Text;
+            return ScalarValue::Text;
         }
         match self.text.as_str() {
-            "" | "~" | "null" | "Null" | "NULL" => Meaning::Null,
-            "true" | "True" | "TRUE" => Meaning::Bool(true),
-            "false" | "False" | "FALSE" => Meaning::Bool(false),
-            ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => Meaning::Float(f64::INFINITY),
-            "-.inf" | "-.Inf" | "-.INF" => Meaning::Float(f64::NEG_INFINITY),
-            ".nan" | ".NaN" | ".NAN" => Meaning::Float(f64::NAN),
+            "" | "~" | "null" | "Null" | "NULL" => ScalarValue::Null,
+            "true" | "True" | "TRUE" => ScalarValue::Bool(true),
+            "false" | "False" | "FALSE" => ScalarValue::Bool(false),
+            ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => ScalarValue::Float(f64::INFINITY),
+            "-.inf" | "-.Inf" | "-.INF" => ScalarValue::Float(f64::NEG_INFINITY),
+            ".nan" | ".NaN" | ".NAN" => ScalarValue::Float(f64::NAN),
             text => number(text),
         }
     }
@@ -47,7 +47,7 @@ impl Scalar {
     /// Parses file permissions. `0440` is octal with or without quotes, because variables are always strings.
     pub fn mode(&self) -> Option<u32> {
         let value = match self.meaning() {
-            Meaning::Integer(value) => u32::try_from(value).ok(),
+            ScalarValue::Integer(value) => u32::try_from(value).ok(),
             _ => u32::from_str_radix(self.text.trim_start_matches("0o"), 8).ok(),
         };
         value.filter(|value| *value <= 0o7777)
@@ -56,30 +56,30 @@ impl Scalar {
     /// Returns the string that Docker converts the value to where a string is expected.
     pub fn as_docker_prints(&self) -> String {
         match self.meaning() {
-            Meaning::Null | Meaning::Text => self.text.clone(),
-            Meaning::Bool(value) => value.to_string(),
-            Meaning::Integer(value) => value.to_string(),
-            Meaning::Float(value) => print_float(value),
+            ScalarValue::Null | ScalarValue::Text => self.text.clone(),
+            ScalarValue::Bool(value) => value.to_string(),
+            ScalarValue::Integer(value) => value.to_string(),
+            ScalarValue::Float(value) => print_float(value),
         }
     }
 }
 
-fn number(text: &str) -> Meaning {
+fn number(text: &str) -> ScalarValue {
     let starts_like_one = text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c));
     if !starts_like_one {
-        return Meaning::Text;
+        return ScalarValue::Text;
     }
     let bare = text.replace('_', "");
     if let Some(value) = integer(&bare) {
-        return Meaning::Integer(value);
+        return ScalarValue::Integer(value);
     }
     if is_decimal_float(&bare)
         && let Ok(value) = bare.parse::<f64>()
         && value.is_finite()
     {
-        return Meaning::Float(value);
+        return ScalarValue::Float(value);
     }
-    Meaning::Text
+    ScalarValue::Text
 }
 
 /// Go's `strconv.ParseInt(text, 0, 64)`, and `ParseUint` beyond it: a leading zero means octal.
@@ -151,38 +151,38 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_docker_reads() {
+    fn scalar_types_match_docker() {
         for (text, meaning) in [
-            ("", Meaning::Null),
-            ("~", Meaning::Null),
-            ("yes", Meaning::Text),
-            ("on", Meaning::Text),
-            ("true", Meaning::Bool(true)),
-            ("0440", Meaning::Integer(288)),
-            ("0o440", Meaning::Integer(288)),
-            ("0x1F", Meaning::Integer(31)),
-            ("1_000", Meaning::Integer(1000)),
-            ("-7", Meaning::Integer(-7)),
-            ("089", Meaning::Float(89.0)),
-            ("1.10", Meaning::Float(1.1)),
-            ("1e3", Meaning::Float(1000.0)),
-            (".5", Meaning::Float(0.5)),
-            ("22:22", Meaning::Text),
-            ("1.2.3", Meaning::Text),
-            ("+", Meaning::Text),
-            ("-", Meaning::Text),
-            (".", Meaning::Text),
-            ("0x", Meaning::Text),
-            ("18446744073709551615", Meaning::Integer(18_446_744_073_709_551_615)),
+            ("", ScalarValue::Null),
+            ("~", ScalarValue::Null),
+            ("yes", ScalarValue::Text),
+            ("on", ScalarValue::Text),
+            ("true", ScalarValue::Bool(true)),
+            ("0440", ScalarValue::Integer(288)),
+            ("0o440", ScalarValue::Integer(288)),
+            ("0x1F", ScalarValue::Integer(31)),
+            ("1_000", ScalarValue::Integer(1000)),
+            ("-7", ScalarValue::Integer(-7)),
+            ("089", ScalarValue::Float(89.0)),
+            ("1.10", ScalarValue::Float(1.1)),
+            ("1e3", ScalarValue::Float(1000.0)),
+            (".5", ScalarValue::Float(0.5)),
+            ("22:22", ScalarValue::Text),
+            ("1.2.3", ScalarValue::Text),
+            ("+", ScalarValue::Text),
+            ("-", ScalarValue::Text),
+            (".", ScalarValue::Text),
+            ("0x", ScalarValue::Text),
+            ("18446744073709551615", ScalarValue::Integer(18_446_744_073_709_551_615)),
         ] {
             assert_eq!(plain(text).meaning(), meaning, "{text}");
         }
         let quoted = Scalar { text: "0440".to_owned(), plain: false };
-        assert_eq!(quoted.meaning(), Meaning::Text);
+        assert_eq!(quoted.meaning(), ScalarValue::Text);
     }
 
     #[test]
-    fn prints_as_go_does() {
+    fn scalar_formatting_matches_go() {
         for (text, printed) in [
             ("1.10", "1.1"),
             ("1e3", "1000"),

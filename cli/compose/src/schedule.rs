@@ -4,15 +4,19 @@
 
 use skein_common::{
     Violations,
-    service::{Concurrency, MissedRuns, Schedule},
+    service::{ConcurrencyPolicy, MissedRuns, Schedule},
 };
 
-use super::{diagnostic::Report, field::Field, keys, origin::Origins, yaml::Value};
+use super::{diagnostic::DiagnosticReport, field::Field, keys, origin::FieldOrigins, yaml::YamlValue};
 
 /// Reads a cron expression, or a map that contains one.
-pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<Schedule> {
-    let schedule = if matches!(field.node.value, Value::Map(_)) {
-        whole(field, origins, report)?
+pub fn read(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<Schedule> {
+    let schedule = if matches!(field.node.value, YamlValue::Map(_)) {
+        read_section(field, origins, report)?
     } else {
         Schedule::new(field.text(report)?)
     };
@@ -26,7 +30,11 @@ pub fn read(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Op
     Some(schedule)
 }
 
-fn whole(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Option<Schedule> {
+fn read_section(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<Schedule> {
     let section = field.section(keys::SCHEDULE, report)?;
     let Some(line) = section.get("cron") else {
         field.error(report, "cron is required: an expression such as \"30 2 * * *\", or @daily");
@@ -38,8 +46,11 @@ fn whole(field: &Field<'_>, origins: &mut Origins, report: &mut Report) -> Optio
         }
     }
     let mut schedule = Schedule::new(line.text(report)?);
-    let concurrency =
-        [("allow", Concurrency::Allow), ("forbid", Concurrency::Forbid), ("replace", Concurrency::Replace)];
+    let concurrency = [
+        ("allow", ConcurrencyPolicy::Allow),
+        ("forbid", ConcurrencyPolicy::Forbid),
+        ("replace", ConcurrencyPolicy::Replace),
+    ];
     let missed = [("run_once", MissedRuns::RunOnce), ("skip", MissedRuns::Skip)];
     let choice = section.get("concurrency").and_then(|field| field.choice(&concurrency, report));
     schedule.concurrency = choice.unwrap_or_default();

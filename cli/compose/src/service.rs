@@ -8,22 +8,22 @@ use skein_common::{
     FieldViolation, placeholder,
     service::{
         ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, RestartCondition, ServiceSpec,
-        wrong_image,
+        image_reference_error,
     },
 };
 
 use super::{
     STACK_LABEL, StackService,
-    configs_and_secrets::{self, Configs},
+    configs_and_secrets::{self, ConfigsAndSecrets},
     depends_on, deploy,
-    diagnostic::Report,
+    diagnostic::DiagnosticReport,
     environment, extension,
     field::{Field, Section},
     keys,
-    networks::{self, Networks},
-    origin::Origins,
+    networks::{self, DeclaredNetworks},
+    origin::FieldOrigins,
     ports, process, routes,
-    volumes::{self, Volumes},
+    volumes::{self, DeclaredVolumes},
 };
 
 /// Stack-wide state needed to read each service.
@@ -31,10 +31,10 @@ pub struct StackContext<'a> {
     pub stack: &'a str,
     /// Names of all services in the files.
     pub services: &'a BTreeSet<String>,
-    pub files: &'a environment::Files<'a>,
-    pub volumes: &'a Volumes,
-    pub configs: &'a Configs,
-    pub networks: &'a Networks,
+    pub files: &'a environment::FileContext<'a>,
+    pub volumes: &'a DeclaredVolumes,
+    pub configs: &'a ConfigsAndSecrets,
+    pub networks: &'a DeclaredNetworks,
 }
 
 /// Keys of a service, and the fields of the container spec that they set.
@@ -56,11 +56,11 @@ pub fn read(
     key: &str,
     field: &Field<'_>,
     around: &StackContext<'_>,
-    report: &mut Report,
+    report: &mut DiagnosticReport,
 ) -> Option<StackService> {
     let errors_before = report.errors();
     let section = field.section(keys::SERVICE, report)?;
-    let mut origins = Origins::default();
+    let mut origins = FieldOrigins::default();
     origins.add("spec", &field.path, field.at);
     for (name, spec_field) in CONTAINER {
         if let Some(found) = section.get(name) {
@@ -96,7 +96,8 @@ pub fn read(
     }
     if let Some(field) = section.get("x-skein") {
         let own = spec.name.clone();
-        let names = extension::Names { stack: around.stack, services: around.services, own: &own };
+        let names =
+            extension::ServiceNameResolver { stack: around.stack, services: around.services, own: &own };
         extension::read(&field, &mut spec, &names, around.volumes, &mut origins, report);
         if let Some(routes) = field.map().and_then(|section| section.get("routes")) {
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
@@ -113,23 +114,28 @@ pub fn read(
         }
         None => Vec::new(),
     };
-    let names = extension::Names { stack: around.stack, services: around.services, own: "" };
+    let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
     spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
     Some(StackService { key: key.to_owned(), spec, depends_on, roles, origins })
 }
 
 /// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise
 /// show only a trailing colon.
-fn check_image(image: &str, field: &Field<'_>, files: &environment::Files<'_>, report: &mut Report) {
-    let Some(mut problem) = wrong_image(image) else { return };
-    if let Some(name) = files.variables.missed_at(field.node.at) {
+fn check_image(
+    image: &str,
+    field: &Field<'_>,
+    files: &environment::FileContext<'_>,
+    report: &mut DiagnosticReport,
+) {
+    let Some(mut problem) = image_reference_error(image) else { return };
+    if let Some(name) = files.variables.unset_at(field.node.at) {
         problem.push_str(&format!(" (the variable {name} is not set)"));
     }
     field.error(report, problem);
 }
 
 /// Reports violations that the cluster would reject, at their source positions.
-fn report_violations(spec: &ServiceSpec, origins: &Origins, report: &mut Report) {
+fn report_violations(spec: &ServiceSpec, origins: &FieldOrigins, report: &mut DiagnosticReport) {
     for FieldViolation { field, description } in spec.violations().0 {
         match origins.find(&field) {
             Some(origin) => report.error(origin.at, &origin.path, description),
@@ -141,16 +147,17 @@ fn report_violations(spec: &ServiceSpec, origins: &Origins, report: &mut Report)
 fn container(
     section: &Section<'_>,
     around: &StackContext<'_>,
-    origins: &mut Origins,
-    report: &mut Report,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> ContainerSpec {
-    let text = |key: &str, report: &mut Report| {
+    let text = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
     };
-    let words = |key: &str, report: &mut Report| {
+    let words = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).and_then(|field| field.words(report)).unwrap_or_default()
     };
-    let environment::Environment { values, removed } = environment::read(section, around.files, report);
+    let environment::ContainerEnvironment { values, removed } =
+        environment::read(section, around.files, report);
     let mut container = ContainerSpec {
         entrypoint: words("entrypoint", report),
         command: words("command", report),
@@ -181,11 +188,11 @@ fn container(
 }
 
 /// Uses `restart` if `deploy.restart_policy` is absent, as `docker stack deploy` does.
-fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Report) {
+fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let Some(field) = section.get("restart") else { return };
     let has_policy = section
         .get("deploy")
-        .and_then(|field| field.free_section(&mut Report::default()))
+        .and_then(|field| field.free_section(&mut DiagnosticReport::default()))
         .is_some_and(|deploy| deploy.get("restart_policy").is_some());
     let Some(text) = field.text(report) else { return };
     let attempts = text.strip_prefix("on-failure:").map(str::parse::<u32>);
@@ -209,11 +216,11 @@ fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Report) {
     }
 }
 
-fn duration(section: &Section<'_>, key: &str, report: &mut Report) -> Option<Duration> {
+fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
     section.get(key)?.duration(report)
 }
 
-fn healthcheck(field: &Field<'_>, report: &mut Report) -> Option<Healthcheck> {
+fn healthcheck(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Healthcheck> {
     let section = field.section(keys::HEALTHCHECK, report)?;
     let disable = section.get("disable").and_then(|field| field.boolean(report)).unwrap_or(false);
     let test = match section.get("test") {
@@ -243,7 +250,7 @@ fn healthcheck(field: &Field<'_>, report: &mut Report) -> Option<Healthcheck> {
     })
 }
 
-fn start_interval(section: &Section<'_>, report: &mut Report) -> Duration {
+fn start_interval(section: &Section<'_>, report: &mut DiagnosticReport) -> Duration {
     let Some(field) = section.get("start_interval") else { return Duration::ZERO };
     field.warn(
         report,
@@ -252,8 +259,8 @@ fn start_interval(section: &Section<'_>, report: &mut Report) -> Duration {
     field.duration(report).unwrap_or_default()
 }
 
-fn health_test(field: &Field<'_>, report: &mut Report) -> Option<HealthTest> {
-    if field.scalar("", &mut Report::default()).is_some() {
+fn health_test(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HealthTest> {
+    if field.scalar("", &mut DiagnosticReport::default()).is_some() {
         return field.text(report).map(HealthTest::Shell);
     }
     let words = field.texts(report)?;

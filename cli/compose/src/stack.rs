@@ -3,18 +3,19 @@
 use std::{collections::BTreeSet, path::Path};
 
 use super::{
-    configs_and_secrets::{Configs, StackFile},
+    configs_and_secrets::{ConfigsAndSecrets, StackFile},
     depends_on,
-    diagnostic::{Diagnostic, Position, Report, Severity},
+    diagnostic::{Diagnostic, DiagnosticReport, Severity, SourcePosition},
     document, environment,
     field::Field,
     foreign_labels,
-    input::Input,
-    keys, networks, peers, print, service,
+    input::ComposeInput,
+    keys, networks, print, service,
     stack_service::StackService,
-    variable_values::Variables,
+    task_names,
+    variable_values::VariableResolver,
     volumes,
-    yaml::Node,
+    yaml::YamlNode,
 };
 
 /// The result of reading Compose files.
@@ -30,13 +31,13 @@ pub struct Stack {
     pub warnings: Vec<Diagnostic>,
     /// Variables whose values came from `.env`.
     pub from_dotenv: BTreeSet<String>,
-    document: Node,
+    document: YamlNode,
     files: Vec<String>,
 }
 
 impl Stack {
     /// Converts the cluster's message about a service field into a diagnostic at the position that set the field.
-    pub fn place(&self, service: &StackService, field: &str, message: String) -> Diagnostic {
+    pub fn diagnostic_for_field(&self, service: &StackService, field: &str, message: String) -> Diagnostic {
         let origin = service.origins.find(field);
         let file = origin.map_or(0, |origin| origin.at.file);
         Diagnostic {
@@ -50,7 +51,7 @@ impl Stack {
     }
 
     /// Returns an error at a source position.
-    pub fn finding(&self, at: Position, path: &str, message: String) -> Diagnostic {
+    pub fn error_at(&self, at: SourcePosition, path: &str, message: String) -> Diagnostic {
         Diagnostic {
             severity: Severity::Error,
             file: self.files.get(at.file).cloned().unwrap_or_default(),
@@ -71,21 +72,21 @@ impl Stack {
 ///
 /// # Errors
 /// All diagnostics, at least one of which is an error.
-pub fn read(input: &Input<'_>) -> Result<Stack, Vec<Diagnostic>> {
+pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
     let files: Vec<String> = input.files.iter().map(|file| file.name.clone()).collect();
-    let mut report = Report::new(files.clone());
-    let variables = Variables::read(input);
+    let mut report = DiagnosticReport::new(files.clone());
+    let variables = VariableResolver::read(input);
     let document = document::load(input, &variables, &mut report);
     let stack = document.and_then(|document| {
         let (name, services, configs) = read_into(input, &document, &variables, &mut report)?;
-        Some((name, services, configs.into_made(), document))
+        Some((name, services, configs.into_defined(), document))
     });
     variables.report(&mut report);
     let failed = report.errors() > 0;
     let found = report.into_diagnostics();
     match stack {
         Some((name, services, (configs, secrets), document)) if !failed => {
-            let from_dotenv = variables.into_taken();
+            let from_dotenv = variables.into_used_from_dotenv();
             Ok(Stack { name, services, configs, secrets, warnings: found, from_dotenv, document, files })
         }
         _ => Err(found),
@@ -93,18 +94,18 @@ pub fn read(input: &Input<'_>) -> Result<Stack, Vec<Diagnostic>> {
 }
 
 fn read_into(
-    input: &Input<'_>,
-    root: &Node,
-    variables: &Variables,
-    report: &mut Report,
-) -> Option<(String, Vec<StackService>, Configs)> {
+    input: &ComposeInput<'_>,
+    root: &YamlNode,
+    variables: &VariableResolver,
+    report: &mut DiagnosticReport,
+) -> Option<(String, Vec<StackService>, ConfigsAndSecrets)> {
     let top = Field { path: String::new(), at: root.at, node: root };
     let section = top.section(keys::TOP, report)?;
     let name = stack_name(input, section.get("name"), report)?;
-    let files = environment::Files { folder: input.folder, variables, read: input.read_file };
+    let files = environment::FileContext { folder: input.folder, variables, read: input.read_file };
     let volumes =
         section.get("volumes").map(|field| volumes::declared(&field, &name, report)).unwrap_or_default();
-    let configs = Configs::read(&section, &name, &files, report);
+    let configs = ConfigsAndSecrets::read(&section, &name, &files, report);
     let networks =
         section.get("networks").map(|field| networks::declared(&field, report)).unwrap_or_default();
     let Some(services) = section.get("services") else {
@@ -128,12 +129,16 @@ fn read_into(
         .filter_map(|(key, field)| service::read(key, &field, &around, report))
         .collect();
     depends_on::check(&services, report);
-    peers::check(&services, report);
+    task_names::check(&services, report);
     foreign_labels::check(&services, report);
     Some((name, depends_on::sort(services, report), configs))
 }
 
-fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) -> Option<String> {
+fn stack_name(
+    input: &ComposeInput<'_>,
+    field: Option<Field<'_>>,
+    report: &mut DiagnosticReport,
+) -> Option<String> {
     let written = field.as_ref().and_then(|field| field.text(report));
     let valid = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -152,7 +157,7 @@ fn stack_name(input: &Input<'_>, field: Option<Field<'_>>, report: &mut Report) 
             None
         }
         (None, Some(name)) => {
-            let at = field.map_or(Position::start_of(0), |field| field.node.at);
+            let at = field.map_or(SourcePosition::start_of(0), |field| field.node.at);
             report.error(at, "name", wrong(&name));
             None
         }
@@ -181,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_gives_the_name_that_compose_derives() {
+    fn stack_name_from_directory_matches_compose() {
         for (folder, name) in [("My Shop!", Some("myshop")), ("__x", Some("x")), ("é", None)] {
             assert_eq!(name_of_folder(&Path::new("/srv").join(folder)).as_deref(), name);
         }

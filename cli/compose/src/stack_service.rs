@@ -2,7 +2,7 @@
 
 use skein_common::service::ServiceSpec;
 
-use super::origin::Origins;
+use super::origin::FieldOrigins;
 
 /// One service of a stack.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -10,22 +10,22 @@ pub struct StackService {
     /// Its name in the file.
     pub key: String,
     pub spec: ServiceSpec,
-    pub depends_on: Vec<Dependency>,
+    pub depends_on: Vec<StackDependency>,
     /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
     pub roles: Vec<usize>,
-    pub origins: Origins,
+    pub origins: FieldOrigins,
 }
 
 /// A condition that must hold before the first instances of a service start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dependency {
+pub struct StackDependency {
     /// Name of the service in the file.
     pub service: String,
-    pub condition: Condition,
+    pub condition: StartCondition,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum StartCondition {
     /// At least one instance is running.
     Started,
     /// All instances are Ready.

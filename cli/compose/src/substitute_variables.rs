@@ -13,7 +13,7 @@ const MAX_NESTING: usize = 8;
 
 /// A value with its variables replaced.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Substituted {
+pub struct SubstitutedText {
     pub text: String,
     /// Variables that are unset and have no default. They were replaced with an empty string.
     pub unset: BTreeSet<String>,
@@ -44,23 +44,27 @@ pub enum SubstituteError {
 pub fn substitute(
     template: &str,
     lookup: &dyn Fn(&str) -> Option<String>,
-) -> Result<Substituted, SubstituteError> {
-    let mut reader =
-        Reader { rest: template.chars().peekable(), lookup, done: Substituted::default(), ends_lost: false };
+) -> Result<SubstitutedText, SubstituteError> {
+    let mut reader = SubstitutionParser {
+        rest: template.chars().peekable(),
+        lookup,
+        done: SubstitutedText::default(),
+        ends_lost: false,
+    };
     let text = reader.text(0, true)?;
     // Docker reports a stray $ only if no variable follows it in the same string.
-    if reader.ends_lost { Err(SubstituteError::Dollar) } else { Ok(Substituted { text, ..reader.done }) }
+    if reader.ends_lost { Err(SubstituteError::Dollar) } else { Ok(SubstitutedText { text, ..reader.done }) }
 }
 
-struct Reader<'a> {
+struct SubstitutionParser<'a> {
     rest: Peekable<Chars<'a>>,
     lookup: &'a dyn Fn(&str) -> Option<String>,
-    done: Substituted,
+    done: SubstitutedText,
     /// Whether no variable has followed the last stray `$` yet.
     ends_lost: bool,
 }
 
-impl Reader<'_> {
+impl SubstitutionParser<'_> {
     /// Reads up to the end, or up to the brace that closes a default. In a branch that is not used (`live` is false) no
     /// variable is looked up.
     fn text(&mut self, depth: usize, live: bool) -> Result<String, SubstituteError> {
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn invalid_substitutions_are_reported() {
         for (template, error) in [
             ("cost: 5$", "write $$ for a dollar sign"),
             ("$5", "write $$ for a dollar sign"),
@@ -232,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn names_the_unset() {
+    fn unset_variables_are_collected() {
         let done = substitute("$NONE ${OTHER} ${NONE} ${SET:+${UNSEEN}} ${SET:-${HIDDEN}}", &lookup).unwrap();
         let unset: Vec<&str> = done.unset.iter().map(String::as_str).collect();
         assert_eq!(unset, ["NONE", "OTHER", "UNSEEN"]);
     }
 
     #[test]
-    fn says_where_docker_reads_something_else() {
+    fn detects_syntax_that_docker_interprets_differently() {
         for (template, unclear, has_lost_dollar) in [
             ("nginx:$SET-alpine", Some("SET"), false),
             ("$SET:-x", Some("SET"), false),

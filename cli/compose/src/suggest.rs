@@ -38,7 +38,7 @@ fn distance(typed: &str, candidate: &str) -> Option<usize> {
 }
 
 /// Returns `did you mean shop_web?` if there is a similar name.
-pub fn question<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
+pub fn did_you_mean<'a>(typed: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
     closest(typed, candidates).map(|candidate| format!("did you mean {candidate}?"))
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistyped_word_finds_its_name() {
+    fn suggests_the_closest_name_for_a_typo() {
         let names = ["shop_web", "shop_db", "blog_web", "replicas", "depends_on", "environment", "n1"];
         for (typed, meant) in [
             ("shop_wbe", Some("shop_web")),
@@ -67,6 +67,6 @@ mod tests {
         ] {
             assert_eq!(closest(typed, names), meant, "{typed}");
         }
-        assert_eq!(question("shop_wbe", names).as_deref(), Some("did you mean shop_web?"));
+        assert_eq!(did_you_mean("shop_wbe", names).as_deref(), Some("did you mean shop_web?"));
     }
 }

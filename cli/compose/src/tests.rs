@@ -5,10 +5,10 @@ mod arbitrary;
 mod autoscale;
 mod document;
 mod errors;
+mod multiple_files;
 mod routes;
 mod secrets;
 mod settings;
-mod several;
 mod shares;
 mod swarm;
 
@@ -16,11 +16,11 @@ use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use skein_common::{
     Resources,
-    placement::{Affinity, Direction, GenericRequest, Strategy, TopologyKey, TopologySpread},
+    placement::{Affinity, AffinityKind, GenericRequest, PlacementStrategy, TopologyKey, TopologySpread},
     service::{
-        Concurrency, DependencyCondition, Disruption, FailureAction, HealthTest, MissedRuns, Mode, Mount,
-        MountKind, MountOptions, PlacementPolicy, Probe, ProbeTest, Probes, Protocol, Publish,
-        RestartCondition, Schedule, ServiceSpec, UpdateOrder, UpdatePolicy,
+        ConcurrencyPolicy, DependencyCondition, DisruptionBudget, FailureAction, HealthTest, MissedRuns,
+        Mount, MountKind, MountOptions, PlacementPolicy, PortPublishing, Probe, ProbeTest, Probes, Protocol,
+        RestartCondition, Schedule, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -48,8 +48,8 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn read_as(stack: Option<&str>, text: &str) -> Result<Stack, Vec<Diagnostic>> {
-    read(&Input {
-        files: &[Source { name: "compose.yaml".to_owned(), text: text.to_owned() }],
+    read(&ComposeInput {
+        files: &[ComposeSource { name: "compose.yaml".to_owned(), text: text.to_owned() }],
         folder: Path::new("/srv/shop"),
         stack,
         environment: &environment(),
@@ -147,7 +147,7 @@ volumes:
 "#;
 
 #[test]
-fn a_full_file() {
+fn parses_a_complete_file() {
     let stack = stack(FULL);
     assert_eq!(stack.name, "shop");
     let [web, every] = stack.services.as_slice() else { panic!("{:?}", stack.services) };
@@ -155,7 +155,7 @@ fn a_full_file() {
     assert_eq!(spec.name, "shop_web");
     let labels: Vec<_> = spec.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(labels, ["skein.stack=shop", "tier=front"]);
-    assert_eq!(spec.mode, Mode::Replicated { replicas: 2 });
+    assert_eq!(spec.mode, ServiceMode::Replicated { replicas: 2 });
     assert_eq!(container.image, "nginx:1.27");
     assert_eq!(container.command, ["serve", "--greeting", "hello $USER"]);
     assert_eq!(container.entrypoint, ["/entry", "-x"]);
@@ -207,11 +207,11 @@ fn a_full_file() {
     assert_eq!(
         ports,
         [
-            (53, Protocol::Udp, Publish::Host { port: 5353 }),
-            (80, Protocol::Tcp, Publish::Ingress { port: Some(8080) })
+            (53, Protocol::Udp, PortPublishing::Host { port: 5353 }),
+            (80, Protocol::Tcp, PortPublishing::Ingress { port: Some(8080) })
         ]
     );
-    assert_eq!((every.spec.name.as_str(), every.spec.mode), ("shop_every", Mode::Global));
+    assert_eq!((every.spec.name.as_str(), every.spec.mode), ("shop_every", ServiceMode::Global));
     assert_eq!(
         lines(&stack.warnings),
         "compose.yaml:13:15: warning: services.web.env_file: in web.env the quotes around B are part of its value"
@@ -219,7 +219,7 @@ fn a_full_file() {
 }
 
 #[test]
-fn the_stack_has_a_name() {
+fn stack_name_is_resolved_and_validated() {
     let text = "services: { web: { image: nginx } }";
     let named = format!("name: own\n{text}");
     let by_variable = format!("name: s${{REPLICAS}}\n{text}");
@@ -237,7 +237,7 @@ fn the_stack_has_a_name() {
 }
 
 #[test]
-fn numbers_that_docker_changes_are_warned_about() {
+fn warns_about_numbers_that_docker_reformats() {
     let spec = only("environment:\n  MODE: 0440\n  VERSION: 1.10\n  SAFE: '0440'\n  TRUTH: yes");
     let found: Vec<_> = spec.container.environment.values().map(String::as_str).collect();
     assert_eq!(found, ["288", "0440", "yes", "1.1"]);
@@ -251,7 +251,7 @@ fn numbers_that_docker_changes_are_warned_about() {
 }
 
 #[test]
-fn variables_become_what_the_key_wants() {
+fn variables_are_converted_to_the_type_of_the_key() {
     let spec = only(
         "deploy:\n  replicas: ${REPLICAS}\nenvironment:\n  - EMPTY=\n  - OUTSIDE\n  - GONE\n  - X=${REPLICAS}",
     );
@@ -267,14 +267,14 @@ fn variables_become_what_the_key_wants() {
 #[test]
 fn empty_means_absent() {
     let spec = only("ports:\nvolumes:\ncommand:\ndeploy:\nhealthcheck:\nenvironment:\n");
-    assert_eq!(spec.mode, Mode::Replicated { replicas: 1 });
+    assert_eq!(spec.mode, ServiceMode::Replicated { replicas: 1 });
     assert!(
         spec.ports.is_empty() && spec.container.mounts.is_empty() && spec.container.healthcheck.is_none()
     );
 }
 
 #[test]
-fn healthchecks() {
+fn parses_healthcheck_forms() {
     for (body, test) in [
         ("healthcheck: { test: curl -f localhost }", HealthTest::Shell("curl -f localhost".to_owned())),
         ("healthcheck: { test: [CMD-SHELL, 'a || b'] }", HealthTest::Shell("a || b".to_owned())),

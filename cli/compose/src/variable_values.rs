@@ -13,14 +13,14 @@ use std::{
 };
 
 use super::{
-    Input,
-    diagnostic::{Position, Report, Severity},
+    ComposeInput,
+    diagnostic::{DiagnosticReport, Severity, SourcePosition},
     dotenv::{self, BadLine},
     encoding,
 };
 
 #[derive(Debug, Default)]
-pub struct Variables {
+pub struct VariableResolver {
     process: BTreeMap<String, String>,
     dotenv: BTreeMap<String, String>,
     path: PathBuf,
@@ -30,11 +30,11 @@ pub struct Variables {
     /// Whether a lookup missed the process environment and fell back to `.env`.
     is_needed: Cell<bool>,
     /// The name of each unset variable, by the position that used it.
-    missed: RefCell<BTreeMap<Position, String>>,
+    missed: RefCell<BTreeMap<SourcePosition, String>>,
 }
 
-impl Variables {
-    pub fn read(input: &Input<'_>) -> Self {
+impl VariableResolver {
+    pub fn read(input: &ComposeInput<'_>) -> Self {
         let path = input.folder.join(".env");
         let process = input.environment.clone();
         let bytes = match (input.read_file)(&path) {
@@ -55,7 +55,7 @@ impl Variables {
     }
 
     /// Returns the value, and records it as used if it came from `.env`.
-    pub fn take(&self, name: &str) -> Option<&String> {
+    pub fn lookup_and_record(&self, name: &str) -> Option<&String> {
         self.process.get(name).or_else(|| {
             self.is_needed.set(true);
             let value = self.dotenv.get(name)?;
@@ -65,17 +65,17 @@ impl Variables {
     }
 
     /// Records that a value is incomplete because a variable is not set.
-    pub fn miss(&self, at: Position, name: &str) {
+    pub fn record_unset(&self, at: SourcePosition, name: &str) {
         self.missed.borrow_mut().entry(at).or_insert_with(|| name.to_owned());
     }
 
     /// Returns the unset variable that left the value at this position incomplete.
-    pub fn missed_at(&self, at: Position) -> Option<String> {
+    pub fn unset_at(&self, at: SourcePosition) -> Option<String> {
         self.missed.borrow().get(&at).cloned()
     }
 
     /// Warns about errors in `.env`, if a variable was looked up in it.
-    pub fn report(&self, report: &mut Report) {
+    pub fn report(&self, report: &mut DiagnosticReport) {
         if !self.is_needed.get() {
             return;
         }
@@ -94,7 +94,7 @@ impl Variables {
     }
 
     /// Returns the variables whose value came from `.env`.
-    pub fn into_taken(self) -> BTreeSet<String> {
+    pub fn into_used_from_dotenv(self) -> BTreeSet<String> {
         self.taken.into_inner()
     }
 }

@@ -11,23 +11,23 @@ use skein_common::{
 };
 
 use super::{
-    diagnostic::{Position, Report},
-    environment::Files,
+    diagnostic::{DiagnosticReport, SourcePosition},
+    environment::FileContext,
     field::{Field, Section},
     keys,
-    origin::Origins,
-    yaml::Value,
+    origin::FieldOrigins,
+    yaml::YamlValue,
 };
 
 /// Options of the short form that make no difference for a container in Skein.
 const HARMLESS_OPTIONS: [&str; 6] = ["z", "Z", "cached", "delegated", "consistent", "default"];
 
 /// Declared volumes by their name in the file.
-pub type Volumes = BTreeMap<String, Declared>;
+pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
 
 /// The volume on the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Declared {
+pub struct DeclaredVolume {
     name: String,
     driver: String,
     driver_options: BTreeMap<String, String>,
@@ -35,19 +35,19 @@ pub struct Declared {
 }
 
 /// Reads the top-level section.
-pub fn declared(field: &Field<'_>, stack: &str, report: &mut Report) -> Volumes {
-    let Some(section) = field.free_section(report) else { return Volumes::new() };
+pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolumes {
+    let Some(section) = field.free_section(report) else { return DeclaredVolumes::new() };
     section.all().map(|(name, field)| (name.to_owned(), declaration(name, &field, stack, report))).collect()
 }
 
-fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Report) -> Declared {
+fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolume {
     let own = format!("{stack}_{name}");
     let Some(section) = field.section(keys::VOLUME, report) else {
-        return Declared { name: own, ..Declared::default() };
+        return DeclaredVolume { name: own, ..DeclaredVolume::default() };
     };
     let given = section.get("name").and_then(|field| field.text(report));
     let external = section.get("external").and_then(|field| match &field.node.value {
-        Value::Map(_) => {
+        YamlValue::Map(_) => {
             // The old syntax: external: { name: data }.
             let inner = field.free_section(report)?.get("name").and_then(|field| field.text(report));
             Some(inner.unwrap_or_else(|| name.to_owned()))
@@ -64,10 +64,10 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Report) 
             }
         }
     }
-    let map = |key: &str, report: &mut Report| {
+    let map = |key: &str, report: &mut DiagnosticReport| {
         section.get(key).map(|field| field.labels(report)).unwrap_or_default()
     };
-    Declared {
+    DeclaredVolume {
         name: given.or(external).unwrap_or(own),
         // `local` is the default driver of the engine, so it need not be set.
         driver: section
@@ -83,15 +83,15 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Report) 
 /// Returns all mounts of a service, in the order of the file.
 pub fn mounts(
     section: &Section<'_>,
-    volumes: &Volumes,
-    files: &Files<'_>,
-    origins: &mut Origins,
-    report: &mut Report,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
 ) -> Vec<Mount> {
-    let mut found: Vec<(Mount, String, Position)> = Vec::new();
+    let mut found: Vec<(Mount, String, SourcePosition)> = Vec::new();
     for item in section.get("volumes").and_then(|field| field.items(report)).unwrap_or_default() {
         let mount = match &item.node.value {
-            Value::Map(_) => long(&item, volumes, files, report),
+            YamlValue::Map(_) => long(&item, volumes, files, report),
             _ => short(&item, volumes, files, report),
         };
         found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
@@ -106,7 +106,7 @@ pub fn mounts(
 }
 
 /// `/path`, or `/path:size=64m,mode=1777`.
-fn tmpfs(item: &Field<'_>, report: &mut Report) -> Option<Mount> {
+fn tmpfs(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Mount> {
     let text = item.text(report)?;
     let (target, rest) = text.split_once(':').unwrap_or((&text, ""));
     let mut options = MountOptions::default();
@@ -129,7 +129,12 @@ fn tmpfs(item: &Field<'_>, report: &mut Report) -> Option<Mount> {
     Some(Mount { kind: MountKind::Tmpfs, source: String::new(), target, read_only: false, options })
 }
 
-fn short(item: &Field<'_>, volumes: &Volumes, files: &Files<'_>, report: &mut Report) -> Option<Mount> {
+fn short(
+    item: &Field<'_>,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<Mount> {
     let text = item.text(report)?;
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, words) = match parts.as_slice() {
@@ -168,7 +173,7 @@ fn short(item: &Field<'_>, volumes: &Volumes, files: &Files<'_>, report: &mut Re
     Some(mount)
 }
 
-fn bind(source: &str, target: &str, files: &Files<'_>) -> Mount {
+fn bind(source: &str, target: &str, files: &FileContext<'_>) -> Mount {
     Mount {
         kind: MountKind::Bind,
         source: files.resolve(source).to_string_lossy().into_owned(),
@@ -183,10 +188,10 @@ fn volume(
     item: &Field<'_>,
     name: &str,
     target: &str,
-    volumes: &Volumes,
-    report: &mut Report,
+    volumes: &DeclaredVolumes,
+    report: &mut DiagnosticReport,
 ) -> Option<Mount> {
-    let known = if name.is_empty() { Declared::default() } else { find(item, name, volumes, report)? };
+    let known = if name.is_empty() { DeclaredVolume::default() } else { find(item, name, volumes, report)? };
     let options = MountOptions {
         driver: known.driver,
         driver_options: known.driver_options,
@@ -198,11 +203,16 @@ fn volume(
 }
 
 /// Returns the name on the node of a declared volume.
-pub fn name_of(item: &Field<'_>, volumes: &Volumes, report: &mut Report) -> Option<String> {
+pub fn name_of(item: &Field<'_>, volumes: &DeclaredVolumes, report: &mut DiagnosticReport) -> Option<String> {
     find(item, &item.text(report)?, volumes, report).map(|declared| declared.name)
 }
 
-fn find(item: &Field<'_>, name: &str, volumes: &Volumes, report: &mut Report) -> Option<Declared> {
+fn find(
+    item: &Field<'_>,
+    name: &str,
+    volumes: &DeclaredVolumes,
+    report: &mut DiagnosticReport,
+) -> Option<DeclaredVolume> {
     if let Some(known) = volumes.get(name) {
         return Some(known.clone());
     }
@@ -214,7 +224,12 @@ fn find(item: &Field<'_>, name: &str, volumes: &Volumes, report: &mut Report) ->
     None
 }
 
-fn long(item: &Field<'_>, volumes: &Volumes, files: &Files<'_>, report: &mut Report) -> Option<Mount> {
+fn long(
+    item: &Field<'_>,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<Mount> {
     let section = item.section(keys::MOUNT, report)?;
     let kinds = [("volume", MountKind::Volume), ("bind", MountKind::Bind), ("tmpfs", MountKind::Tmpfs)];
     let kind = section.get("type").map_or(Some(MountKind::Volume), |field| field.choice(&kinds, report));
@@ -244,7 +259,7 @@ fn long(item: &Field<'_>, volumes: &Volumes, files: &Files<'_>, report: &mut Rep
     Some(mount)
 }
 
-fn options(section: &Section<'_>, mount: &mut Mount, report: &mut Report) {
+fn options(section: &Section<'_>, mount: &mut Mount, report: &mut DiagnosticReport) {
     for (name, keys, of) in [
         ("bind", keys::MOUNT_BIND, MountKind::Bind),
         ("volume", keys::MOUNT_VOLUME, MountKind::Volume),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, Tag};
 
 use super::{
-    diagnostic::{Position, Report, Severity, path_of_key},
+    diagnostic::{DiagnosticReport, Severity, SourcePosition, path_of_key},
     lookalikes,
 };
 
@@ -24,9 +24,9 @@ const MAX_NODES: usize = 1_000_000;
 const MAX_DEPTH: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
-    pub at: Position,
-    pub value: Value,
+pub struct YamlNode {
+    pub at: SourcePosition,
+    pub value: YamlValue,
     /// How the value is merged with the same key of an earlier file, if a tag specifies this.
     pub tag: Option<MergeTag>,
 }
@@ -41,10 +41,10 @@ pub enum MergeTag {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Value {
+pub enum YamlValue {
     Scalar(Scalar),
-    List(Vec<Node>),
-    Map(Vec<Entry>),
+    List(Vec<YamlNode>),
+    Map(Vec<YamlEntry>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,16 +55,16 @@ pub struct Scalar {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct YamlEntry {
     pub key: String,
-    pub key_at: Position,
-    pub value: Node,
+    pub key_at: SourcePosition,
+    pub value: YamlNode,
 }
 
 /// An error in the text, or a part of it that is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Problem {
-    at: Position,
+struct YamlProblem {
+    at: SourcePosition,
     path: String,
     message: String,
 }
@@ -80,29 +80,29 @@ pub enum Dialect {
 }
 
 /// Parses the first document. Returns `None` if there is none; the report then contains the reason.
-pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut Report) -> Option<Node> {
+pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut DiagnosticReport) -> Option<YamlNode> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.len() > MAX_BYTES {
         let message = format!("the file is {} bytes; the limit is {} MiB", text.len(), MAX_BYTES >> 20);
-        report.error(Position::start_of(file), "", message);
+        report.error(SourcePosition::start_of(file), "", message);
         return None;
     }
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
-    let mut builder = Builder {
+    let mut builder = YamlTreeBuilder {
         events: Parser::new_from_str_with_options(text, options),
         file,
         dialect,
         anchors: HashMap::new(),
-        kept: Size::default(),
+        kept: TreeSize::default(),
         duplicates: Vec::new(),
         ignored: Vec::new(),
     };
     let root = builder.document();
     let severity = if dialect == Dialect::Compose { Severity::Warning } else { Severity::Error };
-    for Problem { at, path, message } in builder.ignored {
+    for YamlProblem { at, path, message } in builder.ignored {
         report.add(severity, at, &path, message);
     }
-    for Problem { at, path, message } in builder.duplicates {
+    for YamlProblem { at, path, message } in builder.duplicates {
         report.error(at, &path, message);
     }
     match root {
@@ -111,7 +111,7 @@ pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut Report) -> O
             report.error_of(file, "the file is empty");
             None
         }
-        Err(Problem { at, path, message }) => {
+        Err(YamlProblem { at, path, message }) => {
             // An invisible character may have caused the error, which the parser does not mention.
             let (at, message) = lookalikes::near(text, at).unwrap_or((at, message));
             report.error(at, &path, message);
@@ -138,52 +138,56 @@ impl TreePosition {
 
 /// A node and its size, which every alias to it adds again.
 #[derive(Clone)]
-struct Built {
-    node: Node,
-    size: Size,
+struct SizedNode {
+    node: YamlNode,
+    size: TreeSize,
 }
 
 /// The size of a tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Size {
+struct TreeSize {
     nodes: usize,
     /// Total size of all strings.
     bytes: usize,
     depth: usize,
 }
 
-impl Size {
+impl TreeSize {
     const fn of(text: &str) -> Self {
         Self { nodes: 1, bytes: text.len(), depth: 1 }
     }
 
     /// Adds the size of a subtree.
-    fn hold(&mut self, inner: Self) {
+    fn add_subtree(&mut self, inner: Self) {
         self.nodes = self.nodes.saturating_add(inner.nodes);
         self.bytes = self.bytes.saturating_add(inner.bytes);
         self.depth = self.depth.max(inner.depth + 1);
     }
 }
 
-struct Builder<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> {
+struct YamlTreeBuilder<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> {
     events: P,
     file: usize,
     dialect: Dialect,
-    anchors: HashMap<usize, Built>,
+    anchors: HashMap<usize, SizedNode>,
     /// Size of everything that is kept: the tree, and a copy of what each anchor refers to.
-    kept: Size,
-    duplicates: Vec<Problem>,
-    ignored: Vec<Problem>,
+    kept: TreeSize,
+    duplicates: Vec<YamlProblem>,
+    ignored: Vec<YamlProblem>,
 }
 
-impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P> {
-    fn next(&mut self) -> Result<(Event<'a>, Span), Problem> {
+impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> YamlTreeBuilder<'a, P> {
+    fn next(&mut self) -> Result<(Event<'a>, Span), YamlProblem> {
         match self.events.next() {
             Some(Ok(event)) => Ok(event),
             Some(Err(error)) => {
                 let marker = error.marker();
-                Err(Problem {
-                    at: Position { file: self.file, line: marker.line().max(1), column: marker.col() + 1 },
+                Err(YamlProblem {
+                    at: SourcePosition {
+                        file: self.file,
+                        line: marker.line().max(1),
+                        column: marker.col() + 1,
+                    },
                     path: String::new(),
                     message: format!("not valid YAML: {}", error.info()),
                 })
@@ -193,7 +197,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
     }
 
     /// Parses the first document. Later ones are not parsed.
-    fn document(&mut self) -> Result<Option<Node>, Problem> {
+    fn document(&mut self) -> Result<Option<YamlNode>, YamlProblem> {
         let mut root = None;
         loop {
             match self.next()? {
@@ -215,7 +219,7 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
         }
     }
 
-    fn node(&mut self, event: Event<'a>, span: Span, place: &TreePosition) -> Result<Built, Problem> {
+    fn node(&mut self, event: Event<'a>, span: Span, place: &TreePosition) -> Result<SizedNode, YamlProblem> {
         let at = position(self.file, span);
         let (anchor, value, size, tag) = match event {
             Event::Alias(anchor) => {
@@ -227,27 +231,27 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
                 return self.anchors.get(&anchor).cloned().ok_or_else(wrong);
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let size = Size::of(&text);
+                let size = TreeSize::of(&text);
                 self.keep(size, place.depth, span)?;
                 let (tag, is_text) = self.tag(tag.as_deref(), span, place);
                 let plain = style == ScalarStyle::Plain && !is_text;
-                (anchor, Value::Scalar(Scalar { text: text.into_owned(), plain }), size, tag)
+                (anchor, YamlValue::Scalar(Scalar { text: text.into_owned(), plain }), size, tag)
             }
             Event::SequenceStart(_, anchor, tag) => {
-                self.keep(Size::of(""), place.depth, span)?;
+                self.keep(TreeSize::of(""), place.depth, span)?;
                 let (tag, _) = self.tag(tag.as_deref(), span, place);
                 let (items, size) = self.list(place)?;
-                (anchor, Value::List(items), size, tag)
+                (anchor, YamlValue::List(items), size, tag)
             }
             Event::MappingStart(_, anchor, tag) => {
-                self.keep(Size::of(""), place.depth, span)?;
+                self.keep(TreeSize::of(""), place.depth, span)?;
                 let (tag, _) = self.tag(tag.as_deref(), span, place);
                 let (entries, size) = self.map(place)?;
-                (anchor, Value::Map(entries), size, tag)
+                (anchor, YamlValue::Map(entries), size, tag)
             }
             other => return Err(problem(self.file, span, &format!("not valid YAML: unexpected {other:?}"))),
         };
-        let built = Built { node: Node { at, value, tag }, size };
+        let built = SizedNode { node: YamlNode { at, value, tag }, size };
         if anchor != 0 {
             self.keep(size, place.depth, span)?;
             self.anchors.insert(anchor, built.clone());
@@ -267,13 +271,14 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
             (_, "!override", Dialect::Compose) => (Some(MergeTag::Override), false),
             _ => {
                 let message = format!("the tag {name} is ignored: it has no meaning here");
-                self.ignored.push(Problem { path: place.path.clone(), ..problem(self.file, span, &message) });
+                self.ignored
+                    .push(YamlProblem { path: place.path.clone(), ..problem(self.file, span, &message) });
                 (None, true)
             }
         }
     }
 
-    fn keep(&mut self, size: Size, depth: usize, span: Span) -> Result<(), Problem> {
+    fn keep(&mut self, size: TreeSize, depth: usize, span: Span) -> Result<(), YamlProblem> {
         self.kept.nodes = self.kept.nodes.saturating_add(size.nodes);
         self.kept.bytes = self.kept.bytes.saturating_add(size.bytes);
         let message = if self.kept.nodes > MAX_NODES {
@@ -289,23 +294,23 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
         Err(problem(self.file, span, &message))
     }
 
-    fn list(&mut self, place: &TreePosition) -> Result<(Vec<Node>, Size), Problem> {
-        let (mut items, mut size) = (Vec::new(), Size::of(""));
+    fn list(&mut self, place: &TreePosition) -> Result<(Vec<YamlNode>, TreeSize), YamlProblem> {
+        let (mut items, mut size) = (Vec::new(), TreeSize::of(""));
         loop {
             match self.next()? {
                 (Event::SequenceEnd, _) => return Ok((items, size)),
                 (event, span) => {
                     let item = self.node(event, span, &place.item(items.len()))?;
-                    size.hold(item.size);
+                    size.add_subtree(item.size);
                     items.push(item.node);
                 }
             }
         }
     }
 
-    fn map(&mut self, place: &TreePosition) -> Result<(Vec<Entry>, Size), Problem> {
-        let (mut entries, mut merges, mut size) = (Vec::<Entry>::new(), Vec::new(), Size::of(""));
-        let mut seen = BTreeMap::<String, Position>::new();
+    fn map(&mut self, place: &TreePosition) -> Result<(Vec<YamlEntry>, TreeSize), YamlProblem> {
+        let (mut entries, mut merges, mut size) = (Vec::<YamlEntry>::new(), Vec::new(), TreeSize::of(""));
+        let mut seen = BTreeMap::<String, SourcePosition>::new();
         loop {
             let (event, span) = self.next()?;
             if matches!(event, Event::MappingEnd) {
@@ -313,52 +318,57 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> Builder<'a, P
                 return Ok((entries, size));
             }
             let key = self.node(event, span, &place.key("?"))?;
-            let Value::Scalar(Scalar { text, plain }) = key.node.value else {
+            let YamlValue::Scalar(Scalar { text, plain }) = key.node.value else {
                 return Err(problem(self.file, span, "a key must be a string, not a list or a map"));
             };
             let (event, span) = self.next()?;
             let value = self.node(event, span, &place.key(&text))?;
-            size.hold(key.size);
-            size.hold(value.size);
+            size.add_subtree(key.size);
+            size.add_subtree(value.size);
             if plain && text == "<<" {
                 merges.push(value.node);
             } else if let Some(first) = seen.get(&text) {
-                self.duplicates.push(Problem {
+                self.duplicates.push(YamlProblem {
                     at: key.node.at,
                     path: place.key(&text).path,
                     message: format!("duplicate key; first defined on line {}", first.line),
                 });
             } else {
                 seen.insert(text.clone(), key.node.at);
-                entries.push(Entry { key: text, key_at: key.node.at, value: value.node });
+                entries.push(YamlEntry { key: text, key_at: key.node.at, value: value.node });
             }
         }
     }
 }
 
 /// Adds the keys of merged maps that are not set yet. If several maps have a key, the first one wins.
-fn merge(entries: &mut Vec<Entry>, merges: Vec<Node>, file: usize, span: Span) -> Result<(), Problem> {
+fn merge(
+    entries: &mut Vec<YamlEntry>,
+    merges: Vec<YamlNode>,
+    file: usize,
+    span: Span,
+) -> Result<(), YamlProblem> {
     let wrong =
         || problem(file, span, "<< takes a map or a list of maps, usually an alias such as *defaults");
     let mut known: BTreeSet<String> = entries.iter().map(|entry| entry.key.clone()).collect();
     for merged in merges {
         let maps = match merged.value {
-            Value::Map(_) => vec![merged],
-            Value::List(items) => items,
-            Value::Scalar(_) => return Err(wrong()),
+            YamlValue::Map(_) => vec![merged],
+            YamlValue::List(items) => items,
+            YamlValue::Scalar(_) => return Err(wrong()),
         };
         for map in maps {
-            let Value::Map(others) = map.value else { return Err(wrong()) };
+            let YamlValue::Map(others) = map.value else { return Err(wrong()) };
             entries.extend(others.into_iter().filter(|other| known.insert(other.key.clone())));
         }
     }
     Ok(())
 }
 
-fn position(file: usize, span: Span) -> Position {
-    Position { file, line: span.start.line().max(1), column: span.start.col() + 1 }
+fn position(file: usize, span: Span) -> SourcePosition {
+    SourcePosition { file, line: span.start.line().max(1), column: span.start.col() + 1 }
 }
 
-fn problem(file: usize, span: Span, message: &str) -> Problem {
-    Problem { at: position(file, span), path: String::new(), message: message.to_owned() }
+fn problem(file: usize, span: Span, message: &str) -> YamlProblem {
+    YamlProblem { at: position(file, span), path: String::new(), message: message.to_owned() }
 }

@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{CreateTokenResponse, GetCallerResponse, Role, Secret, Token, User};
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 /// Describes what a user may do: `deployer of shop, blog*; may use bind-mounts`.
 pub fn rights(user: &User) -> String {
@@ -22,7 +22,7 @@ fn privileges(user: &User) -> Vec<String> {
     user.privileges().map(|one| text::enum_word(one.as_str_name(), "PRIVILEGE_")).collect()
 }
 
-impl Row for User {
+impl TableRow for User {
     const COLUMNS: &'static [Column] = &[column("NAME"), column("ROLE"), column("STACKS"), column("MAY USE")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -43,7 +43,7 @@ impl Row for User {
     }
 }
 
-impl Row for GetCallerResponse {
+impl TableRow for GetCallerResponse {
     const COLUMNS: &'static [Column] = &[];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -59,7 +59,7 @@ impl Row for GetCallerResponse {
     }
 }
 
-impl Row for Token {
+impl TableRow for Token {
     const COLUMNS: &'static [Column] = &[
         column("ID"),
         column("FOR"),
@@ -94,7 +94,7 @@ impl Row for Token {
     }
 }
 
-impl Row for CreateTokenResponse {
+impl TableRow for CreateTokenResponse {
     const COLUMNS: &'static [Column] = &[];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -110,7 +110,7 @@ impl Row for CreateTokenResponse {
     }
 }
 
-impl Row for Secret {
+impl TableRow for Secret {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("VERSION"),
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_name_what_limits_a_deployer() {
+    fn rights_list_the_stacks_and_privileges_of_a_deployer() {
         let mut user = User { role: Role::Admin.into(), ..Default::default() };
         assert_eq!(rights(&user), "admin");
         user.role = Role::Deployer.into();

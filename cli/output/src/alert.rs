@@ -7,12 +7,12 @@ use skein_proto::{
     v1::{Alert, AlertPhase, ReceiverStatus, RuleStatus, Silence},
 };
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 /// Labels that have a column of their own, so they are not repeated.
 const KNOWN: [&str; 2] = ["alertname", "severity"];
 
-fn about(alert: &Alert) -> String {
+fn other_labels(alert: &Alert) -> String {
     text::pairs(alert.labels.iter().filter(|(name, _)| !KNOWN.contains(&name.as_str())))
 }
 
@@ -25,7 +25,7 @@ fn state(alert: &Alert) -> String {
     }
 }
 
-impl Row for Alert {
+impl TableRow for Alert {
     const COLUMNS: &'static [Column] = &[
         column("ALERT"),
         column("STATE"),
@@ -44,11 +44,11 @@ impl Row for Alert {
             AlertPhase::Pending | AlertPhase::Unspecified => self.since.as_ref(),
         };
         vec![
-            Row::name(self),
+            TableRow::name(self),
             state(self),
             self.labels.get("severity").cloned().unwrap_or_default(),
             text::age(since, now),
-            about(self),
+            other_labels(self),
             self.annotations.get("summary").cloned().unwrap_or_default(),
             self.value.clone(),
             self.receivers.join(","),
@@ -64,7 +64,7 @@ impl Row for Alert {
     }
 }
 
-impl Row for RuleStatus {
+impl TableRow for RuleStatus {
     const COLUMNS: &'static [Column] = &[
         column("RULE"),
         column("SEVERITY"),
@@ -100,7 +100,7 @@ impl Row for RuleStatus {
     }
 }
 
-impl Row for ReceiverStatus {
+impl TableRow for ReceiverStatus {
     const COLUMNS: &'static [Column] =
         &[column("RECEIVER"), column("KIND"), column("SENT"), column("FAILED"), column("PROBLEM")];
 
@@ -123,7 +123,7 @@ impl Row for ReceiverStatus {
     }
 }
 
-impl Row for Silence {
+impl TableRow for Silence {
     const COLUMNS: &'static [Column] = &[
         column("ID"),
         column("STATE"),

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::Backup;
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Backup {
+impl TableRow for Backup {
     const COLUMNS: &'static [Column] = &[
         column("FILE"),
         column("AGE"),

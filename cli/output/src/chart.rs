@@ -19,7 +19,7 @@ pub struct Bar {
 
 /// Draws the last bars. The scale goes from zero to the maximum, but at least to `least_top`. `caption` is written
 /// below.
-pub fn of_last(bars: &[Bar], least_top: f64, caption: &str) -> String {
+pub fn bar_chart(bars: &[Bar], least_top: f64, caption: &str) -> String {
     let bars = &bars[bars.len().saturating_sub(WIDTH)..];
     let values = bars.iter().flat_map(|bar| [bar.value, bar.line]).flatten();
     let most = values.filter(|value| value.is_finite()).fold(least_top, f64::max);
@@ -63,7 +63,7 @@ fn at_top(line: f64, most: f64, row: u8) -> bool {
 /// Draws a sparkline of at most `width` characters, with the most recent value last. If several values share a
 /// character, it shows their maximum. The scale runs from zero (or the minimum, if that is negative) to `top` (or the
 /// maximum). Gaps stay empty.
-pub fn curve(values: &[f64], width: usize, top: Option<f64>) -> String {
+pub fn draw_sparkline(values: &[f64], width: usize, top: Option<f64>) -> String {
     let finite = || values.iter().copied().filter(|value| value.is_finite());
     let (bottom, most) = (finite().fold(0.0, f64::min), top.unwrap_or_else(|| finite().fold(0.0, f64::max)));
     let each = values.len().div_ceil(width.max(1)).max(1);
@@ -84,23 +84,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_and_a_line() {
+    fn draws_a_bar_chart_with_a_line() {
         let bar = |value: f64, line: f64| Bar { value: Some(value), line: Some(line) };
         let bars = [bar(1.0, 2.0), bar(6.0, 6.0), Bar { value: None, line: Some(3.0) }];
-        let chart = of_last(&bars, 1.0, "below");
+        let chart = bar_chart(&bars, 1.0, "below");
         let rows: Vec<_> = chart.lines().skip(1).map(|line| line.get(8..).unwrap_or_default()).collect();
         assert_eq!(rows[..6], [" █", " █", " █", " █─", "─█", "██"]);
         assert_eq!(rows[7], "below");
         assert_eq!(
-            (of_last(&[], 1.0, ""), of_last(&[bar(0.0, 0.0)], 0.0, "")),
+            (bar_chart(&[], 1.0, ""), bar_chart(&[bar(0.0, 0.0)], 0.0, "")),
             (String::new(), String::new())
         );
         let wild = [Bar { value: Some(f64::NAN), line: Some(f64::INFINITY) }; 500];
-        assert!(of_last(&wild, 1.0, "").lines().all(|line| line.chars().count() <= WIDTH + 8));
+        assert!(bar_chart(&wild, 1.0, "").lines().all(|line| line.chars().count() <= WIDTH + 8));
     }
 
     #[test]
-    fn a_curve_is_one_line() {
+    fn draws_a_sparkline() {
         for (values, width, top, expected) in [
             (vec![], 10, None, ""),
             (vec![0.0, 1.0, 7.0], 10, None, "▁▂█"),
@@ -110,7 +110,7 @@ mod tests {
             (vec![9.0, 0.0, 1.0, 7.0, 0.0], 3, Some(7.0), "█▂█"),
             (vec![f64::INFINITY, 1.0], 0, None, "█"),
         ] {
-            assert_eq!(curve(&values, width, top), expected, "{values:?}");
+            assert_eq!(draw_sparkline(&values, width, top), expected, "{values:?}");
         }
     }
 }

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::Config;
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Config {
+impl TableRow for Config {
     const COLUMNS: &'static [Column] =
         &[column("NAME"), column("ID"), column("SIZE"), column("AGE"), wide("LABELS")];
 

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Event, Severity};
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Event {
+impl TableRow for Event {
     const COLUMNS: &'static [Column] = &[
         column("TIME"),
         column("SEVERITY"),

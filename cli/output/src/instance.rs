@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Desired, Instance, Phase, Protocol};
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Instance {
+impl TableRow for Instance {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("ID"),
@@ -66,7 +66,7 @@ pub fn is_ready(instance: &Instance) -> bool {
 }
 
 /// Returns whether the instance has reached a final phase.
-pub fn is_over(instance: &Instance) -> bool {
+pub fn has_terminated(instance: &Instance) -> bool {
     matches!(phase(instance), Phase::Stopped | Phase::Failed | Phase::Rejected)
 }
 

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_as_reflection_clients_show_it() {
+    fn json_matches_reflection_clients() {
         let status = v1::ServiceStatus { desired: 3, ..Default::default() };
         let service = v1::Service {
             id: "0000000000001".to_owned(),

@@ -27,7 +27,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Human-readable table
     #[default]
     Table,
@@ -58,7 +58,7 @@ pub const fn wide(title: &'static str) -> Column {
 }
 
 /// An object that can be shown as a row of a table.
-pub trait Row {
+pub trait TableRow {
     const COLUMNS: &'static [Column];
     /// Returns one string per column.
     fn cells(&self, now: Timestamp) -> Vec<String>;
@@ -67,21 +67,28 @@ pub trait Row {
 }
 
 /// Formats a list. Ages are relative to `now`.
-pub fn render<T: Row>(items: &[T], format: Format, now: Timestamp, width: Option<usize>) -> String {
+pub fn render<T: TableRow>(
+    items: &[T],
+    format: OutputFormat,
+    now: Timestamp,
+    width: Option<usize>,
+) -> String {
     match format {
-        Format::Table | Format::Wide => table::render(items, format == Format::Wide, now, width),
-        Format::Json => pretty(&Value::Array(items.iter().map(Row::json).collect())),
-        Format::Yaml => yaml::render(&Value::Array(items.iter().map(Row::json).collect())),
-        Format::Name => items.iter().map(|item| item.name() + "\n").collect(),
+        OutputFormat::Table | OutputFormat::Wide => {
+            table::render(items, format == OutputFormat::Wide, now, width)
+        }
+        OutputFormat::Json => pretty(&Value::Array(items.iter().map(TableRow::json).collect())),
+        OutputFormat::Yaml => yaml::render(&Value::Array(items.iter().map(TableRow::json).collect())),
+        OutputFormat::Name => items.iter().map(|item| item.name() + "\n").collect(),
     }
 }
 
 /// Formats one object. Instead of a table it uses YAML, which shows every field.
-pub fn render_one<T: Row>(item: &T, format: Format) -> String {
+pub fn render_one<T: TableRow>(item: &T, format: OutputFormat) -> String {
     match format {
-        Format::Json => pretty(&item.json()),
-        Format::Name => item.name() + "\n",
-        Format::Table | Format::Wide | Format::Yaml => yaml::render(&item.json()),
+        OutputFormat::Json => pretty(&item.json()),
+        OutputFormat::Name => item.name() + "\n",
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Yaml => yaml::render(&item.json()),
     }
 }
 

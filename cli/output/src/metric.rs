@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{MetricCurve, MetricName};
 
-use super::{Column, Row, chart, column, json, text, wide};
+use super::{Column, TableRow, chart, column, json, text, wide};
 
 /// The label that contains the name of a series.
 const NAME: &str = "__name__";
@@ -20,7 +20,7 @@ fn series(curve: &MetricCurve) -> String {
     if labels.is_empty() { name.to_owned() } else { format!("{name}{{{}}}", labels.join(",")) }
 }
 
-impl Row for MetricCurve {
+impl TableRow for MetricCurve {
     /// The name of the series is the last column, because it may be long.
     const COLUMNS: &'static [Column] =
         &[column("NOW"), column("MIN"), column("MAX"), column("CHART"), column("SERIES")];
@@ -32,7 +32,7 @@ impl Row for MetricCurve {
             shown(self.values.last().copied()),
             shown(finite().reduce(f64::min)),
             shown(finite().reduce(f64::max)),
-            chart::curve(&self.values, CURVE, None),
+            chart::draw_sparkline(&self.values, CURVE, None),
             series(self),
         ]
     }
@@ -46,7 +46,7 @@ impl Row for MetricCurve {
     }
 }
 
-impl Row for MetricName {
+impl TableRow for MetricName {
     const COLUMNS: &'static [Column] =
         &[column("NAME"), column("KIND"), column("UNIT"), wide("LABELS"), column("MEANING")];
 

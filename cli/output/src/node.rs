@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Liveness, Node, NodeDescription};
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Node {
+impl TableRow for Node {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("ID"),

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{NodeScore, RebalanceMove};
 
-use super::{Column, Row, column, json};
+use super::{Column, TableRow, column, json};
 
-impl Row for NodeScore {
+impl TableRow for NodeScore {
     const COLUMNS: &'static [Column] = &[
         column("NODE"),
         column("SCORE"),
@@ -44,7 +44,7 @@ impl Row for NodeScore {
     }
 }
 
-impl Row for RebalanceMove {
+impl TableRow for RebalanceMove {
     const COLUMNS: &'static [Column] =
         &[column("INSTANCE"), column("FROM"), column("TO"), column("GAIN"), column("ORDER"), column("WHY")];
 

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Pool, PoolAction, PoolPhase, SimulatedPool, pool_provider::Provider};
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Pool {
+impl TableRow for Pool {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         wide("ID"),
@@ -81,11 +81,11 @@ fn cost(milli: u64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-impl Row for PoolAction {
+impl TableRow for PoolAction {
     const COLUMNS: &'static [Column] = &[column("TIME"), column("WHAT"), column("NODE"), column("WHY")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
-        let at = text::instant(self.at.as_ref()).map(text::second).unwrap_or_default();
+        let at = text::instant(self.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
         vec![at, self.kind.clone(), self.node.clone(), self.reason.clone()]
     }
 
@@ -98,7 +98,7 @@ impl Row for PoolAction {
     }
 }
 
-impl Row for SimulatedPool {
+impl TableRow for SimulatedPool {
     const COLUMNS: &'static [Column] =
         &[column("POOL"), column("NODES"), column("ASKED"), column("IDLE"), column("WHY")];
 

@@ -4,9 +4,9 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::RecoveryFinding;
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for RecoveryFinding {
+impl TableRow for RecoveryFinding {
     const COLUMNS: &'static [Column] =
         &[column("INSTANCE"), column("NODE"), column("FINISH WILL"), wide("ID"), column("REASON")];
 

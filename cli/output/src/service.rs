@@ -6,9 +6,9 @@ use skein_proto::v1::{
     JobPhase, Protocol, PublishMode, RolloutPhase, Service, ServiceSpec, ServiceStatus, service_spec::Mode,
 };
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
-impl Row for Service {
+impl TableRow for Service {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("ID"),
@@ -91,7 +91,7 @@ fn ready_text(service: &Service, status: &ServiceStatus) -> String {
 fn next(service: &Service) -> Option<String> {
     let schedule = service.schedule.as_ref()?;
     Some(match text::instant(schedule.next.as_ref()) {
-        Some(next) => format!("next run at {}", text::second(next)),
+        Some(next) => format!("next run at {}", text::rfc3339_seconds(next)),
         None => "suspended".to_owned(),
     })
 }
@@ -155,7 +155,7 @@ impl StackSummary {
     }
 }
 
-impl Row for StackSummary {
+impl TableRow for StackSummary {
     const COLUMNS: &'static [Column] = &[column("NAME"), column("SERVICES"), column("READY")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_shows_what_is_done_and_why_it_failed() {
+    fn job_row_shows_completions_and_failure_reason() {
         let status = ServiceStatus { completed: 2, desired: 3, ..Default::default() };
         let run =
             JobRun { phase: JobPhase::Failed.into(), reason: "7 failures".to_owned(), ..Default::default() };

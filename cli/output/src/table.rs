@@ -3,7 +3,7 @@
 use skein_common::Timestamp;
 
 use super::{
-    Column, Row,
+    Column, TableRow,
     text::{printable, shorten},
 };
 
@@ -11,7 +11,7 @@ const GAP: usize = 2;
 /// Minimum width of the last column.
 const SHORTEST_LAST: usize = 16;
 
-pub fn render<T: Row>(items: &[T], wide: bool, now: Timestamp, width: Option<usize>) -> String {
+pub fn render<T: TableRow>(items: &[T], wide: bool, now: Timestamp, width: Option<usize>) -> String {
     let rows = rows(items, wide, now);
     lines(&titles(T::COLUMNS, wide), &rows, width)
 }
@@ -26,7 +26,7 @@ fn lines(titles: &[String], rows: &[Vec<String>], width: Option<usize>) -> Strin
 }
 
 /// Returns the cells of the visible columns.
-pub fn rows<T: Row>(items: &[T], wide: bool, now: Timestamp) -> Vec<Vec<String>> {
+pub fn rows<T: TableRow>(items: &[T], wide: bool, now: Timestamp) -> Vec<Vec<String>> {
     items.iter().map(|item| visible(T::COLUMNS, wide, item.cells(now))).collect()
 }
 

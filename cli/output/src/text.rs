@@ -26,7 +26,7 @@ pub fn age(since: Option<&prost_types::Timestamp>, now: Timestamp) -> String {
 }
 
 /// RFC 3339 in UTC, to the second.
-pub fn second(at: Timestamp) -> String {
+pub fn rfc3339_seconds(at: Timestamp) -> String {
     let text = at.to_string();
     text.split_once('.').map_or_else(|| text.clone(), |(seconds, _)| format!("{seconds}Z"))
 }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_as_people_do() {
+    fn formats_human_readable_values() {
         for (seconds, text) in
             [(0, "0s"), (119, "119s"), (120, "2m"), (7_199, "119m"), (7_200, "2h"), (172_800, "2d")]
         {

@@ -7,12 +7,12 @@ use skein_proto::{
     v1::{Volume, VolumeBackup},
 };
 
-use super::{Column, Row, column, json, text, wide};
+use super::{Column, TableRow, column, json, text, wide};
 
 /// Length of the backup ID prefix that tables show. Commands accept this prefix.
 const SHORT_ID: usize = 8;
 
-impl Row for Volume {
+impl TableRow for Volume {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("NODE"),
@@ -47,7 +47,7 @@ impl Row for Volume {
     }
 }
 
-impl Row for VolumeBackup {
+impl TableRow for VolumeBackup {
     const COLUMNS: &'static [Column] = &[
         column("ID"),
         column("REPLICA"),
@@ -65,7 +65,7 @@ impl Row for VolumeBackup {
         vec![
             short_id(self).to_owned(),
             replica(self),
-            text::instant(self.created_at.as_ref()).map(text::second).unwrap_or_default(),
+            text::instant(self.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
             text::age(self.created_at.as_ref(), now),
             text::bytes(self.size_bytes),
             self.node.clone(),

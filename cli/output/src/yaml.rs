@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_well() {
+    fn renders_readable_yaml() {
         let value = json!({
             "name": "shop_web", "replicas": 3, "empty": {}, "none": [],
             "container": { "image": "nginx:1.27", "environment": { "MODE": "0440", "yes": "no", "TEXT": "a: b\n" } },

@@ -11,9 +11,9 @@ use skein_common::{
     alert::{AlertConfig, AlertPhase},
 };
 use skein_master_metrics::{
-    alerting::{RuleSet, Warmth, judge},
-    expression::Source,
-    series::{Labels, Sample, Selector, Series, SeriesLimits, SeriesStore},
+    alerting::{RecordingSince, RuleSet, evaluate_rules},
+    expression::SeriesSource,
+    series::{MetricLabels, Sample, Series, SeriesLimits, SeriesSelector, SeriesStore},
 };
 use skein_master_state::{ClusterState, Command, CommandKind, alerts::AlertPass, command::Actor};
 
@@ -28,26 +28,26 @@ const KEEP: Duration = Duration::from_hours(24 * 8);
 const MAX_ROWS: usize = 1_000_000;
 
 /// Start and end time.
-pub type Span = (Timestamp, Timestamp);
+pub type TimeSpan = (Timestamp, Timestamp);
 
 /// The result of one rule.
-pub struct Report {
+pub struct RuleFirings {
     rule: String,
-    firings: Vec<Span>,
+    firings: Vec<TimeSpan>,
 }
 
 /// The recorded values, ordered by time.
-pub struct Recording {
+pub struct RecordedSeries {
     pub values: Vec<(Timestamp, f64)>,
     /// Notes about skipped rows.
     pub notes: Vec<String>,
 }
 
-impl Recording {
+impl RecordedSeries {
     /// # Errors
     /// When the file is not a table of times and values, or has fewer than two of them.
     pub fn read(input: TextFile<'_>) -> Result<Self, String> {
-        let sheet::Series { rows, notes } = Sheet::read_series(input, MAX_ROWS)?;
+        let sheet::SheetSeries { rows, notes } = Sheet::read_series(input, MAX_ROWS)?;
         let mut values: Vec<(Timestamp, f64)> = Vec::with_capacity(rows.len());
         for (_, at, value) in rows {
             // Real files contain duplicate and out-of-order rows, which are skipped.
@@ -66,12 +66,12 @@ impl Recording {
 ///
 /// # Errors
 /// When the file is not JSON, lacks this series, or has a time that cannot be read.
-pub fn windows(input: TextFile<'_>, name: &str) -> Result<Vec<Span>, String> {
+pub fn windows(input: TextFile<'_>, name: &str) -> Result<Vec<TimeSpan>, String> {
     let wrong = |what: String| format!("{}: {what}", input.name);
     let known: Value = serde_json::from_str(input.text).map_err(|error| wrong(error.to_string()))?;
     let found = known.as_object().and_then(|known| known.iter().find(|(key, _)| key.ends_with(name)));
     let Some((_, found)) = found else { return Err(wrong(format!("there is no entry for {name:?}"))) };
-    let span = |window: &Value| -> Result<Span, String> {
+    let span = |window: &Value| -> Result<TimeSpan, String> {
         let at = |index: usize| {
             let text = window.get(index).and_then(Value::as_str).unwrap_or_default();
             DateOrder::Year.read(text.split('.').next().unwrap_or_default()).map_err(wrong)
@@ -82,10 +82,10 @@ pub fn windows(input: TextFile<'_>, name: &str) -> Result<Vec<Span>, String> {
 }
 
 /// Recorded values may be minutes apart, so the lookback is longer than usual, and each value lasts until the next one.
-struct Sparse(SeriesStore, Duration);
+struct SparseSeriesStore(SeriesStore, Duration);
 
-impl Source for Sparse {
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series> {
+impl SeriesSource for SparseSeriesStore {
+    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series> {
         self.0.find(selector, from, to, is_now)
     }
 
@@ -95,13 +95,16 @@ impl Source for Sparse {
 }
 
 /// Returns when each rule would have fired.
-pub fn replay(config: &AlertConfig, rows: &[(Timestamp, f64)]) -> Vec<Report> {
+pub fn replay(config: &AlertConfig, rows: &[(Timestamp, f64)]) -> Vec<RuleFirings> {
     let mut state = ClusterState::default();
     let config =
         AlertConfig { rules: config.rules.clone(), disabled: vec!["*".to_owned()], ..AlertConfig::default() };
     let rules = RuleSet::of(&config);
-    let mut reports: Vec<Report> =
-        config.rules.iter().map(|rule| Report { rule: rule.name.clone(), firings: Vec::new() }).collect();
+    let mut reports: Vec<RuleFirings> = config
+        .rules
+        .iter()
+        .map(|rule| RuleFirings { rule: rule.name.clone(), firings: Vec::new() })
+        .collect();
     let mut revision = Revision(0);
     let mut apply = |state: &mut ClusterState, at, kind| {
         revision.0 += 1;
@@ -111,11 +114,11 @@ pub fn replay(config: &AlertConfig, rows: &[(Timestamp, f64)]) -> Vec<Report> {
     apply(&mut state, start, CommandKind::ConfigureAlerts { expected: None, config: Arc::new(config) });
     let step = rows.windows(2).filter_map(|pair| Some(pair.get(1)?.0.since(pair.first()?.0))).min();
     let limits = SeriesLimits { keep: KEEP, ..SeriesLimits::default() };
-    let mut source = Sparse(SeriesStore::new(limits), step.unwrap_or_default() * 2);
-    let warmth = Warmth { recording_since: Timestamp::default() };
+    let mut source = SparseSeriesStore(SeriesStore::new(limits), step.unwrap_or_default() * 2);
+    let warmth = RecordingSince { recording_since: Timestamp::default() };
     for (at, value) in rows {
-        source.0.record(*at, [Sample { name: NAME, labels: Labels::default(), value: *value }]);
-        let steps = judge(state.alerts(), &rules, &source, *at, warmth).steps;
+        source.0.record(*at, [Sample { name: NAME, labels: MetricLabels::default(), value: *value }]);
+        let steps = evaluate_rules(state.alerts(), &rules, &source, *at, warmth).steps;
         if !steps.is_empty() {
             apply(&mut state, *at, CommandKind::Alerts(AlertPass { steps, ..AlertPass::default() }));
         }
@@ -134,12 +137,12 @@ pub fn replay(config: &AlertConfig, rows: &[(Timestamp, f64)]) -> Vec<Report> {
     reports
 }
 
-const fn overlaps(one: Span, other: Span) -> bool {
+const fn overlaps(one: TimeSpan, other: TimeSpan) -> bool {
     one.0.unix_ms() <= other.1.unix_ms() && other.0.unix_ms() <= one.1.unix_ms()
 }
 
 /// Returns the number of true positives and the number of detected windows.
-fn hits(report: &Report, windows: &[Span]) -> (usize, usize) {
+fn hits(report: &RuleFirings, windows: &[TimeSpan]) -> (usize, usize) {
     let right =
         report.firings.iter().filter(|firing| windows.iter().any(|window| overlaps(**firing, *window)));
     let found =
@@ -154,8 +157,8 @@ fn share(part: usize, whole: usize) -> Option<f64> {
 }
 
 /// Scripts rely on these names, so they must not change.
-pub fn figures(reports: &[Report], windows: Option<&[Span]>) -> Value {
-    let one = |report: &Report| {
+pub fn results_json(reports: &[RuleFirings], windows: Option<&[TimeSpan]>) -> Value {
+    let one = |report: &RuleFirings| {
         let firings: Vec<Value> =
             report.firings.iter().map(|(from, to)| json!([from.to_string(), to.to_string()])).collect();
         let mut figures = json!({ "rule": report.rule, "firings": firings });
@@ -170,7 +173,7 @@ pub fn figures(reports: &[Report], windows: Option<&[Span]>) -> Value {
     reports.iter().map(one).collect()
 }
 
-pub fn table(reports: &[Report], windows: Option<&[Span]>) -> String {
+pub fn table(reports: &[RuleFirings], windows: Option<&[TimeSpan]>) -> String {
     let mut text = String::new();
     for report in reports {
         let count = report.firings.len();
@@ -208,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_is_found_and_counted() {
+    fn spike_fires_and_counts_towards_precision_and_recall() {
         let mut rows = Vec::new();
         for minute in 0..600u64 {
             let value = if (300..330).contains(&minute) { 50.0 } else { 10.0 };
@@ -223,7 +226,7 @@ mod tests {
         assert_eq!(reports[2].firings.first().map(|firing| firing.0), Some(at(300)));
         let windows = [(at(290), at(340)), (at(500), at(510))];
         assert_eq!((hits(&reports[0], &windows), hits(&reports[1], &windows)), ((1, 1), (0, 0)));
-        let shown = figures(&reports, Some(&windows));
+        let shown = results_json(&reports, Some(&windows));
         assert_eq!((&shown[0]["precision"], &shown[0]["recall"]), (&json!(1.0), &json!(0.5)));
         assert_eq!(shown[1]["precision"], Value::Null);
         assert!(table(&reports, Some(&windows)).contains("precision 100 % (1 of 1), recall 50 % (1 of 2)"));

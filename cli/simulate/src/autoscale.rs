@@ -10,20 +10,20 @@ pub mod series;
 use serde_json::json;
 use skein_common::service::AutoscaleMode;
 
-use self::replay::Report;
+use self::replay::AutoscaleReport;
 
 /// Returns the results of the policy, and of the scalers that it is compared with.
-pub fn document(report: &Report, others: &[(&str, Report)]) -> serde_json::Value {
-    let mut document = figures(report);
+pub fn document(report: &AutoscaleReport, others: &[(&str, AutoscaleReport)]) -> serde_json::Value {
+    let mut document = results_json(report);
     if !others.is_empty() {
-        let others = others.iter().map(|(name, report)| ((*name).to_owned(), figures(report)));
+        let others = others.iter().map(|(name, report)| ((*name).to_owned(), results_json(report)));
         document["references"] = others.collect::<serde_json::Map<_, _>>().into();
     }
     document
 }
 
 /// Scripts rely on these names, so they must not change.
-fn figures(report: &Report) -> serde_json::Value {
+fn results_json(report: &AutoscaleReport) -> serde_json::Value {
     let round = |value: f64| (value * 10_000.0).round() / 10_000.0;
     json!({
         "unserved_percent": round(report.unserved_percent),
@@ -34,8 +34,8 @@ fn figures(report: &Report) -> serde_json::Value {
 }
 
 /// Formats the results of the chosen mode next to the others.
-pub fn table(mode: AutoscaleMode, report: &Report, others: &[(&str, Report)]) -> String {
-    let row = |name: &str, report: &Report| {
+pub fn table(mode: AutoscaleMode, report: &AutoscaleReport, others: &[(&str, AutoscaleReport)]) -> String {
+    let row = |name: &str, report: &AutoscaleReport| {
         format!(
             "{name:<12}{:>10.3} %{:>15.2} %{:>22.3}{:>10}\n",
             report.unserved_percent,

@@ -7,13 +7,13 @@ mod trace;
 use serde_json::json;
 
 pub use self::{
-    replay::{MAX_INSTANCES, Protocol, Replay, Report},
+    replay::{FgdProtocol, MAX_INSTANCES, PlacementReplay, PlacementReport},
     table::table,
     trace::Trace,
 };
 
 /// Scripts rely on these names, so they must not change.
-pub fn figures(report: &Report) -> serde_json::Value {
+pub fn results_json(report: &PlacementReport) -> serde_json::Value {
     let round = |value: f64| (value * 100.0).round() / 100.0;
     json!({
         "gpu_allocated_percent_at_100": report.gpu_percent_at_100.map(round),

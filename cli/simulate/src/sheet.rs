@@ -12,7 +12,7 @@ use csv::{ReaderBuilder, StringRecord};
 use skein_common::Timestamp;
 
 pub(super) use self::notation::DateOrder;
-use self::notation::Notation;
+use self::notation::DecimalSeparator;
 use crate::TextFile;
 
 /// Maximum number of titles, notes and empty lines above the header.
@@ -28,13 +28,13 @@ pub(super) struct Sheet {
     /// Line of the header, or of the first row if there is no header.
     header_line: u64,
     rows: Vec<StringRecord>,
-    notations: Vec<Option<Notation>>,
+    notations: Vec<Option<DecimalSeparator>>,
     /// Notes about skipped rows.
     pub(super) notes: Vec<String>,
 }
 
 /// Times and values, each with its line number.
-pub(super) struct Series {
+pub(super) struct SheetSeries {
     pub(super) rows: Vec<(u64, Timestamp, f64)>,
     /// Notes about skipped rows.
     pub(super) notes: Vec<String>,
@@ -42,7 +42,7 @@ pub(super) struct Series {
 
 /// One row, with everything that an error message needs.
 #[derive(Clone, Copy)]
-pub(super) struct Row<'s> {
+pub(super) struct SheetRow<'s> {
     sheet: &'s Sheet,
     record: &'s StringRecord,
 }
@@ -65,7 +65,7 @@ impl Sheet {
             table.rows.iter().take(MAX_TITLE_ROWS).position(|record| is_header(&names(record))).unwrap_or(0);
         let header = table.rows.get(place).cloned().unwrap_or_default();
         let mut sheet = Self::new(file, names(&header), line(&header), table.skip(place + 1));
-        sheet.leave_out_total();
+        sheet.skip_total_row();
         sheet.check_widths()?;
         Ok(sheet)
     }
@@ -74,7 +74,7 @@ impl Sheet {
     ///
     /// # Errors
     /// As [`Sheet::read`], and when a row has no time or no number.
-    pub(super) fn read_series(input: TextFile<'_>, limit: usize) -> Result<Series, String> {
+    pub(super) fn read_series(input: TextFile<'_>, limit: usize) -> Result<SheetSeries, String> {
         let file = input.name.to_owned();
         let table = records(&file, input.text, limit)?;
         let Some(first) = table.rows.iter().take(MAX_TITLE_ROWS + 1).position(has_time_and_number) else {
@@ -89,18 +89,19 @@ impl Sheet {
         let (time, value) = sheet.series_columns()?;
         let is_total = |row: &StringRecord| is_called_total(row.get(time).unwrap_or_default());
         if sheet.rows.len() > 2 && sheet.rows.last().is_some_and(is_total) {
-            sheet.leave_out_last();
+            sheet.skip_last_row();
         }
         sheet.check_widths()?;
         let order =
             DateOrder::of(sheet.rows.iter().map(|row| (line(row), row.get(time).unwrap_or_default())));
         let order = order.map_err(|(line, what)| format!("{}:{line}: {what}", sheet.file))?;
-        let read = |row: Row<'_>| -> Result<_, String> {
-            let at = order.read(row.record.get(time).unwrap_or_default()).map_err(|what| row.wrong(&what))?;
+        let read = |row: SheetRow<'_>| -> Result<_, String> {
+            let at =
+                order.read(row.record.get(time).unwrap_or_default()).map_err(|what| row.row_error(&what))?;
             Ok((line(row.record), at, row.value_at(value)?))
         };
         let rows = sheet.rows().map(read).collect::<Result<_, String>>()?;
-        Ok(Series { rows, notes: sheet.notes })
+        Ok(SheetSeries { rows, notes: sheet.notes })
     }
 
     /// Finds the columns with the times and the values.
@@ -115,7 +116,7 @@ impl Sheet {
         let name = |column: usize| self.names.get(column).map(String::as_str);
         // A column with an empty name contains row numbers.
         let is_value = |(column, cell): (usize, &str)| {
-            column != time && Notation::can_read(cell) && name(column) != Some("")
+            column != time && DecimalSeparator::can_read(cell) && name(column) != Some("")
         };
         let values: Vec<usize> = first
             .record
@@ -126,7 +127,7 @@ impl Sheet {
             .collect();
         match values.as_slice() {
             [value] => Ok((time, *value)),
-            [] => Err(first.wrong("there is no numeric column next to the timestamp")),
+            [] => Err(first.row_error("there is no numeric column next to the timestamp")),
             several => {
                 let shown =
                     |column: &usize| name(*column).map_or_else(|| (column + 1).to_string(), str::to_owned);
@@ -135,24 +136,24 @@ impl Sheet {
                     "the columns {} are all numeric: rename the one to use to \"value\"",
                     names.join(", ")
                 );
-                Err(first.wrong(&message))
+                Err(first.row_error(&message))
             }
         }
     }
 
-    fn new(file: String, names: Vec<String>, header_line: u64, table: Table) -> Self {
-        let Table { rows, has_commas } = table;
+    fn new(file: String, names: Vec<String>, header_line: u64, table: RawTable) -> Self {
+        let RawTable { rows, has_commas } = table;
         let columns = names.iter().cloned().enumerate().rev().map(|(place, name)| (name, place)).collect();
         let width = rows.iter().map(StringRecord::len).max().unwrap_or(0).max(names.len());
         // If commas separate the cells, only quoted cells can contain one.
         let notation =
-            |column: usize| Notation::of(rows.iter().filter_map(|row| row.get(column)), has_commas);
+            |column: usize| DecimalSeparator::of(rows.iter().filter_map(|row| row.get(column)), has_commas);
         let notations = (0..width).map(notation).collect();
         Self { file, names, columns, header_line, rows, notations, notes: Vec::new() }
     }
 
     /// Skips the last row if its name is empty or means "total", and it contains the sum of the rows above.
-    fn leave_out_total(&mut self) {
+    fn skip_total_row(&mut self) {
         let Some((last, rows)) = self.rows.split_last().filter(|(_, rows)| rows.len() > 1) else { return };
         let is_called_so = last.iter().any(is_called_total);
         let number = |row: &StringRecord, column: usize| {
@@ -164,11 +165,11 @@ impl Sheet {
             above.zip(number(last, column)).is_some_and(is_sum)
         });
         if is_called_so && adds_up {
-            self.leave_out_last();
+            self.skip_last_row();
         }
     }
 
-    fn leave_out_last(&mut self) {
+    fn skip_last_row(&mut self) {
         if let Some(last) = self.rows.pop() {
             let words: Vec<&str> = last.iter().map(str::trim).filter(|cell| !cell.is_empty()).collect();
             self.notes.push(format!(
@@ -188,7 +189,7 @@ impl Sheet {
             let there = row.record.len();
             let is_wider = row.record.iter().skip(width).any(|cell| !cell.trim().is_empty());
             if there < width || is_wider {
-                return Err(row.wrong(&format!("{there} columns, but the first row has {width}")));
+                return Err(row.row_error(&format!("{there} columns, but the first row has {width}")));
             }
         }
         Ok(())
@@ -202,8 +203,8 @@ impl Sheet {
         columns.iter().all(|column| self.has(column))
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
-        self.rows.iter().map(|record| Row { sheet: self, record })
+    pub(super) fn rows(&self) -> impl Iterator<Item = SheetRow<'_>> {
+        self.rows.iter().map(|record| SheetRow { sheet: self, record })
     }
 
     pub(super) fn unknown_form(&self, expected: &str) -> String {
@@ -215,7 +216,7 @@ impl Sheet {
     }
 }
 
-impl<'s> Row<'s> {
+impl<'s> SheetRow<'s> {
     /// Returns an empty string if the column does not exist.
     pub(super) fn text(&self, column: &str) -> &'s str {
         let place = self.sheet.columns.get(column);
@@ -231,18 +232,18 @@ impl<'s> Row<'s> {
     pub(super) fn number<T: TryFrom<u64>>(&self, column: &str) -> Result<T, String> {
         let value = self.decimal(column).filter(|value| value.fract() == 0.0 && (0.0..1e15).contains(value));
         let value = value.and_then(|value| T::try_from(value as u64).ok());
-        value.ok_or_else(|| self.complaint(column, "a whole number"))
+        value.ok_or_else(|| self.cell_error(column, "a whole number"))
     }
 
     /// Parses a decimal number and returns it multiplied by `unit`, as an integer.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // checked against both ends
     pub(super) fn amount(&self, column: &str, unit: f64) -> Result<u64, String> {
-        let value = self.decimal(column).ok_or_else(|| self.complaint(column, "a number"))?;
+        let value = self.decimal(column).ok_or_else(|| self.cell_error(column, "a number"))?;
         let value = (value * unit).round();
         if (0.0..1e18).contains(&value) {
             Ok(value as u64)
         } else {
-            Err(self.complaint(column, "a non-negative number"))
+            Err(self.cell_error(column, "a non-negative number"))
         }
     }
 
@@ -254,28 +255,26 @@ impl<'s> Row<'s> {
     /// Parses a non-negative number.
     fn value_at(&self, place: usize) -> Result<f64, String> {
         let cell = self.record.get(place).unwrap_or_default().trim();
-        if !Notation::can_read(cell) {
-            return Err(self.wrong(&format!("{cell:?} is not a number")));
+        if !DecimalSeparator::can_read(cell) {
+            return Err(self.row_error(&format!("{cell:?} is not a number")));
         }
         let Some(notation) = self.sheet.notations.get(place).copied().flatten() else {
             let message = format!("{cell} is ambiguous: write it without a thousands separator");
-            return Err(self.wrong(&message));
+            return Err(self.row_error(&message));
         };
         match notation.read(cell) {
             Some(value) if value >= 0.0 => Ok(value),
-            Some(_) => Err(self.wrong(&format!("{cell} is negative"))),
-            None => {
-                Err(self
-                    .wrong(&format!("{cell} uses a different decimal separator from the numbers above it")))
-            }
+            Some(_) => Err(self.row_error(&format!("{cell} is negative"))),
+            None => Err(self
+                .row_error(&format!("{cell} uses a different decimal separator from the numbers above it"))),
         }
     }
 
-    fn complaint(&self, column: &str, expected: &str) -> String {
-        self.wrong(&format!("{column}: {:?} is not {expected}", self.text(column)))
+    fn cell_error(&self, column: &str, expected: &str) -> String {
+        self.row_error(&format!("{column}: {:?} is not {expected}", self.text(column)))
     }
 
-    fn wrong(&self, what: &str) -> String {
+    fn row_error(&self, what: &str) -> String {
         format!("{}:{}: {what}", self.sheet.file, line(self.record))
     }
 }
@@ -286,13 +285,13 @@ fn is_called_total(cell: &str) -> bool {
 
 /// Prefers a date to a number of seconds, because such a number may also be a row number.
 fn time_column(record: &StringRecord) -> Option<usize> {
-    let date = record.iter().position(|cell| DateOrder::can_read(cell) && !Notation::can_read(cell));
+    let date = record.iter().position(|cell| DateOrder::can_read(cell) && !DecimalSeparator::can_read(cell));
     date.or_else(|| record.iter().position(DateOrder::can_read))
 }
 
 fn has_time_and_number(record: &StringRecord) -> bool {
     let is_number = |time: usize| {
-        record.iter().enumerate().any(|(column, cell)| column != time && Notation::can_read(cell))
+        record.iter().enumerate().any(|(column, cell)| column != time && DecimalSeparator::can_read(cell))
     };
     time_column(record).is_some_and(is_number)
 }
@@ -302,13 +301,13 @@ fn line(record: &StringRecord) -> u64 {
 }
 
 /// A file split into rows and cells.
-struct Table {
+struct RawTable {
     rows: Vec<StringRecord>,
     /// Whether commas separate the cells.
     has_commas: bool,
 }
 
-impl Table {
+impl RawTable {
     fn skip(mut self, first: usize) -> Self {
         self.rows.drain(..first.min(self.rows.len()));
         self
@@ -316,7 +315,7 @@ impl Table {
 }
 
 /// Returns all rows that are not empty.
-fn records(file: &str, text: &str, limit: usize) -> Result<Table, String> {
+fn records(file: &str, text: &str, limit: usize) -> Result<RawTable, String> {
     // Excel may state the separator in the first line (`sep=;`), which then applies to all others.
     let (skipped, text) = match text.split_once('\n') {
         Some((first, rest)) if first.trim_end().to_lowercase().starts_with("sep=") => (1, rest),
@@ -340,7 +339,7 @@ fn records(file: &str, text: &str, limit: usize) -> Result<Table, String> {
         }
         rows.push(record);
     }
-    Ok(Table { rows, has_commas: delimiter == b',' })
+    Ok(RawTable { rows, has_commas: delimiter == b',' })
 }
 
 /// Returns the separator that occurs in most of the first lines. In a tie a comma loses, because it may be a decimal

@@ -7,37 +7,37 @@ use skein_proto::v1::{
 };
 use tonic::Streaming;
 
-use super::{Api, backups, missing};
-use crate::{failure::Failure, masters::Repeat};
+use super::{ApiClient, backups, missing};
+use crate::{failure::Failure, masters::RetrySafety};
 
-impl Api {
+impl ApiClient {
     /// Streams the contents of a new backup file.
     pub async fn save_backup(&self) -> Result<Streaming<SaveBackupResponse>, Failure> {
         let request = SaveBackupRequest { consistency: self.consistency };
-        call!(self, Repeat::Read, backups.save_backup(request))
+        call!(self, RetrySafety::Read, backups.save_backup(request))
     }
 
     /// Returns the key of the backup file with this salt.
     pub async fn backup_key(&self, cluster_key: &str, salt: &str) -> Result<FileKey, Failure> {
         let request = GetBackupKeyRequest { salt: salt.to_owned(), cluster_key: cluster_key.to_owned() };
-        let key = call!(self, Repeat::Read, backups.get_backup_key(request))?.key;
+        let key = call!(self, RetrySafety::Read, backups.get_backup_key(request))?.key;
         FileKey::from_bytes(&key).ok_or_else(|| missing("key"))
     }
 
     /// Returns the backups in a master's backup directory, latest first.
     pub async fn backups(&self) -> Result<ListBackupsResponse, Failure> {
         let request = ListBackupsRequest { consistency: self.consistency };
-        call!(self, Repeat::Read, backups.list_backups(request))
+        call!(self, RetrySafety::Read, backups.list_backups(request))
     }
 
     /// Returns the recovery in progress, if any, and what finishing it would do.
     pub async fn recovery(&self) -> Result<GetRecoveryResponse, Failure> {
-        call!(self, Repeat::Read, backups.get_recovery(GetRecoveryRequest {}))
+        call!(self, RetrySafety::Read, backups.get_recovery(GetRecoveryRequest {}))
     }
 
     /// Finishes the recovery and returns the actions taken. Idempotent.
     pub async fn finish_recovery(&self, discard: bool) -> Result<Vec<RecoveryFinding>, Failure> {
         let request = FinishRecoveryRequest { discard };
-        Ok(call!(self, Repeat::Write, backups.finish_recovery(request))?.findings)
+        Ok(call!(self, RetrySafety::Write, backups.finish_recovery(request))?.findings)
     }
 }

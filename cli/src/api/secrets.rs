@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use skein_proto::v1::{self, Secret};
 
-use super::{Api, missing, secrets};
-use crate::{failure::Failure, masters::Repeat};
+use super::{ApiClient, missing, secrets};
+use crate::{failure::Failure, masters::RetrySafety};
 
-impl Api {
+impl ApiClient {
     /// Creates a secret or adds a version. Returns the secret and whether its content changed. If `labels` is empty,
     /// the current labels are kept.
     pub async fn set_secret(
@@ -26,17 +26,17 @@ impl Api {
             content: content.into(),
             create_only: false,
         };
-        let set = call!(self, Repeat::Write, secrets.set_secret(request))?;
+        let set = call!(self, RetrySafety::Write, secrets.set_secret(request))?;
         Ok((set.secret.ok_or_else(|| missing("secret"))?, set.changed))
     }
 
     /// Returns all secrets, without their content.
     pub async fn secrets(&self) -> Result<Vec<Secret>, Failure> {
-        Ok(call!(self, Repeat::Read, secrets.list_secrets(v1::ListSecretsRequest {}))?.secrets)
+        Ok(call!(self, RetrySafety::Read, secrets.list_secrets(v1::ListSecretsRequest {}))?.secrets)
     }
 
     pub async fn delete_secret(&self, name: &str) -> Result<(), Failure> {
         let request = v1::DeleteSecretRequest { name: name.to_owned() };
-        call!(self, Repeat::WhenNotDone, secrets.delete_secret(request)).map(drop)
+        call!(self, RetrySafety::WhenNotDone, secrets.delete_secret(request)).map(drop)
     }
 }

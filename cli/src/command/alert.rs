@@ -7,7 +7,7 @@ use skein_compose::{
     alerts::{self, AlertFile},
     suggest,
 };
-use skein_output::{Format, pretty, text, yaml};
+use skein_output::{OutputFormat, pretty, text, yaml};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, AlertPhase},
@@ -18,7 +18,7 @@ use crate::{app::App, failure::Failure, files};
 
 /// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum AlertCommand {
     Ls(LsArgs),
     Rules(RulesArgs),
     Apply(ApplyArgs),
@@ -148,29 +148,29 @@ pub struct SilenceExpireArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => {
+        AlertCommand::Ls(args) => {
             let mut found = app.api.alerts(args.matchers).await?;
             if args.firing {
-                found.retain(is_told);
+                found.retain(is_firing_unmuted);
             }
             found.sort_by_key(|alert| (rank(alert), name(alert), alert.labels.get("service").cloned()));
             app.print_list(&found)
         }
-        Command::Rules(args) => rules(app, &args.rules).await,
-        Command::Apply(args) => apply(app, args).await,
-        Command::Config(ConfigArgs {}) => {
+        AlertCommand::Rules(args) => rules(app, &args.rules).await,
+        AlertCommand::Apply(args) => apply(app, args).await,
+        AlertCommand::Config(ConfigArgs {}) => {
             let (config, _) = app.api.alert_config().await?;
             let config = AlertConfig::try_from(config).map_err(|found| Failure::Failed(found.to_string()))?;
             let document = alerts::print(&config);
             let text = match app.format {
-                Format::Json => pretty(&document),
+                OutputFormat::Json => pretty(&document),
                 _ => yaml::render(&document),
             };
             Ok(app.terminal.print(&text)?)
         }
-        Command::Test(args) => each(app, &args.receivers, |receiver| async move {
+        AlertCommand::Test(args) => each(app, &args.receivers, |receiver| async move {
             match app.api.test_receiver(&receiver).await? {
                 problem if problem.is_empty() => app.report(&format!("{receiver} received the test alert\n")),
                 problem => Err(Failure::Failed(format!("the test alert was not delivered: {problem}"))),
@@ -178,7 +178,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         })
         .await
         .map(drop),
-        Command::Silence(command) => silence(app, command).await,
+        AlertCommand::Silence(command) => silence(app, command).await,
     }
 }
 
@@ -186,7 +186,7 @@ pub fn name(alert: &v1::Alert) -> String {
     alert.labels.get("alertname").cloned().unwrap_or_default()
 }
 
-fn is_told(alert: &v1::Alert) -> bool {
+fn is_firing_unmuted(alert: &v1::Alert) -> bool {
     let is_muted = !alert.silenced_by.is_empty() || !alert.inhibited_by.is_empty();
     alert.phase() == AlertPhase::Firing && !is_muted
 }
@@ -194,7 +194,7 @@ fn is_told(alert: &v1::Alert) -> bool {
 /// Sort order of lists: firing before pending before resolved, then by severity.
 fn rank(alert: &v1::Alert) -> u8 {
     let phase = match alert.phase() {
-        AlertPhase::Firing if is_told(alert) => 0,
+        AlertPhase::Firing if is_firing_unmuted(alert) => 0,
         AlertPhase::Firing => 4,
         AlertPhase::Pending => 8,
         AlertPhase::Resolved | AlertPhase::Unspecified => 12,
@@ -215,13 +215,13 @@ async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
     let missing = wanted.iter().find(|wanted| !rules.iter().any(|rule| name(rule) == **wanted));
     if let Some(missing) = missing {
         let names: Vec<String> = rules.iter().map(name).collect();
-        let meant = suggest::question(missing, names.iter().map(String::as_str));
+        let meant = suggest::did_you_mean(missing, names.iter().map(String::as_str));
         let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
         return Err(Failure::Failed(format!("there is no rule {missing}{meant}\nnext: skein alert rules")));
     }
     let rules: Vec<v1::RuleStatus> = rules.into_iter().filter(is_wanted).collect();
     app.print_list(&rules)?;
-    let for_people = matches!(app.format, Format::Table | Format::Wide);
+    let for_people = matches!(app.format, OutputFormat::Table | OutputFormat::Wide);
     if for_people && wanted.is_empty() && !receivers.is_empty() {
         app.terminal.print("\n")?;
         app.print_list(&receivers)?;
@@ -237,16 +237,16 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     let set = app.api.set_alert_config((&file.config).into(), args.etag, args.dry_run).await;
     let etag = set.map_err(|failure| match failure {
         // A newer master may report errors that this version of skein does not check for.
-        Failure::Refused(refusal) if !refusal.fields.is_empty() => {
-            Failure::File(refusal.fields.iter().map(|(field, why)| file.place(field, why)).collect())
-        }
+        Failure::Refused(refusal) if !refusal.fields.is_empty() => Failure::File(
+            refusal.fields.iter().map(|(field, why)| file.diagnostic_for_field(field, why)).collect(),
+        ),
         other => other,
     })?;
     let (rules, receivers) = (file.config.rules.len(), file.config.receivers.len());
     let (rules, receivers) = (text::count(rules, "rule"), text::count(receivers, "receiver"));
     let done = if args.dry_run { "would be set" } else { "set" };
     let etag = if args.dry_run { String::new() } else { format!(" (etag {etag})") };
-    app.terminal.say(&format!("{rules} and {receivers} {done}{etag}"));
+    app.terminal.print_stderr(&format!("{rules} and {receivers} {done}{etag}"));
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use std::{collections::HashMap, path::PathBuf};
 use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{ApplyResult, Service, ServiceSpec, service_spec::Mode};
 
-use files::Missing;
+use files::MissingFiles;
 use skein_compose::{Diagnostic, STACK_LABEL, Severity, Stack, StackService};
 use skein_output::{
     service::{is_run, name},
@@ -22,7 +22,7 @@ use crate::{
     app::App,
     completion, compose_files,
     failure::Failure,
-    progress::{self, Goal, WaitArgs},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 const DEPENDENCIES: &str = "spec.depends_on";
@@ -46,7 +46,7 @@ Examples:
   skein apply -f compose.yaml --prune            also remove services that are no longer in the file
   skein apply -f compose.yaml --plan-etag ETAG   apply only if nothing has changed since skein plan
   cat compose.yaml | skein apply -f - --name shop")]
-pub struct Args {
+pub struct ApplyStackArgs {
     /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, value_name = "FILE", required = true)]
     pub file: Vec<PathBuf>,
@@ -54,11 +54,11 @@ pub struct Args {
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub name: Option<String>,
     #[command(flatten)]
-    pub options: Options,
+    pub options: DeploymentOptions,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Options {
+pub struct DeploymentOptions {
     /// Remove services of the stack that are no longer in the file
     #[arg(long)]
     pub prune: bool,
@@ -74,7 +74,7 @@ pub struct Options {
 
 /// # Errors
 /// When the file is invalid, the cluster rejects it, or the services do not become ready in time.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ApplyStackArgs) -> Result<(), Failure> {
     Box::pin(deploy(app, &args.file, args.name.as_deref(), &args.options)).await
 }
 
@@ -84,7 +84,7 @@ pub async fn deploy(
     app: &App,
     files: &[PathBuf],
     stack: Option<&str>,
-    options: &Options,
+    options: &DeploymentOptions,
 ) -> Result<(), Failure> {
     let mut stack = compose_files::read(app, files, stack)?;
     compose_files::settle_roles(app, &mut stack).await?;
@@ -93,18 +93,22 @@ pub async fn deploy(
     // Every service is validated first, so that an invalid one does not leave half a stack deployed.
     let mut refused = Vec::new();
     for service in &stack.services {
-        match app.api.apply(ServiceSpec::from(&files::rehearsable(&service.spec, &missing)), true).await {
+        match app
+            .api
+            .apply(ServiceSpec::from(&files::without_missing_files(&service.spec, &missing)), true)
+            .await
+        {
             Ok(answer) => {
                 warn(app, &stack, service, &answer.warnings);
                 if options.dry_run {
                     let verb = verb(answer.result());
                     app.terminal.print_line(&format!("{} would be {verb}", service.spec.name))?;
-                    tell_what_is_set_back(app, &known, answer.service.as_ref());
+                    report_reverted_changes(app, &known, answer.service.as_ref());
                 }
             }
             // The files contain no dependency cycle. The cluster reports one only because it still has the previous
             // versions of the other services.
-            Err(failure) if is_of_order(&failure) => {}
+            Err(failure) if is_dependency_error(&failure) => {}
             Err(failure) => refused.extend(violations(failure, &stack, service)?),
         }
     }
@@ -112,7 +116,7 @@ pub async fn deploy(
         return Err(Failure::File(refused));
     }
     if options.dry_run {
-        files::rehearse(app, &stack, &missing)?;
+        files::print_dry_run(app, &stack, &missing)?;
         return dry_prune(app, &stack, options).await;
     }
     let mut etags = planned(app, &stack, &missing, options).await?;
@@ -125,15 +129,15 @@ pub async fn deploy(
         let etag = etags.get(&service.spec.name).map_or("", String::as_str);
         let answer = app.api.apply_at(ServiceSpec::from(&service.spec), etag).await?;
         let applied = answer.service.clone().unwrap_or_default();
-        tell_what_is_set_back(app, &known, Some(&applied));
+        report_reverted_changes(app, &known, Some(&applied));
         app.print_done(&applied, &format!("{} {}", service.spec.name, verb(answer.result())))?;
-        goals.push(Goal::running(&applied));
+        goals.push(WaitGoal::running(&applied));
     }
     if options.prune {
         for service in surplus(app, &stack).await? {
             let deleted = app.api.delete_service(&service.id).await?;
             app.print_done(&deleted, &format!("{} being removed", name(&service)))?;
-            goals.push(Goal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
+            goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
         }
     }
     progress::wait(app, goals, &options.wait).await?;
@@ -142,15 +146,15 @@ pub async fn deploy(
 
 /// Reports changes to values that users often set by hand: the number of instances, and whether a schedule is
 /// suspended.
-fn tell_what_is_set_back(app: &App, known: &[Service], applied: Option<&Service>) {
+fn report_reverted_changes(app: &App, known: &[Service], applied: Option<&Service>) {
     let Some(applied) = applied else { return };
     let before = known.iter().find(|service| name(service) == name(applied));
-    for change in before.map(|before| set_back(before, applied)).unwrap_or_default() {
+    for change in before.map(|before| reverted_changes(before, applied)).unwrap_or_default() {
         app.terminal.note(&format!("{}: {change}", name(applied)));
     }
 }
 
-fn set_back(before: &Service, applied: &Service) -> Vec<String> {
+fn reverted_changes(before: &Service, applied: &Service) -> Vec<String> {
     let replicas = |service: &Service| match service.spec.as_ref()?.mode.as_ref()? {
         Mode::Replicated(mode) => mode.replicas,
         _ => None,
@@ -176,13 +180,13 @@ fn set_back(before: &Service, applied: &Service) -> Vec<String> {
 async fn planned(
     app: &App,
     stack: &Stack,
-    missing: &Missing,
-    options: &Options,
+    missing: &MissingFiles,
+    options: &DeploymentOptions,
 ) -> Result<HashMap<String, String>, Failure> {
     if options.plan_etag.is_empty() {
         return Ok(HashMap::new());
     }
-    let specs = stack.services.iter().map(|service| files::rehearsable(&service.spec, missing));
+    let specs = stack.services.iter().map(|service| files::without_missing_files(&service.spec, missing));
     let specs = specs.map(|spec| ServiceSpec::from(&spec)).collect();
     let surplus = if options.prune { surplus(app, stack).await? } else { Vec::new() };
     let remove = surplus.into_iter().map(|service| service.id).collect();
@@ -194,9 +198,9 @@ async fn planned(
 pub fn warn(app: &App, stack: &Stack, service: &StackService, warnings: &[String]) {
     for warning in warnings.iter().filter(|warning| !warning.starts_with(DEPENDENCIES)) {
         let (field, message) = warning.split_once(": ").unwrap_or(("spec", warning));
-        let found = stack.place(service, field, message.to_owned());
+        let found = stack.diagnostic_for_field(service, field, message.to_owned());
         let found = Diagnostic { severity: Severity::Warning, ..found };
-        app.terminal.say(&printable(&found.to_string()));
+        app.terminal.print_stderr(&printable(&found.to_string()));
     }
 }
 
@@ -209,7 +213,7 @@ const fn verb(result: ApplyResult) -> &'static str {
     }
 }
 
-fn is_of_order(failure: &Failure) -> bool {
+fn is_dependency_error(failure: &Failure) -> bool {
     let Failure::Refused(refusal) = failure else { return false };
     !refusal.fields.is_empty() && refusal.fields.iter().all(|(field, _)| field.starts_with(DEPENDENCIES))
 }
@@ -226,7 +230,7 @@ pub fn violations(
     match failure {
         Failure::Refused(refusal) if !refusal.fields.is_empty() => {
             let fields = refusal.fields.into_iter();
-            Ok(fields.map(|(field, message)| stack.place(service, &field, message)).collect())
+            Ok(fields.map(|(field, message)| stack.diagnostic_for_field(service, &field, message)).collect())
         }
         other => Err(other),
     }
@@ -246,7 +250,7 @@ pub async fn surplus(app: &App, stack: &Stack) -> Result<Vec<Service>, Failure> 
     Ok(services)
 }
 
-async fn dry_prune(app: &App, stack: &Stack, options: &Options) -> Result<(), Failure> {
+async fn dry_prune(app: &App, stack: &Stack, options: &DeploymentOptions) -> Result<(), Failure> {
     if options.prune {
         for service in surplus(app, stack).await? {
             app.terminal.print_line(&format!("{} would be removed", name(&service)))?;
@@ -262,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_file_sets_back_is_named() {
+    fn reverted_manual_changes_are_reported() {
         let service = |replicas, suspend| {
             let mode = Some(Mode::Replicated(ReplicatedMode { replicas: Some(replicas) }));
             let schedule = Some(Schedule { suspend, ..Default::default() });
@@ -274,9 +278,9 @@ mod tests {
             ((3, false), (3, true), vec!["the file suspends the schedule"]),
             ((3, true), (3, true), vec![]),
         ] {
-            let found = set_back(&service(before.0, before.1), &service(applied.0, applied.1));
+            let found = reverted_changes(&service(before.0, before.1), &service(applied.0, applied.1));
             assert_eq!(found, changes);
         }
-        assert!(set_back(&Service::default(), &service(3, false)).is_empty());
+        assert!(reverted_changes(&Service::default(), &service(3, false)).is_empty());
     }
 }

@@ -21,7 +21,7 @@ use crate::{app::App, completion, failure::Failure};
 Example:
   skein attach shop_console.1
 See also: skein exec -it shop_console.1 -- sh")]
-pub struct Args {
+pub struct AttachArgs {
     /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
@@ -32,7 +32,7 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: AttachArgs) -> Result<(), Failure> {
     let to = ConnectTo::MainProcess(v1::MainProcess::default());
     let ContainerStream { started, requests, answers } = ContainerStream::open(app, &args.target, to).await?;
     let process = started.main_process.unwrap_or_default();
@@ -40,5 +40,5 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
         // If the connection is lost, the response stream reports it.
         let _gone = requests.send(request(Input::Resize(size))).await;
     }
-    exec::talk(requests, answers, process.stdin && !args.no_stdin, process.tty).await
+    exec::run_attached(requests, answers, process.stdin && !args.no_stdin, process.tty).await
 }

@@ -6,7 +6,7 @@ use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{
-    Column, Format, Row,
+    Column, OutputFormat, TableRow,
     chart::{self, Bar},
     column, json, pretty, text, wide, yaml,
 };
@@ -16,7 +16,7 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
+    live::{self, RefreshTrigger},
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -26,7 +26,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 /// A service has an autoscale policy if its Compose file sets x-skein.autoscale. The masters recalculate its desired
 /// number of instances every five seconds.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum AutoscaleCommand {
     Status(StatusArgs),
     History(HistoryArgs),
     Explain(ExplainArgs),
@@ -51,7 +51,7 @@ pub struct StatusArgs {
     )]
     service: String,
     #[command(flatten)]
-    repeat: super::top::Repeat,
+    repeat: super::top::RefreshArgs,
 }
 
 /// List the scaling decisions for a service, latest first, and chart its load over the last day
@@ -81,16 +81,16 @@ pub struct ExplainArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: AutoscaleCommand) -> Result<(), Failure> {
     match command {
-        Command::Status(args) => status(app, &args).await,
-        Command::History(args) => history(app, &args).await,
-        Command::Explain(args) => explain(app, &args).await,
+        AutoscaleCommand::Status(args) => status(app, &args).await,
+        AutoscaleCommand::History(args) => history(app, &args).await,
+        AutoscaleCommand::Explain(args) => explain(app, &args).await,
     }
 }
 
-const fn is_table(format: Format) -> bool {
-    matches!(format, Format::Table | Format::Wide)
+const fn is_table(format: OutputFormat) -> bool {
+    matches!(format, OutputFormat::Table | OutputFormat::Wide)
 }
 
 async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
@@ -99,7 +99,7 @@ async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
         Ok(services.into_iter().map(AutoscaledService).collect::<Vec<_>>())
     };
     if args.repeat.watch || args.service.is_empty() || !is_table(app.format) {
-        return live::list(app, args.repeat.watch, Source::Every(args.repeat.interval), fetch).await;
+        return live::list(app, args.repeat.watch, RefreshTrigger::Every(args.repeat.interval), fetch).await;
     }
     let services = fetch().await?;
     app.print_list(&services)?;
@@ -109,7 +109,7 @@ async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
         .iter()
         .map(|point| Bar { value: point.need, line: Some(f64::from(point.replicas)) })
         .collect();
-    Ok(app.terminal.print(&chart::of_last(&bars, 1.0, &caption(&bars, MINUTE)))?)
+    Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, MINUTE)))?)
 }
 
 /// `bar` is the duration that one bar covers.
@@ -122,10 +122,10 @@ async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
     let answer = app.api.autoscale_decisions(&args.service).await?;
     if !is_table(app.format) {
         let value = json::of_message("ListDecisionsResponse", &answer);
-        let text = if app.format == Format::Yaml { yaml::render(&value) } else { pretty(&value) };
+        let text = if app.format == OutputFormat::Yaml { yaml::render(&value) } else { pretty(&value) };
         return Ok(app.terminal.print(&text)?);
     }
-    app.print_list(&answer.decisions.into_iter().map(Decided).collect::<Vec<_>>())?;
+    app.print_list(&answer.decisions.into_iter().map(DecisionRow).collect::<Vec<_>>())?;
     // There are twelve samples per hour, and one column of the chart covers four of them.
     let day = answer.demand.len().saturating_sub(288);
     let bars: Vec<Bar> = answer.demand[day..]
@@ -135,23 +135,23 @@ async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
             Bar { value: Some(most), line: None }
         })
         .collect();
-    Ok(app.terminal.print(&chart::of_last(&bars, 1.0, &caption(&bars, 20 * MINUTE)))?)
+    Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, 20 * MINUTE)))?)
 }
 
 async fn explain(app: &App, args: &ExplainArgs) -> Result<(), Failure> {
     let answer = app.api.explain_autoscale(&args.service, args.last_change).await?;
     let value = || json::of_message("ExplainAutoscaleResponse", &answer);
     let text = match app.format {
-        Format::Json | Format::Name => pretty(&value()),
-        Format::Yaml => yaml::render(&value()),
-        Format::Table | Format::Wide => answer.sentences.join("\n") + "\n",
+        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
+        OutputFormat::Yaml => yaml::render(&value()),
+        OutputFormat::Table | OutputFormat::Wide => answer.sentences.join("\n") + "\n",
     };
     Ok(app.terminal.print(&text)?)
 }
 
 struct AutoscaledService(AutoscaleStatus);
 
-impl Row for AutoscaledService {
+impl TableRow for AutoscaledService {
     const COLUMNS: &'static [Column] = &[
         column("SERVICE"),
         column("REPLICAS"),
@@ -204,16 +204,16 @@ impl AutoscaledService {
     }
 }
 
-struct Decided(AutoscaleDecision);
+struct DecisionRow(AutoscaleDecision);
 
-impl Row for Decided {
+impl TableRow for DecisionRow {
     const COLUMNS: &'static [Column] =
         &[column("TIME"), column("FROM"), column("TO"), wide("READY"), column("REASON"), column("DETAILS")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
         let decision = &self.0;
         vec![
-            text::instant(decision.at.as_ref()).map(text::second).unwrap_or_default(),
+            text::instant(decision.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
             decision.from.to_string(),
             decision.replicas.to_string(),
             decision.ready.to_string(),
@@ -223,7 +223,7 @@ impl Row for Decided {
     }
 
     fn name(&self) -> String {
-        text::instant(self.0.at.as_ref()).map(text::second).unwrap_or_default()
+        text::instant(self.0.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default()
     }
 
     fn json(&self) -> Value {

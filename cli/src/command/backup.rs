@@ -12,10 +12,10 @@ use std::{
 use serde_json::json;
 use skein_master_backup::{Backup, BackupError, FileKey, Header};
 use skein_master_state::{ClusterState, invariant};
-use skein_output::{Format, pretty, text, yaml};
+use skein_os::durable_file::StagedFile;
+use skein_output::{OutputFormat, pretty, text, yaml};
 use skein_proto::v1::RestoreTest;
 use skein_security::ClusterKey;
-use skein_shell::durable_file::StagedFile;
 use tokio::task::spawn_blocking;
 
 use crate::{app::App, failure::Failure};
@@ -28,7 +28,7 @@ const SHOWN_RULES: usize = 10;
 /// The state consists of services, nodes, configs, secrets, users and settings. See docs/backup.md for how to restore
 /// it.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum BackupCommand {
     Save(SaveArgs),
     Verify(VerifyArgs),
     Ls(LsArgs),
@@ -74,11 +74,11 @@ pub struct LsArgs {}
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: BackupCommand) -> Result<(), Failure> {
     match command {
-        Command::Save(args) => save(app, &args.file).await,
-        Command::Verify(args) => verify(app, &args).await,
-        Command::Ls(LsArgs {}) => list(app).await,
+        BackupCommand::Save(args) => save(app, &args.file).await,
+        BackupCommand::Verify(args) => verify(app, &args).await,
+        BackupCommand::Ls(LsArgs {}) => list(app).await,
     }
 }
 
@@ -138,12 +138,12 @@ async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
     let decoded =
         spawn_blocking(move || backup.state(key.as_ref()).map(|state| (invariant::check(&state), state)));
     let (broken, state) = decoded.await.map_err(io::Error::from)?.map_err(refused)?;
-    app.terminal.print(&shown(app.format, &args.file, &header, &state))?;
+    app.terminal.print(&format_summary(app.format, &args.file, &header, &state))?;
     if broken.is_empty() {
         return Ok(());
     }
     for rule in broken.iter().take(SHOWN_RULES) {
-        app.terminal.say(&rule.to_string());
+        app.terminal.print_stderr(&rule.to_string());
     }
     let count = text::count(broken.len(), "rule");
     Err(Failure::Failed(format!(
@@ -168,14 +168,14 @@ async fn key(app: &App, args: &VerifyArgs, header: &Header) -> Result<Option<Fil
         return Ok(Some(FileKey::of_file(&key, &encryption.cluster_key, &encryption.salt)));
     }
     app.api.backup_key(&encryption.cluster_key, &encryption.salt).await.map(Some).inspect_err(|_| {
-        app.terminal.say(&format!(
+        app.terminal.print_stderr(&format!(
             "{} is complete. To inspect it without a master: --cluster-key-file FILE",
             args.file.display()
         ));
     })
 }
 
-fn shown(format: Format, file: &Path, header: &Header, state: &ClusterState) -> String {
+fn format_summary(format: OutputFormat, file: &Path, header: &Header, state: &ClusterState) -> String {
     let content = [
         ("services", state.services().count()),
         ("instances", state.instances().count()),
@@ -185,7 +185,7 @@ fn shown(format: Format, file: &Path, header: &Header, state: &ClusterState) -> 
         ("users", state.access().users.len()),
     ];
     let cluster = header.cluster.map(|id| id.to_string()).unwrap_or_default();
-    let created = text::second(header.created_at);
+    let created = text::rfc3339_seconds(header.created_at);
     let value = || {
         json!({
             "cluster": cluster,
@@ -198,10 +198,10 @@ fn shown(format: Format, file: &Path, header: &Header, state: &ClusterState) -> 
         })
     };
     match format {
-        Format::Json => pretty(&value()),
-        Format::Yaml => yaml::render(&value()),
-        Format::Name => format!("{}\n", file.display()),
-        Format::Table | Format::Wide => {
+        OutputFormat::Json => pretty(&value()),
+        OutputFormat::Yaml => yaml::render(&value()),
+        OutputFormat::Name => format!("{}\n", file.display()),
+        OutputFormat::Table | OutputFormat::Wide => {
             let age = text::duration(text::now().since(header.created_at));
             let counts = content.iter().map(|(what, count)| format!("{what:<10} {count}\n"));
             format!(
@@ -230,14 +230,14 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(&format!("These files are in {} on {master}.", listed.folder));
     }
     if !listed.problem.is_empty() {
-        app.terminal.say(&format!("The last backup failed: {}", listed.problem));
+        app.terminal.print_stderr(&format!("The last backup failed: {}", listed.problem));
     }
     if let Some(RestoreTest { ended_at, problem }) = &listed.restore_test {
         let age = text::age(ended_at.as_ref(), text::now());
         if problem.is_empty() {
             app.terminal.note(&format!("The last restore test succeeded ({age} ago)."));
         } else {
-            app.terminal.say(&format!("The last restore test failed ({age} ago): {problem}"));
+            app.terminal.print_stderr(&format!("The last restore test failed ({age} ago): {problem}"));
         }
     }
     Ok(())

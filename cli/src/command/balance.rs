@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Format, Row, column, json, pretty, text, wide, yaml};
+use skein_output::{Column, OutputFormat, TableRow, column, json, pretty, text, wide, yaml};
 use skein_proto::v1::{BalanceAlgorithm, EndpointBalance, LoadCounts, PortBalance, Protocol};
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
+    live::{self, RefreshTrigger},
 };
 
 /// Show how the load balancers distribute requests across service instances
@@ -27,7 +27,7 @@ Examples:
   skein balance shop_web --watch
   skein balance shop_web --by-node      show each node's load balancer separately
   skein balance shop_web -o json        also show error types, bytes and retries")]
-pub struct Args {
+pub struct BalanceArgs {
     /// Show only this service (name or ID)
     #[arg(
         value_name = "SERVICE",
@@ -43,21 +43,21 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     window: Duration,
     #[command(flatten)]
-    repeat: super::top::Repeat,
+    repeat: super::top::RefreshArgs,
 }
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: BalanceArgs) -> Result<(), Failure> {
     let fetch = || app.api.balance(&args.service, args.window, args.by_node);
-    if matches!(app.format, Format::Json | Format::Yaml) && !args.repeat.watch {
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) && !args.repeat.watch {
         let ports = fetch().await?;
         let value = Value::Array(ports.iter().map(|port| json::of_message("PortBalance", port)).collect());
-        let text = if app.format == Format::Json { pretty(&value) } else { yaml::render(&value) };
+        let text = if app.format == OutputFormat::Json { pretty(&value) } else { yaml::render(&value) };
         return Ok(app.terminal.print(&text)?);
     }
     let rows = || async { Ok(fetch().await?.iter().flat_map(rows).collect::<Vec<_>>()) };
-    live::list(app, args.repeat.watch, Source::Every(args.repeat.interval), rows).await
+    live::list(app, args.repeat.watch, RefreshTrigger::Every(args.repeat.interval), rows).await
 }
 
 /// One instance behind one port, on one node or summed over all nodes.
@@ -76,7 +76,7 @@ fn rows(port: &PortBalance) -> Vec<EndpointRow> {
     port.endpoints.iter().map(row).collect()
 }
 
-impl Row for EndpointRow {
+impl TableRow for EndpointRow {
     const COLUMNS: &'static [Column] = &[
         column("INSTANCE"),
         column("PORT"),
@@ -119,7 +119,7 @@ impl Row for EndpointRow {
             latency(endpoint.p99.as_ref()),
             failed(&counts).to_string(),
             counts.retries.to_string(),
-            self.out(),
+            self.exclusion_reasons(),
         ]
     }
 
@@ -145,7 +145,7 @@ impl EndpointRow {
         }
     }
 
-    fn out(&self) -> String {
+    fn exclusion_reasons(&self) -> String {
         let mut said = self.endpoint.out.clone();
         if self.endpoint.instance_id.is_empty() {
             let front = self.port.front.unwrap_or_default();
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies_read_as_people_do() {
+    fn formats_latencies() {
         for (micros, shown) in [(800, "0.8ms"), (12_400, "12ms"), (3_210_000, "3.2s")] {
             let wire = skein_proto::convert::duration_to_wire(Duration::from_micros(micros));
             assert_eq!(latency(Some(&wire)), shown);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Format, Row, column, json, text, wide};
+use skein_output::{Column, OutputFormat, TableRow, column, json, text, wide};
 use skein_proto::v1::{AddMasterRequest, GetStatusRequest, GetStatusResponse, Member, MemberRole};
 
 use crate::{api, app::App, completion, connection::expects_encryption, failure::Failure};
@@ -22,19 +22,19 @@ const NEEDS_LOGIN: &str = "authentication required: run skein login";
 
 /// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ClusterCommand {
     Status(StatusArgs),
     AddMaster(AddArgs),
     RemoveMaster(RemoveArgs),
     TransferLeadership(TransferArgs),
     #[command(subcommand)]
-    JoinToken(join::Args),
+    JoinToken(join::JoinTokenCommand),
     Ca(CaArgs),
-    Secure(secure::Args),
+    Secure(secure::SecureArgs),
     RotateKey(key::RotateArgs),
     Lock(key::LockArgs),
     Unlock(key::UnlockArgs),
-    Config(config::Args),
+    Config(config::ClusterConfigArgs),
 }
 
 /// Show the masters, the leader, and any masters that are lagging or unreachable
@@ -94,17 +94,17 @@ pub struct TransferArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        Command::Status(_) => status(app).await,
-        Command::JoinToken(args) => join::run(app, args).await,
-        Command::Secure(args) => secure::run(app, &args).await,
-        Command::RotateKey(_) => key::rotate(app).await,
-        Command::Lock(args) => key::lock(app, &args).await,
-        Command::Unlock(_) => key::unlock(app).await,
-        Command::Ca(_) => Ok(app.terminal.print(&app.api.authority().await?)?),
-        Command::Config(args) => config::run(app, &args).await,
-        Command::AddMaster(args) => {
+        ClusterCommand::Status(_) => status(app).await,
+        ClusterCommand::JoinToken(args) => join::run(app, args).await,
+        ClusterCommand::Secure(args) => secure::run(app, &args).await,
+        ClusterCommand::RotateKey(_) => key::rotate(app).await,
+        ClusterCommand::Lock(args) => key::lock(app, &args).await,
+        ClusterCommand::Unlock(_) => key::unlock(app).await,
+        ClusterCommand::Ca(_) => Ok(app.terminal.print(&app.api.authority().await?)?),
+        ClusterCommand::Config(args) => config::run(app, &args).await,
+        ClusterCommand::AddMaster(args) => {
             let request = AddMasterRequest {
                 name: args.name.clone(),
                 api_address: args.api_address,
@@ -113,11 +113,11 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
             app.api.add_master(request).await?;
             app.report(&format!("{} is now a voting member\n", args.name))
         }
-        Command::RemoveMaster(args) => {
+        ClusterCommand::RemoveMaster(args) => {
             app.api.remove_master(&args.name).await?;
             app.report(&format!("{} is no longer a member; you can stop its process\n", args.name))
         }
-        Command::TransferLeadership(args) => {
+        ClusterCommand::TransferLeadership(args) => {
             let leader = app.api.transfer_leadership(&args.to).await?;
             app.report(&format!("{leader} is the leader\n"))
         }
@@ -126,12 +126,12 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
 
 async fn status(app: &App) -> Result<(), Failure> {
     let status = app.api.status().await?;
-    if matches!(app.format, Format::Json | Format::Yaml) {
-        return app.print_one(&Status(status));
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
+        return app.print_one(&ClusterStatusOutput(status));
     }
-    let answers = status.members.iter().map(|member| ask(app, member, &status));
+    let answers = status.members.iter().map(|member| query_member(app, member, &status));
     let members: Vec<MemberView> = futures_util::future::join_all(answers).await;
-    if app.format != Format::Name {
+    if app.format != OutputFormat::Name {
         app.terminal.print(&headline(&status, &members))?;
         app.terminal.print(&unfinished_upgrade(&members))?;
         app.terminal.print(&differing_states(&members))?;
@@ -163,7 +163,7 @@ fn round_trips(leader: &GetStatusResponse) -> Option<String> {
 fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
     let voters = members.iter().filter(|member| member.member.role() == MemberRole::Voter);
     let (all, there) = voters.fold((0, 0), |(all, there), member| {
-        (all + 1, there + usize::from(member.takes_part(&status.cluster_id, leader_of(members))))
+        (all + 1, there + usize::from(member.counts_towards_quorum(&status.cluster_id, leader_of(members))))
     });
     let leader = if status.leader.is_empty() { "none".to_owned() } else { status.leader.clone() };
     let id = if status.cluster_id.is_empty() { "not formed yet" } else { &status.cluster_id };
@@ -225,11 +225,11 @@ fn leader_status(members: &[MemberView]) -> Option<&GetStatusResponse> {
 }
 
 /// Returns the status of a member as the member itself reports it.
-async fn ask(app: &App, member: &Member, asked: &GetStatusResponse) -> MemberView {
+async fn query_member(app: &App, member: &Member, asked: &GetStatusResponse) -> MemberView {
     let answer = if member.name == asked.name {
         Ok(asked.clone())
     } else {
-        ask_itself(app, &member.api_address).await
+        fetch_member_status(app, &member.api_address).await
     };
     let answer = answer.map_err(|reason| if asked.is_locked { maybe_locked(reason) } else { reason });
     MemberView { member: member.clone(), answer }
@@ -245,7 +245,7 @@ fn maybe_locked(reason: String) -> String {
 }
 
 /// Does not retry, because the command shows which masters are unreachable right now.
-async fn ask_itself(app: &App, address: &str) -> Result<GetStatusResponse, String> {
+async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusResponse, String> {
     // Initial masters know only each other's cluster addresses until all of them have started.
     if address.is_empty() {
         return Err("it has not started yet: its API address is unknown".to_owned());
@@ -262,9 +262,9 @@ async fn ask_itself(app: &App, address: &str) -> Result<GetStatusResponse, Strin
     }
 }
 
-struct Status(GetStatusResponse);
+struct ClusterStatusOutput(GetStatusResponse);
 
-impl Row for Status {
+impl TableRow for ClusterStatusOutput {
     const COLUMNS: &'static [Column] = &[];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -292,7 +292,7 @@ impl MemberView {
 
     /// Returns whether the master follows the leader and therefore counts towards the quorum. A process that responds
     /// but is cut off from the other masters does not count.
-    fn takes_part(&self, cluster_id: &str, leader: Option<&str>) -> bool {
+    fn counts_towards_quorum(&self, cluster_id: &str, leader: Option<&str>) -> bool {
         let answer = self.answer.as_ref().ok();
         answer.is_some_and(|status| {
             status.cluster_id == cluster_id && leader.is_some_and(|leader| status.leader == leader)
@@ -300,7 +300,7 @@ impl MemberView {
     }
 }
 
-impl Row for MemberView {
+impl TableRow for MemberView {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("ROLE"),
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_links_come_with_the_timeout_that_they_need() {
+    fn slow_links_get_an_election_timeout_recommendation() {
         let wire = |ms| Duration::from_millis(ms).try_into().ok();
         let shown = |ms| {
             let far = Member { name: "m2".to_owned(), round_trip: wire(ms), ..Default::default() };
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_with_another_state_is_named_by_the_leader() {
+    fn diverged_master_is_reported_from_the_leader_status() {
         let mut members = [member("m1", Some("m1")), member("m2", Some("m1"))];
         assert_eq!(differing_states(&members), "");
         let known = Member { name: "m2".to_owned(), state_differs: true, ..Default::default() };
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn only_masters_that_follow_the_leader_can_replace_another() {
+    fn only_masters_that_follow_the_leader_count_towards_quorum() {
         let asked = GetStatusResponse { cluster_id: "c".to_owned(), ..Default::default() };
         let cases = [
             (

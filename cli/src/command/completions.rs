@@ -12,14 +12,14 @@ Examples:
   skein completions bash > /etc/bash_completion.d/skein
   skein completions zsh > \"${fpath[1]}/_skein\"
   skein completions fish > ~/.config/fish/completions/skein.fish")]
-pub struct Args {
+pub struct CompletionsArgs {
     /// Shell to generate the script for
     pub shell: clap_complete::Shell,
 }
 
 /// # Errors
 /// When standard output cannot be written.
-pub fn run(terminal: &Terminal, mut skein: clap::Command, args: &Args) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, mut skein: clap::Command, args: &CompletionsArgs) -> Result<(), Failure> {
     let script = completion::script(args.shell).unwrap_or_else(|| {
         let mut script = Vec::new();
         clap_complete::generate(args.shell, &mut skein, "skein", &mut script);

@@ -13,7 +13,7 @@ use crate::{app::App, completion, failure::Failure, files};
 
 /// Manage configs (files that services mount)
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ConfigCommand {
     Ls(LsArgs),
     Inspect(InspectArgs),
     Create(CreateArgs),
@@ -71,22 +71,22 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(LsArgs {}) => {
+        ConfigCommand::Ls(LsArgs {}) => {
             let mut configs = app.api.configs().await?;
             configs.sort_by(|one, other| name(one).cmp(name(other)));
             app.print_list(&configs)
         }
-        Command::Inspect(args) => {
+        ConfigCommand::Inspect(args) => {
             let config = app.api.config(&args.config).await?;
             match config.spec {
                 Some(spec) if args.content => Ok(app.terminal.print_bytes(&spec.content)?),
                 _ => app.print_one(&config),
             }
         }
-        Command::Create(args) => create(app, args).await,
-        Command::Rm(args) => each(app, &args.configs, |config| async move {
+        ConfigCommand::Create(args) => create(app, args).await,
+        ConfigCommand::Rm(args) => each(app, &args.configs, |config| async move {
             app.api.delete_config(&config).await?;
             app.report(&format!("{config} removed\n"))
         })

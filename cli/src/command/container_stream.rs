@@ -17,12 +17,12 @@ use tokio::{
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use super::exec::{self, Requests, request};
+use super::exec::{self, ExecRequestSender, request};
 use crate::{app::App, failure::Failure};
 
 pub(super) struct ContainerStream {
     pub(super) started: v1::ExecStarted,
-    pub(super) requests: Requests,
+    pub(super) requests: ExecRequestSender,
     pub(super) answers: Streaming<v1::ExecResponse>,
 }
 
@@ -46,7 +46,7 @@ impl ContainerStream {
     ///
     /// # Errors
     /// [`Failure::Output`] if `to` cannot be written. Otherwise the reason why the stream broke.
-    pub(super) async fn carry(
+    pub(super) async fn copy_both_ways(
         mut self,
         from: impl AsyncRead + Unpin,
         to: impl AsyncWrite + Unpin,
@@ -94,7 +94,7 @@ async fn receive(
 
 /// Returns only if reading fails, because the response may continue after the end of the input.
 async fn send(
-    requests: &Requests,
+    requests: &ExecRequestSender,
     mut from: impl AsyncRead + Unpin,
     credit: &Semaphore,
 ) -> io::Result<Infallible> {

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::Format;
+use skein_output::OutputFormat;
 
 use crate::{completion, contexts, failure::Failure, target, terminal::Terminal};
 
 /// Manage contexts (named clusters) and switch between them
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ContextCommand {
     Ls(LsArgs),
     /// Set the current context
     Use(UseArgs),
@@ -49,19 +49,24 @@ pub struct AddArgs {
 
 /// # Errors
 /// When the file cannot be read or written, or the context is unknown.
-pub fn run(terminal: &Terminal, format: Format, path: &Path, command: Command) -> Result<(), Failure> {
+pub fn run(
+    terminal: &Terminal,
+    format: OutputFormat,
+    path: &Path,
+    command: ContextCommand,
+) -> Result<(), Failure> {
     let mut stored = contexts::load(path)?;
     let said = match command {
-        Command::Ls(_) => return Ok(terminal.print_list(&stored.rows(), format)?),
-        Command::Use(args) => {
+        ContextCommand::Ls(_) => return Ok(terminal.print_list(&stored.rows(), format)?),
+        ContextCommand::Use(args) => {
             stored.make_current(&args.name)?;
             format!("{} is the current context", args.name)
         }
-        Command::Add(args) => {
+        ContextCommand::Add(args) => {
             stored.add(&args.name, target::parse(&args.masters)?);
             format!("{} added to {}", args.name, path.display())
         }
-        Command::Rm(args) => {
+        ContextCommand::Rm(args) => {
             stored.remove(&args.name)?;
             format!("{} removed", args.name)
         }

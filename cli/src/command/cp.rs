@@ -34,7 +34,7 @@ Examples:
   skein cp ./index.html shop_web:/srv/          copy a file to the first running instance
   skein cp ./site/. shop_web:/srv               copy the contents of a directory
   skein cp shop_db:/etc/passwd - | tar -x")]
-pub struct Args {
+pub struct CpArgs {
     /// INSTANCE:PATH, SERVICE:PATH (uses the first running instance), a local path, or -
     #[arg(value_name = "SOURCE")]
     pub source: String,
@@ -45,13 +45,13 @@ pub struct Args {
 
 /// One side of a copy.
 #[derive(Debug, PartialEq, Eq)]
-enum Place<'a> {
+enum CopyLocation<'a> {
     Container { target: &'a str, path: &'a str },
     Local(&'a str),
     Standard,
 }
 
-impl<'a> Place<'a> {
+impl<'a> CopyLocation<'a> {
     fn parse(text: &'a str) -> Self {
         match text.split_once(':') {
             _ if text == "-" => Self::Standard,
@@ -67,16 +67,16 @@ impl<'a> Place<'a> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
-    match (Place::parse(&args.source), Place::parse(&args.destination)) {
-        (Place::Container { .. }, Place::Container { .. }) => {
+pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
+    match (CopyLocation::parse(&args.source), CopyLocation::parse(&args.destination)) {
+        (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => {
             Err(Failure::Usage("copying between containers is not supported".to_owned()))
         }
-        (Place::Container { target, path }, to) => {
-            let source = Source::new(path)?;
+        (CopyLocation::Container { target, path }, to) => {
+            let source = CopySource::new(path)?;
             let to = match to {
-                Place::Local(to) => Some(app.folder.join(to)),
-                Place::Standard | Place::Container { .. } => None,
+                CopyLocation::Local(to) => Some(app.folder.join(to)),
+                CopyLocation::Standard | CopyLocation::Container { .. } => None,
             };
             let copied = download(app, target, source, to.clone()).await?;
             if to.is_some() {
@@ -84,10 +84,10 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
             }
             Ok(())
         }
-        (from, Place::Container { target, path }) => {
+        (from, CopyLocation::Container { target, path }) => {
             let from = match from {
-                Place::Local(from) => Some(from),
-                Place::Standard | Place::Container { .. } => None,
+                CopyLocation::Local(from) => Some(from),
+                CopyLocation::Standard | CopyLocation::Container { .. } => None,
             };
             let copied = upload(app, from, target, path).await?;
             app.terminal.note(&copied_to(copied, &args.destination));
@@ -105,12 +105,12 @@ fn copied_to(bytes: u64, destination: &str) -> String {
 
 /// A path, and whether it refers only to the directory's contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Source {
+struct CopySource {
     path: String,
     is_content: bool,
 }
 
-impl Source {
+impl CopySource {
     fn new(path: &str) -> Result<Self, Failure> {
         if path.is_empty() {
             return Err(Failure::Usage("a path is missing after the colon".to_owned()));
@@ -125,14 +125,14 @@ impl Source {
 }
 
 /// Copies to `to`, or to standard output as an archive. Returns the size of the files.
-async fn download(app: &App, target: &str, source: Source, to: Option<PathBuf>) -> Result<u64, Failure> {
+async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBuf>) -> Result<u64, Failure> {
     let stream = ContainerStream::open(app, target, ConnectTo::ReadPath(source.path)).await?;
     let (reader, writer) = io::pipe()?;
     let unpacked = in_thread(move || match to {
         Some(to) => archive::unpack(reader, &to, source.is_content),
         None => io::copy(&mut { reader }, &mut io::stdout()),
     });
-    let carried = stream.carry(empty(), pipe::Sender::from_owned_fd(writer.into())?).await;
+    let carried = stream.copy_both_ways(empty(), pipe::Sender::from_owned_fd(writer.into())?).await;
     match (carried, unpacked.await) {
         // The archive reader stopped early, so its error is the cause.
         (Ok(()) | Err(Failure::Output(_)), Err(error)) => Err(Failure::Failed(error.to_string())),
@@ -142,7 +142,7 @@ async fn download(app: &App, target: &str, source: Source, to: Option<PathBuf>) 
 
 /// Copies `from`, or the archive on standard input. Returns the size of the files.
 async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Result<u64, Failure> {
-    let source = from.map(Source::new).transpose()?;
+    let source = from.map(CopySource::new).transpose()?;
     let source = match source {
         Some(source) => {
             let path = app.folder.join(&source.path);
@@ -154,7 +154,9 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
     let stream = ContainerStream::open(app, target, ConnectTo::WritePath(path.to_owned())).await?;
     let found = stream.started.path.clone().unwrap_or_default();
     let name = match &source {
-        Some((from, is_content, is_folder)) => name_there(&found, from, (*is_content, *is_folder), path)?,
+        Some((from, is_content, is_folder)) => {
+            destination_name(&found, from, (*is_content, *is_folder), path)?
+        }
         None if !found.is_folder => {
             return Err(Failure::Failed(format!(
                 "the destination {target}:{path} must be an existing directory"
@@ -167,7 +169,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
         Some((from, ..)) => archive::pack(writer, &from, &name),
         None => io::copy(&mut io::stdin(), &mut { writer }),
     });
-    let carried = stream.carry(pipe::Receiver::from_owned_fd(reader.into())?, sink()).await;
+    let carried = stream.copy_both_ways(pipe::Receiver::from_owned_fd(reader.into())?, sink()).await;
     match (carried, packed.await) {
         // A broken pipe means that the container closed the stream early, and `carried` holds the reason.
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -179,7 +181,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
 
 /// Returns the path of the copy within the extraction directory. If empty, the source's contents go directly into that
 /// directory.
-fn name_there(
+fn destination_name(
     found: &ContainerPath,
     from: &Path,
     (is_content, is_folder): (bool, bool),
@@ -219,37 +221,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_written_as_for_docker() {
-        let container = |target, path| Place::Container { target, path };
+    fn parses_locations_like_docker_cp() {
+        let container = |target, path| CopyLocation::Container { target, path };
         for (text, place) in [
             ("web:/srv", container("web", "/srv")),
             ("shop_web.3:srv/a:b", container("shop_web.3", "srv/a:b")),
-            ("-", Place::Standard),
-            ("./a:b", Place::Local("./a:b")),
-            ("/a:b", Place::Local("/a:b")),
-            ("a/b", Place::Local("a/b")),
+            ("-", CopyLocation::Standard),
+            ("./a:b", CopyLocation::Local("./a:b")),
+            ("/a:b", CopyLocation::Local("/a:b")),
+            ("a/b", CopyLocation::Local("a/b")),
         ] {
-            assert_eq!(Place::parse(text), place, "{text}");
+            assert_eq!(CopyLocation::parse(text), place, "{text}");
         }
     }
 
     #[test]
-    fn a_source_with_a_dot_is_the_content_of_a_folder() {
+    fn trailing_dot_selects_directory_contents() {
         for (text, path, is_content) in
             [("/srv", "/srv", false), ("/srv/.", "/srv", true), ("/.", "/", true), (".", ".", true)]
         {
-            assert_eq!(Source::new(text).unwrap(), Source { path: path.to_owned(), is_content }, "{text}");
+            assert_eq!(
+                CopySource::new(text).unwrap(),
+                CopySource { path: path.to_owned(), is_content },
+                "{text}"
+            );
         }
-        assert!(Source::new("").is_err());
+        assert!(CopySource::new("").is_err());
     }
 
     #[test]
-    fn the_copy_is_named_as_docker_names_it() {
+    fn destination_name_matches_docker_cp() {
         let folder = tempfile::tempdir().unwrap();
         let from = folder.path().join("site");
         fs::create_dir(&from).unwrap();
         let found = |exists, is_folder| ContainerPath { exists, is_folder, name: "srv".to_owned() };
-        let name = |found: ContainerPath, kind, path| name_there(&found, &from, kind, path).ok();
+        let name = |found: ContainerPath, kind, path| destination_name(&found, &from, kind, path).ok();
         let (file, all, content) = ((false, false), (false, true), (true, true));
         for (there, kind, path, expected) in [
             (found(true, true), file, "/srv", Some("site")),

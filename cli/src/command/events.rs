@@ -1,14 +1,14 @@
 //! `skein events`: shows the events of the cluster.
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{Format, Row, table, text};
+use skein_output::{OutputFormat, TableRow, table, text};
 use skein_proto::v1::Event;
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
-    watch::{Events, News, Watch},
+    watch::{EventsSubject, ResumableWatch, WatchUpdate},
 };
 
 /// Show cluster events, oldest first
@@ -19,7 +19,7 @@ Examples:
   skein events -w                       stream new events as they occur
   skein events --subject shop_web       show events for a service and its instances
   skein events -n 1000 -o json")]
-pub struct Args {
+pub struct ClusterEventsArgs {
     /// Stream new events as they occur
     #[arg(long, short)]
     pub watch: bool,
@@ -40,21 +40,21 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<(), Failure> {
     if !args.watch {
         return app.print_list(&app.api.events(&args.subject, args.tail).await?);
     }
-    app.while_read(Box::pin(follow(app, &args))).await
+    app.until_stdout_closes(Box::pin(follow(app, &args))).await
 }
 
-async fn follow(app: &App, args: &Args) -> Result<(), Failure> {
-    let mut watch = Watch::new(&app.api.masters, Events { subject: args.subject.clone() });
+async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<(), Failure> {
+    let mut watch = ResumableWatch::new(&app.api.masters, EventsSubject { subject: args.subject.clone() });
     // The watch starts before the list is read, so that no event between the two is missed.
     let mut last = 0;
-    let mut printer = Printer::new(app);
+    let mut printer = EventPrinter::new(app);
     loop {
         let event = match watch.next().await? {
-            News::All(_) => {
+            WatchUpdate::All(_) => {
                 for event in app.api.events(&args.subject, args.tail).await? {
                     if event.sequence > last {
                         last = event.sequence;
@@ -63,7 +63,7 @@ async fn follow(app: &App, args: &Args) -> Result<(), Failure> {
                 }
                 continue;
             }
-            News::Changed(event) | News::Gone(event) => event,
+            WatchUpdate::Changed(event) | WatchUpdate::Gone(event) => event,
         };
         if event.sequence > last {
             last = event.sequence;
@@ -73,23 +73,23 @@ async fn follow(app: &App, args: &Args) -> Result<(), Failure> {
 }
 
 /// Prints rows one at a time. Each column is as wide as its widest cell so far.
-struct Printer<'a> {
+struct EventPrinter<'a> {
     app: &'a App,
     widths: Vec<usize>,
 }
 
-impl<'a> Printer<'a> {
+impl<'a> EventPrinter<'a> {
     const fn new(app: &'a App) -> Self {
         Self { app, widths: Vec::new() }
     }
 
     fn show(&mut self, event: Event) -> Result<(), Failure> {
-        let wide = self.app.format == Format::Wide;
+        let wide = self.app.format == OutputFormat::Wide;
         let line = match self.app.format {
-            Format::Json => event.json().to_string() + "\n",
-            Format::Yaml => format!("---\n{}", skein_output::yaml::render(&event.json())),
-            Format::Name => event.name() + "\n",
-            Format::Table | Format::Wide => {
+            OutputFormat::Json => event.json().to_string() + "\n",
+            OutputFormat::Yaml => format!("---\n{}", skein_output::yaml::render(&event.json())),
+            OutputFormat::Name => event.name() + "\n",
+            OutputFormat::Table | OutputFormat::Wide => {
                 let rows = table::rows(&[event], wide, text::now());
                 let widths = table::widths(&table::titles(Event::COLUMNS, wide), &rows);
                 self.widths.resize(widths.len(), 0);

@@ -22,8 +22,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use self::{pipes::Pipes, raw::RawTerminal};
-use crate::{api, app::App, completion, failure::Failure, masters::Repeat};
+use self::{pipes::StdioPipes, raw::RawTerminal};
+use crate::{api, app::App, completion, failure::Failure, masters::RetrySafety};
 
 /// Maximum number of queued outgoing messages.
 const QUEUE: usize = 4;
@@ -41,7 +41,7 @@ Examples:
   skein exec shop_web.3 -- env                  run a command in a specific instance
   skein exec -i shop_db -- psql -U shop < dump.sql
   skein exec -u root -w /srv -e DEBUG=1 shop_web -- ls -l")]
-pub struct Args {
+pub struct ExecArgs {
     /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
@@ -67,21 +67,21 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: ExecArgs) -> Result<(), Failure> {
     let start = start(app, &args)?;
     let (requests, answers) = connect(app, start).await?;
-    talk(requests, answers, args.interactive, args.tty).await
+    run_attached(requests, answers, args.interactive, args.tty).await
 }
 
 /// Attaches the local terminal or pipes until the process in the container exits. A non-zero exit code is returned as a
 /// failure.
-pub(super) async fn talk(
-    requests: Requests,
+pub(super) async fn run_attached(
+    requests: ExecRequestSender,
     mut answers: Streaming<v1::ExecResponse>,
     interactive: bool,
     tty: bool,
 ) -> Result<(), Failure> {
-    let mut pipes = Pipes::open(interactive);
+    let mut pipes = StdioPipes::open(interactive);
     // From here on, dropping this value restores the terminal, however the function returns.
     let raw = if tty && interactive { RawTerminal::enter()? } else { None };
     let credit = Semaphore::new(STDIN_WINDOW);
@@ -89,7 +89,7 @@ pub(super) async fn talk(
         ended = output(&mut answers, &mut pipes.out, &credit) => ended,
         never = input(&requests, &mut pipes.input, &credit) => match never {},
         never = resizes(&requests, tty) => match never {},
-        code = ending_signal() => Err(Failure::Command(code)),
+        code = termination_signal() => Err(Failure::Command(code)),
     };
     let shown = tokio::time::timeout(SHOWN_WITHIN, pipes.out.finish()).await;
     drop(raw);
@@ -102,7 +102,7 @@ pub(super) async fn talk(
     }
 }
 
-fn start(app: &App, args: &Args) -> Result<v1::ExecStart, Failure> {
+fn start(app: &App, args: &ExecArgs) -> Result<v1::ExecStart, Failure> {
     if args.tty && args.interactive && !raw::is_terminal() {
         return Err(Failure::Usage("standard input is not a terminal: omit -t".to_owned()));
     }
@@ -123,18 +123,18 @@ fn start(app: &App, args: &Args) -> Result<v1::ExecStart, Failure> {
     })
 }
 
-pub(super) type Requests = mpsc::Sender<v1::ExecRequest>;
+pub(super) type ExecRequestSender = mpsc::Sender<v1::ExecRequest>;
 
 /// Starts the command, or connects to something else in the container.
 pub(super) async fn connect(
     app: &App,
     start: v1::ExecStart,
-) -> Result<(Requests, Streaming<v1::ExecResponse>), Failure> {
+) -> Result<(ExecRequestSender, Streaming<v1::ExecResponse>), Failure> {
     let sender = RefCell::new(None);
     let answers = app
         .api
         .masters
-        .call(Repeat::WhenNotDone, |channel| {
+        .call(RetrySafety::WhenNotDone, |channel| {
             let (requests, stream) = mpsc::channel(QUEUE);
             // The send cannot fail, because the queue is empty.
             let _ = requests.try_send(request(exec_request::Message::Start(start.clone())));
@@ -154,7 +154,7 @@ pub(super) const fn request(message: exec_request::Message) -> v1::ExecRequest {
 /// Writes the output until the command exits, and returns its exit code.
 async fn output(
     answers: &mut Streaming<v1::ExecResponse>,
-    out: &mut pipes::Out,
+    out: &mut pipes::OutputWriters,
     credit: &Semaphore,
 ) -> Result<i32, Failure> {
     loop {
@@ -183,8 +183,8 @@ fn lost(status: Status) -> Failure {
 
 /// Sends standard input. Never returns, because output may continue after the end of the input.
 async fn input(
-    requests: &Requests,
-    input: &mut pipes::Input,
+    requests: &ExecRequestSender,
+    input: &mut pipes::StdinReader,
     credit: &Semaphore,
 ) -> std::convert::Infallible {
     while let Some(bytes) = input.next().await {
@@ -201,7 +201,7 @@ async fn input(
 }
 
 /// Sends the new size of the terminal whenever it changes.
-async fn resizes(requests: &Requests, tty: bool) -> std::convert::Infallible {
+async fn resizes(requests: &ExecRequestSender, tty: bool) -> std::convert::Infallible {
     if let (true, Ok(mut changed)) = (tty, signal(SignalKind::window_change())) {
         while changed.recv().await.is_some() {
             if let Some(size) = raw::size() {
@@ -214,7 +214,7 @@ async fn resizes(requests: &Requests, tty: bool) -> std::convert::Infallible {
 
 /// Waits for a signal that would otherwise terminate the process without restoring the terminal. Returns the exit code
 /// that a shell reports for it.
-async fn ending_signal() -> u8 {
+async fn termination_signal() -> u8 {
     let (Ok(mut terminated), Ok(mut hung_up)) =
         (signal(SignalKind::terminate()), signal(SignalKind::hangup()))
     else {

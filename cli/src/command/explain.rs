@@ -3,15 +3,15 @@
 use std::fmt::Write as _;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{Format, json, pretty, table, text, yaml};
+use skein_output::{OutputFormat, json, pretty, table, text, yaml};
 use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{app::App, completion, failure::Failure};
 
 /// Explain scheduler decisions
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
-    Instance(Args),
+pub enum ExplainCommand {
+    Instance(ExplainInstanceArgs),
 }
 
 /// Show which nodes can run an instance, why the others cannot, and how the best ones score
@@ -23,7 +23,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein explain instance shop_web.3\n  \
                         skein explain instance 0c5jk3w2m8q4v --nodes 20 -o json")]
-pub struct Args {
+pub struct ExplainInstanceArgs {
     /// Name (shop_web.3) or ID of an instance
     #[arg(value_name = "INSTANCE", add = ArgValueCompleter::new(completion::instances))]
     instance: String,
@@ -34,19 +34,19 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
-    let Command::Instance(args) = command;
+pub async fn run(app: &App, command: ExplainCommand) -> Result<(), Failure> {
+    let ExplainCommand::Instance(args) = command;
     let explained = app.api.explain(&args.instance, args.nodes).await?;
     let value = || json::of_message("ExplainResponse", &explained);
     let text = match app.format {
-        Format::Json | Format::Name => pretty(&value()),
-        Format::Yaml => yaml::render(&value()),
-        Format::Table | Format::Wide => tell(&explained),
+        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
+        OutputFormat::Yaml => yaml::render(&value()),
+        OutputFormat::Table | OutputFormat::Wide => format_explanation(&explained),
     };
     Ok(app.terminal.print(&text)?)
 }
 
-fn tell(explained: &ExplainResponse) -> String {
+fn format_explanation(explained: &ExplainResponse) -> String {
     let mut told = String::new();
     let place = match explained.node_name.as_str() {
         "" => format!("has no node: {}", explained.explanation),
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_no_empty_tables() {
+    fn empty_tables_are_omitted() {
         let explained = ExplainResponse {
             instance_name: "web.1".to_owned(),
             explanation: "there are no nodes".to_owned(),
@@ -95,9 +95,9 @@ mod tests {
             ..Default::default()
         };
         let best = NodeScore { node_name: "n1".to_owned(), ..Default::default() };
-        let told = tell(&explained);
+        let told = format_explanation(&explained);
         assert_eq!(told, "web.1 has no node: there are no nodes\nstrategy spread, priority 50, 0 nodes\n");
-        let told = tell(&ExplainResponse { nodes: 1, best: vec![best], ..explained });
+        let told = format_explanation(&ExplainResponse { nodes: 1, best: vec![best], ..explained });
         assert!(told.contains("priority 50, 1 node\n\nNODE  SCORE"), "{told}");
     }
 }

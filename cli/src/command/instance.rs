@@ -10,15 +10,15 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
-    names::Kind,
+    live::{self, RefreshTrigger},
+    names::NameKind,
 };
 
 /// List and inspect instances, and show their history
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum InstanceCommand {
     Ls(LsArgs),
-    Inspect(OneArgs),
+    Inspect(InspectInstanceArgs),
     Events(EventsArgs),
 }
 
@@ -55,7 +55,7 @@ pub struct LsArgs {
 /// Show detailed information about an instance
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein instance inspect shop_web.3")]
-pub struct OneArgs {
+pub struct InspectInstanceArgs {
     /// Name (shop_web.3) or ID of an instance
     #[arg(add = ArgValueCompleter::new(completion::instances))]
     pub instance: String,
@@ -76,18 +76,18 @@ pub struct EventsArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => {
-            live::list(app, args.watch, Source::Instances, || async {
+        InstanceCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || async {
                 let mut found = app.api.instances(&args.service, &args.node).await?;
                 super::service::sort(&mut found);
                 Ok(found)
             })
             .await
         }
-        Command::Inspect(args) => app.print_one(&find(app, &args.instance).await?),
-        Command::Events(args) => {
+        InstanceCommand::Inspect(args) => app.print_one(&find(app, &args.instance).await?),
+        InstanceCommand::Events(args) => {
             let instance = find(app, &args.instance).await?;
             app.print_list(&app.api.instance_events(&instance.id).await?)
         }
@@ -111,5 +111,5 @@ async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
             return Ok(newest);
         }
     }
-    Err(super::not_found(app, Kind::Instance, reference).await)
+    Err(super::not_found(app, NameKind::Instance, reference).await)
 }

@@ -6,7 +6,7 @@ use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{
-    Column, Row, column, json,
+    Column, TableRow, column, json,
     service::{is_run, name},
     text, wide,
 };
@@ -17,8 +17,8 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
-    progress::{self, Goal, WaitArgs},
+    live::{self, RefreshTrigger},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// List and run jobs, and suspend or resume their schedules
@@ -27,7 +27,7 @@ use crate::{
 /// of its own. Instead, a run is created at each scheduled time: a service named JOB-TIME that works with all service
 /// commands.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum JobCommand {
     Ls(LsArgs),
     Run(RunArgs),
     History(HistoryArgs),
@@ -100,39 +100,39 @@ pub struct ResumeArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: JobCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => live::list(app, args.watch, Source::Services, || list(app)).await,
-        Command::Run(args) => run_now(app, &args).await,
-        Command::History(args) => {
-            live::list(app, args.watch, Source::Services, || history(app, &args.job)).await
+        JobCommand::Ls(args) => live::list(app, args.watch, RefreshTrigger::Services, || list(app)).await,
+        JobCommand::Run(args) => run_now(app, &args).await,
+        JobCommand::History(args) => {
+            live::list(app, args.watch, RefreshTrigger::Services, || history(app, &args.job)).await
         }
-        Command::Suspend(args) => control(app, &args.jobs, ScheduleControl::Suspend, "suspended").await,
-        Command::Resume(args) => control(app, &args.jobs, ScheduleControl::Resume, "resumed").await,
+        JobCommand::Suspend(args) => control(app, &args.jobs, ScheduleControl::Suspend, "suspended").await,
+        JobCommand::Resume(args) => control(app, &args.jobs, ScheduleControl::Resume, "resumed").await,
     }
 }
 
-async fn list(app: &App) -> Result<Vec<Job>, Failure> {
+async fn list(app: &App) -> Result<Vec<JobRow>, Failure> {
     let all = app.api.services(&[]).await?;
     let (runs, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_run);
     let jobs = others.into_iter().filter(|service| service.job.is_some() || service.schedule.is_some());
     let with_run = |service: Service| {
         let own = runs.iter().filter(|run| run.owner_id == service.id);
         let latest = own.max_by_key(|run| order_of_runs(run)).unwrap_or(&service);
-        Job { latest: latest.job.clone(), service }
+        JobRow { latest: latest.job.clone(), service }
     };
-    let mut jobs: Vec<Job> = jobs.map(with_run).collect();
-    jobs.sort_by_key(Row::name);
+    let mut jobs: Vec<JobRow> = jobs.map(with_run).collect();
+    jobs.sort_by_key(TableRow::name);
     Ok(jobs)
 }
 
 async fn run_now(app: &App, args: &RunArgs) -> Result<(), Failure> {
     let run = app.api.run_job(&args.job).await?;
     app.print_done(&run, &format!("{} started", name(&run)))?;
-    progress::wait(app, vec![Goal::running(&run)], &args.wait).await
+    progress::wait(app, vec![WaitGoal::running(&run)], &args.wait).await
 }
 
-async fn history(app: &App, job: &str) -> Result<Vec<Run>, Failure> {
+async fn history(app: &App, job: &str) -> Result<Vec<JobRunRow>, Failure> {
     let job = app.api.service(job).await?;
     let mut runs = app.api.runs(&job.id).await?;
     // A job without a schedule has a single run, which is the job itself.
@@ -140,7 +140,7 @@ async fn history(app: &App, job: &str) -> Result<Vec<Run>, Failure> {
         runs.push(job);
     }
     runs.sort_by_key(|run| Reverse(order_of_runs(run)));
-    Ok(runs.into_iter().map(Run).collect())
+    Ok(runs.into_iter().map(JobRunRow).collect())
 }
 
 async fn control(app: &App, jobs: &[String], control: ScheduleControl, what: &str) -> Result<(), Failure> {
@@ -162,16 +162,16 @@ fn phase(run: &JobRun) -> String {
 }
 
 fn time(at: Option<&prost_types::Timestamp>) -> String {
-    text::instant(at).map(text::second).unwrap_or_default()
+    text::instant(at).map(text::rfc3339_seconds).unwrap_or_default()
 }
 
 /// A job and its current or latest run.
-struct Job {
+struct JobRow {
     service: Service,
     latest: Option<JobRun>,
 }
 
-impl Row for Job {
+impl TableRow for JobRow {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
         column("SCHEDULE"),
@@ -212,9 +212,9 @@ impl Row for Job {
 }
 
 /// A run of a job.
-struct Run(Service);
+struct JobRunRow(Service);
 
-impl Row for Run {
+impl TableRow for JobRunRow {
     const COLUMNS: &'static [Column] = &[
         column("RUN"),
         wide("ID"),
@@ -238,7 +238,7 @@ impl Row for Run {
             time(self.0.scheduled_for.as_ref()),
             if self.0.deleting { "being-removed".to_owned() } else { phase(&run) },
             format!("{}/{}", status.completed, status.desired),
-            started.map(text::second).unwrap_or_default(),
+            started.map(text::rfc3339_seconds).unwrap_or_default(),
             started.map(|started| text::duration(ended.since(started))).unwrap_or_default(),
             message,
         ]

@@ -4,18 +4,18 @@
 
 use std::path::Path;
 
-use skein_output::{Format, access::rights};
+use skein_output::{OutputFormat, access::rights};
 use skein_proto::v1::LoginResponse;
-use skein_security::{Purpose, TokenText};
+use skein_security::{TokenPurpose, TokenText};
 
 use crate::{
-    api::Api,
+    api::ApiClient,
     app::App,
-    connection::Access,
-    contexts::{self, Context},
+    connection::ClientCredentials,
+    contexts::{self, ClusterContext},
     failure::Failure,
-    masters::Masters,
-    target::{self, PIN, Target},
+    masters::FailoverClient,
+    target::{self, ConnectionTarget, PIN},
     terminal::Terminal,
 };
 
@@ -60,21 +60,21 @@ impl LoginArgs {
         let (token, addresses) = self.token.split_once('@').ok_or_else(incomplete)?;
         let token = token.parse::<TokenText>().map_err(|error| Failure::Usage(format!("{error}")))?;
         match token.purpose {
-            Purpose::Login => {}
-            Purpose::Join => {
+            TokenPurpose::Login => {}
+            TokenPurpose::Join => {
                 return Err(Failure::Usage(
                     "this is a join token, which adds a machine to the cluster\n\
                      next: skein-agent run --join skj_...@HOST:PORT"
                         .to_owned(),
                 ));
             }
-            Purpose::Unlock => {
+            TokenPurpose::Unlock => {
                 return Err(Failure::Usage(
                     "this is an unlock key for a master\nnext: run skein cluster unlock on that master's machine"
                         .to_owned(),
                 ));
             }
-            Purpose::Api => {
+            TokenPurpose::Api => {
                 return Err(Failure::Usage(
                     "this is an API token, not a login token\nnext: set SKEIN_TOKEN and SKEIN_CLUSTER_PIN"
                         .to_owned(),
@@ -89,12 +89,12 @@ impl LoginArgs {
     ///
     /// # Errors
     /// When the token or an address is invalid.
-    pub fn target(&self) -> Result<Target, Failure> {
+    pub fn target(&self) -> Result<ConnectionTarget, Failure> {
         let (token, addresses) = self.parse()?;
         let pin =
             token.pin.ok_or_else(|| Failure::Usage("the token does not identify a cluster".to_owned()))?;
-        let access = Access::encrypted(pin, None).map_err(Failure::Failed)?;
-        Ok(Target { addresses, access })
+        let access = ClientCredentials::encrypted(pin, None).map_err(Failure::Failed)?;
+        Ok(ConnectionTarget { addresses, access })
     }
 }
 
@@ -106,7 +106,7 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
     let mut contexts = contexts::load(&path)?;
     let LoginResponse { token: received, user, .. } = app.api.log_in(token.to_string()).await?;
     let pin = token.pin.map(|pin| pin.to_string());
-    let mut login = Context { masters: addresses, pin, token: Some(received) };
+    let mut login = ClusterContext { masters: addresses, pin, token: Some(received) };
     let name = contexts.log_in(app.context.as_deref(), login.clone());
     contexts::save(&path, &contexts)?;
     for address in all_masters(app, &token, &login).await {
@@ -132,24 +132,27 @@ pub fn follow_cluster_key(app: &App) {
     let Some((former, new)) = access.pin().zip(access.successor()) else { return };
     let path = contexts::path(&app.environment);
     let stored = contexts::load(&path).and_then(|mut contexts| {
-        let is_known = contexts.follow(former, new);
+        let is_known = contexts.replace_pin(former, new);
         if is_known { contexts::save(&path, &contexts).map(|()| true) } else { Ok(false) }
     });
     match stored {
         Ok(true) => {}
         Ok(false) => app.terminal.note(&format!("the cluster key was rotated: set {PIN}={new}")),
-        Err(failure) => app.terminal.say(&format!("the new cluster pin could not be saved: {failure}")),
+        Err(failure) => {
+            app.terminal.print_stderr(&format!("the new cluster pin could not be saved: {failure}"))
+        }
     }
 }
 
 /// Returns the addresses of all masters, falling back to those that the user provided if the request fails.
-async fn all_masters(app: &App, token: &TokenText, login: &Context) -> Vec<String> {
+async fn all_masters(app: &App, token: &TokenText, login: &ClusterContext) -> Vec<String> {
     let received = login.token.as_ref().and_then(|text| text.parse::<TokenText>().ok());
-    let Some(Ok(access)) = token.pin.map(|pin| Access::encrypted(pin, received.as_ref())) else {
+    let Some(Ok(access)) = token.pin.map(|pin| ClientCredentials::encrypted(pin, received.as_ref())) else {
         return Vec::new();
     };
-    let masters = Masters::new(login.masters.clone(), access, app.api.masters.patience(), Box::new(|_| {}));
-    let status = Api::new(masters, true).status().await.unwrap_or_default();
+    let masters =
+        FailoverClient::new(login.masters.clone(), access, app.api.masters.patience(), Box::new(|_| {}));
+    let status = ApiClient::new(masters, true).status().await.unwrap_or_default();
     let addresses = status.members.into_iter().map(|member| member.api_address);
     addresses.filter(|address| !address.is_empty()).collect()
 }
@@ -173,10 +176,12 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
 pub async fn who_am_i(app: &App) -> Result<(), Failure> {
     let caller = app.api.caller().await?;
     match (app.format, &caller.user) {
-        (Format::Table | Format::Wide, Some(user)) => {
+        (OutputFormat::Table | OutputFormat::Wide, Some(user)) => {
             Ok(app.terminal.print_line(&format!("{}: {}", user.name, rights(user)))?)
         }
-        (Format::Table | Format::Wide, None) => Ok(app.terminal.print_line("you have full access")?),
+        (OutputFormat::Table | OutputFormat::Wide, None) => {
+            Ok(app.terminal.print_line("you have full access")?)
+        }
         _ => app.print_one(&caller),
     }
 }
@@ -188,10 +193,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_names_the_cluster_and_its_masters() {
+    fn login_token_provides_the_cluster_pin_and_masters() {
         let parse = |token: String| LoginArgs { token }.parse();
         let text = |purpose| TokenText::generate(purpose, Digest([7; 32])).to_string();
-        let login = text(Purpose::Login);
+        let login = text(TokenPurpose::Login);
         let (token, addresses) = parse(format!("{login}@m1,m2:80")).unwrap();
         assert_eq!(
             (token.pin, addresses),
@@ -200,8 +205,8 @@ mod tests {
         for (typed, said) in [
             (login.clone(), "this is not a complete login"),
             (format!("{}@m1", &login[..70]), "incomplete token"),
-            (format!("{}@m1", text(Purpose::Join)), "skein-agent run --join"),
-            (format!("{}@m1", text(Purpose::Api)), "SKEIN_TOKEN"),
+            (format!("{}@m1", text(TokenPurpose::Join)), "skein-agent run --join"),
+            (format!("{}@m1", text(TokenPurpose::Api)), "SKEIN_TOKEN"),
             (format!("{login}@"), "HOST:PORT"),
             ("registry.example".to_owned(), "docker login"),
         ] {

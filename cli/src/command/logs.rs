@@ -13,7 +13,7 @@ use skein_common::InstanceId;
 use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
-use self::reader::Reader;
+use self::reader::LogStreamReader;
 use super::job::order_of_runs;
 use crate::{app::App, completion, failure::Failure};
 
@@ -32,7 +32,7 @@ Examples:
   skein logs -p shop_web                 show logs of restarted and replaced containers
   skein logs shop_backup                 show the latest run of a scheduled job
   skein logs shop_backup-20261123t2115   show another run (see skein job history shop_backup)")]
-pub struct Args {
+pub struct LogsArgs {
     /// Name or ID of a service or an instance (shop_web.3)
     #[arg(value_name = "SERVICE|INSTANCE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
@@ -67,9 +67,9 @@ pub fn parse_since(text: &str) -> Result<SystemTime, String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
     let (source, previous) = find(app, &args.target, args.previous).await?;
-    app.while_read(Box::pin(Reader::new(app, &args, source, previous).run())).await
+    app.until_stdout_closes(Box::pin(LogStreamReader::new(app, &args, source, previous).run())).await
 }
 
 /// Returns the latest run of a scheduled job, because the job's output is the output of its runs.

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 /// Write man pages for skein and all its commands to a directory
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein manual /tmp/pages")]
-pub struct Args {
+pub struct ManualArgs {
     /// Output directory, which must exist
     #[arg(value_name = "DIR")]
     pub folder: PathBuf,
@@ -15,7 +15,7 @@ pub struct Args {
 
 /// # Errors
 /// When the directory is not writable.
-pub fn run(skein: clap::Command, args: &Args) -> Result<(), Failure> {
+pub fn run(skein: clap::Command, args: &ManualArgs) -> Result<(), Failure> {
     let failed =
         |error| Failure::Failed(format!("cannot write manual pages to {}: {error}", args.folder.display()));
     clap_mangen::generate_to(skein, &args.folder).map_err(failed)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skein_output::{
-    Format,
+    OutputFormat,
     chart::{self, Bar},
     json, pretty, text, yaml,
 };
@@ -17,7 +17,7 @@ use crate::{app::App, failure::Failure};
 /// per-instance metrics. A newly elected leader has only the last 15 minutes of node and container metrics. For longer
 /// retention, configure Prometheus to scrape /metrics on the masters and agents.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum MetricsCommand {
     Query(QueryArgs),
     Ls(LsArgs),
 }
@@ -62,10 +62,10 @@ pub struct LsArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: MetricsCommand) -> Result<(), Failure> {
     match command {
-        Command::Query(args) => query(app, &args).await,
-        Command::Ls(args) => {
+        MetricsCommand::Query(args) => query(app, &args).await,
+        MetricsCommand::Ls(args) => {
             let mut found = app.api.metric_names().await?;
             let word = args.word.to_lowercase();
             found.retain(|one| one.name.contains(&word) || one.help.to_lowercase().contains(&word));
@@ -78,9 +78,9 @@ async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
     let answer = app.api.query_metrics(&args.expression, args.since, args.step).await?;
     let value = || json::of_message("QueryMetricsResponse", &answer);
     match app.format {
-        Format::Json => return Ok(app.terminal.print(&pretty(&value()))?),
-        Format::Yaml => return Ok(app.terminal.print(&yaml::render(&value()))?),
-        Format::Table | Format::Wide | Format::Name => {}
+        OutputFormat::Json => return Ok(app.terminal.print(&pretty(&value()))?),
+        OutputFormat::Yaml => return Ok(app.terminal.print(&yaml::render(&value()))?),
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => {}
     }
     if answer.curves.is_empty() {
         app.terminal.note(if answer.start.is_none() {
@@ -94,11 +94,15 @@ async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
     }
     app.print_list(&answer.curves)?;
     if answer.left_out > 0 {
-        app.terminal
-            .say(&format!("{} more results are not shown: use a narrower expression", answer.left_out));
+        app.terminal.print_stderr(&format!(
+            "{} more results are not shown: use a narrower expression",
+            answer.left_out
+        ));
     }
     match (answer.curves.as_slice(), app.format) {
-        ([only], Format::Table | Format::Wide) => Ok(app.terminal.print(&drawn(only, &answer))?),
+        ([only], OutputFormat::Table | OutputFormat::Wide) => {
+            Ok(app.terminal.print(&drawn(only, &answer))?)
+        }
         _ => Ok(()),
     }
 }
@@ -116,5 +120,5 @@ fn drawn(curve: &MetricCurve, answer: &QueryMetricsResponse) -> String {
         return String::new();
     }
     let shown = bars.len().min(chart::WIDTH);
-    chart::of_last(&bars, 0.0, &format!("the last {shown} values, {} apart", text::duration(step)))
+    chart::bar_chart(&bars, 0.0, &format!("the last {shown} values, {} apart", text::duration(step)))
 }

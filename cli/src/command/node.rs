@@ -11,13 +11,13 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
-    progress::{self, Goal, WaitArgs},
+    live::{self, RefreshTrigger},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// List, inspect, drain, label and remove nodes
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum NodeCommand {
     Ls(LsArgs),
     Ps(PsArgs),
     Inspect(NodesArgs),
@@ -169,18 +169,18 @@ fn lost_volumes(volumes: &[LocalVolume]) -> String {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => {
-            live::list(app, args.watch, Source::Nodes, || async {
+        NodeCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Nodes, || async {
                 let mut nodes = app.api.nodes().await?;
                 nodes.sort_by(|a, b| name(a).cmp(name(b)));
                 Ok(nodes)
             })
             .await
         }
-        Command::Ps(args) => {
-            live::list(app, args.watch, Source::Instances, || async {
+        NodeCommand::Ps(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || async {
                 let node = app.api.node(&args.node).await?;
                 let mut found = app.api.instances("", &node.id).await?;
                 super::service::sort(&mut found);
@@ -188,24 +188,26 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
             })
             .await
         }
-        Command::Inspect(args) => {
+        NodeCommand::Inspect(args) => {
             let found = each(app, &args.nodes, |node| async move { app.api.node(&node).await }).await?;
             match found.as_slice() {
                 [node] => app.print_one(node),
                 nodes => app.print_list(nodes),
             }
         }
-        Command::Drain(args) => {
+        NodeCommand::Drain(args) => {
             let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
             let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
             progress::wait(app, drained, &args.wait).await
         }
-        Command::Activate(args) => {
+        NodeCommand::Activate(args) => {
             set(app, &args.nodes, Availability::Active, None, "active").await.map(|_| ())
         }
-        Command::Pause(args) => set(app, &args.nodes, Availability::Paused, None, "paused").await.map(|_| ()),
-        Command::Label(args) => label(app, &args).await,
-        Command::Rm(args) => {
+        NodeCommand::Pause(args) => {
+            set(app, &args.nodes, Availability::Paused, None, "paused").await.map(|_| ())
+        }
+        NodeCommand::Label(args) => label(app, &args).await,
+        NodeCommand::Rm(args) => {
             each(app, &args.nodes.nodes, |node| async move {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = if args.force { app.api.node(&node).await.ok() } else { None };
@@ -225,11 +227,11 @@ async fn set(
     availability: Availability,
     drain_within: Option<Duration>,
     word: &str,
-) -> Result<Vec<Goal>, Failure> {
+) -> Result<Vec<WaitGoal>, Failure> {
     each(app, &args.nodes, |node| async move {
         let node = app.api.set_availability(&node, availability, drain_within).await?;
         app.print_done(&node, &format!("{} {word}", name(&node)))?;
-        Ok(Goal::Drained { id: node.id.clone(), name: name(&node).to_owned() })
+        Ok(WaitGoal::Drained { id: node.id.clone(), name: name(&node).to_owned() })
     })
     .await
 }

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
 use skein_compose::{Stack, StackService};
-use skein_output::{self as output, Format, service::name};
+use skein_output::{self as output, OutputFormat, service::name};
 use skein_proto::v1::{ApplyResult, PlannedChange, PlannedInstance, Service, ServiceSpec};
 
 use super::{
     apply::{
         self,
-        files::{self, Missing},
+        files::{self, MissingFiles},
     },
     service::update::keep_restarts,
 };
@@ -40,7 +40,7 @@ Examples:
   skein plan -f compose.yaml -o json
 
 Exit codes: 0 no changes, 1 changes pending, 2 error")]
-pub struct Args {
+pub struct PlanArgs {
     /// Compose file, or - for standard input; later files override earlier ones
     #[arg(long, short, visible_short_alias = 'c', value_name = "FILE", required = true)]
     pub file: Vec<PathBuf>,
@@ -56,22 +56,22 @@ pub struct Args {
 }
 
 /// The planned change of one service.
-struct Step {
+struct ServicePlan {
     name: String,
-    action: Action,
+    action: PlanAction,
     changes: Vec<Difference>,
     /// Instances that would be created, moved or stopped.
     instances: Vec<PlannedInstance>,
 }
 
 /// The planned changes, and the value for `skein apply --plan-etag`.
-struct Plan {
-    steps: Vec<Step>,
+struct StackPlan {
+    steps: Vec<ServicePlan>,
     etag: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum PlanAction {
     Create,
     /// The instances are replaced in a rollout.
     Replace,
@@ -81,7 +81,7 @@ enum Action {
     Remove,
 }
 
-impl Action {
+impl PlanAction {
     const fn mark(self) -> char {
         match self {
             Self::Create => '+',
@@ -114,13 +114,13 @@ impl Action {
 
 /// # Errors
 /// `Changes` when something would change, `NoPlan` when the plan could not be computed.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: PlanArgs) -> Result<(), Failure> {
     let plan = Box::pin(plan(app, &args)).await.map_err(|failure| Failure::NoPlan(Box::new(failure)))?;
     show(app, &args, &plan)?;
-    if plan.steps.iter().all(|step| step.action == Action::Keep) { Ok(()) } else { Err(Failure::Changes) }
+    if plan.steps.iter().all(|step| step.action == PlanAction::Keep) { Ok(()) } else { Err(Failure::Changes) }
 }
 
-async fn plan(app: &App, args: &Args) -> Result<Plan, Failure> {
+async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     let mut stack = compose_files::read(app, &args.file, args.name.as_deref())?;
     compose_files::settle_roles(app, &mut stack).await?;
     keep_restarts(app, &mut stack).await?;
@@ -136,31 +136,37 @@ async fn plan(app: &App, args: &Args) -> Result<Plan, Failure> {
         return Err(Failure::File(refused));
     }
     let remove = surplus(app, args, &stack, &mut steps).await?;
-    let specs = stack.services.iter().map(|service| files::rehearsable(&service.spec, &missing));
+    let specs = stack.services.iter().map(|service| files::without_missing_files(&service.spec, &missing));
     let specs = specs.map(|spec| ServiceSpec::from(&spec)).collect();
     let planned = app.api.plan(specs, remove, "").await?;
     attach(&mut steps, planned.instances);
-    Ok(Plan { steps, etag: planned.plan_etag })
+    Ok(StackPlan { steps, etag: planned.plan_etag })
 }
 
 /// Adds the planned instances to their services. Services that are not in the files come last.
-fn attach(steps: &mut Vec<Step>, instances: Vec<PlannedInstance>) {
+fn attach(steps: &mut Vec<ServicePlan>, instances: Vec<PlannedInstance>) {
     for instance in instances {
         let name = instance.service_name.clone();
         match steps.iter_mut().find(|step| step.name == name) {
             Some(step) => step.instances.push(instance),
-            None => steps.push(Step { instances: vec![instance], ..Step::new(name, Action::Keep) }),
+            None => steps
+                .push(ServicePlan { instances: vec![instance], ..ServicePlan::new(name, PlanAction::Keep) }),
         }
     }
 }
 
-impl Step {
-    const fn new(name: String, action: Action) -> Self {
+impl ServicePlan {
+    const fn new(name: String, action: PlanAction) -> Self {
         Self { name, action, changes: Vec::new(), instances: Vec::new() }
     }
 }
 
-async fn step(app: &App, stack: &Stack, service: &StackService, missing: &Missing) -> Result<Step, Failure> {
+async fn step(
+    app: &App,
+    stack: &Stack,
+    service: &StackService,
+    missing: &MissingFiles,
+) -> Result<ServicePlan, Failure> {
     let name = service.spec.name.clone();
     let known = match app.api.service(&name).await {
         Ok(known) if !known.deleting => Some(known),
@@ -168,19 +174,20 @@ async fn step(app: &App, stack: &Stack, service: &StackService, missing: &Missin
         Err(failure) if failure.is_not_found() => None,
         Err(failure) => return Err(failure),
     };
-    let answer = app.api.apply(ServiceSpec::from(&files::rehearsable(&service.spec, missing)), true).await?;
+    let answer =
+        app.api.apply(ServiceSpec::from(&files::without_missing_files(&service.spec, missing)), true).await?;
     apply::warn(app, stack, service, &answer.warnings);
     let planned = answer.service.clone().unwrap_or_default();
-    let Some(known) = known else { return Ok(Step::new(name, Action::Create)) };
-    let planned_spec = whole(&spec(&planned), &service.spec);
+    let Some(known) = known else { return Ok(ServicePlan::new(name, PlanAction::Create)) };
+    let planned_spec = with_missing_configs(&spec(&planned), &service.spec);
     let changes = difference::between(&spec(&known), &planned_spec);
     let action = match answer.result() {
-        ApplyResult::Unchanged => Action::Keep,
-        _ if changes.is_empty() => Action::Keep,
-        _ if planned.generation > known.generation => Action::Replace,
-        _ => Action::Change,
+        ApplyResult::Unchanged => PlanAction::Keep,
+        _ if changes.is_empty() => PlanAction::Keep,
+        _ if planned.generation > known.generation => PlanAction::Replace,
+        _ => PlanAction::Change,
     };
-    Ok(Step { changes, ..Step::new(name, action) })
+    Ok(ServicePlan { changes, ..ServicePlan::new(name, action) })
 }
 
 fn spec(service: &Service) -> Value {
@@ -188,7 +195,7 @@ fn spec(service: &Service) -> Value {
 }
 
 /// Adds the configs that do not exist yet, which were omitted for validation.
-fn whole(planned: &Value, wanted: &skein_common::service::ServiceSpec) -> Value {
+fn with_missing_configs(planned: &Value, wanted: &skein_common::service::ServiceSpec) -> Value {
     let wanted = output::json::with_field_names("ServiceSpec", &ServiceSpec::from(wanted));
     let mut planned = planned.clone();
     let configs = wanted.pointer("/container/configs").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -209,13 +216,15 @@ fn whole(planned: &Value, wanted: &skein_common::service::ServiceSpec) -> Value 
 /// Returns the ids of the services that would be removed.
 async fn surplus(
     app: &App,
-    args: &Args,
+    args: &PlanArgs,
     stack: &Stack,
-    steps: &mut Vec<Step>,
+    steps: &mut Vec<ServicePlan>,
 ) -> Result<Vec<String>, Failure> {
     let surplus = apply::surplus(app, stack).await?;
     if args.prune {
-        steps.extend(surplus.iter().map(|service| Step::new(name(service).to_owned(), Action::Remove)));
+        steps.extend(
+            surplus.iter().map(|service| ServicePlan::new(name(service).to_owned(), PlanAction::Remove)),
+        );
         return Ok(surplus.into_iter().map(|service| service.id).collect());
     }
     if !surplus.is_empty() {
@@ -226,23 +235,27 @@ async fn surplus(
     Ok(Vec::new())
 }
 
-fn show(app: &App, args: &Args, plan: &Plan) -> Result<(), Failure> {
+fn show(app: &App, args: &PlanArgs, plan: &StackPlan) -> Result<(), Failure> {
     let text = match app.format {
-        Format::Json | Format::Yaml => {
+        OutputFormat::Json | OutputFormat::Yaml => {
             let steps: Vec<Value> = plan.steps.iter().map(|step| to_json(step, &plan.etag)).collect();
             let whole = Value::Array(steps);
-            if app.format == Format::Json { output::pretty(&whole) } else { output::yaml::render(&whole) }
+            if app.format == OutputFormat::Json {
+                output::pretty(&whole)
+            } else {
+                output::yaml::render(&whole)
+            }
         }
-        Format::Name => {
-            let changed = plan.steps.iter().filter(|step| step.action != Action::Keep);
+        OutputFormat::Name => {
+            let changed = plan.steps.iter().filter(|step| step.action != PlanAction::Keep);
             changed.map(|step| format!("{}\n", step.name)).collect()
         }
-        Format::Table | Format::Wide => lines(plan, args),
+        OutputFormat::Table | OutputFormat::Wide => lines(plan, args),
     };
     Ok(app.terminal.print(&text)?)
 }
 
-fn to_json(step: &Step, etag: &str) -> Value {
+fn to_json(step: &ServicePlan, etag: &str) -> Value {
     let changes: Vec<Value> = step.changes.iter().map(Difference::json).collect();
     let instances = step.instances.iter().map(|one| output::json::of_message("PlannedInstance", one));
     let instances: Vec<Value> = instances.collect();
@@ -274,11 +287,11 @@ fn instance(one: &PlannedInstance) -> String {
     format!("    {mark} {} {what}{place}{reason}", one.name)
 }
 
-fn lines(plan: &Plan, args: &Args) -> String {
+fn lines(plan: &StackPlan, args: &PlanArgs) -> String {
     let steps = &plan.steps;
     let mut text = String::new();
     for step in
-        steps.iter().filter(|step| args.all || step.action != Action::Keep || !step.instances.is_empty())
+        steps.iter().filter(|step| args.all || step.action != PlanAction::Keep || !step.instances.is_empty())
     {
         text.push_str(&format!("{} {} would be {}\n", step.action.mark(), step.name, step.action.words()));
         for one in &step.instances {
@@ -288,15 +301,15 @@ fn lines(plan: &Plan, args: &Args) -> String {
             text.push_str(&format!("    {}\n", skein_output::text::printable(&change.line())));
         }
     }
-    let count = |actions: &[Action]| steps.iter().filter(|step| actions.contains(&step.action)).count();
+    let count = |actions: &[PlanAction]| steps.iter().filter(|step| actions.contains(&step.action)).count();
     text.push_str(&format!(
         "{} to create, {} to update, {} to remove, {} unchanged\n",
-        count(&[Action::Create]),
-        count(&[Action::Replace, Action::Change]),
-        count(&[Action::Remove]),
-        count(&[Action::Keep]),
+        count(&[PlanAction::Create]),
+        count(&[PlanAction::Replace, PlanAction::Change]),
+        count(&[PlanAction::Remove]),
+        count(&[PlanAction::Keep]),
     ));
-    if steps.iter().any(|step| step.action != Action::Keep) {
+    if steps.iter().any(|step| step.action != PlanAction::Keep) {
         text.push_str(&format!(
             "To apply it only if these services have not changed in the meantime:\n  {}\n",
             command(args, &plan.etag)
@@ -306,7 +319,7 @@ fn lines(plan: &Plan, args: &Args) -> String {
 }
 
 /// Returns the complete command that applies the files, provided that the services have not changed since the plan.
-fn command(args: &Args, etag: &str) -> String {
+fn command(args: &PlanArgs, etag: &str) -> String {
     let mut words = vec!["skein".to_owned(), "apply".to_owned()];
     for file in &args.file {
         words.extend(["-f".to_owned(), file.display().to_string()]);

@@ -9,7 +9,7 @@ use std::{
 use clap_complete::ArgValueCompleter;
 use skein_common::pool::PoolSpec;
 use skein_compose::{self as compose, DEFAULT_HOLD};
-use skein_output::{Format, text};
+use skein_output::{OutputFormat, text};
 use skein_proto::v1;
 
 use super::each;
@@ -17,7 +17,7 @@ use crate::{app::App, completion, failure::Failure, files};
 
 /// Manage node pools, which add nodes when instances do not fit and delete idle nodes
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum PoolCommand {
     Apply(ApplyArgs),
     Ls(LsArgs),
     Inspect(InspectArgs),
@@ -150,16 +150,16 @@ fn scale(text: &str) -> Result<(String, u32), String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: PoolCommand) -> Result<(), Failure> {
     match command {
-        Command::Apply(args) => apply(app, args).await,
-        Command::Ls(LsArgs {}) => {
+        PoolCommand::Apply(args) => apply(app, args).await,
+        PoolCommand::Ls(LsArgs {}) => {
             let mut pools = app.api.pools().await?;
             pools.sort_by_key(|pool| pool.spec.as_ref().map(|spec| spec.name.clone()));
             app.print_list(&pools)
         }
-        Command::Inspect(args) => app.print_one(&app.api.pool(&args.pool).await?),
-        Command::Scale(args) => {
+        PoolCommand::Inspect(args) => app.print_one(&app.api.pool(&args.pool).await?),
+        PoolCommand::Scale(args) => {
             let hold = if args.release { DEFAULT_HOLD } else { args.hold };
             let pool = app.api.scale_pool(&args.pool, args.nodes, hold).await?;
             let said = match args.nodes {
@@ -170,9 +170,9 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
             };
             app.print_done(&pool, &said)
         }
-        Command::History(args) => app.print_list(&app.api.pool_history(&args.pool, args.limit).await?),
-        Command::Simulate(args) => simulate(app, args).await,
-        Command::Rm(args) => each(app, &args.pools, |pool| async move {
+        PoolCommand::History(args) => app.print_list(&app.api.pool_history(&args.pool, args.limit).await?),
+        PoolCommand::Simulate(args) => simulate(app, args).await,
+        PoolCommand::Rm(args) => each(app, &args.pools, |pool| async move {
             app.api.delete_pool(&pool, args.force).await?;
             app.report(&format!("{pool} removed\n"))
         })
@@ -211,7 +211,7 @@ async fn simulate(app: &App, args: SimulateArgs) -> Result<(), Failure> {
     let replicas: HashMap<String, u32> = args.scale.into_iter().collect();
     let answer = app.api.simulate_pools(pools, replicas).await?;
     app.print_list(&answer.pools)?;
-    if matches!(app.format, Format::Table | Format::Wide) && answer.unplaced > 0 {
+    if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && answer.unplaced > 0 {
         app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));
     }
     Ok(())

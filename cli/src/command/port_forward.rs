@@ -33,7 +33,7 @@ Examples:
   skein port-forward shop_db 5432               forward 127.0.0.1:5432 to container port 5432
   skein port-forward shop_web.3 8080:80         forward 127.0.0.1:8080 to port 80 of this instance
   skein port-forward shop_web :80 :9090         use any free local ports")]
-pub struct Args {
+pub struct PortForwardArgs {
     /// Name or ID of an instance (shop_web.3), or of a service to use its first running instance
     #[arg(value_name = "INSTANCE|SERVICE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
@@ -68,7 +68,7 @@ impl FromStr for PortPair {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: PortForwardArgs) -> Result<(), Failure> {
     // Report an unknown name immediately instead of on the first connection.
     logs::find(app, &args.target, false).await?;
     let mut listeners = Vec::new();
@@ -82,7 +82,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn listen(args: &Args, ports: PortPair) -> Result<TcpListener, Failure> {
+async fn listen(args: &PortForwardArgs, ports: PortPair) -> Result<TcpListener, Failure> {
     let address = SocketAddr::new(args.address, ports.local);
     TcpListener::bind(address).await.map_err(|error| {
         let (target, remote) = (&args.target, ports.remote);
@@ -111,7 +111,7 @@ async fn serve(app: &App, target: &str, listener: TcpListener, local: SocketAddr
             Some(ended) = connections.next(), if !connections.is_empty() => match ended {
                 // A client may close its connection at any time.
                 Ok(()) | Err(Failure::Output(_)) => {}
-                Err(failure) => app.terminal.say(&failure.to_string()),
+                Err(failure) => app.terminal.print_stderr(&failure.to_string()),
             },
         }
     }
@@ -122,7 +122,7 @@ async fn forward(app: &App, target: &str, mut stream: TcpStream, port: u16) -> R
     let _ = stream.set_nodelay(true);
     let opened = ContainerStream::open(app, target, ConnectTo::Port(port.into())).await?;
     let (from, to) = stream.split();
-    opened.carry(from, to).await
+    opened.copy_both_ways(from, to).await
 }
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_written_as_for_kubectl() {
+    fn parses_ports_like_kubectl() {
         let pair = |local, remote| Ok(PortPair { local, remote });
         assert_eq!("80".parse(), pair(80, 80));
         assert_eq!("8080:80".parse(), pair(8080, 80));

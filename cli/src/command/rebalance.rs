@@ -5,14 +5,14 @@ use std::time::Duration;
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Format, Row, json};
+use skein_output::{Column, OutputFormat, TableRow, json};
 use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     completion,
-    failure::{Failure, Obstacle, Unreached},
+    failure::{Failure, UnmetGoal, UnmetGoalReason},
     progress::{self, WaitArgs},
 };
 
@@ -33,7 +33,7 @@ Examples:
   skein rebalance --service shop_web --detach
   skein rebalance --consolidate             empty the nodes whose instances fit elsewhere
   skein rebalance --stop                    stop once the moves in progress have finished")]
-pub struct Args {
+pub struct RebalanceArgs {
     /// Show the planned moves without making them
     #[arg(long)]
     pub dry_run: bool,
@@ -58,7 +58,7 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: RebalanceArgs) -> Result<(), Failure> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;
         let said =
@@ -80,8 +80,8 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
 }
 
 fn show(app: &App, answer: &RebalanceResponse) -> Result<(), Failure> {
-    if matches!(app.format, Format::Json | Format::Yaml) {
-        return app.print_one(&Whole(answer.clone()));
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
+        return app.print_one(&RebalanceOutput(answer.clone()));
     }
     if answer.moves.is_empty() {
         app.terminal.note("nothing to move: no move would improve the balance enough");
@@ -111,18 +111,18 @@ async fn wait(app: &App, longest: Duration) -> Result<(), Failure> {
     }
 }
 
-fn unfinished(moves: u32) -> Unreached {
-    Unreached {
+fn unfinished(moves: u32) -> UnmetGoal {
+    UnmetGoal {
         name: "rebalance".to_owned(),
-        obstacle: Obstacle::TimedOut,
+        obstacle: UnmetGoalReason::TimedOut,
         message: format!("rebalancing is still in progress; {moves} moves started"),
         next: "skein events".to_owned(),
     }
 }
 
-struct Whole(RebalanceResponse);
+struct RebalanceOutput(RebalanceResponse);
 
-impl Row for Whole {
+impl TableRow for RebalanceOutput {
     const COLUMNS: &'static [Column] = &[];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {

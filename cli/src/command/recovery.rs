@@ -2,7 +2,7 @@
 //!
 //! See `skein-master restore` for the restore itself. The masters decide what happens to each instance.
 
-use skein_output::{Format, text};
+use skein_output::{OutputFormat, text};
 use skein_proto::v1::{RecoveryAction, RecoveryFinding};
 
 use crate::{app::App, failure::Failure};
@@ -15,7 +15,7 @@ const NOT_OPEN: &str = "No recovery is in progress: the masters are operating no
 /// masters. The masters therefore do not start, stop or move anything until the recovery is finished. See
 /// docs/backup.md for the procedure.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum RecoverySubcommand {
     Ls(LsArgs),
     Finish(FinishArgs),
 }
@@ -43,10 +43,10 @@ pub struct FinishArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: RecoverySubcommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(LsArgs {}) => list(app).await,
-        Command::Finish(FinishArgs { discard }) => finish(app, discard).await,
+        RecoverySubcommand::Ls(LsArgs {}) => list(app).await,
+        RecoverySubcommand::Finish(FinishArgs { discard }) => finish(app, discard).await,
     }
 }
 
@@ -57,7 +57,7 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(NOT_OPEN);
         return Ok(());
     };
-    let backup = format!("The restored state dates from {}.", text::second(created));
+    let backup = format!("The restored state dates from {}.", text::rfc3339_seconds(created));
     let next = if recovery.findings.iter().any(|one| one.needs_discard) {
         "Containers would be lost: resolve the issues listed above, then run skein recovery finish."
     } else {
@@ -70,7 +70,7 @@ async fn list(app: &App) -> Result<(), Failure> {
 async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
     let was_open = app.api.recovery().await?.backup_created_at.is_some();
     let findings = app.api.finish_recovery(discard).await?;
-    if matches!(app.format, Format::Json | Format::Yaml | Format::Name) {
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml | OutputFormat::Name) {
         return app.print_list(&findings);
     }
     if !was_open {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the content of a secret is never printed by a command or echoed while it is typed.
 
-mod hidden;
+mod no_echo;
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use crate::{app::App, completion, failure::Failure, files};
 
 /// Manage secrets (passwords and keys that containers read as files)
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum SecretCommand {
     Ls(LsArgs),
     Set(SetArgs),
     Rm(RmArgs),
@@ -61,11 +61,11 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: SecretCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
-        Command::Set(args) => set(app, args).await,
-        Command::Rm(args) => each(app, &args.names, |name| async move {
+        SecretCommand::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
+        SecretCommand::Set(args) => set(app, args).await,
+        SecretCommand::Rm(args) => each(app, &args.names, |name| async move {
             app.api.delete_secret(&name).await?;
             app.report(&format!("{name} removed\n"))
         })
@@ -76,7 +76,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
 
 async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     let what = format!("content of {}", args.name);
-    let content = typed(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
+    let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
     if content.is_empty() {
         return Err(Failure::Usage(format!("{}: the content is empty, so nothing was changed", args.name)));
     }
@@ -99,17 +99,17 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
 ///
 /// # Errors
 /// When the file cannot be read, or is larger than `limit`.
-pub async fn typed(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>, Failure> {
+pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>, Failure> {
     let wrong = |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}", file.display()));
     let is_standard_input = file == Path::new("-");
     let hidden =
-        if is_standard_input { hidden::Typing::begin().map_err(|error| wrong(&error))? } else { None };
+        if is_standard_input { no_echo::NoEchoGuard::begin().map_err(|error| wrong(&error))? } else { None };
     if hidden.is_some() {
-        app.terminal.say(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
+        app.terminal.print_stderr(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
     }
     let (folder, path) = (app.folder.clone(), file.to_owned());
     // Read on another thread, so that Ctrl-C can interrupt the command.
     let reading = tokio::task::spawn_blocking(move || files::read_argument(&folder, &path, limit));
     let content = reading.await.map_err(|error| wrong(&error))?.map_err(|error| wrong(&error))?;
-    Ok(if hidden.is_some() { hidden::without_last_newline(content) } else { content })
+    Ok(if hidden.is_some() { no_echo::without_last_newline(content) } else { content })
 }

@@ -5,7 +5,7 @@ pub mod update;
 
 use clap_complete::ArgValueCompleter;
 use skein_output::{
-    Format, instance,
+    OutputFormat, instance,
     service::{is_run, name},
 };
 use skein_proto::v1::{Instance, Phase};
@@ -15,18 +15,18 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
-    progress::{self, Goal, WaitArgs},
+    live::{self, RefreshTrigger},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// List, inspect, scale, update and remove services
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum ServiceCommand {
     Ls(LsArgs),
     Ps(PsArgs),
     Inspect(InspectArgs),
     Scale(ScaleArgs),
-    Update(Box<update::Args>),
+    Update(Box<update::UpdateArgs>),
     Restart(update::RestartArgs),
     Rollback(rollout::RollbackArgs),
     History(rollout::HistoryArgs),
@@ -140,12 +140,12 @@ fn parse_scale(text: &str) -> Result<(String, u32), String> {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: ServiceCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => {
+        ServiceCommand::Ls(args) => {
             let labels: Vec<(&str, &str)> =
                 args.label.iter().map(|label| label.split_once('=').unwrap_or((label, ""))).collect();
-            live::list(app, args.watch, Source::Services, || async {
+            live::list(app, args.watch, RefreshTrigger::Services, || async {
                 let mut services = app.api.services(&labels).await?;
                 services.retain(|service| args.runs || !is_run(service));
                 services.sort_by(|a, b| name(a).cmp(name(b)));
@@ -153,30 +153,32 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
             })
             .await
         }
-        Command::Ps(args) => ps(app, &args).await,
-        Command::Inspect(args) => {
+        ServiceCommand::Ps(args) => ps(app, &args).await,
+        ServiceCommand::Inspect(args) => {
             let found =
                 each(app, &args.services, |service| async move { app.api.service(&service).await }).await?;
-            if let ([service], Format::Table | Format::Wide | Format::Yaml | Format::Json) =
-                (found.as_slice(), app.format)
+            if let (
+                [service],
+                OutputFormat::Table | OutputFormat::Wide | OutputFormat::Yaml | OutputFormat::Json,
+            ) = (found.as_slice(), app.format)
             {
                 return app.print_one(service);
             }
             app.print_list(&found)
         }
-        Command::Scale(args) => scale(app, &args).await,
-        Command::Update(args) => update::run(app, &args).await,
-        Command::Restart(args) => update::restart(app, &args).await,
-        Command::Rollback(args) => rollout::rollback(app, &args).await,
-        Command::History(args) => rollout::history(app, &args).await,
-        Command::Promote(args) => rollout::promote(app, &args).await,
-        Command::Pause(args) => rollout::pause(app, &args).await,
-        Command::Resume(args) => rollout::resume(app, &args).await,
-        Command::Rm(args) => {
+        ServiceCommand::Scale(args) => scale(app, &args).await,
+        ServiceCommand::Update(args) => update::run(app, &args).await,
+        ServiceCommand::Restart(args) => update::restart(app, &args).await,
+        ServiceCommand::Rollback(args) => rollout::rollback(app, &args).await,
+        ServiceCommand::History(args) => rollout::history(app, &args).await,
+        ServiceCommand::Promote(args) => rollout::promote(app, &args).await,
+        ServiceCommand::Pause(args) => rollout::pause(app, &args).await,
+        ServiceCommand::Resume(args) => rollout::resume(app, &args).await,
+        ServiceCommand::Rm(args) => {
             let removed = each(app, &args.services, |service| async move {
                 let deleted = app.api.delete_service(&service).await?;
                 app.print_done(&deleted, &format!("{} being removed", name(&deleted)))?;
-                Ok(Goal::Removed { id: deleted.id.clone(), name: name(&deleted).to_owned() })
+                Ok(WaitGoal::Removed { id: deleted.id.clone(), name: name(&deleted).to_owned() })
             })
             .await?;
             progress::wait(app, removed, &args.wait).await
@@ -185,7 +187,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
 }
 
 async fn ps(app: &App, args: &PsArgs) -> Result<(), Failure> {
-    live::list(app, args.watch, Source::Instances, || async {
+    live::list(app, args.watch, RefreshTrigger::Instances, || async {
         let mut found = Vec::new();
         for service in &args.services {
             // A service that does not exist is an error, but one without instances is not.
@@ -198,7 +200,7 @@ async fn ps(app: &App, args: &PsArgs) -> Result<(), Failure> {
                 }
             }
         }
-        if !args.all && matches!(app.format, Format::Table | Format::Wide) {
+        if !args.all && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
             found.retain(|shown| instance::is_wanted(shown) || instance::phase(shown) != Phase::Stopped);
         }
         sort(&mut found);
@@ -222,7 +224,7 @@ async fn scale(app: &App, args: &ScaleArgs) -> Result<(), Failure> {
             args.services.iter().find(|(name, _)| *name == wanted).map_or(1, |(_, replicas)| *replicas);
         let service = app.api.scale(&wanted, replicas).await?;
         app.print_done(&service, &format!("{} scaled to {replicas}", name(&service)))?;
-        Ok(Goal::running(&service))
+        Ok(WaitGoal::running(&service))
     })
     .await?;
     progress::wait(app, scaled, &args.wait).await

@@ -9,7 +9,7 @@ mod placement;
 use std::path::Path;
 
 use skein_compose::encoding;
-use skein_output::{Format, pretty, yaml};
+use skein_output::{OutputFormat, pretty, yaml};
 use skein_simulate::TextFile;
 
 use crate::{failure::Failure, files, terminal::Terminal};
@@ -19,29 +19,29 @@ const MAX_BYTES: u64 = 1 << 30;
 
 /// Simulate placement, autoscaling or alerts without a cluster
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
-    Placement(placement::Args),
-    Autoscale(autoscale::Args),
-    Alert(alert::Args),
+pub enum SimulateCommand {
+    Placement(placement::SimulatePlacementArgs),
+    Autoscale(autoscale::SimulateAutoscaleArgs),
+    Alert(alert::SimulateAlertArgs),
 }
 
 /// # Errors
 /// When a file cannot be read or contains invalid data, or standard output is closed.
-pub fn run(terminal: &Terminal, format: Format, command: &Command) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, command: &SimulateCommand) -> Result<(), Failure> {
     match command {
-        Command::Placement(args) => placement::run(terminal, format, args),
-        Command::Autoscale(args) => autoscale::run(terminal, format, args),
-        Command::Alert(args) => alert::run(terminal, format, args),
+        SimulateCommand::Placement(args) => placement::run(terminal, format, args),
+        SimulateCommand::Autoscale(args) => autoscale::run(terminal, format, args),
+        SimulateCommand::Alert(args) => alert::run(terminal, format, args),
     }
 }
 
 /// A file specified by a flag.
-struct Input {
+struct InputFile {
     name: String,
     text: String,
 }
 
-impl Input {
+impl InputFile {
     /// Reads text in any supported encoding.
     fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display().to_string();
@@ -58,13 +58,13 @@ impl Input {
 
 fn print(
     terminal: &Terminal,
-    format: Format,
+    format: OutputFormat,
     figures: &serde_json::Value,
     table: &str,
 ) -> Result<(), Failure> {
     Ok(match format {
-        Format::Json | Format::Name => terminal.print(&pretty(figures)),
-        Format::Yaml => terminal.print(&yaml::render(figures)),
-        Format::Table | Format::Wide => terminal.print(table),
+        OutputFormat::Json | OutputFormat::Name => terminal.print(&pretty(figures)),
+        OutputFormat::Yaml => terminal.print(&yaml::render(figures)),
+        OutputFormat::Table | OutputFormat::Wide => terminal.print(table),
     }?)
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap_complete::ArgValueCompleter;
 use skein_compose::STACK_LABEL;
 use skein_output::{
-    self as output, Format,
+    self as output, OutputFormat,
     service::{StackSummary, is_run, name},
 };
 use skein_proto::v1::{Instance, Service};
@@ -15,24 +15,24 @@ use skein_proto::v1::{Instance, Service};
 use super::apply;
 use crate::{
     app::App,
-    completion, compose_files, docker,
+    completion, compose_files, docker_compat,
     failure::Failure,
-    live::{self, Source},
-    names::Kind,
-    progress::{self, Goal, WaitArgs},
+    live::{self, RefreshTrigger},
+    names::NameKind,
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// Manage stacks (groups of services deployed from a Compose file)
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum StackCommand {
     Deploy(DeployArgs),
     Config(ConfigArgs),
     Import(import::ImportArgs),
     Ls(LsArgs),
     /// List the instances of a stack
-    Ps(OneArgs),
+    Ps(StackListingArgs),
     /// List the services of a stack
-    Services(OneArgs),
+    Services(StackListingArgs),
     Rm(RmArgs),
 }
 
@@ -56,9 +56,9 @@ pub struct DeployArgs {
     #[arg(add = ArgValueCompleter::new(completion::stacks))]
     pub name: String,
     #[command(flatten)]
-    pub options: apply::Options,
+    pub options: apply::DeploymentOptions,
     #[command(flatten)]
-    pub ignored: docker::Ignored,
+    pub ignored: docker_compat::IgnoredDockerFlags,
 }
 
 /// Print the final Compose file after merging and variable substitution
@@ -90,7 +90,7 @@ pub struct LsArgs {
 /// List the services or instances of a stack
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein stack services shop\n  skein stack ps shop --watch")]
-pub struct OneArgs {
+pub struct StackListingArgs {
     /// Stack name
     #[arg(add = ArgValueCompleter::new(completion::stacks))]
     pub name: String,
@@ -114,34 +114,34 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
     match command {
-        Command::Deploy(args) => {
-            args.ignored.tell(&app.terminal);
+        StackCommand::Deploy(args) => {
+            args.ignored.report_ignored(&app.terminal);
             Box::pin(apply::deploy(app, &args.compose_file, Some(&args.name), &args.options)).await
         }
-        Command::Config(args) => config(app, &args),
-        Command::Import(args) => import::run(app, &args),
-        Command::Ls(args) => {
-            live::list(app, args.watch, Source::Services, || async {
+        StackCommand::Config(args) => config(app, &args),
+        StackCommand::Import(args) => import::run(app, &args),
+        StackCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Services, || async {
                 Ok(StackSummary::of(&app.api.services(&[(STACK_LABEL, "")]).await?))
             })
             .await
         }
-        Command::Services(args) => {
-            live::list(app, args.watch, Source::Services, || services(app, &args.name)).await
+        StackCommand::Services(args) => {
+            live::list(app, args.watch, RefreshTrigger::Services, || services(app, &args.name)).await
         }
-        Command::Ps(args) => {
-            live::list(app, args.watch, Source::Instances, || instances(app, &args.name)).await
+        StackCommand::Ps(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || instances(app, &args.name)).await
         }
-        Command::Rm(args) => remove(app, &args).await,
+        StackCommand::Rm(args) => remove(app, &args).await,
     }
 }
 
 fn config(app: &App, args: &ConfigArgs) -> Result<(), Failure> {
     let document = compose_files::read(app, &args.compose_file, args.name.as_deref())?.document();
     let text = match app.format {
-        Format::Json => output::pretty(&document),
+        OutputFormat::Json => output::pretty(&document),
         _ => output::yaml::render(&document),
     };
     Ok(app.terminal.print(&text)?)
@@ -152,7 +152,7 @@ async fn services(app: &App, stack: &str) -> Result<Vec<Service>, Failure> {
     // Runs belong to the job whose schedule created them, and are removed with it.
     found.retain(|service| !is_run(service));
     if found.is_empty() {
-        return Err(super::not_found(app, Kind::Stack, stack).await);
+        return Err(super::not_found(app, NameKind::Stack, stack).await);
     }
     Ok(found)
 }
@@ -175,7 +175,7 @@ async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
     for service in found {
         let deleted = app.api.delete_service(&service.id).await?;
         app.print_done(&deleted, &format!("{} being removed", name(&service)))?;
-        goals.push(Goal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
+        goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
     }
     progress::wait(app, goals, &args.wait).await?;
     for stack in &args.names {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_common::Timestamp;
-use skein_output::{Format, text};
+use skein_output::{OutputFormat, text};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
@@ -18,7 +18,7 @@ use crate::{app::App, completion, connection::is_socket, failure::Failure};
 
 /// Manage API, login and join tokens
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum TokenCommand {
     Ls(LsArgs),
     Create(CreateArgs),
     Rm(RmArgs),
@@ -62,11 +62,11 @@ pub struct RmArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => app.print_list(&app.api.tokens(&args.user.unwrap_or_default()).await?),
-        Command::Create(args) => create(app, args).await,
-        Command::Rm(args) => each(app, &args.ids, |id| async move {
+        TokenCommand::Ls(args) => app.print_list(&app.api.tokens(&args.user.unwrap_or_default()).await?),
+        TokenCommand::Create(args) => create(app, args).await,
+        TokenCommand::Rm(args) => each(app, &args.ids, |id| async move {
             app.api.revoke_token(&id).await?;
             app.report(&format!("{} removed\n", if id.starts_with("sk") { "the token" } else { &id }))
         })
@@ -84,7 +84,7 @@ async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let created = app.api.create_token(request).await?;
-    if !matches!(app.format, Format::Table | Format::Wide) {
+    if !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
         return app.print_one(&created);
     }
     let own_pin = || app.api.masters.access().pin().map(|pin| pin.to_string()).unwrap_or_default();
@@ -107,11 +107,12 @@ pub fn print_new(
     about: &str,
     command: impl FnOnce(&str) -> String,
 ) -> Result<(), Failure> {
-    if matches!(app.format, Format::Json | Format::Yaml) {
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(created);
     }
     let end = created.info.as_ref().and_then(|info| text::instant(info.expires_at.as_ref()));
-    let end = end.map(|end: Timestamp| format!(", valid until {}", text::second(end))).unwrap_or_default();
+    let end =
+        end.map(|end: Timestamp| format!(", valid until {}", text::rfc3339_seconds(end))).unwrap_or_default();
     app.terminal.note(&format!("{about}{end}:"));
     let token = format!("{}@{}", created.token, addresses(app, created));
     Ok(app.terminal.print_line(&command(&token))?)

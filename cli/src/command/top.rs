@@ -8,13 +8,13 @@ use std::{collections::HashMap, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use serde_json::json;
-use skein_output::{Format, Row, chart, text};
+use skein_output::{OutputFormat, TableRow, chart, text};
 
 use crate::{
     app::App,
     completion,
     failure::Failure,
-    live::{self, Source},
+    live::{self, RefreshTrigger},
 };
 
 /// Width of a chart in characters, one per minute, so that a row fits into 80 columns.
@@ -35,13 +35,13 @@ Examples:
   skein top nodes -o wide               also show disks, processes and pressure
   skein top instances --service shop_web"
 )]
-pub struct Args {
+pub struct TopArgs {
     #[command(subcommand)]
-    pub what: Option<What>,
+    pub what: Option<TopCommand>,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub enum What {
+pub enum TopCommand {
     Nodes(NodesArgs),
     Services(ServicesArgs),
     Instances(InstancesArgs),
@@ -54,7 +54,7 @@ pub enum What {
 #[command(after_help = "Examples:\n  skein top nodes --watch\n  skein top nodes -o wide")]
 pub struct NodesArgs {
     #[command(flatten)]
-    pub repeat: Repeat,
+    pub repeat: RefreshArgs,
 }
 
 /// Show the resource usage and request metrics of services
@@ -65,7 +65,7 @@ pub struct NodesArgs {
 #[command(after_help = "Examples:\n  skein top services --watch\n  skein top services -o wide")]
 pub struct ServicesArgs {
     #[command(flatten)]
-    pub repeat: Repeat,
+    pub repeat: RefreshArgs,
 }
 
 /// Show the resource usage of containers
@@ -84,11 +84,11 @@ pub struct InstancesArgs {
     )]
     pub service: String,
     #[command(flatten)]
-    pub repeat: Repeat,
+    pub repeat: RefreshArgs,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Repeat {
+pub struct RefreshArgs {
     /// Refresh the list periodically
     #[arg(long, short)]
     pub watch: bool,
@@ -99,34 +99,34 @@ pub struct Repeat {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: TopArgs) -> Result<(), Failure> {
     match args.what {
-        Some(What::Nodes(args)) => repeat(app, &args.repeat, || node::fetch(app)).await,
-        Some(What::Services(args)) => repeat(app, &args.repeat, || service::fetch(app)).await,
-        Some(What::Instances(args)) => {
+        Some(TopCommand::Nodes(args)) => repeat(app, &args.repeat, || node::fetch(app)).await,
+        Some(TopCommand::Services(args)) => repeat(app, &args.repeat, || service::fetch(app)).await,
+        Some(TopCommand::Instances(args)) => {
             repeat(app, &args.repeat, || instance::fetch(app, &args.service)).await
         }
         None => all(app).await,
     }
 }
 
-async fn repeat<T, F, Fut>(app: &App, repeat: &Repeat, fetch: F) -> Result<(), Failure>
+async fn repeat<T, F, Fut>(app: &App, repeat: &RefreshArgs, fetch: F) -> Result<(), Failure>
 where
-    T: Row,
+    T: TableRow,
     F: Fn() -> Fut,
     Fut: Future<Output = Result<Vec<T>, Failure>>,
 {
-    live::list(app, repeat.watch, Source::Every(repeat.interval), fetch).await
+    live::list(app, repeat.watch, RefreshTrigger::Every(repeat.interval), fetch).await
 }
 
 async fn all(app: &App) -> Result<(), Failure> {
     let (nodes, services) = (node::fetch(app).await?, service::fetch(app).await?);
     let instances = instance::fetch(app, "").await?;
-    if app.format == Format::Json {
+    if app.format == OutputFormat::Json {
         let value = json!({
-            "nodes": nodes.iter().map(Row::json).collect::<Vec<_>>(),
-            "services": services.iter().map(Row::json).collect::<Vec<_>>(),
-            "instances": instances.iter().map(Row::json).collect::<Vec<_>>(),
+            "nodes": nodes.iter().map(TableRow::json).collect::<Vec<_>>(),
+            "services": services.iter().map(TableRow::json).collect::<Vec<_>>(),
+            "instances": instances.iter().map(TableRow::json).collect::<Vec<_>>(),
         });
         return Ok(app.terminal.print(&skein_output::pretty(&value))?);
     }
@@ -139,7 +139,7 @@ async fn all(app: &App) -> Result<(), Failure> {
 }
 
 const fn is_table(app: &App) -> bool {
-    matches!(app.format, Format::Table | Format::Wide)
+    matches!(app.format, OutputFormat::Table | OutputFormat::Wide)
 }
 
 /// Returns charts of the last few minutes, keyed by a label value. Only tables contain charts. If the query fails, the
@@ -157,7 +157,7 @@ async fn curves(app: &App, expression: &str, label: &str) -> HashMap<String, Vec
 }
 
 fn curve(curves: &HashMap<String, Vec<f64>>, name: &str, top: Option<f64>) -> String {
-    curves.get(name).map(|values| chart::curve(values, CURVE_WIDTH, top)).unwrap_or_default()
+    curves.get(name).map(|values| chart::draw_sparkline(values, CURVE_WIDTH, top)).unwrap_or_default()
 }
 
 fn rate(bytes: u64) -> String {

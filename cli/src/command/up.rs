@@ -19,11 +19,11 @@ use skein_proto::v1::Liveness;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    api::Api,
-    connection::Access,
-    contexts::{self, Context},
+    api::ApiClient,
+    connection::ClientCredentials,
+    contexts::{self, ClusterContext},
     failure::Failure,
-    masters::Masters,
+    masters::FailoverClient,
     terminal::Terminal,
 };
 
@@ -123,7 +123,7 @@ impl Daemon<'_> {
     }
 
     /// Returns the last line of the daemon's log, which explains why it exited.
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
         log.lines().last().unwrap_or("it exited without a message").to_owned()
     }
@@ -199,14 +199,14 @@ fn own_address(args: &UpArgs, folder: &Path, is_fixed: bool) -> Result<SocketAdd
 
 /// This machine's role, according to its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum MachineRole {
     /// The machine has, or will have, its own cluster.
     Master,
     /// The machine is, or will be, a node of another cluster.
     Node,
 }
 
-fn role(joins: bool, folder: &Path) -> Result<Role, Failure> {
+fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
     let has_master = folder.join("master").exists();
     let joining = folder.join(JOINING);
     match (joins, has_master) {
@@ -215,14 +215,14 @@ fn role(joins: bool, folder: &Path) -> Result<Role, Failure> {
              next: run skein down, then retry with another --data-dir",
             folder.display()
         ))),
-        (true, false) => Ok(Role::Node),
-        (false, false) if folder.join(MEMBERSHIP).exists() => Ok(Role::Node),
+        (true, false) => Ok(MachineRole::Node),
+        (false, false) if folder.join(MEMBERSHIP).exists() => Ok(MachineRole::Node),
         (false, false) if joining.exists() => Err(Failure::Usage(format!(
             "this machine has not joined its cluster yet\n\
              next: retry skein up --join, or delete {} to create a cluster here",
             joining.display()
         ))),
-        (false, _) => Ok(Role::Master),
+        (false, _) => Ok(MachineRole::Master),
     }
 }
 
@@ -251,31 +251,38 @@ pub async fn up(
     }
     let is_fixed = match role {
         // The agent connects to the local master at the address that it used to join.
-        Role::Master => master.running().is_some() || folder.join(MEMBERSHIP).exists(),
+        MachineRole::Master => master.running().is_some() || folder.join(MEMBERSHIP).exists(),
         // An agent reports its address to the masters on every start.
-        Role::Node => agent.running().is_some(),
+        MachineRole::Node => agent.running().is_some(),
     };
     let address = own_address(args, &folder, is_fixed)?;
     if !is_fixed {
         // A failed first attempt may have left an agent running with another address.
         agent.stop().await?;
     }
-    if role == Role::Master && master.running().is_none() {
+    if role == MachineRole::Master && master.running().is_none() {
         master.start(&master_arguments(address, &folder, &socket))?;
     }
     if agent.running().is_none() {
         let join = args.join.as_ref().unwrap_or(&local);
         agent.start(&agent_arguments(address.ip(), &folder, join))?;
     }
-    if role == Role::Node {
+    if role == MachineRole::Node {
         return Ok(terminal.print_line("this machine has joined the cluster as a node: see skein node ls")?);
     }
-    let api =
-        Api::new(Masters::new(vec![local.clone()], Access::default(), READY_WITHIN, Box::new(|_| {})), false);
+    let api = ApiClient::new(
+        FailoverClient::new(
+            vec![local.clone()],
+            ClientCredentials::default(),
+            READY_WITHIN,
+            Box::new(|_| {}),
+        ),
+        false,
+    );
     wait(&api, &[&master, &agent]).await?;
     let path = contexts::path(environment);
     let mut contexts = contexts::load(&path)?;
-    contexts.log_in(Some(CONTEXT), Context { masters: vec![local], ..Context::default() });
+    contexts.log_in(Some(CONTEXT), ClusterContext { masters: vec![local], ..ClusterContext::default() });
     contexts::save(&path, &contexts)?;
     terminal.print_line(&format!("a cluster is running on this machine; its API is at {address}"))?;
     terminal.note("next: skein stack deploy -c compose.yaml NAME, or skein down");
@@ -283,11 +290,11 @@ pub async fn up(
 }
 
 /// Waits until a node is ready. A daemon that has exited is reported immediately.
-async fn wait(api: &Api, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
+async fn wait(api: &ApiClient, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
     let until = Instant::now() + READY_WITHIN;
     loop {
         if let Some(ended) = daemons.iter().find(|daemon| daemon.running().is_none()) {
-            return Err(Failure::Failed(format!("{}: {}", ended.program, ended.last_words())));
+            return Err(Failure::Failed(format!("{}: {}", ended.program, ended.last_log_line())));
         }
         let nodes = api.nodes().await;
         if nodes.as_ref().is_ok_and(|nodes| nodes.iter().any(|node| node.liveness() == Liveness::Ready)) {
@@ -322,7 +329,7 @@ fn master_arguments(api: SocketAddr, folder: &Path, socket: &Path) -> Vec<String
 fn agent_arguments(address: IpAddr, folder: &Path, join: &str) -> Vec<String> {
     let mut words = vec!["run".to_owned()];
     // Secrets must be in memory, and only root can write to /run.
-    let secrets = if rustix::process::geteuid().is_root() { "/run/skein".into() } else { user_memory() };
+    let secrets = if rustix::process::geteuid().is_root() { "/run/skein".into() } else { user_tmpfs_dir() };
     for (flag, value) in [
         ("--join", join.to_owned()),
         ("--data-dir", folder.join("agent").display().to_string()),
@@ -337,7 +344,7 @@ fn agent_arguments(address: IpAddr, folder: &Path, join: &str) -> Vec<String> {
     words
 }
 
-fn user_memory() -> PathBuf {
+fn user_tmpfs_dir() -> PathBuf {
     PathBuf::from(format!("/dev/shm/skein-{}", rustix::process::geteuid().as_raw()))
 }
 
@@ -369,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_stays_once_others_know_it() {
+    fn address_cannot_change_once_peers_know_it() {
         let folder = tempfile::tempdir().unwrap();
         let choose = |address, port, is_fixed| {
             own_address(&args(address, port), folder.path(), is_fixed).map(|address| address.to_string())
@@ -387,21 +394,21 @@ mod tests {
     }
 
     #[test]
-    fn the_data_says_what_the_machine_is() {
+    fn role_is_derived_from_the_data_directory() {
         let folder = tempfile::tempdir().unwrap();
         let role = |joins| role(joins, folder.path()).ok();
-        assert_eq!((role(false), role(true)), (Some(Role::Master), Some(Role::Node)));
+        assert_eq!((role(false), role(true)), (Some(MachineRole::Master), Some(MachineRole::Node)));
         fs::write(folder.path().join(JOINING), "").unwrap();
-        assert_eq!((role(false), role(true)), (None, Some(Role::Node)));
+        assert_eq!((role(false), role(true)), (None, Some(MachineRole::Node)));
         fs::create_dir(folder.path().join("agent")).unwrap();
         fs::write(folder.path().join(MEMBERSHIP), "").unwrap();
-        assert_eq!((role(false), role(true)), (Some(Role::Node), Some(Role::Node)));
+        assert_eq!((role(false), role(true)), (Some(MachineRole::Node), Some(MachineRole::Node)));
         fs::create_dir(folder.path().join("master")).unwrap();
-        assert_eq!((role(false), role(true)), (Some(Role::Master), None));
+        assert_eq!((role(false), role(true)), (Some(MachineRole::Master), None));
     }
 
     #[test]
-    fn only_one_command_starts_the_programs() {
+    fn data_directory_lock_is_exclusive() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path().join("new");
         let first = lock(&folder).unwrap();
@@ -411,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn only_other_machines_open_ports_to_the_network() {
+    fn loopback_cluster_does_not_expose_ports() {
         let folder = Path::new("/data");
         let agent = |address: &str| agent_arguments(address.parse().unwrap(), folder, "unix:/s").join(" ");
         assert!(agent("127.0.0.1").contains("--ingress-address 127.0.0.1"));
@@ -421,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_another_program_is_not_believed() {
+    fn pid_of_another_process_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let daemon = Daemon { program: MASTER, folder: folder.path() };
         assert!(daemon.running().is_none());
@@ -430,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_where_other_programs_have_theirs() {
+    fn default_data_directory_follows_xdg() {
         let environment = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };

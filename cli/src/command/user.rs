@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use skein_output::{Format, access::rights};
+use skein_output::{OutputFormat, access::rights};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, CreateTokenRequest, TokenKind, User},
@@ -14,7 +14,7 @@ use crate::{app::App, completion, failure::Failure};
 
 /// Manage users
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum UserSubcommand {
     Ls(LsArgs),
     Add(AddArgs),
     Login(LoginArgs),
@@ -42,13 +42,13 @@ pub struct AddArgs {
     pub name: String,
     /// Role of the user; each role includes the permissions of the previous ones
     #[arg(long, value_enum)]
-    pub role: Role,
+    pub role: RoleArg,
     /// Stack that a deployer can modify; NAME* matches all stacks that start with NAME; can be repeated
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub stack: Vec<String>,
     /// Allow a deployer to use a setting that gives containers privileged access to the node; can be repeated
     #[arg(long, value_enum, value_name = "SETTING")]
-    pub allow: Vec<Privilege>,
+    pub allow: Vec<PrivilegeArg>,
 }
 
 /// Generate a new login command for a user, for example to log in from another computer
@@ -73,7 +73,7 @@ pub struct RmArgs {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub enum Role {
+pub enum RoleArg {
     /// Can read everything except secrets
     Viewer,
     /// Can modify the stacks specified with --stack
@@ -85,7 +85,7 @@ pub enum Role {
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub enum Privilege {
+pub enum PrivilegeArg {
     /// Mount host directories into containers
     BindMounts,
     /// Add capabilities beyond Docker's defaults
@@ -96,36 +96,36 @@ pub enum Privilege {
     Sysctls,
 }
 
-impl From<Role> for v1::Role {
-    fn from(role: Role) -> Self {
+impl From<RoleArg> for v1::Role {
+    fn from(role: RoleArg) -> Self {
         match role {
-            Role::Viewer => Self::Viewer,
-            Role::Deployer => Self::Deployer,
-            Role::Operator => Self::Operator,
-            Role::Admin => Self::Admin,
+            RoleArg::Viewer => Self::Viewer,
+            RoleArg::Deployer => Self::Deployer,
+            RoleArg::Operator => Self::Operator,
+            RoleArg::Admin => Self::Admin,
         }
     }
 }
 
-impl From<Privilege> for v1::Privilege {
-    fn from(privilege: Privilege) -> Self {
+impl From<PrivilegeArg> for v1::Privilege {
+    fn from(privilege: PrivilegeArg) -> Self {
         match privilege {
-            Privilege::BindMounts => Self::BindMounts,
-            Privilege::Capabilities => Self::Capabilities,
-            Privilege::HostNetwork => Self::HostNetwork,
-            Privilege::Sysctls => Self::Sysctls,
+            PrivilegeArg::BindMounts => Self::BindMounts,
+            PrivilegeArg::Capabilities => Self::Capabilities,
+            PrivilegeArg::HostNetwork => Self::HostNetwork,
+            PrivilegeArg::Sysctls => Self::Sysctls,
         }
     }
 }
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(LsArgs {}) => app.print_list(&app.api.users().await?),
-        Command::Add(args) => add(app, args).await,
-        Command::Login(args) => print_login(app, &args.name, args.valid_for).await,
-        Command::Rm(args) => each(app, &args.names, |name| async move {
+        UserSubcommand::Ls(LsArgs {}) => app.print_list(&app.api.users().await?),
+        UserSubcommand::Add(args) => add(app, args).await,
+        UserSubcommand::Login(args) => print_login(app, &args.name, args.valid_for).await,
+        UserSubcommand::Rm(args) => each(app, &args.names, |name| async move {
             app.api.delete_user(&name).await?;
             app.report(&format!("{name} removed\n"))
         })
@@ -143,7 +143,7 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
         privileges: args.allow.into_iter().map(|one| v1::Privilege::from(one).into()).collect(),
     };
     let user = app.api.set_user(user).await?;
-    if is_known || !matches!(app.format, Format::Table | Format::Wide) {
+    if is_known || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
         return app.print_done(&user, &format!("{} is now {}", user.name, rights(&user)));
     }
     app.terminal.note(&format!("{} added: {}", user.name, rights(&user)));

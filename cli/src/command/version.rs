@@ -1,14 +1,14 @@
 //! `skein version`: shows the client and master versions.
 
 use serde_json::json;
-use skein_output::{Format, pretty, yaml};
+use skein_output::{OutputFormat, pretty, yaml};
 
 use crate::{app::App, failure::Failure};
 
 /// Show the client and master versions
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein version\n  skein version --client")]
-pub struct Args {
+pub struct VersionArgs {
     /// Show only the client version, without contacting a master
     #[arg(long)]
     pub client: bool,
@@ -16,7 +16,7 @@ pub struct Args {
 
 /// # Errors
 /// When no master is reachable. The client version has already been printed in that case.
-pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &VersionArgs) -> Result<(), Failure> {
     let client = env!("CARGO_PKG_VERSION");
     let status = if args.client { None } else { Some(app.api.status().await) };
     let (master, failure) = match status {
@@ -26,10 +26,10 @@ pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     };
     let value = json!({ "client": client, "master": master });
     let text = match app.format {
-        Format::Json => pretty(&value),
-        Format::Yaml => yaml::render(&value),
-        Format::Name => format!("{client}\n"),
-        Format::Table | Format::Wide => {
+        OutputFormat::Json => pretty(&value),
+        OutputFormat::Yaml => yaml::render(&value),
+        OutputFormat::Name => format!("{client}\n"),
+        OutputFormat::Table | OutputFormat::Wide => {
             let master = value["master"]["version"].as_str().map(|version| {
                 format!("master {version} ({})\n", value["master"]["name"].as_str().unwrap_or_default())
             });

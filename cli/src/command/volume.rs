@@ -26,7 +26,7 @@ use crate::{app::App, completion, failure::Failure, terminal::Terminal};
 ///
 /// See docs/volume-backups.md for how to set up backups and run them nightly.
 #[derive(Debug, clap::Subcommand)]
-pub enum Command {
+pub enum VolumeSubcommand {
     Ls(LsArgs),
     Inspect(InspectArgs),
     Rm(RmArgs),
@@ -144,23 +144,23 @@ pub struct RestoreArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
+pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
     match command {
-        Command::Ls(args) => list(app, args.node.as_deref()).await,
-        Command::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
-        Command::Rm(args) => {
+        VolumeSubcommand::Ls(args) => list(app, args.node.as_deref()).await,
+        VolumeSubcommand::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
+        VolumeSubcommand::Rm(args) => {
             let volume = find(app, &args.volume).await?;
             app.api.remove_volume(&volume.node, &volume.name).await?;
             app.report(&format!("{} removed from {}\n", volume.name, volume.node))
         }
-        Command::Copy(args) => copy(app, args).await,
-        Command::Backup(args) => back_up(app, &args.target).await,
-        Command::Backups(args) => app.print_list(&app.api.volume_backups(&args.target).await?),
-        Command::Restore(args) if args.cancel => {
+        VolumeSubcommand::Copy(args) => copy(app, args).await,
+        VolumeSubcommand::Backup(args) => back_up(app, &args.target).await,
+        VolumeSubcommand::Backups(args) => app.print_list(&app.api.volume_backups(&args.target).await?),
+        VolumeSubcommand::Restore(args) if args.cancel => {
             app.api.release_volumes(&args.replica).await?;
             app.report(&format!("{} runs with its volumes as they are\n", args.replica))
         }
-        Command::Restore(args) => restore(app, &args).await,
+        VolumeSubcommand::Restore(args) => restore(app, &args).await,
     }
 }
 
@@ -169,8 +169,10 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
     app.print_list(&listed.volumes)?;
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
-        app.terminal
-            .say(&format!("The volumes of {} are not listed: it {}.", unreached.node, unreached.reason));
+        app.terminal.print_stderr(&format!(
+            "The volumes of {} are not listed: it {}.",
+            unreached.node, unreached.reason
+        ));
     }
     Ok(())
 }
@@ -187,7 +189,7 @@ async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
             Err(Failure::Usage(format!("{} is on several nodes: choose one with --node: {nodes}", args.name)))
         }
         (None, _) => {
-            let meant = suggest::question(&args.name, listed.iter().map(|volume| volume.name.as_str()));
+            let meant = suggest::did_you_mean(&args.name, listed.iter().map(|volume| volume.name.as_str()));
             let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
             Err(Failure::Failed(format!(
                 "there is no volume {} on a connected node{meant}\nnext: skein volume ls",
@@ -206,7 +208,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
     let request = CopyVolumeRequest { node, name, to_node, new_name, while_used };
     let mut answers = app.api.copy_volume(request).await?;
     app.on_interrupt(format!("the copy continues in the background; next: {look}"));
-    let mut meter = Meter::new(&app.terminal);
+    let mut meter = ProgressMeter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
             Some(CopyNews::Saved(progress)) => meter.show(&format!("reading {source}"), &progress),
@@ -214,7 +216,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
             Some(CopyNews::Copied(VolumeCopied { volume, not_deleted })) => {
                 meter.clear();
                 if !not_deleted.is_empty() {
-                    app.terminal.say(&format!(
+                    app.terminal.print_stderr(&format!(
                         "The data saved for the copy remains in the repository until old backups are deleted: \
                          {not_deleted}"
                     ));
@@ -232,7 +234,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
 async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
     let mut answers = app.api.back_up_volumes(target).await?;
     app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
-    let (mut meter, mut failures, mut count) = (Meter::new(&app.terminal), Vec::new(), 0);
+    let (mut meter, mut failures, mut count) = (ProgressMeter::new(&app.terminal), Vec::new(), 0);
     while let Some(answer) = answers.message().await? {
         let name = format!("{} on {}", answer.replica, answer.node);
         match answer.news {
@@ -257,7 +259,7 @@ async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
         [] => Ok(()),
         [only] if count == 1 => Err(Failure::Failed(only.clone())),
         _ => {
-            failures.iter().for_each(|failure| app.terminal.say(failure));
+            failures.iter().for_each(|failure| app.terminal.print_stderr(failure));
             Err(Failure::Failed(format!("{} of {count} backups failed", failures.len())))
         }
     }
@@ -271,11 +273,12 @@ async fn restore(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
         "the restore continues in the background; next: skein explain instance {}",
         args.replica
     ));
-    let mut meter = Meter::new(&app.terminal);
+    let mut meter = ProgressMeter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
             Some(RestoreNews::Backup(backup)) => {
-                let at = text::instant(backup.created_at.as_ref()).map(text::second).unwrap_or_default();
+                let at =
+                    text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
                 let name = replica(&backup);
                 app.terminal
                     .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
@@ -299,25 +302,25 @@ fn ended_early(next: &str) -> Failure {
 }
 
 /// Shows a task's progress: as one updating line on a terminal, and otherwise as one line per 10%.
-struct Meter<'a> {
+struct ProgressMeter<'a> {
     terminal: &'a Terminal,
     tenth: u64,
     is_drawn: bool,
 }
 
-impl<'a> Meter<'a> {
+impl<'a> ProgressMeter<'a> {
     const fn new(terminal: &'a Terminal) -> Self {
         Self { terminal, tenth: 0, is_drawn: false }
     }
 
     fn show(&mut self, name: &str, progress: &VolumeProgress) {
-        let line = format!("{name}: {}", shown(progress));
+        let line = format!("{name}: {}", format_progress(progress));
         if self.terminal.quiet {
             return;
         }
         if self.terminal.err_is_terminal {
             self.is_drawn = true;
-            return self.terminal.say_raw(&format!("\r{line}\x1b[K"));
+            return self.terminal.print_stderr_raw(&format!("\r{line}\x1b[K"));
         }
         let tenth = progress.done_bytes.saturating_mul(10).checked_div(progress.total_bytes).unwrap_or(0);
         if tenth != self.tenth {
@@ -329,13 +332,13 @@ impl<'a> Meter<'a> {
     fn clear(&mut self) {
         self.tenth = 0;
         if std::mem::take(&mut self.is_drawn) {
-            self.terminal.say_raw("\r\x1b[K");
+            self.terminal.print_stderr_raw("\r\x1b[K");
         }
     }
 }
 
 /// `1.2G of 7.3G, 85M/s, 72s left`
-fn shown(progress: &VolumeProgress) -> String {
+fn format_progress(progress: &VolumeProgress) -> String {
     let VolumeProgress { done_bytes: done, total_bytes: total, .. } = *progress;
     let elapsed = progress.elapsed.and_then(|elapsed| duration_from_wire("elapsed", elapsed).ok());
     let per_second = elapsed.map_or(0, |elapsed| {
@@ -368,9 +371,9 @@ mod tests {
             done_files: 1,
             elapsed: Some(prost_types::Duration { seconds, nanos: 0 }),
         };
-        assert_eq!(shown(&progress(512 << 20, 2 << 30, 4)), "512M of 2G, 128M/s, 12s left");
-        assert_eq!(shown(&progress(1 << 20, 0, 1)), "1M, 1M/s");
-        assert_eq!(shown(&progress(0, 1 << 30, 0)), "0B of 1G");
-        assert_eq!(shown(&progress(1 << 30, 1 << 30, 2)), "1G of 1G, 512M/s");
+        assert_eq!(format_progress(&progress(512 << 20, 2 << 30, 4)), "512M of 2G, 128M/s, 12s left");
+        assert_eq!(format_progress(&progress(1 << 20, 0, 1)), "1M, 1M/s");
+        assert_eq!(format_progress(&progress(0, 1 << 30, 0)), "0B of 1G");
+        assert_eq!(format_progress(&progress(1 << 30, 1 << 30, 2)), "1G of 1G, 512M/s");
     }
 }

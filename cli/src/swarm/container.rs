@@ -3,18 +3,23 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::{
-    Configs, IMAGE, Shared, config,
-    json::{Section, duration, flag, items, number, text, texts},
+    IMAGE, SharedSections, SwarmConfigs, config,
+    json::{NonEmptyMap, duration, flag, items, number, text, texts},
     labels, short,
 };
 
 /// Docker's default permissions for a config or secret.
 const READABLE: u64 = 0o444;
 
-pub(super) fn keys(stack: &str, spec: &Json, configs: &Configs<'_>, shared: &mut Shared) -> Section {
+pub(super) fn keys(
+    stack: &str,
+    spec: &Json,
+    configs: &SwarmConfigs<'_>,
+    shared: &mut SharedSections,
+) -> NonEmptyMap {
     let template = &spec["TaskTemplate"];
     let container = &template["ContainerSpec"];
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     let written = &spec["Labels"][IMAGE];
     keys.put("image", if written.is_string() { written.clone() } else { container["Image"].clone() });
     for (key, from) in [
@@ -76,21 +81,21 @@ fn environment(list: &Json) -> Json {
     Json::Object(variables.collect())
 }
 
-fn mount(stack: &str, mount: &Json, shared: &mut Shared) -> Json {
+fn mount(stack: &str, mount: &Json, shared: &mut SharedSections) -> Json {
     let (kind, source) = (text(&mount["Type"]), text(&mount["Source"]));
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put("type", mount["Type"].clone());
     keys.put("source", Json::from(if kind == "volume" { volume(stack, mount, shared) } else { source }));
     keys.put("target", mount["Target"].clone());
     keys.put("read_only", flag(&mount["ReadOnly"]));
-    let mut bind = Section::default();
+    let mut bind = NonEmptyMap::default();
     bind.put_unless("propagation", "rprivate", mount["BindOptions"]["Propagation"].clone());
     keys.put("bind", bind.into());
-    let mut options = Section::default();
+    let mut options = NonEmptyMap::default();
     options.put("nocopy", flag(&mount["VolumeOptions"]["NoCopy"]));
     options.put("subpath", mount["VolumeOptions"]["Subpath"].clone());
     keys.put("volume", options.into());
-    let mut tmpfs = Section::default();
+    let mut tmpfs = NonEmptyMap::default();
     tmpfs.put("size", number(&mount["TmpfsOptions"]["SizeBytes"]));
     tmpfs.put("mode", number(&mount["TmpfsOptions"]["Mode"]));
     keys.put("tmpfs", tmpfs.into());
@@ -98,7 +103,7 @@ fn mount(stack: &str, mount: &Json, shared: &mut Shared) -> Json {
 }
 
 /// Declares a volume. Returns its name for services; empty for an anonymous one.
-fn volume<'a>(stack: &str, mount: &'a Json, shared: &mut Shared) -> &'a str {
+fn volume<'a>(stack: &str, mount: &'a Json, shared: &mut SharedSections) -> &'a str {
     let source = text(&mount["Source"]);
     if source.is_empty() {
         return source;
@@ -129,7 +134,7 @@ fn volume<'a>(stack: &str, mount: &'a Json, shared: &mut Shared) -> &'a str {
 
 /// A config or secret that is mounted as a file.
 fn file(source: &str, file: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put("source", Json::from(source));
     keys.put("target", file["Name"].clone());
     keys.put_unless("uid", "0", file["UID"].clone());
@@ -143,7 +148,7 @@ fn health_check(check: &Json) -> Json {
     if texts(&check["Test"]).next() == Some("NONE") {
         return json!({ "disable": true });
     }
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put("test", check["Test"].clone());
     for (key, from) in [
         ("interval", "Interval"),
@@ -164,7 +169,7 @@ fn hosts(lines: &Json) -> Json {
 }
 
 fn logging(driver: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put("driver", driver["Name"].clone());
     keys.put("options", driver["Options"].clone());
     keys.into()

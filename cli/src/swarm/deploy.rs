@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use skein_compose::foreign_labels::Translation;
+use skein_compose::foreign_labels::LabelTranslation;
 
-use super::json::{Section, duration, items, number, size, text};
+use super::json::{NonEmptyMap, duration, items, number, size, text};
 
-pub(super) fn keys(spec: &Json, labels: BTreeMap<String, String>, translation: &Translation) -> Json {
+pub(super) fn keys(spec: &Json, labels: BTreeMap<String, String>, translation: &LabelTranslation) -> Json {
     let template = &spec["TaskTemplate"];
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     let is_job = translation.is_job();
     let (mode, replicas) = if is_job { ("replicated-job", Json::Null) } else { mode(&spec["Mode"]) };
     keys.put_unless("mode", "replicated", Json::from(mode));
@@ -39,9 +39,9 @@ fn mode(mode: &Json) -> (&'static str, Json) {
 }
 
 fn resources(resources: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     for (key, from) in [("limits", "Limits"), ("reservations", "Reservations")] {
-        let (given, mut part) = (&resources[from], Section::default());
+        let (given, mut part) = (&resources[from], NonEmptyMap::default());
         part.put("cpus", cpus(&given["NanoCPUs"]));
         part.put("memory", size(&given["MemoryBytes"]));
         part.put("pids", number(&given["Pids"]));
@@ -64,7 +64,7 @@ fn cpus(billionths: &Json) -> Json {
 }
 
 fn restart_policy(policy: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put_unless("condition", "any", policy["Condition"].clone());
     keys.put_unless("delay", "5s", duration(&policy["Delay"]));
     keys.put("max_attempts", number(&policy["MaxAttempts"]));
@@ -73,7 +73,7 @@ fn restart_policy(policy: &Json) -> Json {
 }
 
 fn placement(placement: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     keys.put("constraints", placement["Constraints"].clone());
     let spreads = items(&placement["Preferences"]).iter();
     let spreads = spreads.map(|one| json!({ "spread": one["Spread"]["SpreadDescriptor"] }));
@@ -83,7 +83,7 @@ fn placement(placement: &Json) -> Json {
 }
 
 fn update(update: &Json) -> Json {
-    let mut keys = Section::default();
+    let mut keys = NonEmptyMap::default();
     // 0 means all at once; 1 is what Docker uses if the key is missing.
     let parallelism = &update["Parallelism"];
     keys.put("parallelism", if *parallelism == 1 { Json::Null } else { parallelism.clone() });
@@ -106,7 +106,7 @@ fn port(port: &Json) -> Json {
     let (target, published) = (&port["TargetPort"], &port["PublishedPort"]);
     let protocol = Some(text(&port["Protocol"])).filter(|protocol| !protocol.is_empty()).unwrap_or("tcp");
     if text(&port["PublishMode"]) == "host" {
-        let mut keys = Section::default();
+        let mut keys = NonEmptyMap::default();
         keys.put("target", target.clone());
         keys.put("published", number(published));
         keys.put_unless("protocol", "tcp", Json::from(protocol));

@@ -5,9 +5,9 @@ use skein_compose::put_unless_empty;
 
 /// A map that omits empty values.
 #[derive(Debug, Default)]
-pub struct Section(Map<String, Json>);
+pub struct NonEmptyMap(Map<String, Json>);
 
-impl Section {
+impl NonEmptyMap {
     pub fn put(&mut self, key: &str, value: Json) {
         put_unless_empty(&mut self.0, key, value);
     }
@@ -25,8 +25,8 @@ impl Section {
     }
 }
 
-impl From<Section> for Json {
-    fn from(section: Section) -> Self {
+impl From<NonEmptyMap> for Json {
+    fn from(section: NonEmptyMap) -> Self {
         Self::Object(section.0)
     }
 }

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use skein_common::service::ServiceSpec;
-use skein_compose::{self as compose, Input, Source};
+use skein_compose::{self as compose, ComposeInput, ComposeSource};
 
 use super::*;
 
 /// Reads a Compose file as `skein stack deploy` does. Warnings are allowed.
 fn specs(text: &str, stack: &str) -> Vec<ServiceSpec> {
-    let source = Source { name: "compose.yaml".to_owned(), text: text.to_owned() };
-    let input = Input {
+    let source = ComposeSource { name: "compose.yaml".to_owned(), text: text.to_owned() };
+    let input = ComposeInput {
         files: &[source],
         folder: Path::new("/"),
         stack: Some(stack),
@@ -114,7 +114,7 @@ secrets:
 ";
 
 #[test]
-fn a_service_is_read_as_if_it_were_written_by_hand() {
+fn imported_service_omits_docker_defaults() {
     let config = json!({ "ID": "x", "Spec": { "Name": "shop_nginx", "Labels": {}, "Data": STANDARD.encode("root $x;") } });
     let stack = only(&[web(), config]);
     let text = skein_output::yaml::render(&stack.document);
@@ -126,7 +126,7 @@ fn a_service_is_read_as_if_it_were_written_by_hand() {
 }
 
 #[test]
-fn every_mode_has_its_words() {
+fn converts_every_service_mode() {
     for (mode, labels, expected) in [
         (json!({ "Global": {} }), json!({}), json!({ "mode": "global" })),
         (json!({ "GlobalJob": {} }), json!({}), json!({ "mode": "global-job" })),
@@ -157,7 +157,7 @@ fn every_mode_has_its_words() {
 }
 
 #[test]
-fn other_objects_are_refused_by_number() {
+fn unsupported_objects_are_rejected_with_their_index() {
     let container = json!({ "Id": "f00", "Config": { "Image": "a" } });
     assert_eq!(stacks(&[web(), container]).unwrap_err(), "object 2 is not a Swarm service or config");
     let network = json!({ "Name": "ingress", "Scope": "swarm" });
@@ -165,7 +165,7 @@ fn other_objects_are_refused_by_number() {
 }
 
 #[test]
-fn a_config_without_content_is_made_by_hand() {
+fn config_without_content_becomes_external_with_a_note() {
     let stack = only(&[web()]);
     assert_eq!(stack.document["configs"], json!({ "shop_nginx": { "external": true } }));
     assert!(

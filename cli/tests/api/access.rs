@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, os::unix::fs::PermissionsExt as _, path::Path, 
 
 use skein_common::access::Digest;
 use skein_proto::v1;
-use skein_security::{ClusterKey, Purpose, TokenText, tls::ApiServer};
+use skein_security::{ClusterKey, TokenPurpose, TokenText, tls::ApiServer};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -12,7 +12,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    Ended,
+    CliOutput,
     fake::{access::api_token, serve, serve_socket},
     skein, skein_in, skein_with, world,
 };
@@ -41,21 +41,21 @@ fn anna() -> v1::User {
 }
 
 /// Runs a command whose contexts are stored in `folder`.
-async fn skein_at_home(folder: &Path, master: &str, line: &str) -> Ended {
+async fn skein_at_home(folder: &Path, master: &str, line: &str) -> CliOutput {
     let file = folder.join("contexts.toml").display().to_string();
     let environment = BTreeMap::from([("SKEIN_CONTEXTS".to_owned(), file)]);
     skein_with(environment, folder, &[master], line, std::future::pending()).await
 }
 
 #[tokio::test]
-async fn a_login_is_kept_and_used() {
+async fn login_is_stored_and_reused() {
     let (world, key, folder) = (world(), ClusterKey::generate(), tempfile::tempdir().unwrap());
     let home = folder.path();
     world.lock().unwrap().users = vec![anna()];
     let a = encrypted(serve("a", &world).await, &key).await;
     world.lock().unwrap().status.members =
         vec![v1::Member { api_address: "10.0.0.2:7070".to_owned(), ..Default::default() }];
-    let token = TokenText::generate(Purpose::Login, key.pin()).to_string();
+    let token = TokenText::generate(TokenPurpose::Login, key.pin()).to_string();
     let ended = skein_at_home(home, &a, &format!("login {token}@{a}")).await;
     let said = "logged in as anna (operator); 127.0.0.1 is the current context\n";
     assert_eq!((ended.code, ended.out.as_str()), (0, said), "{}", ended.err);
@@ -79,7 +79,7 @@ async fn a_login_is_kept_and_used() {
 }
 
 #[tokio::test]
-async fn other_connections_say_what_is_wrong() {
+async fn tls_mismatches_are_explained() {
     let (world, folder) = (world(), tempfile::tempdir().unwrap());
     let plain = serve("a", &world).await;
     let a = encrypted(plain.clone(), &ClusterKey::generate()).await;
@@ -91,7 +91,7 @@ async fn other_connections_say_what_is_wrong() {
         assert!(ended.err.contains(said), "{line}: {}", ended.err);
     }
     // The login belongs to another cluster, or the master does not use TLS. Neither master receives the token.
-    let token = TokenText::generate(Purpose::Login, Digest([7; 32]));
+    let token = TokenText::generate(TokenPurpose::Login, Digest([7; 32]));
     for (master, said) in [(&a, "belongs to a different cluster"), (&plain, "does not encrypt")] {
         let ended =
             skein_at_home(folder.path(), master, &format!("login {token}@{master} --timeout 1s")).await;
@@ -138,7 +138,7 @@ async fn masters_that_need_a_login_do_not_count_as_failed() {
 }
 
 #[tokio::test]
-async fn new_tokens_come_with_the_command_that_uses_them() {
+async fn new_tokens_are_printed_with_the_command_that_uses_them() {
     let world = world();
     let a = serve("a", &world).await;
     for (line, out, said) in [

@@ -12,18 +12,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Ended,
-    fake::{Fake, serve},
+    CliOutput,
+    fake::{FakeMasterServer, serve},
     skein_in, world,
 };
 
-type Parts = ReceiverStream<Result<v1::SaveBackupResponse, Status>>;
+type BackupChunkStream = ReceiverStream<Result<v1::SaveBackupResponse, Status>>;
 
 #[tonic::async_trait]
-impl BackupService for Fake {
-    type SaveBackupStream = Parts;
+impl BackupService for FakeMasterServer {
+    type SaveBackupStream = BackupChunkStream;
 
-    async fn save_backup(&self, request: Request<v1::SaveBackupRequest>) -> Result<Response<Parts>, Status> {
+    async fn save_backup(
+        &self,
+        request: Request<v1::SaveBackupRequest>,
+    ) -> Result<Response<BackupChunkStream>, Status> {
         let key = request.into_inner().consistency().as_str_name();
         let parts = self.call("save_backup", key)?.backup.clone();
         let (sender, receiver) = mpsc::channel(1);
@@ -90,7 +93,7 @@ fn content(key: Option<&ClusterKey>) -> Vec<u8> {
     content
 }
 
-async fn run(folder: &Path, address: &str, line: &str) -> Ended {
+async fn run(folder: &Path, address: &str, line: &str) -> CliOutput {
     skein_in(folder, &[address], line, std::future::pending()).await
 }
 
@@ -104,7 +107,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[tokio::test]
-async fn a_backup_is_there_in_full_or_not_at_all() {
+async fn backup_save_is_atomic() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -140,7 +143,7 @@ async fn a_backup_is_there_in_full_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_target_that_cannot_be_written_is_named_before_a_master_is_asked() {
+async fn unwritable_target_fails_before_any_request() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -153,7 +156,7 @@ async fn a_target_that_cannot_be_written_is_named_before_a_master_is_asked() {
 }
 
 #[tokio::test]
-async fn what_is_in_a_backup_is_shown_with_a_key_from_a_file_or_a_master() {
+async fn verify_uses_a_key_from_a_file_or_a_master() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -183,7 +186,7 @@ async fn what_is_in_a_backup_is_shown_with_a_key_from_a_file_or_a_master() {
 }
 
 #[tokio::test]
-async fn the_list_names_the_folder_and_what_went_wrong() {
+async fn backup_list_shows_the_location_and_failures() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = run(Path::new("/"), &a, "backup ls").await;

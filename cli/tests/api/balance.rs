@@ -44,7 +44,7 @@ fn words(text: &str) -> Vec<Vec<&str>> {
 }
 
 #[tokio::test]
-async fn endpoints_are_shown_with_share_load_and_why_one_is_out() {
+async fn endpoints_show_share_load_and_exclusion_reason() {
     let world = world();
     let udp = v1::PortBalance { protocol: v1::Protocol::Udp.into(), published_port: 0, ..port() };
     world.lock().unwrap().balance = vec![port(), udp];
@@ -70,7 +70,7 @@ async fn endpoints_are_shown_with_share_load_and_why_one_is_out() {
 }
 
 #[tokio::test]
-async fn a_service_without_instances_shows_who_waits() {
+async fn service_without_instances_shows_queued_requests() {
     let world = world();
     let front = v1::FrontLoad { waiting: 4, refused: 9, ..Default::default() };
     world.lock().unwrap().balance =

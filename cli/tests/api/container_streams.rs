@@ -15,7 +15,7 @@ use tokio::{
 use super::{add_service, fake::serve, service, skein, skein_in, world};
 
 #[tokio::test]
-async fn a_folder_is_copied_into_a_container_and_out_of_it() {
+async fn cp_copies_a_directory_to_and_from_a_container() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().unwrap();
@@ -42,7 +42,7 @@ async fn a_folder_is_copied_into_a_container_and_out_of_it() {
 }
 
 #[tokio::test]
-async fn a_local_port_leads_to_a_container() {
+async fn port_forward_connects_a_local_port_to_a_container() {
     let world = world();
     add_service(&world, service("web", 1));
     let a = serve("a", &world).await;

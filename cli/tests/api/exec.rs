@@ -3,7 +3,7 @@
 use super::{fake::serve, skein, world};
 
 #[tokio::test]
-async fn output_is_told_apart_and_the_exit_code_is_the_commands() {
+async fn exec_separates_output_streams_and_forwards_the_exit_code() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "exec -e A=1 web -- ls -l").await;
@@ -13,7 +13,7 @@ async fn output_is_told_apart_and_the_exit_code_is_the_commands() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_said_and_never_repeated() {
+async fn exec_failures_are_reported_and_never_retried() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "exec gone cat").await;

@@ -40,12 +40,12 @@ use tonic::{
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-type Answer<T> = Result<Response<T>, Status>;
-type Words<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type FakeResult<T> = Result<Response<T>, Status>;
+type ScriptedStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The state of the cluster, shared by all fake masters, and the recorded requests.
 #[derive(Default)]
-pub struct World {
+pub struct FakeClusterState {
     /// Services by name.
     pub services: HashMap<String, v1::Service>,
     pub instances: Vec<v1::Instance>,
@@ -85,12 +85,12 @@ pub struct World {
     pub applied_at: Vec<(String, String)>,
     /// What was copied into containers, by path.
     pub archives: HashMap<String, Vec<u8>>,
-    pub calls: Vec<Call>,
+    pub calls: Vec<RecordedCall>,
 }
 
 /// One recorded request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call {
+pub struct RecordedCall {
     pub master: String,
     pub method: &'static str,
     /// `request_id`, `after_revision` or another value that identifies the call.
@@ -98,13 +98,13 @@ pub struct Call {
 }
 
 #[derive(Clone)]
-pub struct Fake {
+pub struct FakeMasterServer {
     name: String,
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<FakeClusterState>>,
 }
 
 /// Serves on a free loopback port until the test ends, and returns the address.
-pub async fn serve(name: &str, world: &Arc<Mutex<World>>) -> String {
+pub async fn serve(name: &str, world: &Arc<Mutex<FakeClusterState>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     tokio::spawn(router(name, world).serve_with_incoming(TcpListenerStream::new(listener)));
@@ -112,15 +112,15 @@ pub async fn serve(name: &str, world: &Arc<Mutex<World>>) -> String {
 }
 
 /// Serves on a Unix socket in `folder`, and returns the address.
-pub fn serve_socket(name: &str, world: &Arc<Mutex<World>>, folder: &Path) -> String {
+pub fn serve_socket(name: &str, world: &Arc<Mutex<FakeClusterState>>, folder: &Path) -> String {
     let path = folder.join(format!("{name}.sock"));
     let listener = UnixListener::bind(&path).expect("a free path");
     tokio::spawn(router(name, world).serve_with_incoming(UnixListenerStream::new(listener)));
     format!("unix:{}", path.display())
 }
 
-fn router(name: &str, world: &Arc<Mutex<World>>) -> Router {
-    let fake = Fake { name: name.to_owned(), world: Arc::clone(world) };
+fn router(name: &str, world: &Arc<Mutex<FakeClusterState>>) -> Router {
+    let fake = FakeMasterServer { name: name.to_owned(), world: Arc::clone(world) };
     Server::builder()
         .add_service(ServiceServiceServer::new(fake.clone()))
         .add_service(InstanceServiceServer::new(fake.clone()))
@@ -158,10 +158,14 @@ pub fn violations(fields: &[(&str, &str)]) -> Status {
     Status::with_error_details(Code::InvalidArgument, "the spec is invalid", details)
 }
 
-impl Fake {
-    pub fn call(&self, method: &'static str, key: impl ToString) -> Result<MutexGuard<'_, World>, Status> {
+impl FakeMasterServer {
+    pub fn call(
+        &self,
+        method: &'static str,
+        key: impl ToString,
+    ) -> Result<MutexGuard<'_, FakeClusterState>, Status> {
         let mut world = self.world.lock().expect("no test panicked with the lock");
-        world.calls.push(Call { master: self.name.clone(), method, key: key.to_string() });
+        world.calls.push(RecordedCall { master: self.name.clone(), method, key: key.to_string() });
         match world.refusals.get_mut(method).and_then(VecDeque::pop_front) {
             Some(refusal) => Err(refusal),
             None => Ok(world),
@@ -169,12 +173,12 @@ impl Fake {
     }
 }
 
-impl World {
+impl FakeClusterState {
     pub fn keys(&self, method: &str) -> Vec<&str> {
         self.calls.iter().filter(|call| call.method == method).map(|call| call.key.as_str()).collect()
     }
 
-    pub fn masters_asked(&self, method: &str) -> Vec<&str> {
+    pub fn masters_called(&self, method: &str) -> Vec<&str> {
         self.calls.iter().filter(|call| call.method == method).map(|call| call.master.as_str()).collect()
     }
 
@@ -186,7 +190,7 @@ impl World {
 }
 
 /// Sends the scripted messages. The stream then closes if the last one is an error, and otherwise stays open.
-fn words<T: Send + 'static>(script: Vec<Result<T, Status>>) -> Words<T> {
+fn scripted_stream<T: Send + 'static>(script: Vec<Result<T, Status>>) -> ScriptedStream<T> {
     let stays = script.last().is_none_or(Result::is_ok);
     let (sender, receiver) = mpsc::channel(script.len() + 1);
     tokio::spawn(async move {

@@ -12,7 +12,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn a_mistyped_name_finds_the_one_that_was_meant() {
+async fn mistyped_name_gets_a_suggestion() {
     let world = world();
     add_service(&world, service("shop_web", 1));
     world.lock().unwrap().nodes = vec![node("storage-1")];
@@ -37,7 +37,7 @@ async fn a_mistyped_name_finds_the_one_that_was_meant() {
 }
 
 #[tokio::test]
-async fn data_that_goes_with_a_node_is_named() {
+async fn node_removal_lists_lost_volumes() {
     let world = world();
     let mut broken = node("n3");
     broken.local_volumes = vec![v1::LocalVolume {
@@ -55,7 +55,7 @@ async fn data_that_goes_with_a_node_is_named() {
 }
 
 #[tokio::test]
-async fn the_last_node_is_removed_with_force() {
+async fn failed_node_removal_suggests_force() {
     let world = world();
     world.lock().unwrap().nodes = vec![node("n1")];
     let said = "node n1 is Unknown: stop its agent and wait until it is Down, or use force";
@@ -69,7 +69,7 @@ async fn the_last_node_is_removed_with_force() {
 }
 
 #[tokio::test]
-async fn a_master_without_a_cluster_says_so_at_once() {
+async fn master_without_a_cluster_is_reported_immediately() {
     let world = world();
     let no_leader = || status(Code::Unavailable, "NO_LEADER", "no leader is known");
     let refusals: VecDeque<_> = std::iter::repeat_with(no_leader).take(1_000).collect();

@@ -29,29 +29,34 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use skein_common::service::{ContainerSpec, Mode, ServiceSpec};
+use skein_common::service::{ContainerSpec, ServiceMode, ServiceSpec};
 use skein_proto::v1;
 
-use crate::fake::World;
+use crate::fake::FakeClusterState;
 
 /// The output and the exit code of a command.
 #[derive(Debug, PartialEq, Eq)]
-struct Ended {
+struct CliOutput {
     code: i32,
     out: String,
     err: String,
 }
 
-fn world() -> Arc<Mutex<World>> {
+fn world() -> Arc<Mutex<FakeClusterState>> {
     Arc::default()
 }
 
 /// Runs `skein` with these arguments, which are separated by spaces.
-async fn skein(masters: &[&str], line: &str) -> Ended {
+async fn skein(masters: &[&str], line: &str) -> CliOutput {
     skein_in(Path::new("/"), masters, line, std::future::pending()).await
 }
 
-async fn skein_in(folder: &Path, masters: &[&str], line: &str, interrupt: impl Future<Output = ()>) -> Ended {
+async fn skein_in(
+    folder: &Path,
+    masters: &[&str],
+    line: &str,
+    interrupt: impl Future<Output = ()>,
+) -> CliOutput {
     skein_with(BTreeMap::new(), folder, masters, line, interrupt).await
 }
 
@@ -62,7 +67,7 @@ async fn skein_with(
     masters: &[&str],
     line: &str,
     interrupt: impl Future<Output = ()>,
-) -> Ended {
+) -> CliOutput {
     let process = Command::new(env!("CARGO_BIN_EXE_skein"))
         .args(["--master", &masters.join(",")])
         .args(line.split_whitespace())
@@ -86,7 +91,7 @@ async fn skein_with(
     };
     let ended = ended.expect("no panic").expect("its output");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ended {
+    CliOutput {
         code: ended.status.code().expect("an exit code"),
         out: text(&ended.stdout),
         err: text(&ended.stderr),
@@ -97,7 +102,7 @@ async fn skein_with(
 fn service(name: &str, replicas: u32) -> v1::Service {
     let mut spec = ServiceSpec::new(name, ContainerSpec::new("nginx:1.27"));
     spec.labels = [("skein.stack".to_owned(), name.split('_').next().unwrap_or_default().to_owned())].into();
-    spec.mode = Mode::Replicated { replicas };
+    spec.mode = ServiceMode::Replicated { replicas };
     v1::Service { id: format!("id-{name}"), spec: Some((&spec).into()), generation: 1, ..Default::default() }
 }
 
@@ -134,7 +139,7 @@ fn node(name: &str) -> v1::Node {
     }
 }
 
-fn add_service(world: &Arc<Mutex<World>>, service: v1::Service) {
+fn add_service(world: &Arc<Mutex<FakeClusterState>>, service: v1::Service) {
     let name = service.spec.clone().expect("a spec").name;
     world.lock().expect("no panic").services.insert(name, service);
 }

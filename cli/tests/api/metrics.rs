@@ -26,7 +26,7 @@ fn words(text: &str) -> Vec<Vec<&str>> {
 }
 
 #[tokio::test]
-async fn a_question_is_a_table_and_one_curve_is_a_chart() {
+async fn query_shows_a_table_or_a_chart_for_a_single_series() {
     let world = world();
     let load = |node: &str, values: &[f64]| curve(&[("__name__", "load"), ("node", node)], values);
     let two = answer(vec![load("n1", &[0.0, 1.5, 3.0]), load("n2", &[f64::NAN, 2_000.0, f64::NAN])]);
@@ -49,7 +49,7 @@ async fn a_question_is_a_table_and_one_curve_is_a_chart() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_or_not_there_is_said() {
+async fn invalid_queries_and_missing_metrics_are_reported() {
     let world = world();
     world.lock().unwrap().figures = [("known".to_owned(), answer(vec![]))].into();
     let refusal = violations(&[("expression", "line 1, column 4: a name is expected")]);
@@ -72,7 +72,7 @@ async fn what_is_wrong_or_not_there_is_said() {
 }
 
 #[tokio::test]
-async fn names_are_found_by_what_they_mean() {
+async fn metric_list_searches_help_text() {
     let world = world();
     let name = |name: &str, help: &str| v1::MetricName {
         name: name.to_owned(),
@@ -122,7 +122,7 @@ async fn top_shows_services_with_their_traffic() {
 }
 
 #[tokio::test]
-async fn top_works_without_curves_and_shows_more_when_asked() {
+async fn top_works_without_charts_and_supports_wide_output() {
     let world = world();
     let pressure = v1::Pressure { cpu_permille: Some(4), memory_permille: Some(0), io_permille: Some(120) };
     let usage = v1::InstanceUsage {

@@ -13,7 +13,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn lists_in_every_form() {
+async fn lists_support_every_output_format() {
     let world = world();
     let mut web = service("shop_web", 3);
     web.status = Some(v1::ServiceStatus { desired: 3, ready: 2, ..Default::default() });
@@ -43,7 +43,7 @@ async fn lists_in_every_form() {
 }
 
 #[tokio::test]
-async fn instances_say_why() {
+async fn instance_list_shows_status_messages() {
     let world = world();
     add_service(&world, service("web", 3));
     let a = serve("a", &world).await;
@@ -74,7 +74,7 @@ async fn instances_say_why() {
 }
 
 #[tokio::test]
-async fn nodes_show_what_is_reserved() {
+async fn node_list_shows_reservations() {
     let world = world();
     let a = serve("a", &world).await;
     world.lock().unwrap().nodes = vec![node("n1")];
@@ -88,7 +88,7 @@ async fn nodes_show_what_is_reserved() {
 }
 
 #[tokio::test]
-async fn the_cluster_is_asked_member_by_member() {
+async fn cluster_status_queries_each_member() {
     let world = world();
     let a = serve("m1", &world).await;
     let member = |name: &str, address: &str| v1::Member {
@@ -133,7 +133,7 @@ fn line(instance: &str, seconds: i64, text: &str) -> Result<v1::StreamLogsRespon
 }
 
 #[tokio::test]
-async fn logs_go_on_where_they_broke_off() {
+async fn logs_resume_after_a_disconnect() {
     let world = world();
     add_service(&world, service("web", 2));
     let a = serve("a", &world).await;
@@ -163,7 +163,7 @@ async fn logs_go_on_where_they_broke_off() {
 }
 
 #[tokio::test]
-async fn followed_logs_take_up_who_is_new_and_who_comes_back() {
+async fn followed_logs_include_new_and_reconnected_instances() {
     let world = world();
     add_service(&world, service("web", 3));
     let a = serve("a", &world).await;
@@ -281,7 +281,7 @@ async fn an_explanation_shows_filters_and_scores() {
 }
 
 #[tokio::test]
-async fn an_instance_tells_its_story() {
+async fn instance_events_show_its_history() {
     let world = world();
     add_service(&world, service("web", 1));
     world.lock().unwrap().instances.push(instance("web", 1, Phase::Ready));

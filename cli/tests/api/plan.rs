@@ -2,9 +2,9 @@
 
 use skein_proto::v1;
 
-use crate::{Ended, add_service, fake, fake::serve, service, skein_in, world};
+use crate::{CliOutput, add_service, fake, fake::serve, service, skein_in, world};
 
-async fn plan(address: &str, text: &str, options: &str) -> Ended {
+async fn plan(address: &str, text: &str, options: &str) -> CliOutput {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("compose.yaml"), text).expect("a file");
     let line = format!("plan -f compose.yaml --name shop {options}");
@@ -18,7 +18,7 @@ services:
 ";
 
 #[tokio::test]
-async fn a_plan_names_every_change() {
+async fn plan_lists_every_change() {
     let world = world();
     add_service(&world, service("shop_web", 2));
     add_service(&world, service("shop_old", 1));
@@ -49,7 +49,7 @@ async fn a_plan_names_every_change() {
 }
 
 #[tokio::test]
-async fn nothing_to_change_ends_with_zero() {
+async fn plan_without_changes_exits_with_0() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -69,7 +69,7 @@ async fn nothing_to_change_ends_with_zero() {
 }
 
 #[tokio::test]
-async fn a_plan_that_cannot_be_made_ends_with_two() {
+async fn failed_plan_exits_with_2() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = plan(&a, "services: { web: { imgae: x } }", "").await;
@@ -87,7 +87,7 @@ async fn a_plan_that_cannot_be_made_ends_with_two() {
 }
 
 #[tokio::test]
-async fn what_cannot_run_is_warned_of_and_done() {
+async fn unschedulable_service_is_applied_with_a_warning() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -103,7 +103,7 @@ async fn what_cannot_run_is_warned_of_and_done() {
 }
 
 #[tokio::test]
-async fn a_plan_shows_where_instances_go() {
+async fn plan_shows_instance_placement() {
     let world = world();
     let planned =
         |name: &str, change: v1::PlannedChange, from: &str, to: &str, reason: &str| v1::PlannedInstance {

@@ -28,7 +28,7 @@ async fn run(line: String, has_reader: bool, variables: &'static [(&str, &str)])
 }
 
 #[tokio::test]
-async fn every_command_ends_quietly_with_its_reader() {
+async fn commands_exit_silently_when_stdout_closes() {
     let world = world();
     add_service(&world, service("web", 1));
     world.lock().unwrap().instances.push(instance("web", 1, skein_proto::v1::Phase::Ready));
@@ -60,7 +60,7 @@ async fn every_command_ends_quietly_with_its_reader() {
 
 /// A command that changes something completes its work after the first line of output.
 #[tokio::test]
-async fn a_change_is_completed_without_a_reader() {
+async fn write_command_completes_after_stdout_closes() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().unwrap();

@@ -44,7 +44,7 @@ async fn moves_are_shown_and_waited_for() {
 }
 
 #[tokio::test]
-async fn settings_are_changed_one_by_one() {
+async fn cluster_settings_are_changed_individually() {
     let world = world();
     let config = v1::ClusterConfig {
         scheduling: Some(v1::SchedulingConfig { preemption_gap: Some(20), ..Default::default() }),

@@ -11,7 +11,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn a_write_is_repeated_with_the_same_request_id() {
+async fn write_is_retried_with_the_same_request_id() {
     let world = world();
     add_service(&world, service("web", 3));
     let (a, b) = (serve("a", &world).await, serve("b", &world).await);
@@ -29,7 +29,7 @@ async fn a_write_is_repeated_with_the_same_request_id() {
     let ids = world.keys("scale_service");
     assert_eq!(ids.len(), 4);
     assert!(ids.iter().all(|id| *id == ids[0] && id.len() > 30), "{ids:?}");
-    assert_eq!(world.masters_asked("scale_service"), ["a", "b", "a", "b"]);
+    assert_eq!(world.masters_called("scale_service"), ["a", "b", "a", "b"]);
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn every_intended_write_has_its_own_request_id() {
 }
 
 #[tokio::test]
-async fn a_master_that_is_away_is_passed_over() {
+async fn unreachable_master_is_skipped() {
     let world = world();
     add_service(&world, service("web", 3));
     let a = serve("a", &world).await;
@@ -55,7 +55,7 @@ async fn a_master_that_is_away_is_passed_over() {
 }
 
 #[tokio::test]
-async fn nobody_there() {
+async fn reports_when_no_master_is_reachable() {
     let ended = skein(&["127.0.0.1:1", "127.0.0.1:2"], "node ls --timeout 2s").await;
     assert_eq!((ended.code, ended.out.as_str()), (69, ""));
     let expected = "skein: no master is reachable\n  127.0.0.1:1: Connection refused (os error 111)\n  \
@@ -66,7 +66,7 @@ async fn nobody_there() {
 }
 
 #[tokio::test]
-async fn no_leader_until_the_time_is_over() {
+async fn times_out_without_a_leader() {
     let world = world();
     let a = serve("a", &world).await;
     let refusals = std::iter::repeat_with(|| status(Code::Unavailable, "NO_LEADER", "no leader")).take(1000);
@@ -84,7 +84,7 @@ async fn no_leader_until_the_time_is_over() {
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_said_so() {
+async fn unknown_outcome_is_reported() {
     let world = world();
     let a = serve("a", &world).await;
     let refusals = std::iter::repeat_with(|| status(Code::Unknown, "OUTCOME_UNKNOWN", "lost")).take(1000);
@@ -95,7 +95,7 @@ async fn an_unknown_outcome_is_said_so() {
 }
 
 #[tokio::test]
-async fn what_has_no_request_id_is_not_repeated_when_it_may_have_been_done() {
+async fn non_idempotent_call_is_not_retried_after_an_unknown_outcome() {
     let world = world();
     let a = serve("a", &world).await;
     let line = "cluster transfer-leadership m2";
@@ -109,7 +109,7 @@ async fn what_has_no_request_id_is_not_repeated_when_it_may_have_been_done() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_masters_is_continued_after_any_loss() {
+async fn membership_change_is_retried_after_transient_errors() {
     let world = world();
     let a = serve("a", &world).await;
     let lost = [Status::unavailable("lost"), status(Code::Unavailable, "NO_LEADER", "no leader")];
@@ -120,7 +120,7 @@ async fn a_change_of_the_masters_is_continued_after_any_loss() {
 }
 
 #[tokio::test]
-async fn refusals_name_the_reason_and_the_next_command() {
+async fn rejections_show_the_reason_and_the_next_command() {
     let world = world();
     let a = serve("a", &world).await;
     for (line, refusal, said) in [
@@ -146,7 +146,7 @@ async fn refusals_name_the_reason_and_the_next_command() {
 }
 
 #[tokio::test]
-async fn violations_are_shown_where_they_were_written() {
+async fn violations_are_shown_at_their_source_position() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().unwrap();
@@ -176,7 +176,7 @@ async fn violations_are_shown_where_they_were_written() {
 }
 
 #[tokio::test]
-async fn wrong_usage_ends_with_64() {
+async fn usage_errors_exit_with_64() {
     for line in ["servce ls", "service scale web", "node ls -o xml", "apply -f /no/such/file.yaml"] {
         let ended = skein(&["127.0.0.1:1"], line).await;
         assert_eq!((ended.code, ended.out.as_str()), (64, ""), "{line}");

@@ -6,13 +6,13 @@ use skein_proto::v1::{self, secret_service_server::SecretService};
 use tonic::{Code, Request, Response, Status};
 
 use crate::{
-    Ended,
-    fake::{Fake, not_found, serve, status},
+    CliOutput,
+    fake::{FakeMasterServer, not_found, serve, status},
     skein_in, world,
 };
 
 #[tonic::async_trait]
-impl SecretService for Fake {
+impl SecretService for FakeMasterServer {
     async fn set_secret(
         &self,
         request: Request<v1::SetSecretRequest>,
@@ -71,14 +71,14 @@ fn write(folder: &Path, compose: &str, password: &str) {
     std::fs::write(folder.join("password.txt"), password).expect("a file");
 }
 
-async fn run(folder: &Path, address: &str, line: &str) -> Ended {
+async fn run(folder: &Path, address: &str, line: &str) -> CliOutput {
     let ended = skein_in(folder, &[address], line, std::future::pending()).await;
     assert!(!format!("{ended:?}").contains("hunter"), "{ended:?}");
     ended
 }
 
 #[tokio::test]
-async fn a_stack_brings_its_secrets() {
+async fn stack_deploy_manages_its_secrets() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -135,7 +135,7 @@ async fn removing_a_stack_removes_its_secrets_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_takes_no_secrets_says_so_before_anything_changes() {
+async fn unsupported_secrets_are_reported_before_any_change() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -157,7 +157,7 @@ async fn a_cluster_that_takes_no_secrets_says_so_before_anything_changes() {
 }
 
 #[tokio::test]
-async fn a_planned_deployment_expects_the_change_that_its_secret_makes() {
+async fn planned_deploy_refreshes_etags_after_a_secret_change() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");

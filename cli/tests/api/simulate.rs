@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{Ended, skein};
+use crate::{CliOutput, skein};
 
 const SERIES: &str =
     "timestamp,value\n2026-03-01 10:00:00,8\n2026-03-01 10:01:00,95\n2026-03-01 10:02:00,8\n";
@@ -20,13 +20,13 @@ fn folder_with(files: &[(&str, &[u8])]) -> TempDir {
 }
 
 /// `@` stands for the directory, in the arguments and in messages.
-async fn simulate(folder: &TempDir, arguments: &str) -> Ended {
+async fn simulate(folder: &TempDir, arguments: &str) -> CliOutput {
     let folder = format!("{}/", folder.path().display());
     let ended = skein(&["unused"], &format!("simulate {}", arguments.replace('@', &folder))).await;
-    Ended { err: ended.err.replace(&folder, "@"), ..ended }
+    CliOutput { err: ended.err.replace(&folder, "@"), ..ended }
 }
 
-fn figures(ended: &Ended) -> Value {
+fn figures(ended: &CliOutput) -> Value {
     assert_eq!(ended.code, 0, "{}", ended.err);
     serde_json::from_str(&ended.out).expect("JSON")
 }
@@ -45,7 +45,7 @@ async fn placements_are_shown_in_each_format() {
 }
 
 #[tokio::test]
-async fn a_demand_is_replayed_beside_other_scalers_and_drawn() {
+async fn autoscale_replay_is_compared_with_baselines_and_charted() {
     let folder =
         folder_with(&[("policy.yaml", b"targets: { load: 80% }\n"), ("series.csv", SERIES.as_bytes())]);
     let shown = figures(&simulate(&folder, &format!("{AUTOSCALE} --references --json --svg @x.svg")).await);
@@ -79,7 +79,7 @@ async fn firings_are_compared_with_the_windows_of_their_series() {
 }
 
 #[tokio::test]
-async fn utf16_is_read_and_other_encodings_and_missing_files_are_named() {
+async fn utf16_is_accepted_and_unreadable_files_are_reported() {
     let folder = folder_with(&[("policy.yaml", b"targets: { load: 80% }\n")]);
     let missing = simulate(&folder, AUTOSCALE).await;
     assert!(missing.code == 64 && missing.err.starts_with("skein: @series.csv: "), "{missing:?}");

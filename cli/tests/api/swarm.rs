@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use crate::{Ended, add_service, fake::serve, service, skein, skein_in, world};
+use crate::{CliOutput, add_service, fake::serve, service, skein, skein_in, world};
 
 const RESTARTED: &str = "skein.restarted";
 
-async fn run_in(folder: &Path, address: &str, line: &str) -> Ended {
+async fn run_in(folder: &Path, address: &str, line: &str) -> CliOutput {
     skein_in(folder, &[address], line, std::future::pending()).await
 }
 
 #[tokio::test]
-async fn docker_spellings_are_answered_with_ours() {
+async fn docker_commands_print_the_skein_equivalent() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "node update --availability drain n1").await;
@@ -29,7 +29,7 @@ async fn docker_spellings_are_answered_with_ours() {
 }
 
 #[tokio::test]
-async fn quiet_lists_are_names() {
+async fn quiet_lists_print_only_names() {
     let world = world();
     add_service(&world, service("shop_web", 1));
     let a = serve("a", &world).await;
@@ -38,7 +38,7 @@ async fn quiet_lists_are_names() {
 }
 
 #[tokio::test]
-async fn a_restart_is_not_repeated_by_the_file() {
+async fn apply_after_a_restart_does_not_restart_again() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");
@@ -77,7 +77,7 @@ async fn a_restart_is_not_repeated_by_the_file() {
 }
 
 #[tokio::test]
-async fn variables_of_dotenv_are_named() {
+async fn variables_from_dotenv_are_reported() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().expect("a folder");

@@ -8,14 +8,14 @@ use tokio_stream::Iter;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    fake::{Fake, serve},
+    fake::{FakeMasterServer, serve},
     skein, world,
 };
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = Iter<std::vec::IntoIter<Result<T, Status>>>;
+type VolumeRpcResult<T> = Result<Response<T>, Status>;
+type VolumeRpcStream<T> = Iter<std::vec::IntoIter<Result<T, Status>>>;
 
-fn answers<T>(all: Vec<T>) -> Answer<Answers<T>> {
+fn answers<T>(all: Vec<T>) -> VolumeRpcResult<VolumeRpcStream<T>> {
     Ok(Response::new(tokio_stream::iter(all.into_iter().map(Ok).collect::<Vec<_>>())))
 }
 
@@ -38,12 +38,15 @@ fn progress(done_bytes: u64) -> v1::VolumeProgress {
 }
 
 #[tonic::async_trait]
-impl VolumeService for Fake {
-    type CopyVolumeStream = Answers<v1::CopyVolumeResponse>;
-    type CreateVolumeBackupStream = Answers<v1::CreateVolumeBackupResponse>;
-    type RestoreVolumeBackupStream = Answers<v1::RestoreVolumeBackupResponse>;
+impl VolumeService for FakeMasterServer {
+    type CopyVolumeStream = VolumeRpcStream<v1::CopyVolumeResponse>;
+    type CreateVolumeBackupStream = VolumeRpcStream<v1::CreateVolumeBackupResponse>;
+    type RestoreVolumeBackupStream = VolumeRpcStream<v1::RestoreVolumeBackupResponse>;
 
-    async fn list_volumes(&self, _: Request<v1::ListVolumesRequest>) -> Answer<v1::ListVolumesResponse> {
+    async fn list_volumes(
+        &self,
+        _: Request<v1::ListVolumesRequest>,
+    ) -> VolumeRpcResult<v1::ListVolumesResponse> {
         drop(self.call("list_volumes", "")?);
         let volume = |name: &str, node: &str, replica: &str| v1::Volume {
             name: name.to_owned(),
@@ -61,14 +64,17 @@ impl VolumeService for Fake {
     async fn remove_volume(
         &self,
         request: Request<v1::RemoveVolumeRequest>,
-    ) -> Answer<v1::RemoveVolumeResponse> {
+    ) -> VolumeRpcResult<v1::RemoveVolumeResponse> {
         let v1::RemoveVolumeRequest { node, name } = request.into_inner();
         drop(self.call("remove_volume", format!("{name} {node}"))?);
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 
     /// The content is not deleted if the volume was used. A copy named `lost` never reports completion.
-    async fn copy_volume(&self, request: Request<v1::CopyVolumeRequest>) -> Answer<Self::CopyVolumeStream> {
+    async fn copy_volume(
+        &self,
+        request: Request<v1::CopyVolumeRequest>,
+    ) -> VolumeRpcResult<Self::CopyVolumeStream> {
         let v1::CopyVolumeRequest { node, name, to_node, new_name, while_used } = request.into_inner();
         drop(self.call("copy_volume", format!("{name} {node} {new_name} {to_node} {while_used}"))?);
         let mut all = vec![CopyNews::Saved(progress(512 << 20)), CopyNews::Written(progress(1 << 30))];
@@ -85,7 +91,7 @@ impl VolumeService for Fake {
     async fn create_volume_backup(
         &self,
         request: Request<v1::CreateVolumeBackupRequest>,
-    ) -> Answer<Self::CreateVolumeBackupStream> {
+    ) -> VolumeRpcResult<Self::CreateVolumeBackupStream> {
         let target = request.into_inner().target;
         drop(self.call("create_volume_backup", &target)?);
         let news = |slot: u32, news| v1::CreateVolumeBackupResponse {
@@ -107,7 +113,7 @@ impl VolumeService for Fake {
     async fn list_volume_backups(
         &self,
         request: Request<v1::ListVolumeBackupsRequest>,
-    ) -> Answer<v1::ListVolumeBackupsResponse> {
+    ) -> VolumeRpcResult<v1::ListVolumeBackupsResponse> {
         drop(self.call("list_volume_backups", request.into_inner().target)?);
         Ok(Response::new(v1::ListVolumeBackupsResponse { backups: vec![backup(1), backup(0)] }))
     }
@@ -116,7 +122,7 @@ impl VolumeService for Fake {
     async fn restore_volume_backup(
         &self,
         request: Request<v1::RestoreVolumeBackupRequest>,
-    ) -> Answer<Self::RestoreVolumeBackupStream> {
+    ) -> VolumeRpcResult<Self::RestoreVolumeBackupStream> {
         let v1::RestoreVolumeBackupRequest { replica, node, at, backup_id } = request.into_inner();
         let at = at.map(|at| at.seconds);
         drop(self.call("restore_volume_backup", format!("{replica} {node} {at:?} {backup_id}"))?);
@@ -131,7 +137,7 @@ impl VolumeService for Fake {
     async fn release_volumes(
         &self,
         request: Request<v1::ReleaseVolumesRequest>,
-    ) -> Answer<v1::ReleaseVolumesResponse> {
+    ) -> VolumeRpcResult<v1::ReleaseVolumesResponse> {
         drop(self.call("release_volumes", request.into_inner().replica)?);
         Ok(Response::new(v1::ReleaseVolumesResponse {}))
     }
@@ -159,7 +165,7 @@ async fn volumes_are_listed_and_found_by_name_and_node() {
 }
 
 #[tokio::test]
-async fn a_copy_shows_both_halves_and_what_was_copied_where() {
+async fn volume_copy_shows_both_phases_and_a_summary() {
     let world = world();
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "volume copy logs new --to n3").await;

@@ -13,7 +13,7 @@ use super::{
 };
 
 #[tokio::test]
-async fn a_watch_resumes_behind_what_it_has_seen() {
+async fn watch_resumes_after_the_last_revision() {
     let world = world();
     add_service(&world, service("web", 2));
     let (a, b) = (serve("a", &world).await, serve("b", &world).await);
@@ -37,11 +37,11 @@ async fn a_watch_resumes_behind_what_it_has_seen() {
     assert!(ended.err.ends_with("web 2/2 ready\n"), "{}", ended.err);
     let world = world.lock().unwrap();
     assert_eq!(world.keys("watch_instances"), ["0", "6"]);
-    assert_eq!(world.masters_asked("watch_instances"), ["a", "b"]);
+    assert_eq!(world.masters_called("watch_instances"), ["a", "b"]);
 }
 
 #[tokio::test]
-async fn a_slow_master_is_not_asked_again_for_every_change() {
+async fn slow_master_is_not_queried_for_every_change() {
     const CHANGES: u64 = 40;
     let world = world();
     add_service(&world, service("web", 1));
@@ -84,7 +84,7 @@ async fn a_watched_list_is_fetched_once_for_a_burst_of_changes() {
 }
 
 #[tokio::test]
-async fn a_compacted_watch_begins_anew() {
+async fn watch_restarts_after_compaction() {
     let world = world();
     add_service(&world, service("web", 1));
     let a = serve("a", &world).await;
@@ -106,7 +106,7 @@ async fn a_compacted_watch_begins_anew() {
 }
 
 #[tokio::test]
-async fn what_does_not_come_true_in_time_ends_with_2() {
+async fn convergence_timeout_exits_with_2() {
     let world = world();
     add_service(&world, service("web", 3));
     let a = serve("a", &world).await;
@@ -126,7 +126,7 @@ async fn what_does_not_come_true_in_time_ends_with_2() {
 }
 
 #[tokio::test]
-async fn ctrl_c_leaves_with_a_hint() {
+async fn ctrl_c_exits_with_a_hint() {
     let world = world();
     add_service(&world, service("web", 3));
     let a = serve("a", &world).await;
@@ -153,7 +153,7 @@ async fn ctrl_c_leaves_with_a_hint() {
 }
 
 #[tokio::test]
-async fn removing_waits_until_it_is_gone() {
+async fn removal_waits_until_the_services_are_gone() {
     let world = world();
     add_service(&world, service("shop_web", 1));
     add_service(&world, service("shop_db", 1));
@@ -171,7 +171,7 @@ async fn removing_waits_until_it_is_gone() {
 }
 
 #[tokio::test]
-async fn applying_prunes_only_when_asked() {
+async fn apply_prunes_only_with_the_flag() {
     let world = world();
     add_service(&world, service("shop_old", 1));
     add_service(&world, service("shop_web", 1));
@@ -207,7 +207,7 @@ async fn applying_prunes_only_when_asked() {
 }
 
 #[tokio::test]
-async fn an_update_is_made_to_the_newest_spec() {
+async fn update_applies_to_the_latest_spec() {
     let world = world();
     let mut known = service("shop_web", 1);
     known.etag = "7".to_owned();
@@ -224,7 +224,7 @@ async fn an_update_is_made_to_the_newest_spec() {
 }
 
 #[tokio::test]
-async fn a_rollout_obeys_the_user() {
+async fn rollout_commands_send_the_matching_control() {
     let world = world();
     let mut known = service("shop_web", 0);
     known.generation = 3;
@@ -277,7 +277,7 @@ async fn a_paused_rollout_is_not_waited_for() {
 
 /// Exit code 2 can have several reasons, so scripts need the name of the reason.
 #[tokio::test]
-async fn the_last_json_value_says_why_it_was_not_reached() {
+async fn last_json_value_explains_a_convergence_failure() {
     let world = world();
     let mut known = service("shop_web", 1);
     known.generation = 2;
@@ -313,7 +313,7 @@ async fn the_last_json_value_says_why_it_was_not_reached() {
 
 /// The masters delay services that wait for others. The command only sends their dependencies.
 #[tokio::test]
-async fn who_waits_for_whom_is_told_to_the_masters() {
+async fn dependencies_are_sent_to_the_masters() {
     let world = world();
     let a = serve("a", &world).await;
     let folder = tempfile::tempdir().unwrap();
@@ -330,7 +330,7 @@ async fn who_waits_for_whom_is_told_to_the_masters() {
 }
 
 #[tokio::test]
-async fn a_drain_says_why_instances_stay() {
+async fn drain_explains_why_instances_remain() {
     let world = world();
     let status = v1::ServiceStatus { pending: 1, desired: 2, ..Default::default() };
     add_service(&world, v1::Service { status: Some(status), ..service("web", 2) });

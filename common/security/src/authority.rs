@@ -23,15 +23,15 @@ pub(crate) fn pin(key: &[u8]) -> Digest {
 }
 
 /// The parameters shared by all certificates.
-pub(crate) fn named(name: &str) -> CertificateParams {
+pub(crate) fn base_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params
 }
 
-fn described(key: &[u8]) -> Option<(CertificateParams, KeyPair)> {
-    let mut params = named(&format!("Skein cluster {}", pin(key).short()));
+fn ca_params_and_key(key: &[u8]) -> Option<(CertificateParams, KeyPair)> {
+    let mut params = base_params(&format!("Skein cluster {}", pin(key).short()));
     // No path length constraint: during a key rotation, openssl rejects a chain with a limit of zero.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages.extend([KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign]);
@@ -41,7 +41,7 @@ fn described(key: &[u8]) -> Option<(CertificateParams, KeyPair)> {
 
 /// The self-signed CA certificate.
 pub(crate) fn self_signed(key: &[u8]) -> Certificate {
-    let made = described(key).and_then(|(params, key)| params.self_signed(&key).ok());
+    let made = ca_params_and_key(key).and_then(|(params, key)| params.self_signed(&key).ok());
     let Some(certificate) = made else { unreachable!("{IMPOSSIBLE}") };
     certificate
 }
@@ -49,15 +49,16 @@ pub(crate) fn self_signed(key: &[u8]) -> Certificate {
 /// Signs a certificate for `subject`.
 pub(crate) fn sign(key: &[u8], mut params: CertificateParams, subject: &[u8]) -> CertificateDer<'static> {
     params.use_authority_key_identifier_extension = true;
-    let made = described(key).zip(key_pair::parse(subject)).and_then(|((issuer, signer), subject)| {
-        params.signed_by(&subject, &Issuer::new(issuer, signer)).ok()
-    });
+    let made =
+        ca_params_and_key(key).zip(key_pair::parse(subject)).and_then(|((issuer, signer), subject)| {
+            params.signed_by(&subject, &Issuer::new(issuer, signer)).ok()
+        });
     let Some(certificate) = made else { unreachable!("{IMPOSSIBLE}") };
     certificate.into()
 }
 
 /// Cross-signs the new CA with the CA that it replaces, so that clients that pinned the old key accept the new one.
 pub(crate) fn sign_successor(former: &[u8], new: &[u8]) -> CertificateDer<'static> {
-    let Some((params, _)) = described(new) else { unreachable!("{IMPOSSIBLE}") };
+    let Some((params, _)) = ca_params_and_key(new) else { unreachable!("{IMPOSSIBLE}") };
     sign(former, params, new)
 }

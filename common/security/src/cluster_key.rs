@@ -290,10 +290,10 @@ impl fmt::Debug for ClusterKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Purpose;
+    use crate::TokenPurpose;
 
     #[test]
-    fn it_is_read_as_it_was_saved_and_only_by_its_owner() {
+    fn key_file_round_trips_and_is_readable_only_by_its_owner() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("cluster.key");
         let key = ClusterKey::generate();
@@ -312,7 +312,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("cluster.key");
         let key = ClusterKey::generate().successor();
-        let [unlock, other] = [(); 2].map(|()| TokenText::generate(Purpose::Unlock, key.pin()));
+        let [unlock, other] = [(); 2].map(|()| TokenText::generate(TokenPurpose::Unlock, key.pin()));
         let text = key.to_locked_text(&unlock);
         fs::write(&path, &text).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_key_knows_those_that_it_replaced() {
+    fn rotated_key_retains_its_predecessors() {
         let mut key = ClusterKey::generate();
         let mut pins = Vec::new();
         for _ in 0..7 {
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_refused() {
+    fn invalid_key_files_are_rejected() {
         let text = ClusterKey::generate().to_text();
         for wrong in ["", "hello", &text[..text.len() / 2], &text.replace("CLUSTER", "OTHER")] {
             assert_eq!(ClusterKey::parse(wrong), None, "{wrong}");

@@ -1,6 +1,6 @@
 //! Client connections to masters, with or without TLS.
 //!
-//! Invariant: the caller chooses the [`Trust`]. The peer can downgrade the connection to plaintext only if the caller
+//! Invariant: the caller chooses the [`ConnectionTrust`]. The peer can downgrade the connection to plaintext only if the caller
 //! allows it.
 //!
 //! See `master` for the server side.
@@ -33,12 +33,12 @@ use tonic::{
 
 use crate::{
     issue_certificates,
-    tls::{self, Successor, TlsClient},
+    tls::{self, SuccessorPin, TlsClient},
 };
 
 /// How a client verifies the server and authenticates itself.
 #[derive(Clone, Default)]
-pub enum Trust {
+pub enum ConnectionTrust {
     /// Plain text, for clusters without a cluster key.
     #[default]
     Plain,
@@ -48,14 +48,14 @@ pub enum Trust {
         /// While this is true, the connection falls back to plaintext: the cluster is migrating to TLS, and the peer
         /// may not have the cluster key yet.
         falls_back: Arc<AtomicBool>,
-        successor: Successor,
+        successor: SuccessorPin,
     },
 }
 
-/// The TLS clients of a [`Trust`]. Replacing them does not affect existing connections.
+/// The TLS clients of a [`ConnectionTrust`]. Replacing them does not affect existing connections.
 pub type TlsClients = Arc<ArcSwap<Vec<TlsClient>>>;
 
-/// Identifies the keys that a [`Trust`] uses. It changes when they are rotated.
+/// Identifies the keys that a [`ConnectionTrust`] uses. It changes when they are rotated.
 #[derive(Debug, Clone)]
 pub struct TrustVersion(Option<Arc<Vec<TlsClient>>>);
 
@@ -68,15 +68,15 @@ impl PartialEq for TrustVersion {
     }
 }
 
-impl Trust {
+impl ConnectionTrust {
     /// Between masters.
     #[must_use]
     pub fn masters(clients: TlsClients, falls_back: Arc<AtomicBool>) -> Self {
-        Self::Tls { clients, falls_back, successor: Successor::default() }
+        Self::Tls { clients, falls_back, successor: SuccessorPin::default() }
     }
 
     fn pinned(pin: Digest, key: Option<&[u8]>) -> Result<Self, rustls::Error> {
-        let successor = Successor::default();
+        let successor = SuccessorPin::default();
         let config = Arc::new(tls::api_client(pin, key, successor.clone())?);
         let client = TlsClient { config, name: tls::server_name(key.is_some()) };
         Ok(Self::Tls {
@@ -130,7 +130,7 @@ impl Trust {
         match self {
             Self::Plain => endpoint.connect_lazy(),
             Self::Tls { clients, falls_back, .. } => {
-                endpoint.connect_with_connector_lazy(Connector::new(clients, falls_back))
+                endpoint.connect_with_connector_lazy(MasterConnector::new(clients, falls_back))
             }
         }
     }
@@ -143,13 +143,13 @@ impl Trust {
         match self {
             Self::Plain => endpoint.connect().await,
             Self::Tls { clients, falls_back, .. } => {
-                endpoint.connect_with_connector(Connector::new(clients, falls_back)).await
+                endpoint.connect_with_connector(MasterConnector::new(clients, falls_back)).await
             }
         }
     }
 }
 
-impl fmt::Debug for Trust {
+impl fmt::Debug for ConnectionTrust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_plain() { "Plain" } else { "Tls" })
     }
@@ -157,19 +157,19 @@ impl fmt::Debug for Trust {
 
 /// Opens a TCP connection with TLS to the host and port of a URI.
 #[derive(Clone)]
-struct Connector {
+struct MasterConnector {
     clients: TlsClients,
     falls_back: Arc<AtomicBool>,
 }
 
-impl Connector {
+impl MasterConnector {
     fn new(clients: &TlsClients, falls_back: &Arc<AtomicBool>) -> Self {
         Self { clients: clients.clone(), falls_back: falls_back.clone() }
     }
 }
 
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+impl Service<Uri> for MasterConnector {
+    type Response = TokioIo<MasterStream>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -192,20 +192,20 @@ impl Service<Uri> for Connector {
             let mut refused = io::Error::other("there is no key for this connection");
             for TlsClient { config, name } in clients.load_full().iter() {
                 match TlsConnector::from(config.clone()).connect(name.clone(), connect().await?).await {
-                    Ok(stream) => return Ok(TokioIo::new(Stream::Tls(Box::new(stream)))),
+                    Ok(stream) => return Ok(TokioIo::new(MasterStream::Tls(Box::new(stream)))),
                     Err(error) => refused = error,
                 }
             }
             if falls_back.load(Ordering::Relaxed) {
-                return Ok(TokioIo::new(Stream::Plain(connect().await?)));
+                return Ok(TokioIo::new(MasterStream::Plain(connect().await?)));
             }
-            Err(explained(refused))
+            Err(explain_certificate_error(refused))
         })
     }
 }
 
 /// Adds instructions for the user to a certificate error.
-fn explained(refused: io::Error) -> io::Error {
+fn explain_certificate_error(refused: io::Error) -> io::Error {
     let cause = refused.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(error)) = cause else { return refused };
     // Only masters require one specific key.
@@ -225,12 +225,12 @@ fn explained(refused: io::Error) -> io::Error {
 }
 
 /// A connection to a master.
-enum Stream {
+enum MasterStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MasterStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -243,7 +243,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MasterStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -13,7 +13,7 @@ use skein_common::{Timestamp, access::Digest};
 
 use crate::{
     ClusterKey,
-    authority::{self, named},
+    authority::{self, base_params},
     crypto::digest,
     key_pair::{new_key, parse},
 };
@@ -36,7 +36,7 @@ pub fn key_digest(certificate: &CertificateDer<'_>) -> Option<Digest> {
 
 /// A certificate with its private key.
 #[derive(Debug)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The leaf certificate, then its CA certificate, then the certificates of previous CAs.
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivatePkcs8KeyDer<'static>,
@@ -44,8 +44,8 @@ pub struct Issued {
 
 /// Issues a certificate for a master's API. `names` are host names and IP addresses; anything else is ignored.
 #[must_use]
-pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Issued {
-    let mut params = named("Skein API");
+pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> IssuedCertificate {
+    let mut params = base_params("Skein API");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let since_1970 = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
@@ -64,7 +64,7 @@ pub fn for_api(cluster: &ClusterKey, names: &[String], now: SystemTime) -> Issue
         // The first of them has the current CA's key and is signed by the previous CA.
         former => former.to_vec(),
     };
-    Issued { chain: [vec![certificate], authorities].concat(), key: key.into() }
+    IssuedCertificate { chain: [vec![certificate], authorities].concat(), key: key.into() }
 }
 
 /// If the client rejected the certificate because of its validity period, returns the client's time and the master's
@@ -83,9 +83,9 @@ pub(crate) fn differing_clocks(error: &CertificateError) -> Option<(Timestamp, T
 /// Creates a self-signed certificate that is distinguished only by its key. Nodes present such certificates, and
 /// masters recognize the keys.
 #[must_use]
-pub fn for_key(key: &[u8]) -> Option<Issued> {
-    let certificate = named("Skein").self_signed(&parse(key)?).ok()?;
-    Some(Issued { chain: vec![certificate.der().clone()], key: key.to_vec().into() })
+pub fn for_key(key: &[u8]) -> Option<IssuedCertificate> {
+    let certificate = base_params("Skein").self_signed(&parse(key)?).ok()?;
+    Some(IssuedCertificate { chain: vec![certificate.der().clone()], key: key.to_vec().into() })
 }
 
 #[cfg(test)]
@@ -94,7 +94,7 @@ mod tests {
     use crate::key_pair::public_key;
 
     #[test]
-    fn the_authority_is_known_by_its_key() {
+    fn ca_is_identified_by_its_key() {
         let key = ClusterKey::generate();
         assert_eq!(key_digest(&key.authority_certificate()), Some(key.pin()));
         assert!(key.authority_pem().starts_with("-----BEGIN CERTIFICATE-----"));
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_known_by_their_keys() {
+    fn nodes_are_identified_by_their_keys() {
         let key = new_key();
         let first = for_key(&key).unwrap();
         assert_eq!(key_digest(&first.chain[0]), Some(digest(&public_key(&key))));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_certificate_can_have_are_left_out() {
+    fn invalid_certificate_names_are_omitted() {
         let names = ["10.0.0.1", "m1.example", "ü.example", ""].map(str::to_owned);
         let issued = for_api(&ClusterKey::generate(), &names, SystemTime::now());
         let certificate = webpki::EndEntityCert::try_from(&issued.chain[0]).unwrap();

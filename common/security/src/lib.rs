@@ -21,5 +21,5 @@ pub mod tls;
 pub mod token;
 
 pub use cluster_key::ClusterKey;
-pub use connect::Trust;
-pub use token::{Purpose, TokenText};
+pub use connect::ConnectionTrust;
+pub use token::{TokenPurpose, TokenText};

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_cluster_opens_it_under_the_same_name() {
+    fn decryption_requires_the_same_cluster_key_and_name() {
         let cluster = ClusterKey::generate();
         for content in [&b""[..], b"correct horse", &[7; 100_000]] {
             let sealed = seal(&cluster, "db", content);
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_tell_contents_apart() {
+    fn different_contents_have_different_fingerprints() {
         let cluster = ClusterKey::generate();
         let of = |name, content: &[u8]| fingerprint(&cluster, name, content);
         assert_eq!(of("db", b"a"), of("db", b"a"));

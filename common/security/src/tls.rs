@@ -28,7 +28,7 @@ use skein_common::access::Digest;
 
 use crate::{
     ClusterKey,
-    issue_certificates::{self, API_NAME, Issued, NODES_NAME, key_digest},
+    issue_certificates::{self, API_NAME, IssuedCertificate, NODES_NAME, key_digest},
 };
 
 /// HTTP/2, which gRPC needs.
@@ -64,10 +64,10 @@ impl ApiServer {
 
     /// # Errors
     /// rustls rejects the certificate.
-    pub fn with_certificate(Issued { chain, key }: Issued) -> Result<Self, Error> {
+    pub fn with_certificate(IssuedCertificate { chain, key }: IssuedCertificate) -> Result<Self, Error> {
         let builder =
             || ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let any_key = Arc::new(AnyKey(provider()));
+        let any_key = Arc::new(AnyKeyVerifier(provider()));
         let mut nodes = builder()?
             .with_client_cert_verifier(any_key)
             .with_single_cert(chain.clone(), key.clone_key().into())?;
@@ -94,18 +94,19 @@ pub struct TlsClient {
 
 /// The settings of connections between masters that hold the same cluster key, in both directions.
 #[derive(Debug, Clone)]
-pub struct Masters {
+pub struct MasterPeerTls {
     pub server: Arc<ServerConfig>,
     pub client: TlsClient,
 }
 
-impl Masters {
+impl MasterPeerTls {
     /// # Errors
     /// The TLS library rejects the key.
     pub fn new(cluster: &ClusterKey) -> Result<Self, Error> {
-        let Issued { chain, key } = issue_certificates::for_key(cluster.authority().secret_pkcs8_der())
-            .ok_or_else(|| Error::General("the masters' key is invalid".to_owned()))?;
-        let same_key = Arc::new(SameKey { digest: cluster.pin(), provider: provider() });
+        let IssuedCertificate { chain, key } =
+            issue_certificates::for_key(cluster.authority().secret_pkcs8_der())
+                .ok_or_else(|| Error::General("the masters' key is invalid".to_owned()))?;
+        let same_key = Arc::new(SameKeyVerifier { digest: cluster.pin(), provider: provider() });
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(same_key.clone())
@@ -133,9 +134,9 @@ pub fn masters_name(pin: Digest) -> String {
 
 /// The pin of the CA that replaced the pinned one. It is empty until a master has proved the rotation.
 #[derive(Debug, Clone, Default)]
-pub struct Successor(Arc<OnceLock<Digest>>);
+pub struct SuccessorPin(Arc<OnceLock<Digest>>);
 
-impl Successor {
+impl SuccessorPin {
     #[must_use]
     pub fn get(&self) -> Option<Digest> {
         self.0.get().copied()
@@ -147,8 +148,8 @@ impl Successor {
 ///
 /// # Errors
 /// rustls rejects the key.
-pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: Successor) -> Result<ClientConfig, Error> {
-    let pinned = Arc::new(Pinned { pin, successor, provider: provider() });
+pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: SuccessorPin) -> Result<ClientConfig, Error> {
+    let pinned = Arc::new(PinnedCaVerifier { pin, successor, provider: provider() });
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -156,7 +157,7 @@ pub fn api_client(pin: Digest, key: Option<&[u8]>, successor: Successor) -> Resu
     let mut config = match key {
         Some(key) => {
             let invalid = || Error::General("the node's key is invalid".to_owned());
-            let Issued { chain, key } = issue_certificates::for_key(key).ok_or_else(invalid)?;
+            let IssuedCertificate { chain, key } = issue_certificates::for_key(key).ok_or_else(invalid)?;
             builder.with_client_auth_cert(chain, key.into())?
         }
         None => builder.with_no_client_auth(),
@@ -212,15 +213,15 @@ macro_rules! check_signatures {
 /// Accepts any client certificate. The handshake signature proves that the client holds the key; whether the key is
 /// known is checked on each call.
 #[derive(Debug)]
-struct AnyKey(Arc<CryptoProvider>);
+struct AnyKeyVerifier(Arc<CryptoProvider>);
 
-impl AnyKey {
+impl AnyKeyVerifier {
     const fn provider(&self) -> &Arc<CryptoProvider> {
         &self.0
     }
 }
 
-impl ClientCertVerifier for AnyKey {
+impl ClientCertVerifier for AnyKeyVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -243,12 +244,12 @@ impl ClientCertVerifier for AnyKey {
 
 /// Accepts only certificates with one specific key.
 #[derive(Debug)]
-struct SameKey {
+struct SameKeyVerifier {
     digest: Digest,
     provider: Arc<CryptoProvider>,
 }
 
-impl SameKey {
+impl SameKeyVerifier {
     const fn provider(&self) -> &Arc<CryptoProvider> {
         &self.provider
     }
@@ -262,7 +263,7 @@ impl SameKey {
     }
 }
 
-impl ClientCertVerifier for SameKey {
+impl ClientCertVerifier for SameKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -279,7 +280,7 @@ impl ClientCertVerifier for SameKey {
     check_signatures!();
 }
 
-impl ServerCertVerifier for SameKey {
+impl ServerCertVerifier for SameKeyVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -297,19 +298,19 @@ impl ServerCertVerifier for SameKey {
 /// Accepts a certificate signed by the pinned CA or one of its successors. Servers send the certificates of their
 /// current CA and of its predecessors, in that order.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     pin: Digest,
-    successor: Successor,
+    successor: SuccessorPin,
     provider: Arc<CryptoProvider>,
 }
 
-impl Pinned {
+impl PinnedCaVerifier {
     const fn provider(&self) -> &Arc<CryptoProvider> {
         &self.provider
     }
 }
 
-impl Pinned {
+impl PinnedCaVerifier {
     fn signed_by(&self, authority: &CertificateDer<'_>) -> Result<Arc<WebPkiServerVerifier>, Error> {
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
@@ -318,7 +319,7 @@ impl Pinned {
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -375,14 +376,14 @@ mod tests {
     }
 
     fn client_of(pin: Digest) -> Result<ClientConfig, Error> {
-        api_client(pin, None, Successor::default())
+        api_client(pin, None, SuccessorPin::default())
     }
 
     #[test]
     fn masters_accept_only_masters_of_their_cluster() {
         let key = ClusterKey::generate();
-        let (one, two) = (Masters::new(&key).unwrap(), Masters::new(&key).unwrap());
-        let other = Masters::new(&ClusterKey::generate()).unwrap();
+        let (one, two) = (MasterPeerTls::new(&key).unwrap(), MasterPeerTls::new(&key).unwrap());
+        let other = MasterPeerTls::new(&ClusterKey::generate()).unwrap();
         let name = || server_name(false);
         assert_eq!(handshake(&one.server, &two.client.config, name()), Ok(Some(key.pin())));
         assert!(handshake(&one.server, &other.client.config, name()).is_err());
@@ -392,11 +393,11 @@ mod tests {
     }
 
     #[test]
-    fn clients_know_the_cluster_by_its_pin_and_nodes_show_their_key() {
+    fn clients_verify_the_pin_and_nodes_present_their_key() {
         let (key, now) = (ClusterKey::generate(), SystemTime::now());
         let server = ApiServer::new(&key, &[], now).unwrap();
         let node = new_key();
-        let agent = Arc::new(api_client(key.pin(), Some(&node), Successor::default()).unwrap());
+        let agent = Arc::new(api_client(key.pin(), Some(&node), SuccessorPin::default()).unwrap());
         let asked = server.for_name(Some(NODES_NAME));
         assert_eq!(
             handshake(&asked, &agent, server_name(true)),
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_may_differ_by_a_day_and_a_refusal_tells_both() {
+    fn clock_skew_of_a_day_is_tolerated_and_errors_show_both_clocks() {
         let (key, now, day) = (ClusterKey::generate(), SystemTime::now(), Duration::from_hours(24));
         let user = Arc::new(client_of(key.pin()).unwrap());
         let connect = |masters_clock| {
@@ -433,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_follow_when_the_cluster_key_is_replaced() {
+    fn clients_follow_a_cluster_key_rotation() {
         let first = ClusterKey::generate();
         let second = first.successor();
         let third = second.successor();
@@ -441,7 +442,7 @@ mod tests {
         for (pin, expected) in
             [(first.pin(), Some(third.pin())), (second.pin(), Some(third.pin())), (third.pin(), None)]
         {
-            let successor = Successor::default();
+            let successor = SuccessorPin::default();
             let client = Arc::new(api_client(pin, None, successor.clone()).unwrap());
             assert_eq!(handshake(&server.users, &client, server_name(false)), Ok(None));
             assert_eq!(successor.get(), expected);

@@ -17,7 +17,7 @@ const CHECKSUM: usize = 4;
 
 /// The purpose of a token, indicated by its prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum TokenPurpose {
     /// A machine joins the cluster.
     Join,
     /// A user logs in, once.
@@ -28,7 +28,7 @@ pub enum Purpose {
     Unlock,
 }
 
-impl Purpose {
+impl TokenPurpose {
     const ALL: [Self; 4] = [Self::Join, Self::Login, Self::Api, Self::Unlock];
 
     const fn prefix(self) -> &'static str {
@@ -41,7 +41,7 @@ impl Purpose {
     }
 
     /// Whether the token contains the cluster's pin, because it is used for first contact.
-    const fn names_cluster(self) -> bool {
+    const fn includes_pin(self) -> bool {
         matches!(self, Self::Join | Self::Login)
     }
 }
@@ -49,7 +49,7 @@ impl Purpose {
 /// A token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenText {
-    pub purpose: Purpose,
+    pub purpose: TokenPurpose,
     secret: [u8; SECRET],
     /// The cluster's certificate authority, in tokens for a first contact.
     pub pin: Option<Digest>,
@@ -66,8 +66,8 @@ pub struct InvalidToken;
 impl TokenText {
     /// A new random token. `pin` identifies the cluster.
     #[must_use]
-    pub fn generate(purpose: Purpose, pin: Digest) -> Self {
-        Self { purpose, secret: random(), pin: purpose.names_cluster().then_some(pin) }
+    pub fn generate(purpose: TokenPurpose, pin: Digest) -> Self {
+        Self { purpose, secret: random(), pin: purpose.includes_pin().then_some(pin) }
     }
 
     /// The digest that the cluster stores instead of the token.
@@ -103,13 +103,13 @@ impl FromStr for TokenText {
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let text = text.trim();
-        let parsed = Purpose::ALL.into_iter().find_map(|purpose| {
+        let parsed = TokenPurpose::ALL.into_iter().find_map(|purpose| {
             let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(purpose.prefix())?).ok()?;
             let (content, checksum) = bytes.split_at_checked(bytes.len().checked_sub(CHECKSUM)?)?;
             let (secret, pin) = content.split_at_checked(SECRET)?;
             let pin = if pin.is_empty() { None } else { Some(Digest(<[u8; PIN]>::try_from(pin).ok()?)) };
             let is_whole = crc32c::crc32c(content).to_be_bytes() == checksum;
-            let fits = pin.is_some() == purpose.names_cluster();
+            let fits = pin.is_some() == purpose.includes_pin();
             Some(Self { purpose, secret: secret.try_into().ok()?, pin }).filter(|_| is_whole && fits)
         });
         parsed.ok_or(InvalidToken)
@@ -123,13 +123,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_read_as_they_are_written() {
+    fn tokens_round_trip() {
         let pin = Digest([7; 32]);
         for (purpose, prefix, length) in [
-            (Purpose::Join, "skj_", 79),
-            (Purpose::Login, "skl_", 79),
-            (Purpose::Api, "skt_", 36),
-            (Purpose::Unlock, "sku_", 36),
+            (TokenPurpose::Join, "skj_", 79),
+            (TokenPurpose::Login, "skl_", 79),
+            (TokenPurpose::Api, "skt_", 36),
+            (TokenPurpose::Unlock, "sku_", 36),
         ] {
             let token = TokenText::generate(purpose, pin);
             let text = token.to_string();
@@ -144,15 +144,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_wrong_character_is_noticed(at in 4..79usize, to in "[a-zA-Z0-9_-]") {
-            let text = TokenText { purpose: Purpose::Join, secret: [3; SECRET], pin: Some(Digest([9; 32])) }.to_string();
+        fn checksum_detects_a_wrong_character(at in 4..79usize, to in "[a-zA-Z0-9_-]") {
+            let text = TokenText { purpose: TokenPurpose::Join, secret: [3; SECRET], pin: Some(Digest([9; 32])) }.to_string();
             let mut wrong = text.clone();
             wrong.replace_range(at..=at, &to);
             prop_assert_eq!(wrong.parse::<TokenText>().is_ok(), wrong == text);
         }
 
         #[test]
-        fn no_text_ends_the_process(text in ".{0,100}") {
+        fn parsing_arbitrary_strings_does_not_panic(text in ".{0,100}") {
             let _ = text.parse::<TokenText>();
             let _ = format!("skj_{text}").parse::<TokenText>();
         }

@@ -5,11 +5,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    AlertConfig, AlertRule, EmailSecurity, EmailTarget, Inhibition, LabelSet, Receiver, ReceiverKind, Route,
+    AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity, EmailTarget, InhibitionRule,
+    LabelSet, ReceiverKind,
 };
 use crate::{
     Violations,
-    metric::{MatchOp, Matcher},
+    metric::{LabelMatcher, MatchOp},
 };
 
 pub const MAX_RULES: usize = 500;
@@ -84,7 +85,7 @@ impl AlertConfig {
 }
 
 fn check_route(
-    route: &Route,
+    route: &AlertRouteSpec,
     field: &str,
     receivers: &BTreeSet<&str>,
     depth: usize,
@@ -142,7 +143,7 @@ impl AlertRule {
     }
 }
 
-impl Receiver {
+impl AlertReceiverSpec {
     fn check(&self, field: &str, found: &mut Violations) {
         if self.name.is_empty() || self.name.len() > MAX_TEXT {
             found.add(format!("{field}.name"), "a name is required");
@@ -214,7 +215,7 @@ fn is_mailbox(text: &str) -> bool {
         && parts.is_some_and(|(local, host)| !local.is_empty() && !host.is_empty() && !host.contains('@'))
 }
 
-impl Inhibition {
+impl InhibitionRule {
     fn check(&self, field: &str, found: &mut Violations) {
         for (name, matchers) in [("source", &self.source), ("target", &self.target)] {
             let field = format!("{field}.{name}");
@@ -267,7 +268,7 @@ pub fn wrong_label(name: &str) -> bool {
 ///
 /// # Errors
 /// A description of the syntax error.
-pub fn matcher(text: &str) -> Result<Matcher, String> {
+pub fn matcher(text: &str) -> Result<LabelMatcher, String> {
     let wrong = || format!("{text:?} is not a matcher such as severity=\"critical\" or team=~\"web|db\"");
     let at = text.find(['=', '!']).ok_or_else(wrong)?;
     let (label, rest) = text.split_at_checked(at).ok_or_else(wrong)?;
@@ -289,5 +290,5 @@ pub fn matcher(text: &str) -> Result<Matcher, String> {
     if wrong_label(label) || value.len() > MAX_TEXT {
         return Err(wrong());
     }
-    Matcher::new(label, op, value)
+    LabelMatcher::new(label, op, value)
 }

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::VolumeBackupConfig;
 use crate::{
     Violations,
-    monitoring::{Monitoring, Sampling, check_interval},
+    monitoring::{SamplingMode, SamplingSettings, check_interval},
     network::Ipv4Network,
-    placement::{MAX_PRIORITY, Strategy},
+    placement::{MAX_PRIORITY, PlacementStrategy},
 };
 
 /// With a shorter interval the cluster would rebalance all the time.
@@ -23,7 +23,7 @@ pub const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// For spread, 100 percent is one instance. A larger value than this is assumed to be a mistake.
 pub const MAX_MIN_GAIN_PERCENT: u32 = 10_000;
 /// 10^15, in thousandths.
-const MAX_WEIGHT: Weight = Weight(1_000_000_000_000_000_000);
+const MAX_WEIGHT: ScoreWeight = ScoreWeight(1_000_000_000_000_000_000);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,7 +39,7 @@ pub struct ClusterConfig {
 #[serde(default)]
 pub struct MonitoringConfig {
     pub interval: Option<Duration>,
-    pub sampling: Option<Sampling>,
+    pub sampling: Option<SamplingMode>,
 }
 
 /// `None` = the default.
@@ -55,7 +55,7 @@ pub struct NetworkingConfig {
 #[serde(default)]
 pub struct SchedulingConfig {
     /// For services that do not set a strategy.
-    pub strategy: Option<Strategy>,
+    pub strategy: Option<PlacementStrategy>,
     pub weights: ScoreWeights,
     /// An instance is preempted only for one whose priority is at least this much higher.
     pub preemption_gap: Option<u8>,
@@ -66,11 +66,11 @@ pub struct SchedulingConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScoreWeights {
-    pub priority: Option<Weight>,
-    pub resources: Option<Weight>,
-    pub constraints: Option<Weight>,
+    pub priority: Option<ScoreWeight>,
+    pub resources: Option<ScoreWeight>,
+    pub constraints: Option<ScoreWeight>,
     /// 0 = utilisation decides only between nodes with equal scores.
-    pub utilisation: Option<Weight>,
+    pub utilisation: Option<ScoreWeight>,
 }
 
 /// When the cluster rebalances automatically.
@@ -89,13 +89,13 @@ pub struct RebalanceConfig {
 /// A weight in thousandths. Users write it as a decimal number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Weight(pub u64);
+pub struct ScoreWeight(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid weight: use a number from 0 to 10^15 with at most three decimals")]
 pub struct ParseWeightError(String);
 
-impl Weight {
+impl ScoreWeight {
     /// The weights are orders of magnitude apart, so that a more important rule always decides.
     pub const PRIORITY: Self = Self(1_000_000_000_000_000);
     pub const RESOURCES: Self = Self(1_000);
@@ -109,7 +109,7 @@ impl Weight {
     }
 }
 
-impl FromStr for Weight {
+impl FromStr for ScoreWeight {
     type Err = ParseWeightError;
 
     fn from_str(text: &str) -> Result<Self, ParseWeightError> {
@@ -126,7 +126,7 @@ impl FromStr for Weight {
     }
 }
 
-impl fmt::Display for Weight {
+impl fmt::Display for ScoreWeight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (whole, part) = (self.0 / 1_000, self.0 % 1_000);
         if part == 0 {
@@ -140,7 +140,7 @@ impl SchedulingConfig {
     pub const DEFAULT_PREEMPTION_GAP: u8 = 10;
 
     #[must_use]
-    pub fn strategy(&self) -> Strategy {
+    pub fn strategy(&self) -> PlacementStrategy {
         self.strategy.unwrap_or_default()
     }
 
@@ -184,23 +184,23 @@ impl NetworkingConfig {
 
 impl ScoreWeights {
     #[must_use]
-    pub fn priority(&self) -> Weight {
-        self.priority.unwrap_or(Weight::PRIORITY)
+    pub fn priority(&self) -> ScoreWeight {
+        self.priority.unwrap_or(ScoreWeight::PRIORITY)
     }
 
     #[must_use]
-    pub fn resources(&self) -> Weight {
-        self.resources.unwrap_or(Weight::RESOURCES)
+    pub fn resources(&self) -> ScoreWeight {
+        self.resources.unwrap_or(ScoreWeight::RESOURCES)
     }
 
     #[must_use]
-    pub fn constraints(&self) -> Weight {
-        self.constraints.unwrap_or(Weight::CONSTRAINTS)
+    pub fn constraints(&self) -> ScoreWeight {
+        self.constraints.unwrap_or(ScoreWeight::CONSTRAINTS)
     }
 
     #[must_use]
-    pub fn utilisation(&self) -> Weight {
-        self.utilisation.unwrap_or(Weight::UTILISATION)
+    pub fn utilisation(&self) -> ScoreWeight {
+        self.utilisation.unwrap_or(ScoreWeight::UTILISATION)
     }
 }
 
@@ -294,7 +294,7 @@ impl MonitoringConfig {
     /// A copy with all defaults filled in.
     #[must_use]
     pub fn effective(&self) -> Self {
-        let usual = Monitoring::default();
+        let usual = SamplingSettings::default();
         Self {
             interval: Some(self.interval.unwrap_or(usual.interval)),
             sampling: Some(self.sampling.unwrap_or(usual.sampling)),
@@ -343,18 +343,18 @@ mod tests {
             ("1.2345", None, ""),
             ("1e3", None, ""),
         ] {
-            let read: Option<Weight> = text.parse().ok();
+            let read: Option<ScoreWeight> = text.parse().ok();
             assert_eq!(read.map(|weight| weight.0), thousandths, "{text}");
             assert_eq!(read.map(|weight| weight.to_string()).unwrap_or_default(), shown, "{text}");
         }
     }
 
     #[test]
-    fn all_that_is_wrong_is_told() {
+    fn all_violations_are_reported() {
         let config = ClusterConfig {
             scheduling: SchedulingConfig {
                 preemption_gap: Some(101),
-                weights: ScoreWeights { constraints: Some(Weight(u64::MAX)), ..ScoreWeights::default() },
+                weights: ScoreWeights { constraints: Some(ScoreWeight(u64::MAX)), ..ScoreWeights::default() },
                 rebalance: RebalanceConfig {
                     enabled: Some(true),
                     interval: Some(Duration::from_secs(1)),

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations_are_folders_or_buckets() {
+    fn location_must_be_a_directory_or_a_bucket() {
         for (location, is_right) in [
             ("/mnt/backup", true),
             ("s3://bucket", true),

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_architecture_has_its_names() {
+    fn architecture_aliases_are_equivalent() {
         for (one, other, same) in [
             ("x86_64", "amd64", true),
             ("X86_64", "amd64", true),

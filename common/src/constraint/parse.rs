@@ -3,7 +3,8 @@
 use std::{net::IpAddr, str::FromStr, sync::Arc};
 
 use super::{
-    Comparison, Constraint, ConstraintKey, MANAGER, Number, Operand, Pattern, ROLE_LABEL, Test, parse_number,
+    ComparisonOp, Constraint, ConstraintKey, ConstraintOperand, ConstraintPattern, ConstraintTest, MANAGER,
+    NumberLiteral, ROLE_LABEL, parse_number,
 };
 
 const ROLE: &str = "node.role";
@@ -79,10 +80,10 @@ fn parse_role(operator: &str, operand: &str) -> Result<Constraint, ParseConstrai
         "worker" => false,
         _ => return Err(ParseConstraintError::Role(operand.to_owned())),
     };
-    let manager = Operand::Text(MANAGER.to_owned());
+    let manager = ConstraintOperand::Text(MANAGER.to_owned());
     let test = match (operator, is_manager) {
-        ("==", true) | ("!=", false) => Test::Equal(manager),
-        ("==", false) | ("!=", true) => Test::NotEqual(manager),
+        ("==", true) | ("!=", false) => ConstraintTest::Equal(manager),
+        ("==", false) | ("!=", true) => ConstraintTest::NotEqual(manager),
         _ => return Err(ParseConstraintError::Role(format!("{operator} {operand}"))),
     };
     Ok(Constraint { key: ConstraintKey::Label(ROLE_LABEL.to_owned()), test })
@@ -107,43 +108,48 @@ fn parse_key(key: &str) -> Result<ConstraintKey, ParseConstraintError> {
     })
 }
 
-fn parse_test(key: &ConstraintKey, operator: &str, operand: &str) -> Result<Test, ParseConstraintError> {
+fn parse_test(
+    key: &ConstraintKey,
+    operator: &str,
+    operand: &str,
+) -> Result<ConstraintTest, ParseConstraintError> {
     let compare = |comparison| {
         parse_number(operand)
-            .map(|_| Test::Compare(comparison, Number(operand.to_owned())))
+            .map(|_| ConstraintTest::Compare(comparison, NumberLiteral(operand.to_owned())))
             .ok_or_else(|| ParseConstraintError::Number(operand.to_owned()))
     };
     match operator {
-        "==" => parse_operand(key, operand).map(Test::Equal),
-        "!=" => parse_operand(key, operand).map(Test::NotEqual),
-        "in" => parse_list(key, operand).map(Test::In),
-        "notin" => parse_list(key, operand).map(Test::NotIn),
-        "exists" => Ok(Test::Exists),
-        "!exists" => Ok(Test::NotExists),
-        "regex" => parse_pattern(operand).map(Test::Regex),
-        "<" => compare(Comparison::Less),
-        "<=" => compare(Comparison::LessOrEqual),
-        ">" => compare(Comparison::Greater),
-        ">=" => compare(Comparison::GreaterOrEqual),
-        _ => {
-            operand.parse().map(Test::Version).map_err(|()| ParseConstraintError::Version(operand.to_owned()))
-        }
+        "==" => parse_operand(key, operand).map(ConstraintTest::Equal),
+        "!=" => parse_operand(key, operand).map(ConstraintTest::NotEqual),
+        "in" => parse_list(key, operand).map(ConstraintTest::In),
+        "notin" => parse_list(key, operand).map(ConstraintTest::NotIn),
+        "exists" => Ok(ConstraintTest::Exists),
+        "!exists" => Ok(ConstraintTest::NotExists),
+        "regex" => parse_pattern(operand).map(ConstraintTest::Regex),
+        "<" => compare(ComparisonOp::Less),
+        "<=" => compare(ComparisonOp::LessOrEqual),
+        ">" => compare(ComparisonOp::Greater),
+        ">=" => compare(ComparisonOp::GreaterOrEqual),
+        _ => operand
+            .parse()
+            .map(ConstraintTest::Version)
+            .map_err(|()| ParseConstraintError::Version(operand.to_owned())),
     }
 }
 
-fn parse_operand(key: &ConstraintKey, text: &str) -> Result<Operand, ParseConstraintError> {
+fn parse_operand(key: &ConstraintKey, text: &str) -> Result<ConstraintOperand, ParseConstraintError> {
     if *key != ConstraintKey::NodeAddress || !text.contains('/') {
-        return Ok(Operand::Text(text.to_owned()));
+        return Ok(ConstraintOperand::Text(text.to_owned()));
     }
     let refused = || ParseConstraintError::Network(text.to_owned());
     let (address, prefix) = text.split_once('/').ok_or_else(refused)?;
     let address: IpAddr = address.parse().map_err(|_| refused())?;
     let prefix: u8 = prefix.parse().map_err(|_| refused())?;
     let width = if address.is_ipv4() { 32 } else { 128 };
-    if prefix > width { Err(refused()) } else { Ok(Operand::Network { address, prefix }) }
+    if prefix > width { Err(refused()) } else { Ok(ConstraintOperand::Network { address, prefix }) }
 }
 
-fn parse_list(key: &ConstraintKey, text: &str) -> Result<Vec<Operand>, ParseConstraintError> {
+fn parse_list(key: &ConstraintKey, text: &str) -> Result<Vec<ConstraintOperand>, ParseConstraintError> {
     let refused = || ParseConstraintError::List(text.to_owned());
     let inner = text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).ok_or_else(refused)?;
     let items: Vec<_> = inner.split(',').map(str::trim).collect();
@@ -153,10 +159,12 @@ fn parse_list(key: &ConstraintKey, text: &str) -> Result<Vec<Operand>, ParseCons
     items.into_iter().map(|item| parse_operand(key, item)).collect()
 }
 
-fn parse_pattern(text: &str) -> Result<Pattern, ParseConstraintError> {
+fn parse_pattern(text: &str) -> Result<ConstraintPattern, ParseConstraintError> {
     let refused = |reason: String| ParseConstraintError::Regex { text: text.to_owned(), reason };
     if text.len() > MAX_PATTERN {
         return Err(refused(format!("longer than {MAX_PATTERN} characters")));
     }
-    regex_lite::Regex::new(text).map(|regex| Pattern(Arc::new(regex))).map_err(|e| refused(e.to_string()))
+    regex_lite::Regex::new(text)
+        .map(|regex| ConstraintPattern(Arc::new(regex)))
+        .map_err(|e| refused(e.to_string()))
 }

@@ -7,7 +7,7 @@ fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn each_operator_holds_as_it_says() {
+fn each_operator_matches_as_documented() {
     let set = labels(&[("zone", "a"), ("cores", "16"), ("city", "Zürich"), (POOL_LABEL, "spot")]);
     let agent = labels(&[("zone", "hidden"), ("kernel", "5.10.0-rc2"), ("driver", "v535.104")]);
     let node = ConstraintSubject {
@@ -86,7 +86,7 @@ fn a_role_is_a_label() {
 }
 
 #[test]
-fn malformed_text_says_what_is_expected() {
+fn parse_errors_describe_the_expected_syntax() {
     for (text, expected) in [
         ("zone", "is not a valid constraint"),
         ("node.labels. == a", "is not a node property"),

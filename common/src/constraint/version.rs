@@ -16,10 +16,10 @@ pub struct Version {
 
 /// All bounds must hold: `>= 1.2, < 2`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct VersionRange(Vec<(Bound, Version)>);
+pub struct VersionRange(Vec<(VersionOperator, Version)>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Bound {
+enum VersionOperator {
     Equal,
     NotEqual,
     Less,
@@ -29,14 +29,14 @@ enum Bound {
 }
 
 /// Longer operators come first, so that `>` does not match the beginning of `>=`.
-const SIGNS: [(&str, Bound); 7] = [
-    ("==", Bound::Equal),
-    ("!=", Bound::NotEqual),
-    ("<=", Bound::LessOrEqual),
-    (">=", Bound::GreaterOrEqual),
-    ("<", Bound::Less),
-    (">", Bound::Greater),
-    ("=", Bound::Equal),
+const SIGNS: [(&str, VersionOperator); 7] = [
+    ("==", VersionOperator::Equal),
+    ("!=", VersionOperator::NotEqual),
+    ("<=", VersionOperator::LessOrEqual),
+    (">=", VersionOperator::GreaterOrEqual),
+    ("<", VersionOperator::Less),
+    (">", VersionOperator::Greater),
+    ("=", VersionOperator::Equal),
 ];
 
 impl FromStr for Version {
@@ -94,12 +94,12 @@ impl VersionRange {
         self.0.iter().all(|(bound, limit)| {
             let order = version.cmp(limit);
             match bound {
-                Bound::Equal => order.is_eq(),
-                Bound::NotEqual => order.is_ne(),
-                Bound::Less => order.is_lt(),
-                Bound::LessOrEqual => order.is_le(),
-                Bound::Greater => order.is_gt(),
-                Bound::GreaterOrEqual => order.is_ge(),
+                VersionOperator::Equal => order.is_eq(),
+                VersionOperator::NotEqual => order.is_ne(),
+                VersionOperator::Less => order.is_lt(),
+                VersionOperator::LessOrEqual => order.is_le(),
+                VersionOperator::Greater => order.is_gt(),
+                VersionOperator::GreaterOrEqual => order.is_ge(),
             }
         })
     }
@@ -112,7 +112,7 @@ impl FromStr for VersionRange {
         let bounds = text.split(',').map(|part| {
             let part = part.trim();
             let found = SIGNS.iter().find_map(|(sign, bound)| Some((*bound, part.strip_prefix(sign)?)));
-            let (bound, version) = found.unwrap_or((Bound::Equal, part));
+            let (bound, version) = found.unwrap_or((VersionOperator::Equal, part));
             Ok((bound, version.parse()?))
         });
         bounds.collect::<Result<_, ()>>().map(Self)
@@ -123,12 +123,12 @@ impl fmt::Display for VersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (bound, version)) in self.0.iter().enumerate() {
             let sign = match bound {
-                Bound::Equal => "==",
-                Bound::NotEqual => "!=",
-                Bound::Less => "<",
-                Bound::LessOrEqual => "<=",
-                Bound::Greater => ">",
-                Bound::GreaterOrEqual => ">=",
+                VersionOperator::Equal => "==",
+                VersionOperator::NotEqual => "!=",
+                VersionOperator::Less => "<",
+                VersionOperator::LessOrEqual => "<=",
+                VersionOperator::Greater => ">",
+                VersionOperator::GreaterOrEqual => ">=",
             };
             let separator = if position == 0 { "" } else { ", " };
             write!(f, "{separator}{sign} {}", version.text)?;

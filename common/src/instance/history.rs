@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Desired, Phase, Progress};
+use super::{AttemptProgress, DesiredState, InstancePhase};
 use crate::{Revision, Timestamp};
 
 /// Maximum number of entries. The oldest are removed first, except the very first one.
@@ -19,7 +19,7 @@ const MAX_CAUSE: usize = 160;
 
 /// Which component wrote a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Author {
+pub enum TransitionAuthor {
     User,
     /// The agent of the instance's node.
     Agent,
@@ -29,15 +29,15 @@ pub enum Author {
 
 /// One transition of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Transition {
+pub struct InstanceTransition {
     /// Time by the masters' clock.
     pub at: Timestamp,
     pub revision: Revision,
-    pub progress: Progress,
-    pub desired: Desired,
+    pub progress: AttemptProgress,
+    pub desired: DesiredState,
     /// Ready and serving.
     pub ready: bool,
-    pub author: Author,
+    pub author: TransitionAuthor,
     /// The reason; empty when there is none.
     pub cause: Box<str>,
 }
@@ -45,10 +45,10 @@ pub struct Transition {
 /// The transitions of an instance, oldest first. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct History(Arc<Vec<Transition>>);
+pub struct InstanceHistory(Arc<Vec<InstanceTransition>>);
 
-impl History {
-    pub fn iter(&self) -> impl Iterator<Item = &Transition> {
+impl InstanceHistory {
+    pub fn iter(&self) -> impl Iterator<Item = &InstanceTransition> {
         self.0.iter()
     }
 
@@ -64,7 +64,7 @@ impl History {
 
     /// Returns the history with one more transition.
     #[must_use]
-    pub fn and(&self, mut next: Transition) -> Self {
+    pub fn with_transition(&self, mut next: InstanceTransition) -> Self {
         if next.cause.len() > MAX_CAUSE {
             let end = next.cause.floor_char_boundary(MAX_CAUSE);
             next.cause = next.cause[..end].into();
@@ -81,13 +81,13 @@ impl History {
     }
 }
 
-impl Transition {
+impl InstanceTransition {
     /// Whether this is an earlier step of the same attempt towards running, without information of its own.
     fn is_on_the_way_to(&self, next: &Self) -> bool {
         let (from, to) = (self.progress, next.progress);
         from.attempt == to.attempt
-            && (Phase::Pulling..=Phase::Running).contains(&from.phase)
-            && to.phase <= Phase::Ready
+            && (InstancePhase::Pulling..=InstancePhase::Running).contains(&from.phase)
+            && to.phase <= InstancePhase::Ready
             && self.desired == next.desired
             && self.cause.is_empty()
     }
@@ -97,48 +97,53 @@ impl Transition {
 mod tests {
     use super::*;
 
-    fn step(revision: u64, attempt: u32, phase: Phase, cause: &str) -> Transition {
-        Transition {
+    fn step(revision: u64, attempt: u32, phase: InstancePhase, cause: &str) -> InstanceTransition {
+        InstanceTransition {
             at: Timestamp::from_unix_ms(revision),
             revision: Revision(revision),
-            progress: Progress { attempt, phase },
-            desired: Desired::Run,
-            ready: phase == Phase::Ready,
-            author: Author::Agent,
+            progress: AttemptProgress { attempt, phase },
+            desired: DesiredState::Run,
+            ready: phase == InstancePhase::Ready,
+            author: TransitionAuthor::Agent,
             cause: cause.into(),
         }
     }
 
     #[test]
-    fn the_way_to_running_is_one_step_and_causes_stay() {
-        let mut history = History::default();
+    fn startup_steps_collapse_unless_they_have_a_cause() {
+        let mut history = InstanceHistory::default();
         for (revision, (attempt, phase, cause)) in (1..).zip([
-            (1, Phase::Assigned, ""),
-            (1, Phase::Pulling, ""),
-            (1, Phase::Starting, "no such image"),
-            (1, Phase::Running, ""),
-            (1, Phase::Ready, ""),
-            (2, Phase::Assigned, "exit code 1"),
-            (2, Phase::Ready, ""),
+            (1, InstancePhase::Assigned, ""),
+            (1, InstancePhase::Pulling, ""),
+            (1, InstancePhase::Starting, "no such image"),
+            (1, InstancePhase::Running, ""),
+            (1, InstancePhase::Ready, ""),
+            (2, InstancePhase::Assigned, "exit code 1"),
+            (2, InstancePhase::Ready, ""),
         ]) {
-            history = history.and(step(revision, attempt, phase, cause));
+            history = history.with_transition(step(revision, attempt, phase, cause));
         }
         let told: Vec<_> = history.iter().map(|one| (one.revision.0, one.progress.phase)).collect();
         let expected = [
-            (1, Phase::Assigned),
-            (3, Phase::Starting),
-            (5, Phase::Ready),
-            (6, Phase::Assigned),
-            (7, Phase::Ready),
+            (1, InstancePhase::Assigned),
+            (3, InstancePhase::Starting),
+            (5, InstancePhase::Ready),
+            (6, InstancePhase::Assigned),
+            (7, InstancePhase::Ready),
         ];
         assert_eq!(told, expected);
     }
 
     #[test]
-    fn it_is_bounded_and_keeps_its_beginning() {
-        let mut history = History::default();
+    fn history_is_bounded_and_keeps_its_first_entry() {
+        let mut history = InstanceHistory::default();
         for attempt in 1..100 {
-            history = history.and(step(attempt.into(), attempt, Phase::Assigned, &"x".repeat(1000)));
+            history = history.with_transition(step(
+                attempt.into(),
+                attempt,
+                InstancePhase::Assigned,
+                &"x".repeat(1000),
+            ));
             assert!(history.len() <= MAX_TRANSITIONS);
         }
         let revisions: Vec<_> = history.iter().map(|one| one.revision.0).collect();

@@ -15,7 +15,7 @@ pub const BUCKETS: usize = ((LAST_DOUBLING - FINE_BITS + 2) as usize) << FINE_BI
 
 /// Counts by bucket. Empty buckets are omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Latencies(BTreeMap<u16, u64>);
+pub struct LatencyHistogram(BTreeMap<u16, u64>);
 
 /// The bucket that counts this latency.
 #[must_use]
@@ -41,7 +41,7 @@ pub const fn bucket_start(bucket: usize) -> Duration {
     Duration::from_micros(((bucket & (FINE - 1)) | FINE) << shift)
 }
 
-impl Latencies {
+impl LatencyHistogram {
     /// Creates a histogram from counts by bucket. Unknown buckets count as the last one.
     #[must_use]
     pub fn from_counts(counts: impl IntoIterator<Item = (usize, u64)>) -> Self {
@@ -116,8 +116,8 @@ mod tests {
         }
         assert_eq!(bucket_start(BUCKETS), Duration::from_micros(2 << LAST_DOUBLING));
         assert_eq!(bucket_of(Duration::MAX), BUCKETS - 1);
-        assert_eq!(Latencies::default().quantile(0.5), None);
-        let stray = Latencies::from_counts([(usize::MAX, u64::MAX), (BUCKETS, 1), (3, 0)]);
+        assert_eq!(LatencyHistogram::default().quantile(0.5), None);
+        let stray = LatencyHistogram::from_counts([(usize::MAX, u64::MAX), (BUCKETS, 1), (3, 0)]);
         assert_eq!(stray.counts().count(), 1);
     }
 
@@ -127,7 +127,7 @@ mod tests {
             mut micros in prop::collection::vec(1u64..100_000_000, 1..300),
             part in 0.0f64..=1.0,
         ) {
-            let (mut one, mut other) = (Latencies::default(), Latencies::default());
+            let (mut one, mut other) = (LatencyHistogram::default(), LatencyHistogram::default());
             for (at, micros) in micros.iter().enumerate() {
                 if at % 2 == 0 { &mut one } else { &mut other }.record(Duration::from_micros(*micros));
             }
@@ -139,7 +139,7 @@ mod tests {
             let exact = exact.unwrap();
             let told = one.quantile(part).unwrap().as_secs_f64() * 1e6;
             prop_assert!((told - exact).abs() <= exact / 16.0 + 0.5, "{told} for {exact}");
-            let again = Latencies::from_counts(one.counts());
+            let again = LatencyHistogram::from_counts(one.counts());
             prop_assert_eq!(again, one);
         }
     }

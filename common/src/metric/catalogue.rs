@@ -6,21 +6,21 @@
 //!
 //! See `catalogue` in `master/metrics` and `metrics` in `agent` for the values.
 
-use super::Kind::{self, Counter, Gauge, Histogram, Summary};
+use super::MetricType::{self, Counter, Gauge, Histogram, Summary};
 
 use self::{
-    Reporter::{Agent, Leader, Master},
-    Unit::{Bytes, BytesPerSecond, Cores, Count, Index, PerSecond, Ratio, Seconds, Truth},
+    MetricReporter::{Agent, Leader, Master},
+    MetricUnit::{Bytes, BytesPerSecond, Cores, Count, Index, PerSecond, Ratio, Seconds, Truth},
 };
 
 /// One metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Metric {
+pub struct MetricDefinition {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: MetricType,
     /// `None` for metrics of agents, whose names contain it.
-    pub unit: Option<Unit>,
-    pub reporter: Reporter,
+    pub unit: Option<MetricUnit>,
+    pub reporter: MetricReporter,
     /// Separated by commas.
     pub labels: &'static str,
     pub help: &'static str,
@@ -28,7 +28,7 @@ pub struct Metric {
 
 /// The unit of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub enum MetricUnit {
     /// Number of objects, such as instances, nodes or requests.
     Count,
     /// 1 or 0.
@@ -44,7 +44,7 @@ pub enum Unit {
     Index,
 }
 
-impl Unit {
+impl MetricUnit {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl Unit {
 
 /// Which process reports a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reporter {
+pub enum MetricReporter {
     /// The leader, for the whole cluster.
     Leader,
     /// Every master, about itself.
@@ -74,27 +74,47 @@ pub enum Reporter {
 
 const fn line(
     name: &'static str,
-    (kind, unit, reporter): (Kind, Unit, Reporter),
+    (kind, unit, reporter): (MetricType, MetricUnit, MetricReporter),
     labels: &'static str,
     help: &'static str,
-) -> Metric {
-    Metric { name, kind, unit: Some(unit), reporter, labels, help }
+) -> MetricDefinition {
+    MetricDefinition { name, kind, unit: Some(unit), reporter, labels, help }
 }
 
-const fn gauge(name: &'static str, unit: Unit, labels: &'static str, help: &'static str) -> Metric {
+const fn gauge(
+    name: &'static str,
+    unit: MetricUnit,
+    labels: &'static str,
+    help: &'static str,
+) -> MetricDefinition {
     line(name, (Gauge, unit, Leader), labels, help)
 }
 
-const fn counter(name: &'static str, unit: Unit, labels: &'static str, help: &'static str) -> Metric {
+const fn counter(
+    name: &'static str,
+    unit: MetricUnit,
+    labels: &'static str,
+    help: &'static str,
+) -> MetricDefinition {
     line(name, (Counter, unit, Leader), labels, help)
 }
 
-const fn own(name: &'static str, unit: Unit, labels: &'static str, help: &'static str) -> Metric {
+const fn own(
+    name: &'static str,
+    unit: MetricUnit,
+    labels: &'static str,
+    help: &'static str,
+) -> MetricDefinition {
     line(name, (Gauge, unit, Master), labels, help)
 }
 
-const fn agent(name: &'static str, kind: Kind, labels: &'static str, help: &'static str) -> Metric {
-    Metric { name, kind, unit: None, reporter: Agent, labels, help }
+const fn agent(
+    name: &'static str,
+    kind: MetricType,
+    labels: &'static str,
+    help: &'static str,
+) -> MetricDefinition {
+    MetricDefinition { name, kind, unit: None, reporter: Agent, labels, help }
 }
 
 const NODE: &str = "node";
@@ -110,7 +130,7 @@ const BALANCED: &str = "service, port, published, protocol, instance_id";
 
 /// Every metric of the masters, in the order of `/metrics`.
 #[rustfmt::skip]
-pub const MASTERS: &[Metric] = &[
+pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_cluster_info", Truth, "cluster_id", "Always 1; the label contains the cluster id."),
     gauge("skein_nodes", Count, "liveness", "Nodes that are ready, unknown (late) or down."),
     gauge("skein_nodes_held", Count, "", "Unresponsive nodes that are not marked as down because too many stopped responding at the same time."),
@@ -259,7 +279,7 @@ pub const MASTERS: &[Metric] = &[
 
 /// Every metric of the agents.
 #[rustfmt::skip]
-pub const AGENTS: &[Metric] = &[
+pub const AGENTS: &[MetricDefinition] = &[
     agent("skein_agent_build_info", Gauge, "version, node", "Always 1; the version of the agent, and its node's name."),
 
     agent("node_uname_info", Gauge, "sysname, release, version, machine, nodename, domainname", "Always 1; the labels describe the kernel."),

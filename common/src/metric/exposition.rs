@@ -4,23 +4,23 @@
 
 use std::fmt::{self, Display, Write};
 
-use super::Kind;
+use super::MetricType;
 
 /// The content type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The text written so far.
 #[derive(Debug, Default)]
-pub struct Exposition(String);
+pub struct ExpositionWriter(String);
 
 /// Names and values of labels. The names come from our code and need no escaping.
-pub type Pairs<'a> = &'a [(&'a str, &'a str)];
+pub type LabelPairs<'a> = &'a [(&'a str, &'a str)];
 
 /// A label value, escaped for the place between quotes.
 #[derive(Debug, Clone, Copy)]
-pub struct Escaped<'a>(pub &'a str);
+pub struct EscapedLabelValue<'a>(pub &'a str);
 
-impl Display for Escaped<'_> {
+impl Display for EscapedLabelValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.chars().try_for_each(|letter| match letter {
             '\\' => f.write_str("\\\\"),
@@ -31,13 +31,13 @@ impl Display for Escaped<'_> {
     }
 }
 
-impl Exposition {
-    pub fn family(&mut self, name: &str, kind: Kind, help: &str) {
+impl ExpositionWriter {
+    pub fn family(&mut self, name: &str, kind: MetricType, help: &str) {
         // Writing to a string cannot fail.
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {}", kind.name());
     }
 
-    pub fn sample(&mut self, name: &str, labels: Pairs<'_>, more: Pairs<'_>, value: impl Display) {
+    pub fn sample(&mut self, name: &str, labels: LabelPairs<'_>, more: LabelPairs<'_>, value: impl Display) {
         self.labelled(name, labels.iter().chain(more).copied(), value);
     }
 
@@ -50,7 +50,7 @@ impl Exposition {
         self.0.push_str(name);
         let mut before = '{';
         for (label, value) in labels {
-            let _ = write!(self.0, "{before}{label}=\"{}\"", Escaped(value));
+            let _ = write!(self.0, "{before}{label}=\"{}\"", EscapedLabelValue(value));
             before = ',';
         }
         if before == ',' {
@@ -60,7 +60,7 @@ impl Exposition {
     }
 
     /// Writes a family with a single sample and no labels.
-    pub fn single(&mut self, name: &str, kind: Kind, help: &str, value: impl Display) {
+    pub fn single(&mut self, name: &str, kind: MetricType, help: &str, value: impl Display) {
         self.family(name, kind, help);
         self.sample(name, &[], &[], value);
     }
@@ -77,11 +77,11 @@ mod tests {
 
     #[test]
     fn the_format_is_prometheus() {
-        let mut text = Exposition::default();
-        text.family("skein_a_total", Kind::Counter, "Of a.");
+        let mut text = ExpositionWriter::default();
+        text.family("skein_a_total", MetricType::Counter, "Of a.");
         text.sample("skein_a_total", &[("service", "a\"b\\c\nd")], &[("class", "ok")], 3);
         text.sample("skein_a_total", &[], &[], 0.5);
-        text.single("skein_b", Kind::Gauge, "Of b.", f64::INFINITY);
+        text.single("skein_b", MetricType::Gauge, "Of b.", f64::INFINITY);
         assert_eq!(
             text.finish(),
             "# HELP skein_a_total Of a.\n# TYPE skein_a_total counter\n\

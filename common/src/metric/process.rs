@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_kernels_line() {
+    fn parses_proc_self_stat() {
         let line =
             "42 (a) b) S 1 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 3 0 77 1000 256 18446744073709551615 1";
         assert_eq!(parse(line), Some(ProcessUsage { cpu_seconds: 2.0, resident_pages: 256 }));

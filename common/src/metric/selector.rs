@@ -4,7 +4,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use super::{Labels, exposition::Escaped};
+use super::{MetricLabels, exposition::EscapedLabelValue};
 
 /// The label that holds the name of a series.
 pub const NAME_LABEL: &str = "__name__";
@@ -14,16 +14,16 @@ const MAX_MATCHERS: usize = 32;
 
 /// Selects series by name and labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Selector {
+pub struct SeriesSelector {
     /// Empty = any name.
     pub name: String,
     /// All must match.
-    pub matchers: Vec<Matcher>,
+    pub matchers: Vec<LabelMatcher>,
 }
 
 /// A condition on one label.
 #[derive(Debug, Clone)]
-pub struct Matcher {
+pub struct LabelMatcher {
     label: String,
     op: MatchOp,
     value: String,
@@ -60,7 +60,7 @@ impl MatchOp {
     }
 }
 
-impl Matcher {
+impl LabelMatcher {
     /// # Errors
     /// The error in the pattern.
     pub fn new(label: impl Into<String>, op: MatchOp, value: impl Into<String>) -> Result<Self, String> {
@@ -101,21 +101,21 @@ impl Matcher {
     }
 }
 
-impl PartialEq for Matcher {
+impl PartialEq for LabelMatcher {
     fn eq(&self, other: &Self) -> bool {
         (&self.label, self.op, &self.value) == (&other.label, other.op, &other.value)
     }
 }
 
-impl Eq for Matcher {}
+impl Eq for LabelMatcher {}
 
-impl fmt::Display for Matcher {
+impl fmt::Display for LabelMatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}\"{}\"", self.label, self.op.symbol(), Escaped(&self.value))
+        write!(f, "{}{}\"{}\"", self.label, self.op.symbol(), EscapedLabelValue(&self.value))
     }
 }
 
-impl Selector {
+impl SeriesSelector {
     /// Selects all series with this name.
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
@@ -124,7 +124,7 @@ impl Selector {
 
     /// Whether the selector matches this series.
     #[must_use]
-    pub fn selects(&self, name: &str, labels: &Labels) -> bool {
+    pub fn selects(&self, name: &str, labels: &MetricLabels) -> bool {
         self.selects_name(name) && self.selects_labels(labels)
     }
 
@@ -137,13 +137,13 @@ impl Selector {
 
     /// Whether the labels match, whatever the name is.
     #[must_use]
-    pub fn selects_labels(&self, labels: &Labels) -> bool {
+    pub fn selects_labels(&self, labels: &MetricLabels) -> bool {
         let mut of_labels = self.matchers.iter().filter(|matcher| matcher.label != NAME_LABEL);
         of_labels.all(|matcher| matcher.holds(labels.get(&matcher.label).unwrap_or_default()))
     }
 }
 
-impl fmt::Display for Selector {
+impl fmt::Display for SeriesSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)?;
         if self.matchers.is_empty() {
@@ -154,11 +154,11 @@ impl fmt::Display for Selector {
     }
 }
 
-impl FromStr for Selector {
+impl FromStr for SeriesSelector {
     type Err = ParseSelectorError;
 
     fn from_str(text: &str) -> Result<Self, ParseSelectorError> {
-        let mut reader = Reader { text, at: 0 };
+        let mut reader = SelectorParser { text, at: 0 };
         let selector = reader.selector()?;
         reader.space();
         match reader.rest().chars().next() {
@@ -169,12 +169,12 @@ impl FromStr for Selector {
 }
 
 /// A position in the text.
-struct Reader<'a> {
+struct SelectorParser<'a> {
     text: &'a str,
     at: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> SelectorParser<'a> {
     fn rest(&self) -> &'a str {
         self.text.get(self.at..).unwrap_or_default()
     }
@@ -208,8 +208,8 @@ impl<'a> Reader<'a> {
         word
     }
 
-    fn selector(&mut self) -> Result<Selector, ParseSelectorError> {
-        let mut selector = Selector::named(self.word("_:"));
+    fn selector(&mut self) -> Result<SeriesSelector, ParseSelectorError> {
+        let mut selector = SeriesSelector::named(self.word("_:"));
         if self.takes("{") {
             while !self.takes("}") {
                 selector.matchers.push(self.matcher()?);
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
         Ok(selector)
     }
 
-    fn matcher(&mut self) -> Result<Matcher, ParseSelectorError> {
+    fn matcher(&mut self) -> Result<LabelMatcher, ParseSelectorError> {
         let label = self.word("_");
         if label.is_empty() {
             return Err(self.error("expected a label name"));
@@ -239,7 +239,8 @@ impl<'a> Reader<'a> {
         self.space();
         let start = self.at;
         let value = self.quoted()?;
-        Matcher::new(label, op, value).map_err(|reason| Reader { text: self.text, at: start }.error(reason))
+        LabelMatcher::new(label, op, value)
+            .map_err(|reason| SelectorParser { text: self.text, at: start }.error(reason))
     }
 
     fn quoted(&mut self) -> Result<String, ParseSelectorError> {
@@ -276,7 +277,7 @@ mod tests {
 
     #[test]
     fn selects_as_prometheus_does() {
-        let labels = Labels::from([("service", "shop_web"), ("node", "n1")]);
+        let labels = MetricLabels::from([("service", "shop_web"), ("node", "n1")]);
         for (text, expected) in [
             ("up", true),
             ("down", false),
@@ -292,14 +293,14 @@ mod tests {
             (" { __name__ =~ \"u.\" , node = \"n1\" } ", true),
             ("{node=\"n1\"}", true),
         ] {
-            let selector: Selector = text.parse().expect(text);
+            let selector: SeriesSelector = text.parse().expect(text);
             assert_eq!(selector.selects("up", &labels), expected, "{text}");
             assert_eq!(selector.to_string().parse(), Ok(selector), "{text}");
         }
     }
 
     #[test]
-    fn what_does_not_parse_names_its_column() {
+    fn parse_error_reports_its_column() {
         for (text, column, reason) in [
             ("", 1, "a name"),
             ("{}", 3, "a name"),
@@ -313,10 +314,10 @@ mod tests {
             ("9up", 1, "a name"),
             ("é", 1, "a name"),
         ] {
-            let error = text.parse::<Selector>().expect_err(text);
+            let error = text.parse::<SeriesSelector>().expect_err(text);
             assert!(error.column == column && error.reason.contains(reason), "{text}: {error}");
         }
         let long = format!("up{{a=~\"{}\"}}", "x".repeat(MAX_PATTERN + 1));
-        assert!(long.parse::<Selector>().is_err());
+        assert!(long.parse::<SeriesSelector>().is_err());
     }
 }

@@ -16,7 +16,7 @@ fn asked() -> PlacementPolicy {
 }
 
 #[test]
-fn all_violations_are_told_at_once() {
+fn all_violations_are_reported_together() {
     let mut policy = asked();
     policy.priority = 101;
     policy.max_replicas_per_node = Some(0);
@@ -25,7 +25,7 @@ fn all_violations_are_told_at_once() {
     policy.affinities.push(Affinity {
         service: String::new(),
         key: TopologyKey::Node,
-        direction: Direction::Away,
+        direction: AffinityKind::Away,
         weight: Some(101),
     });
     let mut found = Violations::default();
@@ -48,23 +48,23 @@ fn all_violations_are_told_at_once() {
 }
 
 #[test]
-fn only_what_must_hold_asks_for_a_restart() {
+fn only_hard_rule_changes_require_a_restart() {
     let mut other = asked();
     other.priority = 90;
-    other.strategy = Some(Strategy::Binpack);
+    other.strategy = Some(PlacementStrategy::Binpack);
     other.preferences.push(TopologyKey::Node);
-    assert!(asked().holds_like(&other));
+    assert!(asked().has_same_hard_rules(&other));
     other.spread.clear();
-    assert!(!asked().holds_like(&other));
+    assert!(!asked().has_same_hard_rules(&other));
 }
 
 #[test]
-fn keys_and_strategies_read_as_they_are_written() {
+fn keys_and_strategies_round_trip() {
     for text in ["node", "node.pool", "node.labels.zone"] {
         assert_eq!(text.parse::<TopologyKey>().map(|key| key.to_string()).as_deref(), Ok(text));
     }
     assert_eq!("Node.Labels.Zone".parse(), Ok(TopologyKey::Label("Zone".to_owned())));
     assert!("zone".parse::<TopologyKey>().is_err());
-    assert_eq!("balanced".parse(), Ok(Strategy::Balanced));
-    assert!("random".parse::<Strategy>().is_err());
+    assert_eq!("balanced".parse(), Ok(PlacementStrategy::Balanced));
+    assert!("random".parse::<PlacementStrategy>().is_err());
 }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_by_its_field() {
+    fn all_violations_are_reported_by_field() {
         type Change = fn(&mut PoolSpec);
         let cases: &[(Change, &str)] = &[
             (|spec| spec.name = "-x".to_owned(), "spec.name"),

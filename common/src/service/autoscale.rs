@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub use self::source::MetricSource;
-use super::{Schedule, schedule::Calendar};
+use super::{Schedule, schedule::CronCalendar};
 use crate::Timestamp;
 
 /// Minimum number of instances when the policy sets none.
@@ -47,14 +47,14 @@ pub struct AutoscalePolicy {
     pub max: u32,
     pub mode: AutoscaleMode,
     /// At most one target for each metric.
-    pub targets: Vec<Target>,
+    pub targets: Vec<MetricTarget>,
     /// Sources of external metrics, by the name of the target.
     #[serde(default)]
     pub sources: BTreeMap<String, MetricSource>,
     /// Requests per second that one instance serves at a load of 100 %, in thousandths.
     #[serde(default)]
     pub capacity_milli: Option<u64>,
-    pub combination: Combination,
+    pub combination: MetricCombination,
     /// The service grows when the pressure is above 1000 + this value, in thousandths of the target.
     pub tolerance_up_permille: u16,
     /// The service shrinks when the pressure is below 1000 − this value.
@@ -90,15 +90,15 @@ pub enum AutoscaleMode {
 
 /// A metric and its target value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
-    pub metric: Metric,
+pub struct MetricTarget {
+    pub metric: AutoscaleMetric,
     /// In thousandths of the metric's unit.
     pub value_milli: u64,
 }
 
 /// What is measured.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Metric {
+pub enum AutoscaleMetric {
     /// Percent of the reservation (or of the limit when there is no reservation), on average.
     Cpu,
     Memory,
@@ -113,13 +113,13 @@ pub enum Metric {
     /// A metric from an external source.
     External {
         name: String,
-        spread: Spread,
+        spread: ExternalTargetType,
     },
 }
 
 /// How an external metric is compared with its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Spread {
+pub enum ExternalTargetType {
     /// The value itself: twice the target needs twice the instances.
     Whole,
     /// The value divided by the number of instances.
@@ -128,7 +128,7 @@ pub enum Spread {
 
 /// The group of a metric in the weighted formula.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Side {
+pub enum MetricGroup {
     /// Weighted with α.
     Usage,
     /// Weighted with β.
@@ -137,7 +137,7 @@ pub enum Side {
 
 /// How the proposals of several metrics are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Combination {
+pub enum MetricCombination {
     /// The largest proposal is used (Kubernetes).
     #[default]
     Largest,
@@ -222,7 +222,7 @@ impl AutoscalePolicy {
             targets: Vec::new(),
             sources: BTreeMap::new(),
             capacity_milli: None,
-            combination: Combination::default(),
+            combination: MetricCombination::default(),
             tolerance_up_permille: DEFAULT_TOLERANCE_PERMILLE,
             tolerance_down_permille: DEFAULT_TOLERANCE_PERMILLE,
             up: ScaleRules::up(),
@@ -238,17 +238,17 @@ impl AutoscalePolicy {
 
     /// Adds a target, in the unit of the metric.
     #[must_use]
-    pub fn with(mut self, metric: Metric, value: u64) -> Self {
-        self.targets.push(Target { metric, value_milli: value.saturating_mul(1000) });
+    pub fn with(mut self, metric: AutoscaleMetric, value: u64) -> Self {
+        self.targets.push(MetricTarget { metric, value_milli: value.saturating_mul(1000) });
         self
     }
 
     /// Target value per instance of a metric that instances share, in thousandths. For a load it is in requests per
     /// second.
     #[must_use]
-    pub fn each_milli(&self, target: &Target) -> u64 {
+    pub fn each_milli(&self, target: &MetricTarget) -> u64 {
         match (&target.metric, self.capacity_milli) {
-            (Metric::Load, Some(capacity)) => {
+            (AutoscaleMetric::Load, Some(capacity)) => {
                 let milli = u128::from(capacity) * u128::from(target.value_milli) / 100_000;
                 u64::try_from(milli).unwrap_or(u64::MAX)
             }
@@ -257,12 +257,13 @@ impl AutoscalePolicy {
     }
 }
 
-impl Target {
+impl MetricTarget {
     /// Capacity of instances at the target, relative to the target: 1.25 for 80 % of a load. `None` = the metric has no
     /// maximum.
     #[must_use]
-    pub fn room(&self) -> Option<f64> {
-        let is_share = matches!(self.metric, Metric::Cpu | Metric::Memory | Metric::Load);
+    pub fn capacity_ratio(&self) -> Option<f64> {
+        let is_share =
+            matches!(self.metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory | AutoscaleMetric::Load);
         let permille = u32::try_from(self.value_milli / 100).ok().filter(|permille| *permille > 0)?;
         is_share.then(|| 1_000.0 / f64::from(permille))
     }
@@ -302,7 +303,7 @@ impl ScheduledFloor {
     /// Whether the minimum applies at this time. A cron expression that this version cannot parse never applies.
     #[must_use]
     pub fn holds(&self, now: Timestamp) -> bool {
-        let calendar = Calendar::of(&self.schedule()).ok();
+        let calendar = CronCalendar::of(&self.schedule()).ok();
         let began = calendar.and_then(|calendar| calendar.latest(now));
         began.is_some_and(|began| now.since(began) < self.lasts)
     }
@@ -330,24 +331,24 @@ impl AutoscaleMode {
 
     /// Whether forecasts are computed.
     #[must_use]
-    pub const fn foresees(self) -> bool {
+    pub const fn uses_forecast(self) -> bool {
         matches!(self, Self::Predictive | Self::Hybrid)
     }
 }
 
-impl Metric {
+impl AutoscaleMetric {
     #[must_use]
-    pub const fn side(&self) -> Side {
+    pub const fn side(&self) -> MetricGroup {
         match self {
-            Self::Cpu | Self::Memory => Side::Usage,
+            Self::Cpu | Self::Memory => MetricGroup::Usage,
             Self::Requests | Self::InFlight | Self::LatencyP95 | Self::Load | Self::External { .. } => {
-                Side::Load
+                MetricGroup::Load
             }
         }
     }
 }
 
-impl fmt::Display for Metric {
+impl fmt::Display for AutoscaleMetric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Cpu => "cpu",

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Mount, Schedule, ServiceSpec,
-    schedule::{Calendar, NoCalendar},
+    schedule::{CalendarError, CronCalendar},
 };
 use crate::{Timestamp, Violations};
 
@@ -84,9 +84,9 @@ impl Default for NodeLossRestore {
 }
 
 impl BackupPolicy {
-    fn calendar(&self) -> Option<Result<Calendar, NoCalendar>> {
+    fn calendar(&self) -> Option<Result<CronCalendar, CalendarError>> {
         let schedule = Schedule { time_zone: self.time_zone.clone(), ..Schedule::new(self.cron.clone()) };
-        (!self.cron.is_empty()).then(|| Calendar::of(&schedule))
+        (!self.cron.is_empty()).then(|| CronCalendar::of(&schedule))
     }
 
     /// Returns when the next backup is due: immediately if there is no backup yet, and `None` if there is no schedule.
@@ -106,7 +106,7 @@ impl BackupPolicy {
 
     /// Whether a replica whose node was lost at `lost` may resume from a backup taken at `backup`.
     #[must_use]
-    pub fn replaces_data_of(&self, lost: Timestamp, backup: Timestamp) -> bool {
+    pub fn allows_restore_from(&self, lost: Timestamp, backup: Timestamp) -> bool {
         self.on_node_loss.is_some_and(|rule| match rule.max_age {
             Some(max_age) => lost.since(backup) <= max_age,
             None => self.overdue(backup).is_some_and(|overdue| lost < overdue),
@@ -117,7 +117,7 @@ impl BackupPolicy {
     /// to the cluster.
     pub fn check_times(&self, found: &mut Violations) {
         match self.calendar() {
-            Some(Err(error @ NoCalendar::Zone { .. })) => {
+            Some(Err(error @ CalendarError::Zone { .. })) => {
                 found.add("spec.backup.time_zone", error.to_string());
             }
             Some(Err(error)) => found.add("spec.backup.cron", error.to_string()),
@@ -191,7 +191,7 @@ fn check_programs(method: &BackupMethod, found: &mut Violations) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{ContainerSpec, Mode, MountKind, MountOptions};
+    use crate::service::{ContainerSpec, MountKind, MountOptions, ServiceMode};
 
     fn spec(policy: BackupPolicy) -> ServiceSpec {
         let mut spec = ServiceSpec::new("db", ContainerSpec::new("postgres:16"));
@@ -235,14 +235,14 @@ mod tests {
         let mut empty = spec(none());
         empty.container.mounts.clear();
         assert_eq!(empty.violations().0[0].field, "spec.backup");
-        let job = ServiceSpec { mode: Mode::GlobalJob, ..spec(none()) };
+        let job = ServiceSpec { mode: ServiceMode::GlobalJob, ..spec(none()) };
         assert!(
             job.violations().0.iter().any(|one| one.description.starts_with("a job cannot be backed up"))
         );
     }
 
     #[test]
-    fn a_replica_goes_on_only_with_a_recent_backup() {
+    fn restore_on_node_loss_requires_a_recent_backup() {
         let on_node_loss = Some(NodeLossRestore::default());
         let daily = BackupPolicy { cron: "0 3 * * *".to_owned(), on_node_loss, ..BackupPolicy::default() };
         let within = |max_age| {
@@ -258,10 +258,10 @@ mod tests {
             (within(hour), 2, false),
             (BackupPolicy { on_node_loss: None, ..daily.clone() }, 1, false),
         ] {
-            assert_eq!(policy.replaces_data_of(backup + hour * hours, backup), is_recent, "{policy:?}");
+            assert_eq!(policy.allows_restore_from(backup + hour * hours, backup), is_recent, "{policy:?}");
         }
         let by_hand = BackupPolicy { cron: String::new(), ..daily.clone() };
-        let global = ServiceSpec { mode: Mode::Global, ..spec(daily.clone()) };
+        let global = ServiceSpec { mode: ServiceMode::Global, ..spec(daily.clone()) };
         for (spec, wrong) in [(spec(daily), 0), (spec(by_hand), 1), (global, 1)] {
             let found = spec.violations().0;
             assert_eq!(found.iter().filter(|one| one.field == "spec.backup.on_node_loss").count(), wrong);

@@ -58,8 +58,8 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 #[serde(default)]
 pub struct BalancePolicy {
     pub mode: BalanceMode,
-    pub algorithm: Algorithm,
-    pub ejection: Ejection,
+    pub algorithm: BalancingAlgorithm,
+    pub ejection: EjectionPolicy,
     /// Zero = a new instance gets its full share immediately.
     pub slow_start: Duration,
     pub limits: BalanceLimits,
@@ -67,7 +67,7 @@ pub struct BalancePolicy {
     pub retries: u32,
     pub timeouts: BalanceTimeouts,
     /// Unused in mode tcp.
-    pub upstream: Upstream,
+    pub upstream: UpstreamProtocol,
     /// Each connection to an instance begins with the client's address (PROXY protocol, version 2). Only in mode tcp.
     pub send_proxy: bool,
     /// Clients in these ranges are proxies. They must start each connection with their client's address (PROXY
@@ -88,14 +88,14 @@ pub struct BalancePolicy {
     /// and for UDP by its address.
     pub affinity: Option<Duration>,
     /// Nearby instances are preferred while they have capacity; `None` = location does not matter.
-    pub prefer: Option<Prefer>,
+    pub prefer: Option<LocalityPreference>,
     /// Balancers log every request, connection or UDP session.
     pub access_log: bool,
 }
 
 /// Which instances are nearby.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Prefer {
+pub enum LocalityPreference {
     /// Those on the balancer's own node.
     LocalNode,
     /// Those on nodes with the same value of this label.
@@ -137,7 +137,7 @@ pub enum BalanceMode {
 
 /// The protocol of the instances in mode http.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub enum Upstream {
+pub enum UpstreamProtocol {
     #[default]
     Http1,
     /// HTTP/2 without TLS and with prior knowledge, as gRPC uses it.
@@ -146,7 +146,7 @@ pub enum Upstream {
 
 /// How an instance is chosen for a request (in mode tcp: for a connection).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Algorithm {
+pub enum BalancingAlgorithm {
     /// In turn, by weight and evenly interleaved (nginx' smooth weighted round robin).
     RoundRobin,
     /// At random, by weight.
@@ -179,7 +179,7 @@ pub enum HashBy {
 /// be ejected at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Ejection {
+pub struct EjectionPolicy {
     /// Consecutive failures; zero = never eject.
     pub failures: u32,
     /// Duration of the first ejection. The n-th one lasts n times as long.
@@ -218,13 +218,13 @@ impl Default for BalancePolicy {
     fn default() -> Self {
         Self {
             mode: BalanceMode::Tcp,
-            algorithm: Algorithm::LeastRequests,
-            ejection: Ejection::default(),
+            algorithm: BalancingAlgorithm::LeastRequests,
+            ejection: EjectionPolicy::default(),
             slow_start: DEFAULT_SLOW_START,
             limits: BalanceLimits::default(),
             retries: DEFAULT_RETRIES,
             timeouts: BalanceTimeouts::default(),
-            upstream: Upstream::default(),
+            upstream: UpstreamProtocol::default(),
             send_proxy: false,
             proxy_from: Vec::new(),
             forwarded_from: Vec::new(),
@@ -250,7 +250,7 @@ impl Default for ActiveCheck {
     }
 }
 
-impl Default for Ejection {
+impl Default for EjectionPolicy {
     fn default() -> Self {
         Self { failures: DEFAULT_EJECTION_FAILURES, time: DEFAULT_EJECTION_TIME }
     }

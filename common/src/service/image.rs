@@ -9,7 +9,7 @@ const ID_LENGTH: usize = 64;
 
 /// Returns the error in an image reference; `None` when an engine would accept it.
 #[must_use]
-pub fn wrong_image(reference: &str) -> Option<String> {
+pub fn image_reference_error(reference: &str) -> Option<String> {
     let wrong = |what: &str| Some(format!("{reference:?} is not a valid image reference: {what}"));
     let (rest, digest) = match reference.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_are_read_as_docker_reads_them() {
+    fn references_are_parsed_like_docker() {
         let digest = format!("sha256:{}", "0a".repeat(32));
         for good in [
             "nginx",
@@ -126,7 +126,7 @@ mod tests {
             &format!("nginx@{digest}"),
             &format!("nginx:1@{digest}"),
         ] {
-            assert_eq!(wrong_image(good), None, "{good}");
+            assert_eq!(image_reference_error(good), None, "{good}");
         }
         for (bad, reason) in [
             ("", "specify a name"),
@@ -147,9 +147,9 @@ mod tests {
             ("\u{201c}nginx\u{201d}", "each path component"),
         ] {
             assert!(
-                wrong_image(bad).is_some_and(|found| found.contains(reason)),
+                image_reference_error(bad).is_some_and(|found| found.contains(reason)),
                 "{bad}: {:?}",
-                wrong_image(bad)
+                image_reference_error(bad)
             );
         }
     }

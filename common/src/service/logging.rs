@@ -12,13 +12,13 @@ use crate::Violations;
 
 /// A log driver of the engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Logging {
+pub struct LoggingConfig {
     /// Empty = json-file.
     pub driver: String,
     pub options: BTreeMap<String, String>,
 }
 
-impl Logging {
+impl LoggingConfig {
     pub(super) fn check(&self, found: &mut Violations) {
         if self.driver.contains(|c: char| c.is_whitespace() || c.is_control()) {
             let description = format!("{:?} is not a log driver name such as json-file", self.driver);

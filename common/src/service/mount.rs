@@ -62,7 +62,7 @@ impl Mount {
         self.kind == MountKind::Volume
             && !self.source.is_empty()
             && matches!(self.options.driver.as_str(), "" | "local")
-            && (self.options.driver_options.is_empty() || self.options.is_folder_of_node())
+            && (self.options.driver_options.is_empty() || self.options.is_host_directory())
     }
 }
 
@@ -77,7 +77,7 @@ pub fn is_volume_name(name: &str) -> bool {
 
 impl MountOptions {
     /// Parses the options like `mount -o bind`: words separated by commas.
-    fn is_folder_of_node(&self) -> bool {
+    fn is_host_directory(&self) -> bool {
         let mut words = self.driver_options.get("o").into_iter().flat_map(|words| words.split(','));
         words.any(|word| matches!(word.trim(), "bind" | "rbind"))
     }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_of_the_node_is_local() {
+    fn host_directory_volume_is_local() {
         for (driver, options, is_local) in [
             ("", "", true),
             ("local", "", true),

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Protocol, Publish, ServiceSpec};
+use super::{PortPublishing, Protocol, ServiceSpec};
 use crate::{ConfigId, Violations, config::ConfigRef};
 
 /// The default port of routes.
@@ -69,7 +69,7 @@ impl fmt::Display for RouteKey {
 
 impl Route {
     /// All keys that the route uses, each with whether it uses TLS. A redirect uses the same host and path without TLS.
-    pub fn takes(&self) -> impl Iterator<Item = (RouteKey, bool)> + use<'_> {
+    pub fn claimed_keys(&self) -> impl Iterator<Item = (RouteKey, bool)> + use<'_> {
         let key = |listen| RouteKey { listen, host: self.host.clone(), path: self.path.clone() };
         let redirect = self.tls.as_ref().and_then(|tls| tls.redirect_from);
         std::iter::once((key(self.listen), self.tls.is_some()))
@@ -85,14 +85,14 @@ impl Route {
 impl ServiceSpec {
     /// Whether a container or a route uses the secret with this name.
     #[must_use]
-    pub fn names_secret(&self, name: &str) -> bool {
+    pub fn uses_secret(&self, name: &str) -> bool {
         self.container.configs.iter().any(|mount| mount.secret && mount.config == name)
             || self.routes.iter().flat_map(Route::configs).any(|config| config.config == name)
     }
 
     /// Whether a container or a route uses the config or secret with this id.
     #[must_use]
-    pub fn names_config(&self, id: ConfigId) -> bool {
+    pub fn uses_config(&self, id: ConfigId) -> bool {
         self.container.configs.iter().any(|mount| mount.id == Some(id))
             || self.routes.iter().flat_map(Route::configs).any(|config| config.id == Some(id))
     }
@@ -109,13 +109,14 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     for (position, route) in spec.routes.iter().enumerate() {
         let field = format!("spec.routes[{position}]");
         check_route(spec, route, &field, found);
-        for (key, _) in route.takes() {
+        for (key, _) in route.claimed_keys() {
             if !taken.insert(key.clone()) {
                 found.add(field.clone(), format!("{key} is routed twice"));
             }
         }
     }
-    let kinds = || spec.routes.iter().flat_map(Route::takes).map(|(key, has_tls)| (key.listen, has_tls));
+    let kinds =
+        || spec.routes.iter().flat_map(Route::claimed_keys).map(|(key, has_tls)| (key.listen, has_tls));
     for listen in kinds().filter(|(_, has_tls)| *has_tls).map(|(listen, _)| listen).collect::<BTreeSet<_>>() {
         if kinds().any(|kind| kind == (listen, false)) {
             found.add("spec.routes", format!("port {listen} cannot serve both TLS and plaintext"));
@@ -124,7 +125,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
 }
 
 fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Violations) {
-    if let Some(why) = wrong_host(&route.host) {
+    if let Some(why) = host_error(&route.host) {
         found.add(format!("{field}.host"), format!("{:?} {why}", route.host));
     }
     let is_path = route.path.starts_with('/')
@@ -135,7 +136,7 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
     }
     let is_served = |port: &super::PortSpec| {
         (port.container_port, port.protocol) == (route.port, Protocol::Tcp)
-            && matches!(port.publish, Publish::Ingress { .. })
+            && matches!(port.publish, PortPublishing::Ingress { .. })
     };
     if !spec.ports.iter().any(is_served) {
         found.add(
@@ -143,11 +144,11 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
             format!("{} is not one of spec.ports (tcp, in ingress mode)", route.port),
         );
     }
-    for listen in route.takes().map(|(key, _)| key.listen).collect::<BTreeSet<_>>() {
+    for listen in route.claimed_keys().map(|(key, _)| key.listen).collect::<BTreeSet<_>>() {
         if listen == 0 {
             found.add(format!("{field}.listen"), "must be between 1 and 65535");
         }
-        if spec.ports.iter().any(|port| port.publish == Publish::Ingress { port: Some(listen) }) {
+        if spec.ports.iter().any(|port| port.publish == PortPublishing::Ingress { port: Some(listen) }) {
             found.add(
                 format!("{field}.listen"),
                 format!("{listen} is already a published port of this service"),
@@ -163,7 +164,7 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
 }
 
 /// Why the string is not a valid host. `*` can only replace whole labels at the beginning.
-fn wrong_host(host: &str) -> Option<&'static str> {
+fn host_error(host: &str) -> Option<&'static str> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     let is_label = |label: &str| {
         (1..=MAX_LABEL).contains(&label.len())
@@ -196,14 +197,14 @@ mod tests {
     }
 
     fn wrong(routes: Vec<Route>, published: Option<u16>) -> String {
-        let publish = Publish::Ingress { port: published };
+        let publish = PortPublishing::Ingress { port: published };
         let ports = vec![PortSpec { container_port: 80, protocol: Protocol::Tcp, publish }];
         let spec = ServiceSpec { ports, routes, ..ServiceSpec::new("web", ContainerSpec::new("web")) };
         spec.violations().to_string()
     }
 
     #[test]
-    fn a_route_says_what_is_wrong_with_it() {
+    fn invalid_routes_are_reported() {
         for host in ["", "shop.example", "*.example", "a", "x-1.y_z"] {
             assert_eq!(wrong(vec![route(host, "/")], None), "", "{host}");
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::cron::{Calendar, NoCalendar};
+pub use self::cron::{CalendarError, CronCalendar};
 use crate::{Timestamp, Violations};
 
 /// Number of completed runs that are kept when the schedule sets none (Kubernetes' default).
@@ -43,7 +43,7 @@ pub struct Schedule {
     #[serde(default)]
     pub time_zone: String,
     #[serde(default)]
-    pub concurrency: Concurrency,
+    pub concurrency: ConcurrencyPolicy,
     #[serde(default)]
     pub missed: MissedRuns,
     /// A run that cannot begin within this time is dropped. `None` = no limit, or [`DEFAULT_TOLERANCE`] when missed
@@ -60,7 +60,7 @@ pub struct Schedule {
 
 /// What happens when a run is due while an earlier one is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Concurrency {
+pub enum ConcurrencyPolicy {
     /// Both run.
     #[default]
     Allow,
@@ -87,7 +87,7 @@ impl Schedule {
         Self {
             cron: cron.into(),
             time_zone: String::new(),
-            concurrency: Concurrency::default(),
+            concurrency: ConcurrencyPolicy::default(),
             missed: MissedRuns::default(),
             starting_deadline: None,
             suspend: false,
@@ -107,7 +107,7 @@ impl Schedule {
 
     /// Whether both schedules have the same due times.
     #[must_use]
-    pub fn keeps_time_of(&self, other: &Self) -> bool {
+    pub fn has_same_due_times(&self, other: &Self) -> bool {
         (&self.cron, &self.time_zone, self.suspend) == (&other.cron, &other.time_zone, other.suspend)
     }
 
@@ -133,7 +133,7 @@ impl Schedule {
     /// Validates the cron expression and the time zone. This runs only when a spec is submitted to the cluster. The
     /// accepted syntax and the known zones differ between versions, so the result of a command must not depend on them.
     pub fn check_times(&self, found: &mut Violations) {
-        if let Err(error) = Calendar::of(self) {
+        if let Err(error) = CronCalendar::of(self) {
             found.add(error.field(), error.to_string());
         }
     }

@@ -56,12 +56,12 @@ pub enum FailureAction {
 
 /// How many instances may be missing because of a rollout, a drain, a rebalancing or a preemption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Disruption {
+pub enum DisruptionBudget {
     MaxUnavailable(u32),
     MinAvailable(u32),
 }
 
-impl Disruption {
+impl DisruptionBudget {
     /// How many of the `wanted` instances may be missing.
     #[must_use]
     pub const fn max_unavailable(self, wanted: u32) -> u32 {

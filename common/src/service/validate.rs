@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    Algorithm, BalanceMode, BalancePolicy, BalanceTimeouts as Timeouts, ContainerSpec, Disruption,
-    FailureAction, HashBy, HealthTest, MAX_HOLD, MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_SCHEDULED_NAME,
-    MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, Mode, Mount, MountKind, PortSpec, Prefer, Publish,
-    ResourceRequirements, RestartCondition, RestartPolicy, ServiceSpec, UpdatePolicy, Upstream, backup,
-    depends_on, route, wrong_image,
+    BalanceMode, BalancePolicy, BalanceTimeouts as Timeouts, BalancingAlgorithm, ContainerSpec,
+    DisruptionBudget, FailureAction, HashBy, HealthTest, LocalityPreference, MAX_HOLD, MAX_INSTANCE_WEIGHT,
+    MAX_RETRIES, MAX_SCHEDULED_NAME, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, Mount, MountKind,
+    PortPublishing, PortSpec, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
+    ServiceSpec, UpdatePolicy, UpstreamProtocol, backup, depends_on, image_reference_error, route,
 };
 use crate::{Violations, monitoring::check_interval};
 
@@ -39,7 +39,7 @@ impl ServiceSpec {
         let mut found = Violations::default();
         check_name(&self.name, &mut found);
         check_aliases(&self.aliases, &mut found);
-        if let Mode::Replicated { replicas } = self.mode
+        if let ServiceMode::Replicated { replicas } = self.mode
             && replicas > MAX_REPLICAS
         {
             found.add(
@@ -47,7 +47,7 @@ impl ServiceSpec {
                 format!("{replicas} exceeds the limit of {MAX_REPLICAS}"),
             );
         }
-        if let Mode::Job { completions, .. } = self.mode
+        if let ServiceMode::Job { completions, .. } = self.mode
             && !(1..=MAX_REPLICAS).contains(&completions)
         {
             found.add(
@@ -76,7 +76,7 @@ impl ServiceSpec {
         }
         backup::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);
-        if self.disruption == Some(Disruption::MaxUnavailable(0)) {
+        if self.disruption == Some(DisruptionBudget::MaxUnavailable(0)) {
             found.add("spec.max_unavailable", "must be at least 1: 0 would block rollouts and drains");
         }
         found
@@ -86,16 +86,16 @@ impl ServiceSpec {
 fn check_job(spec: &ServiceSpec, found: &mut Violations) {
     if spec.job.gang {
         match spec.mode {
-            Mode::Job { completions, parallelism } if (1..completions).contains(&parallelism) => {
+            ServiceMode::Job { completions, parallelism } if (1..completions).contains(&parallelism) => {
                 found.add(
                     "spec.mode.job.parallelism",
                     "a gang runs all its slots concurrently: must be 0 or equal to completions",
                 );
             }
-            Mode::Job { completions, .. } if completions > MAX_GANG => {
+            ServiceMode::Job { completions, .. } if completions > MAX_GANG => {
                 found.add("spec.mode.job.completions", format!("a gang has at most {MAX_GANG} slots"));
             }
-            Mode::Job { .. } => {}
+            ServiceMode::Job { .. } => {}
             _ => found.add("spec.job_policy.gang", "only a replicated job can be placed as a gang"),
         }
     }
@@ -116,7 +116,7 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
         );
     }
     for (position, port) in spec.ports.iter().enumerate() {
-        if matches!(port.publish, Publish::Ingress { port: Some(_) }) {
+        if matches!(port.publish, PortPublishing::Ingress { port: Some(_) }) {
             found.add(
                 format!("spec.ports[{position}].published_port"),
                 "runs of a scheduled job cannot share a published port: remove it, or use host mode",
@@ -179,7 +179,7 @@ fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
             found.add(format!("spec.balance.{field}"), reason);
         }
     }
-    let Algorithm::ConsistentHash { by } = &policy.algorithm else { return };
+    let BalancingAlgorithm::ConsistentHash { by } = &policy.algorithm else { return };
     if policy.mode == BalanceMode::Tcp && *by != HashBy::Source {
         found
             .add("spec.balance.hash_by", "requires mode http; in mode tcp, only the source address is known");
@@ -223,18 +223,18 @@ fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
     if policy.affinity.is_some_and(|time| time < Duration::from_secs(1)) {
         found.add("spec.balance.affinity", "must be at least 1 s");
     }
-    if policy.affinity.is_some() && matches!(policy.algorithm, Algorithm::ConsistentHash { .. }) {
+    if policy.affinity.is_some() && matches!(policy.algorithm, BalancingAlgorithm::ConsistentHash { .. }) {
         found.add(
             "spec.balance.affinity",
             "cannot be combined with consistent_hash, which already provides client affinity",
         );
     }
-    if policy.prefer.is_some() && matches!(policy.algorithm, Algorithm::ConsistentHash { .. }) {
+    if policy.prefer.is_some() && matches!(policy.algorithm, BalancingAlgorithm::ConsistentHash { .. }) {
         let reason =
             "cannot be combined with consistent_hash, which selects by key alone, identically on every node";
         found.add("spec.balance.prefer", reason);
     }
-    if policy.prefer == Some(Prefer::SameZone { label: String::new() }) {
+    if policy.prefer == Some(LocalityPreference::SameZone { label: String::new() }) {
         found.add("spec.balance.zone_label", "a node label is required");
     }
     let Some(check) = &policy.check else { return };
@@ -254,7 +254,7 @@ fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         found.add("spec.balance.check.path", format!("{path:?} is not a valid path: it must start with /"));
     }
-    if policy.upstream == Upstream::H2c {
+    if policy.upstream == UpstreamProtocol::H2c {
         found.add("spec.balance.check.path", "h2c instances support only TCP connection checks");
     }
 }
@@ -340,7 +340,7 @@ fn check_restart(restart: &RestartPolicy, found: &mut Violations) {
 }
 
 fn check_container(container: &ContainerSpec, found: &mut Violations) {
-    if let Some(problem) = wrong_image(&container.image) {
+    if let Some(problem) = image_reference_error(&container.image) {
         found.add("spec.container.image", problem);
     }
     if !container.working_dir.is_empty() && !container.working_dir.starts_with('/') {
@@ -451,8 +451,8 @@ fn check_ports(ports: &[PortSpec], found: &mut Violations) {
             found.add(format!("spec.ports[{position}].container_port"), "must be between 1 and 65535");
         }
         let outside = match port.publish {
-            Publish::Ingress { port } => port,
-            Publish::Host { port } => Some(port),
+            PortPublishing::Ingress { port } => port,
+            PortPublishing::Host { port } => Some(port),
         };
         if outside == Some(0) {
             found.add(

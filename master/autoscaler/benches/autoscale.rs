@@ -15,9 +15,9 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, ServiceId,
-    instance::{Instance, Phase},
-    load::{Counts, FrontLoad, InstanceLoad, Latencies, LoadReport, PortLoad},
-    service::{AutoscalePolicy, Metric, Protocol, ServiceSpec},
+    instance::{Instance, InstancePhase},
+    load::{FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad, RequestCounts},
+    service::{AutoscaleMetric, AutoscalePolicy, Protocol, ServiceSpec},
     usage::InstanceUsage,
 };
 use skein_master_autoscaler::{Autoscaler, Observations};
@@ -38,7 +38,7 @@ fn main() {
         (node.balances, node.capacity.cpu_millis) = (true, 100_000);
         cluster.add_node(node);
     }
-    let policy = AutoscalePolicy::new(20).with(Metric::Requests, 50).with(Metric::Cpu, 70);
+    let policy = AutoscalePolicy::new(20).with(AutoscaleMetric::Requests, 50).with(AutoscaleMetric::Cpu, 70);
     let services: Vec<ServiceId> = (0..SERVICES)
         .map(|number| {
             let spec = reserving(replicated(&format!("s{number}"), 3), 100, 0);
@@ -46,7 +46,8 @@ fn main() {
         })
         .collect();
     cluster.settle();
-    let running = cluster.state.instances().filter(|one| one.observed.progress.phase == Phase::Ready).count();
+    let running =
+        cluster.state.instances().filter(|one| one.observed.progress.phase == InstancePhase::Ready).count();
     let nodes: Vec<NodeId> = cluster.state.nodes().map(|node| node.id).collect();
     let mut keeper = Autoscaler::default();
     let (mut spent, mut longest, mut steps) = (Duration::ZERO, Duration::ZERO, 0);
@@ -63,7 +64,7 @@ fn main() {
         let took = began.elapsed();
         (spent, longest, steps) = (spent + took, longest.max(took), steps + decisions.len());
         let began = Instant::now();
-        let recorded = keeper.foresee(&cluster.state, &sight);
+        let recorded = keeper.update_forecasts(&cluster.state, &sight);
         foreseen += began.elapsed();
         let recorded = recorded.map(|(bucket, demands)| CommandKind::RecordDemand { bucket, demands });
         recorded.into_iter().for_each(|kind| drop(cluster.apply(kind)));
@@ -109,9 +110,9 @@ fn reports(
 }
 
 fn port(service: ServiceId) -> PortLoad {
-    let mut latencies = Latencies::default();
+    let mut latencies = LatencyHistogram::default();
     (1..20).for_each(|step| latencies.record(Duration::from_millis(step)));
-    let counts = Counts { tries: 100, latencies, ..Counts::default() };
+    let counts = RequestCounts { tries: 100, latencies, ..RequestCounts::default() };
     let instance = |number| InstanceLoad {
         instance: InstanceId::from_random(number),
         in_flight: 2,

@@ -17,18 +17,19 @@ use std::{
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    service::{AutoscalePolicy, Metric},
+    service::{AutoscaleMetric, AutoscalePolicy},
 };
 use skein_master_state::{
     command::AutoscaleStep,
-    scaling_decision::{Burst, DecisionRecord, ForeseenNeed, Reason, Source},
+    scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
     state::{AutoscaleState, ClusterState, Service},
 };
 
 use super::{
-    Decision, Foreseen, Memory, Proposal, Question, Shared, Signals, Wish, decide,
-    demand_history::DemandRecorder, load_window::LoadWindow, observations::Observations, proposal, quantity,
-    service_forecast::ServiceForecast, usage_window::UsageWindow,
+    Decision, DecisionInput, PredictedDemand, RawRecommendation, ReplicaProposal, ScalingHistory,
+    ServiceReading, Signals, decide, demand_history::DemandRecorder, load_window::LoadWindow,
+    observations::Observations, proposal, quantity, service_forecast::ServiceForecast,
+    usage_window::UsageWindow,
 };
 
 /// A metric that has been unavailable for this long is reported.
@@ -48,20 +49,20 @@ pub struct Autoscaler {
 /// The autoscaler's in-memory state for one service.
 #[derive(Debug)]
 pub(super) struct TrackedService {
-    memory: Memory,
+    memory: ScalingHistory,
     /// Revision of the service at which its changes were last read into the memory.
     seen: Option<Revision>,
     broken_since: Option<Timestamp>,
     foreseen_told: Option<Timestamp>,
-    latest: Option<Arc<Latest>>,
+    latest: Option<Arc<LatestDecision>>,
     pub(super) forecast: ServiceForecast,
 }
 
 /// The latest decision for a service, whether or not it was applied.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Latest {
+pub struct LatestDecision {
     pub record: Arc<DecisionRecord>,
-    pub foreseen: Option<Foreseen>,
+    pub foreseen: Option<PredictedDemand>,
     /// How long its instances take to become ready.
     pub start_up: Option<Duration>,
     /// Every balancer has reported its load.
@@ -70,7 +71,7 @@ pub struct Latest {
 
 impl Autoscaler {
     /// Restarts all windows from the current data. Called after the clock was changed.
-    pub fn begin_anew(&mut self) {
+    pub fn reset_windows(&mut self) {
         for watched in self.services.values_mut() {
             watched.seen = None;
             watched.memory.wishes.clear();
@@ -80,7 +81,7 @@ impl Autoscaler {
 
     /// The latest decision for a service.
     #[must_use]
-    pub fn latest(&self, service: ServiceId) -> Option<Arc<Latest>> {
+    pub fn latest(&self, service: ServiceId) -> Option<Arc<LatestDecision>> {
         self.services.get(&service)?.latest.clone()
     }
 
@@ -107,10 +108,10 @@ impl Autoscaler {
         self.usage.forget_old(seen.now);
         self.services.retain(|id, _| wanted.contains_key(id));
         let services = wanted.keys().filter_map(|id| autoscaled(*id));
-        services.filter_map(|service| self.look(state, service, seen)).collect()
+        services.filter_map(|service| self.evaluate_service(state, service, seen)).collect()
     }
 
-    fn look(
+    fn evaluate_service(
         &mut self,
         state: &ClusterState,
         service: &Service,
@@ -120,13 +121,13 @@ impl Autoscaler {
         let (now, current) = (seen.now, service.spec.replicas()?);
         let policy = policy_now(service, now)?;
         let watched = services.entry(service.id).or_insert_with(TrackedService::new);
-        watched.follow(service, current, now);
+        watched.sync_from_state(service, current, now);
         watched.forecast.follow(&policy);
         let instances = usage.instances(state, service, seen.usage, now);
         let mut signals = Signals::of(instances);
         let demand = load.of(service.id);
         // A node without a recent report may have received requests.
-        let may_be_asked = current > 0 && !load.is_complete() && service.spec.can_be_asked();
+        let may_be_asked = current > 0 && !load.is_complete() && service.spec.is_load_balanced();
         signals.held = demand.wanted || may_be_asked;
         if load.is_known() {
             for target in &policy.targets {
@@ -134,20 +135,20 @@ impl Autoscaler {
             }
         }
         for target in &policy.targets {
-            if let Metric::External { name, .. } = &target.metric
+            if let AutoscaleMetric::External { name, .. } = &target.metric
                 && let Some(value_milli) = seen.external.get(&(service.id, name.clone()))
             {
-                let shared = Shared { value_milli: *value_milli, recent_milli: None };
+                let shared = ServiceReading { value_milli: *value_milli, recent_milli: None };
                 signals.shared.insert(target.metric.clone(), shared);
             }
         }
         let known = service.autoscale.as_deref();
         let asleep = current == 0 && !service.is_stopped_by_hand();
-        let foreseen = watched.forecast.foreseen(&policy, now);
-        let mut question = Question {
+        let foreseen = watched.forecast.predicted_demand(&policy, now);
+        let mut question = DecisionInput {
             asleep,
             foreseen: foreseen.as_ref(),
-            ..Question::new(&policy, current, &signals, &watched.memory, now)
+            ..DecisionInput::new(&policy, current, &signals, &watched.memory, now)
         };
         let mut decision = decide(&question);
         let fewer = decision.replicas < current || decision.wish.is_some_and(|wish| wish < current);
@@ -162,8 +163,8 @@ impl Autoscaler {
             decision = decide(&question);
         }
         watched.forecast.measure(&decision, signals.ready, now);
-        let latest = watched.conclude(decision, &signals, foreseen, load.is_complete(), now);
-        watched.step(service, known, &policy, latest, now)
+        let latest = watched.record_latest(decision, &signals, foreseen, load.is_complete(), now);
+        watched.step_to_replicate(service, known, &policy, latest, now)
     }
 }
 
@@ -182,28 +183,38 @@ fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePoli
 
 fn has_latency_target(service: &Service) -> bool {
     let mut targets = service.spec.autoscale.iter().flat_map(|policy| &policy.targets);
-    targets.any(|target| target.metric == Metric::LatencyP95)
+    targets.any(|target| target.metric == AutoscaleMetric::LatencyP95)
 }
 
-const fn is_of_balancers(metric: &Metric) -> bool {
-    matches!(metric, Metric::Requests | Metric::InFlight | Metric::LatencyP95 | Metric::Load)
+const fn is_of_balancers(metric: &AutoscaleMetric) -> bool {
+    matches!(
+        metric,
+        AutoscaleMetric::Requests
+            | AutoscaleMetric::InFlight
+            | AutoscaleMetric::LatencyP95
+            | AutoscaleMetric::Load
+    )
 }
 
-fn shared(metric: &Metric, demand: &super::load_window::Demand) -> Option<(Metric, Shared)> {
+fn shared(
+    metric: &AutoscaleMetric,
+    demand: &super::load_window::MeasuredDemand,
+) -> Option<(AutoscaleMetric, ServiceReading)> {
     let (value, recent) = match metric {
-        Metric::Requests | Metric::Load => (demand.rate, Some(demand.rate_now)),
-        Metric::InFlight => (demand.in_flight, Some(demand.in_flight_now)),
-        Metric::LatencyP95 => (demand.p95_ms, None),
-        Metric::Cpu | Metric::Memory | Metric::External { .. } => return None,
+        AutoscaleMetric::Requests | AutoscaleMetric::Load => (demand.rate, Some(demand.rate_now)),
+        AutoscaleMetric::InFlight => (demand.in_flight, Some(demand.in_flight_now)),
+        AutoscaleMetric::LatencyP95 => (demand.p95_ms, None),
+        AutoscaleMetric::Cpu | AutoscaleMetric::Memory | AutoscaleMetric::External { .. } => return None,
     };
-    let shared = Shared { value_milli: quantity::milli(value), recent_milli: recent.map(quantity::milli) };
+    let shared =
+        ServiceReading { value_milli: quantity::milli(value), recent_milli: recent.map(quantity::milli) };
     Some((metric.clone(), shared))
 }
 
 impl TrackedService {
     fn new() -> Self {
         Self {
-            memory: Memory::default(),
+            memory: ScalingHistory::default(),
             seen: None,
             broken_since: None,
             foreseen_told: None,
@@ -213,7 +224,7 @@ impl TrackedService {
     }
 
     /// Updates the memory from the changes in the replicated state.
-    fn follow(&mut self, service: &Service, current: u32, now: Timestamp) {
+    fn sync_from_state(&mut self, service: &Service, current: u32, now: Timestamp) {
         if self.seen == Some(service.modified_revision) {
             return;
         }
@@ -221,35 +232,36 @@ impl TrackedService {
         self.memory.steps = known.map(|state| state.steps.clone()).unwrap_or_default();
         if self.seen.is_none() {
             self.memory.burst = known.and_then(|state| state.burst);
-            self.memory.wishes.push_back(Wish { at: now, replicas: current });
+            self.memory.wishes.push_back(RawRecommendation { at: now, replicas: current });
         }
         self.seen = Some(service.modified_revision);
     }
 
-    fn conclude(
+    fn record_latest(
         &mut self,
         decision: Decision,
         signals: &Signals,
-        foreseen: Option<Foreseen>,
+        foreseen: Option<PredictedDemand>,
         complete: bool,
         now: Timestamp,
     ) -> (Decision, Arc<DecisionRecord>) {
-        let is_broken = |one: &Proposal| one.source == Source::Measured && one.replicas.is_err();
+        let is_broken =
+            |one: &ReplicaProposal| one.source == ProposalSource::Measured && one.replicas.is_err();
         let is_broken = decision.proposals.iter().any(|one| is_broken(one) && !one.awaits_start());
         // Per-instance metrics cannot be measured while no instance is serving.
-        let tells =
-            is_broken && (signals.ready > 0 || decision.reason == Reason::MetricsBroken && decision.from > 0);
+        let tells = is_broken
+            && (signals.ready > 0 || decision.reason == ScalingReason::MetricsBroken && decision.from > 0);
         self.broken_since = if tells { self.broken_since.or(Some(now)) } else { None };
         let mut record = decision.record(signals.ready, foreseen.as_ref());
         record.broken = self.broken_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER);
         let record = Arc::new(record);
         let start_up = self.forecast.start_up();
-        self.latest = Some(Arc::new(Latest { record: record.clone(), foreseen, start_up, complete }));
+        self.latest = Some(Arc::new(LatestDecision { record: record.clone(), foreseen, start_up, complete }));
         (decision, record)
     }
 
     /// The data to replicate, if anything has changed.
-    fn step(
+    fn step_to_replicate(
         &mut self,
         service: &Service,
         known: Option<&AutoscaleState>,
@@ -257,7 +269,7 @@ impl TrackedService {
         (decision, record): (Decision, Arc<DecisionRecord>),
         now: Timestamp,
     ) -> Option<AutoscaleStep> {
-        self.memory.wish(&decision, policy.up.window.max(policy.down.window));
+        self.memory.record_recommendation(&decision, policy.up.window.max(policy.down.window));
         let asleep = decision.replicas == 0 && (decision.from > 0 || known.is_some_and(|state| state.asleep));
         let burst_known = known.and_then(|state| state.burst);
         let foreseen_known = known.and_then(|state| state.foreseen);
@@ -298,7 +310,7 @@ impl TrackedService {
             return told;
         }
         let grows = |need: &ForeseenNeed| need.replicas > decision.replicas && now < need.at;
-        let need = self.forecast.beyond(policy, now).map(|(need, at)| {
+        let need = self.forecast.demand_at_node_horizon(policy, now).map(|(need, at)| {
             let replicas = proposal::replicas_for(need, policy, decision.replicas).min(policy.max);
             ForeseenNeed { replicas, at }
         });
@@ -319,13 +331,13 @@ fn is_other_burst(told: Option<Burst>, burst: Option<Burst>, window: Duration) -
     }
 }
 
-impl Memory {
+impl ScalingHistory {
     /// Keeps the proposed replica count for the longest window. The actual count is in the replicated state.
-    fn wish(&mut self, decision: &Decision, kept: Duration) {
+    fn record_recommendation(&mut self, decision: &Decision, kept: Duration) {
         let now = decision.at;
-        self.wishes.extend(decision.wish.map(|replicas| Wish { at: now, replicas }));
+        self.wishes.extend(decision.wish.map(|replicas| RawRecommendation { at: now, replicas }));
         self.burst = decision.burst;
-        let stale = |wishes: &VecDeque<Wish>| {
+        let stale = |wishes: &VecDeque<RawRecommendation>| {
             wishes.len() > super::memory::MAX_WISHES
                 || wishes.front().is_some_and(|first| now.since(first.at) > kept)
         };

@@ -4,19 +4,19 @@
 //! removes instances, and a forecast only adds instances. The same input always yields the same decision. The rules
 //! follow the Kubernetes Horizontal Pod Autoscaler, and Knative for bursts.
 
-use skein_common::service::{AutoscaleMode, Combination, Side};
-use skein_master_state::scaling_decision::{Reason, Source};
+use skein_common::service::{AutoscaleMode, MetricCombination, MetricGroup};
+use skein_master_state::scaling_decision::{ProposalSource, ScalingReason};
 
 use super::{
     decision::Decision,
-    decision_input::Question,
-    limits::Limits,
-    proposal::{self, Proposal},
+    decision_input::DecisionInput,
+    limits::ReplicaLimiter,
+    proposal::{self, ReplicaProposal},
     quantity::{self, Tolerance},
 };
 
 /// The combined proposal of all metrics.
-enum Wanted {
+enum CombinedProposal {
     For(u32),
     /// All metrics were unavailable, or one was and the others would remove instances.
     Unknown,
@@ -24,54 +24,59 @@ enum Wanted {
 
 /// Computes the number of instances and the reasons for it.
 #[must_use]
-pub fn decide(question: &Question<'_>) -> Decision {
+pub fn decide(question: &DecisionInput<'_>) -> Decision {
     let policy = question.policy;
     let mut decision = Decision::hold(question.current, question.now);
     if policy.mode == AutoscaleMode::Off {
-        return decision.because(Reason::Off);
+        return decision.because(ScalingReason::Off);
     }
     if question.current == 0 && !question.asleep {
-        return decision.because(Reason::Stopped);
+        return decision.because(ScalingReason::Stopped);
     }
     let measured = policy.mode != AutoscaleMode::Schedule;
     if measured {
         decision.proposals =
             policy.targets.iter().map(|target| proposal::measured(question, target)).collect();
-        decision.proposals.extend(proposal::foreseen(question));
+        decision.proposals.extend(proposal::forecast_proposal(question));
     }
-    let asked = if measured { combine(question, &decision.proposals) } else { Wanted::For(question.least()) };
-    let mut limits = Limits::new(question, &mut decision);
+    let asked = if measured {
+        combine(question, &decision.proposals)
+    } else {
+        CombinedProposal::For(question.effective_min())
+    };
+    let mut limits = ReplicaLimiter::new(question, &mut decision);
     match asked {
-        Wanted::For(wish) => limits.apply(wish),
+        CombinedProposal::For(wish) => limits.apply(wish),
         // Waiting requests wake the service, whatever metrics its policy uses.
-        Wanted::Unknown if question.is_waited_for() => limits.apply(0),
-        Wanted::Unknown => limits.bounds_only(),
+        CombinedProposal::Unknown if question.has_waiting_requests() => limits.apply(0),
+        CombinedProposal::Unknown => limits.bounds_only(),
     }
     decision
 }
 
-fn combine(question: &Question<'_>, proposals: &[Proposal]) -> Wanted {
+fn combine(question: &DecisionInput<'_>, proposals: &[ReplicaProposal]) -> CombinedProposal {
     let broken = proposals.iter().any(|proposal| proposal.replicas.is_err());
     let wish = match question.policy.combination {
-        Combination::Largest => largest(question, proposals),
-        Combination::Weighted { alpha_permille, beta_permille } => {
+        MetricCombination::Largest => largest(question, proposals),
+        MetricCombination::Weighted { alpha_permille, beta_permille } => {
             weighted(question, proposals, f64::from(alpha_permille), f64::from(beta_permille))
         }
     };
     match wish {
-        None => Wanted::Unknown,
-        Some(wish) if broken && wish < question.current => Wanted::Unknown,
-        Some(wish) => Wanted::For(wish),
+        None => CombinedProposal::Unknown,
+        Some(wish) if broken && wish < question.current => CombinedProposal::Unknown,
+        Some(wish) => CombinedProposal::For(wish),
     }
 }
 
 /// The largest proposal. In mode predictive, the forecast replaces the measurement of its own metric.
-fn largest(question: &Question<'_>, proposals: &[Proposal]) -> Option<u32> {
-    let moves = |proposal: &&Proposal| proposal.moves;
-    let foreseen = proposals.iter().filter(moves).find(|proposal| proposal.source == Source::Forecast);
-    let stands_for = |proposal: &&Proposal| {
+fn largest(question: &DecisionInput<'_>, proposals: &[ReplicaProposal]) -> Option<u32> {
+    let moves = |proposal: &&ReplicaProposal| proposal.moves;
+    let foreseen =
+        proposals.iter().filter(moves).find(|proposal| proposal.source == ProposalSource::Forecast);
+    let stands_for = |proposal: &&ReplicaProposal| {
         question.policy.mode == AutoscaleMode::Predictive
-            && proposal.source == Source::Measured
+            && proposal.source == ProposalSource::Measured
             && foreseen.is_some_and(|foreseen| foreseen.metric == proposal.metric)
     };
     let replicas = proposals.iter().filter(moves).filter(|proposal| !stands_for(proposal));
@@ -80,16 +85,22 @@ fn largest(question: &Question<'_>, proposals: &[Proposal]) -> Option<u32> {
 
 /// pressure = α·usage/target + β·load/target, over the groups with available metrics. The result is the pressure times
 /// the number of ready instances.
-fn weighted(question: &Question<'_>, proposals: &[Proposal], alpha: f64, beta: f64) -> Option<u32> {
-    let side = |side: Side| {
-        let measured = proposals.iter().filter(|proposal| proposal.source == Source::Measured);
+fn weighted(
+    question: &DecisionInput<'_>,
+    proposals: &[ReplicaProposal],
+    alpha: f64,
+    beta: f64,
+) -> Option<u32> {
+    let side = |side: MetricGroup| {
+        let measured = proposals.iter().filter(|proposal| proposal.source == ProposalSource::Measured);
         let read = measured.filter(|proposal| proposal.replicas.is_ok() && proposal.metric.side() == side);
         read.map(|proposal| proposal.of_ready).max_by(f64::total_cmp)
     };
-    let sides = [(alpha, side(Side::Usage)), (beta, side(Side::Load))];
+    let sides = [(alpha, side(MetricGroup::Usage)), (beta, side(MetricGroup::Load))];
     let weights: f64 =
         sides.iter().filter(|(_, pressure)| pressure.is_some()).map(|(weight, _)| weight).sum();
-    let forecast = proposals.iter().find(|proposal| proposal.source == Source::Forecast && proposal.moves);
+    let forecast =
+        proposals.iter().find(|proposal| proposal.source == ProposalSource::Forecast && proposal.moves);
     let forecast = forecast.and_then(|proposal| proposal.replicas.ok());
     if weights <= 0.0 {
         return forecast;

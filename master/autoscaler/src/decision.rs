@@ -5,11 +5,13 @@
 use std::{fmt, time::Duration};
 
 use skein_common::Timestamp;
-use skein_master_state::scaling_decision::{Burst, Limit, Reason, Source, Step};
+use skein_master_state::scaling_decision::{
+    Burst, ProposalSource, ReplicaChange, ScalingLimitRecord, ScalingReason,
+};
 
 use super::{
-    memory::{KEPT, MAX_STEPS, MAX_WISHES, Memory, Wish},
-    proposal::Proposal,
+    memory::{KEPT, MAX_STEPS, MAX_WISHES, RawRecommendation, ScalingHistory},
+    proposal::ReplicaProposal,
 };
 
 /// The desired replica count, and how it was determined.
@@ -21,10 +23,10 @@ pub struct Decision {
     /// The replica count that the metrics proposed, kept for the windows of later decisions; `None` = no metric was
     /// available.
     pub wish: Option<u32>,
-    pub reason: Reason,
-    pub proposals: Vec<Proposal>,
+    pub reason: ScalingReason,
+    pub proposals: Vec<ReplicaProposal>,
     /// In the order in which they were applied.
-    pub limits: Vec<Limit>,
+    pub limits: Vec<ScalingLimitRecord>,
     pub burst: Option<Burst>,
 }
 
@@ -42,16 +44,16 @@ impl fmt::Display for Milli {
     }
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for ReplicaProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let metric = &self.metric;
         let wish = match (&self.replicas, self.source) {
             (Err(broken), _) => return write!(f, "{metric}: {broken}"),
-            (Ok(wish), Source::Forecast) => {
+            (Ok(wish), ProposalSource::Forecast) => {
                 let unused = if self.moves { "" } else { " (not used)" };
                 return write!(f, "forecast of {metric} → {wish}{unused}");
             }
-            (Ok(wish), Source::Measured) => wish,
+            (Ok(wish), ProposalSource::Measured) => wish,
         };
         write!(f, "{metric} {} of {} → {wish}", Milli(self.value_milli), Milli(self.target_milli))?;
         if self.unready > 0 {
@@ -73,13 +75,13 @@ impl fmt::Display for Decision {
             write!(f, "{} → {}", self.from, self.replicas)?;
         }
         match self.reason {
-            Reason::Stopped => return f.write_str(": stopped by a user"),
-            Reason::Off => return f.write_str(": autoscaling is off"),
-            Reason::Woken => f.write_str(": requests are waiting for it")?,
-            Reason::MetricsBroken => {
+            ScalingReason::Stopped => return f.write_str(": stopped by a user"),
+            ScalingReason::Off => return f.write_str(": autoscaling is off"),
+            ScalingReason::Woken => f.write_str(": requests are waiting for it")?,
+            ScalingReason::MetricsBroken => {
                 f.write_str(": scale-down is suspended while a metric is unavailable")?;
             }
-            Reason::Within | Reason::Limited(_) => {}
+            ScalingReason::Within | ScalingReason::Limited(_) => {}
         }
         for proposal in &self.proposals {
             write!(f, "; {proposal}")?;
@@ -97,7 +99,7 @@ impl Decision {
     /// Only the last limit is included: without an earlier limit, the later ones would still have applied.
     #[must_use]
     pub fn alternatives(&self) -> Vec<String> {
-        let measured = self.proposals.iter().filter(|proposal| proposal.source == Source::Measured);
+        let measured = self.proposals.iter().filter(|proposal| proposal.source == ProposalSource::Measured);
         let edges = measured.filter(|proposal| proposal.replicas.is_ok()).map(|proposal| {
             let (above, below) = proposal.edges_milli;
             let metric = &proposal.metric;
@@ -114,16 +116,16 @@ impl Decision {
     }
 }
 
-impl Memory {
+impl ScalingHistory {
     /// Records a decision that is being applied.
     pub fn record(&mut self, decision: &Decision) {
         let now = decision.at;
         if let Some(replicas) = decision.wish {
-            self.wishes.push_back(Wish { at: now, replicas });
+            self.wishes.push_back(RawRecommendation { at: now, replicas });
         }
         let by = i64::from(decision.replicas) - i64::from(decision.from);
         if by != 0 {
-            self.steps.push_back(Step { at: now, by });
+            self.steps.push_back(ReplicaChange { at: now, by });
         }
         self.burst = decision.burst;
         while self.wishes.front().is_some_and(|wish| {

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{ServiceId, service::Metric};
+use skein_common::{ServiceId, service::AutoscaleMetric};
 use skein_master_state::{
     command::DemandBucket,
     state::{ClusterState, DemandHistory, Service},
@@ -22,7 +22,8 @@ use super::{
 };
 
 /// Units: one request per second and instance, and the full CPU of an instance.
-const UNITS: [(Metric, u64); 2] = [(Metric::Requests, 1_000), (Metric::Cpu, 100_000)];
+const UNITS: [(AutoscaleMetric, u64); 2] =
+    [(AutoscaleMetric::Requests, 1_000), (AutoscaleMetric::Cpu, 100_000)];
 
 /// Accumulates the current five-minute bucket of every service.
 #[derive(Debug, Default)]
@@ -34,7 +35,7 @@ pub struct DemandRecorder {
 
 impl DemandRecorder {
     /// Samples the demand once per minute. Returns the previous five-minute buckets once they are complete.
-    pub fn look(
+    pub fn sample_demand(
         &mut self,
         state: &ClusterState,
         load: &LoadWindow,
@@ -55,16 +56,20 @@ impl DemandRecorder {
             if load.is_complete() {
                 requests.add(load.of(service.id).rate);
             }
-            if let Some(busy) = usage_window::busy(state, service, seen.usage, seen.now) {
+            if let Some(busy) = usage_window::cpu_demand(state, service, seen.usage, seen.now) {
                 cpu.add(busy);
             }
         }
-        let over = over.into_iter().flat_map(|(service, means)| told(state, service, means));
+        let over = over.into_iter().flat_map(|(service, means)| demand_buckets(state, service, means));
         over.map(|bucket| (number, bucket)).collect()
     }
 }
 
-fn told(state: &ClusterState, service: ServiceId, means: [Mean; 2]) -> impl Iterator<Item = DemandBucket> {
+fn demand_buckets(
+    state: &ClusterState,
+    service: ServiceId,
+    means: [Mean; 2],
+) -> impl Iterator<Item = DemandBucket> {
     UNITS.into_iter().zip(means).filter_map(move |((metric, target_milli), mean)| {
         let need_milli = stored_need(mean.value()?);
         // Many services never get any requests, so they need no history.

@@ -16,8 +16,8 @@ mod shadow;
 use std::time::Duration;
 
 use self::{
-    horizon::Horizon,
-    model::{DAY, Samples, samples_of},
+    horizon::HorizonForecaster,
+    model::{DAY, DemandSamples, samples_of},
 };
 use super::quantity::float;
 
@@ -27,14 +27,14 @@ const JUDGED: u64 = 4 * DAY;
 /// The demand of one service, and the forecasts of all models.
 #[derive(Debug, Clone)]
 pub struct Forecaster {
-    samples: Samples,
-    near: Horizon,
-    far: Option<(Horizon, Option<Outlook>)>,
+    samples: DemandSamples,
+    near: HorizonForecaster,
+    far: Option<(HorizonForecaster, Option<ForecastResult>)>,
 }
 
 /// A forecast for the horizon.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Outlook {
+pub struct ForecastResult {
     /// The requested quantile of the demand; never below 0.
     pub demand: f64,
     pub model: &'static str,
@@ -49,43 +49,43 @@ impl Forecaster {
     #[must_use]
     pub fn new(step: Duration, horizon: Duration, quantile_permille: u16) -> Self {
         let step = step.max(Duration::from_secs(1));
-        let near = Horizon::new(horizon, step, f64::from(quantile_permille) / 1000.0);
-        Self { samples: Samples::new(step, near.ahead), near, far: None }
+        let near = HorizonForecaster::new(horizon, step, f64::from(quantile_permille) / 1000.0);
+        Self { samples: DemandSamples::new(step, near.ahead), near, far: None }
     }
 
     /// Adds a second, longer horizon that uses the same samples. See [`Self::far`].
     #[must_use]
     pub fn with_far(self, horizon: Duration, quantile_permille: u16) -> Self {
         let step = self.samples.step;
-        let far = Horizon::new(horizon, step, f64::from(quantile_permille) / 1000.0);
-        let samples = Samples::new(step, far.ahead.max(self.near.ahead));
+        let far = HorizonForecaster::new(horizon, step, f64::from(quantile_permille) / 1000.0);
+        let samples = DemandSamples::new(step, far.ahead.max(self.near.ahead));
         Self { samples, near: self.near, far: Some((far, None)) }
     }
 
     /// Sets the capacity of instances at their target, relative to the target: 1.25 for a target of 80 %. Values up to
     /// 1 mean that it is unknown.
     #[must_use]
-    pub fn with_room(mut self, room: f64) -> Self {
-        self.near.set_room(room);
+    pub fn with_headroom(mut self, room: f64) -> Self {
+        self.near.set_headroom(room);
         if let Some((far, _)) = &mut self.far {
-            far.set_room(room);
+            far.set_headroom(room);
         }
         self
     }
 
     /// Adds the current demand, in instances at the target, and returns the forecast. An invalid number is replaced by
     /// the previous sample.
-    pub fn push(&mut self, demand: f64) -> Outlook {
+    pub fn push(&mut self, demand: f64) -> ForecastResult {
         self.samples.push(demand);
         if let Some((far, outlook)) = &mut self.far {
-            *outlook = Some(far.look(&self.samples));
+            *outlook = Some(far.update_and_forecast(&self.samples));
         }
-        self.near.look(&self.samples)
+        self.near.update_and_forecast(&self.samples)
     }
 
     /// The latest forecast for the longer horizon.
     #[must_use]
-    pub fn far(&self) -> Option<Outlook> {
+    pub fn far(&self) -> Option<ForecastResult> {
         self.far.as_ref()?.1
     }
 
@@ -97,7 +97,7 @@ impl Forecaster {
         let near = self.near.coarse(step, coarse_step);
         let far = self.far.as_ref().map(|(far, _)| (far.coarse(step, coarse_step), None));
         let most = far.as_ref().map_or(near.ahead, |(far, _)| far.ahead.max(near.ahead));
-        let mut coarse = Self { samples: Samples::new(coarse_step, most), near, far };
+        let mut coarse = Self { samples: DemandSamples::new(coarse_step, most), near, far };
         let history: Vec<f64> = history.map(|demand| demand.unwrap_or(f64::NAN)).collect();
         // Earlier samples are used only for seasonal patterns.
         let early = history.len().saturating_sub(samples_of(JUDGED, coarse_step));

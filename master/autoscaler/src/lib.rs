@@ -26,14 +26,17 @@ mod time_buckets;
 mod usage_window;
 
 pub use self::{
-    autoscaler::{Autoscaler, Latest},
+    autoscaler::{Autoscaler, LatestDecision},
     decide::decide,
     decision::Decision,
-    decision_input::Question,
-    forecast::{Forecaster, Outlook},
-    memory::{Memory, Wish},
+    decision_input::DecisionInput,
+    forecast::{ForecastResult, Forecaster},
+    memory::{RawRecommendation, ScalingHistory},
     observations::Observations,
-    proposal::Proposal,
-    service_forecast::{Point, Refit, aim, kept_as},
-    signal::{ByMetric, Class, Foreseen, InstanceSample, Reading, SampleState, Shared, Signals},
+    proposal::ReplicaProposal,
+    service_forecast::{MinutePoint, RefitJob, forecast_target, history_metric},
+    signal::{
+        ByMetric, InstanceReading, InstanceSample, PredictedDemand, SampleClass, SampleState, ServiceReading,
+        Signals,
+    },
 };

@@ -8,30 +8,30 @@ use skein_common::{
     Timestamp,
     service::{DEFAULT_RATE_PERIOD, RateAmount, RateSelect, ScaleRules},
 };
-use skein_master_state::scaling_decision::{Burst, LimitKind, Reason};
+use skein_master_state::scaling_decision::{Burst, LimitKind, ScalingReason};
 
 use super::{
-    Decision, Question,
+    Decision, DecisionInput,
     quantity::{self, MOST},
 };
 
 /// Factor by which a burst may scale up within 15 seconds.
 const BURST_RATE: i64 = 10;
 
-pub struct Limits<'a> {
-    question: &'a Question<'a>,
+pub struct ReplicaLimiter<'a> {
+    question: &'a DecisionInput<'a>,
     decision: &'a mut Decision,
 }
 
-impl<'a> Limits<'a> {
-    pub fn new(question: &'a Question<'a>, decision: &'a mut Decision) -> Self {
+impl<'a> ReplicaLimiter<'a> {
+    pub fn new(question: &'a DecisionInput<'a>, decision: &'a mut Decision) -> Self {
         decision.burst = question.memory.burst;
         Self { question, decision }
     }
 
     /// Keeps the current replica count, clamped to the bounds. Used when no metric is available.
     pub fn bounds_only(&mut self) {
-        self.decision.reason = Reason::MetricsBroken;
+        self.decision.reason = ScalingReason::MetricsBroken;
         let current = self.question.current;
         // Without a metric, a service at zero is woken only if its minimum has been raised in the meantime.
         if current > 0 || self.question.asleep && self.question.policy.min > 0 {
@@ -40,19 +40,19 @@ impl<'a> Limits<'a> {
     }
 
     pub fn apply(&mut self, wish: u32) {
-        let Question { policy, current, signals, .. } = *self.question;
-        self.decision.reason = Reason::Within;
+        let DecisionInput { policy, current, signals, .. } = *self.question;
+        self.decision.reason = ScalingReason::Within;
         // While there is any demand, run at least `activation` instances.
         let active = if wish > 0 || signals.held { wish.max(policy.activation) } else { wish };
-        self.told(LimitKind::Activation, wish, active);
+        self.record_limit(LimitKind::Activation, wish, active);
         self.decision.wish = Some(active);
         let burst = self.burst(active);
-        self.told(LimitKind::Burst, active, burst);
-        let steady = self.steady(burst);
+        self.record_limit(LimitKind::Burst, active, burst);
+        let steady = self.apply_stabilization(burst);
         let cool = if self.cools_down() && steady != current { current } else { steady };
-        self.told(LimitKind::Cooldown, steady, cool);
-        let allowed = self.rated(cool);
-        let awake = self.woken(allowed);
+        self.record_limit(LimitKind::Cooldown, steady, cool);
+        let allowed = self.apply_rate_limits(cool);
+        let awake = self.apply_wake_up(allowed);
         self.decision.replicas = self.bounded(awake);
         if let Some(burst) = &mut self.decision.burst {
             burst.most = burst.most.max(self.decision.replicas);
@@ -62,7 +62,7 @@ impl<'a> Limits<'a> {
     /// Above the threshold, the short window takes precedence. The service does not scale down until the short window
     /// has stayed below the threshold for the whole burst window.
     fn burst(&mut self, wish: u32) -> u32 {
-        let Question { policy, now, memory, .. } = *self.question;
+        let DecisionInput { policy, now, memory, .. } = *self.question;
         let threshold = u64::from(policy.burst.threshold_percent);
         let short = self.decision.proposals.iter().filter_map(|proposal| proposal.burst).max();
         let short = short.filter(|_| threshold > 0);
@@ -80,47 +80,47 @@ impl<'a> Limits<'a> {
 
     /// Applies the stabilization windows: scaling up uses the smallest proposal in the window, and scaling down the
     /// largest. A burst scales up immediately.
-    fn steady(&mut self, wish: u32) -> u32 {
-        let Question { policy, current, memory, now, .. } = *self.question;
+    fn apply_stabilization(&mut self, wish: u32) -> u32 {
+        let DecisionInput { policy, current, memory, now, .. } = *self.question;
         let smallest = memory.wishes_of(policy.up.window, now).chain([wish]).min().unwrap_or(wish);
         let smallest = if self.decision.burst.is_some() { wish } else { smallest };
         let largest = memory.wishes_of(policy.down.window, now).chain([wish]).max().unwrap_or(wish);
         let steady = current.max(smallest).min(largest.max(smallest));
         let kind = if steady > wish { LimitKind::DownWindow } else { LimitKind::UpWindow };
-        self.told(kind, wish, steady);
+        self.record_limit(kind, wish, steady);
         steady
     }
 
     fn cools_down(&self) -> bool {
-        let Question { policy, memory, now, .. } = *self.question;
+        let DecisionInput { policy, memory, now, .. } = *self.question;
         memory.steps.iter().any(|step| now.since(step.at) < policy.cooldown)
     }
 
-    fn rated(&mut self, wish: u32) -> u32 {
-        let Question { policy, current, .. } = *self.question;
+    fn apply_rate_limits(&mut self, wish: u32) -> u32 {
+        let DecisionInput { policy, current, .. } = *self.question;
         let (limit, kind) = if wish > current {
-            (wish.min(self.most(&policy.up).max(self.surge()).max(current)), LimitKind::UpRate)
+            (wish.min(self.scale_up_limit(&policy.up).max(self.surge()).max(current)), LimitKind::UpRate)
         } else {
-            (wish.max(self.fewest(&policy.down).min(current)), LimitKind::DownRate)
+            (wish.max(self.scale_down_limit(&policy.down).min(current)), LimitKind::DownRate)
         };
         // Scaling up to the activation count is not rate-limited.
         let limit = limit.max(wish.min(policy.activation));
-        self.told(kind, wish, limit);
+        self.record_limit(kind, wish, limit);
         limit
     }
 
     /// Waiting requests wake a service at zero, bypassing the windows and the cooldown.
-    fn woken(&mut self, wish: u32) -> u32 {
-        if !self.question.is_waited_for() {
+    fn apply_wake_up(&mut self, wish: u32) -> u32 {
+        if !self.question.has_waiting_requests() {
             return wish;
         }
         let awake = wish.max(self.question.policy.activation);
-        self.told(LimitKind::Activation, wish, awake);
-        self.decision.reason = Reason::Woken;
+        self.record_limit(LimitKind::Activation, wish, awake);
+        self.decision.reason = ScalingReason::Woken;
         awake
     }
 
-    fn most(&self, rules: &ScaleRules) -> u32 {
+    fn scale_up_limit(&self, rules: &ScaleRules) -> u32 {
         let limits = rules.policies.iter().map(|policy| {
             let start = self.start(policy.period);
             let most = match policy.amount {
@@ -146,7 +146,7 @@ impl<'a> Limits<'a> {
         if is_usual { count(self.start(DEFAULT_RATE_PERIOD).max(1).saturating_mul(BURST_RATE)) } else { 0 }
     }
 
-    fn fewest(&self, rules: &ScaleRules) -> u32 {
+    fn scale_down_limit(&self, rules: &ScaleRules) -> u32 {
         let limits = rules.policies.iter().map(|policy| {
             let start = self.start(policy.period);
             let fewest = match policy.amount {
@@ -164,28 +164,34 @@ impl<'a> Limits<'a> {
 
     /// The replica count at the start of the period.
     fn start(&self, period: std::time::Duration) -> i64 {
-        let Question { current, memory, now, .. } = *self.question;
+        let DecisionInput { current, memory, now, .. } = *self.question;
         memory.before(current, period, now).max(0)
     }
 
     fn bounded(&mut self, wish: u32) -> u32 {
-        let least = self.question.least();
+        let least = self.question.effective_min();
         // The result can be zero only where the policy's minimum is 0.
         let bounded = wish.clamp(least, self.question.policy.max.max(least));
         let kind = if bounded > wish { LimitKind::Min } else { LimitKind::Max };
-        self.told(kind, wish, bounded);
+        self.record_limit(kind, wish, bounded);
         bounded
     }
 
     /// Records a limit that changed the count. The last one becomes the decision's reason, but unavailable metrics take
     /// precedence over every limit except the bounds.
-    fn told(&mut self, kind: LimitKind, from: u32, to: u32) {
+    fn record_limit(&mut self, kind: LimitKind, from: u32, to: u32) {
         if from == to {
             return;
         }
-        self.decision.limits.push(skein_master_state::scaling_decision::Limit { kind, from, to });
-        if self.decision.reason != Reason::MetricsBroken || matches!(kind, LimitKind::Min | LimitKind::Max) {
-            self.decision.reason = Reason::Limited(kind);
+        self.decision.limits.push(skein_master_state::scaling_decision::ScalingLimitRecord {
+            kind,
+            from,
+            to,
+        });
+        if self.decision.reason != ScalingReason::MetricsBroken
+            || matches!(kind, LimitKind::Min | LimitKind::Max)
+        {
+            self.decision.reason = ScalingReason::Limited(kind);
         }
     }
 }
@@ -201,14 +207,14 @@ impl Decision {
             from: current,
             replicas: current,
             wish: None,
-            reason: Reason::Within,
+            reason: ScalingReason::Within,
             proposals: Vec::new(),
             limits: Vec::new(),
             burst: None,
         }
     }
 
-    pub(super) fn because(self, reason: Reason) -> Self {
+    pub(super) fn because(self, reason: ScalingReason) -> Self {
         Self { reason, ..self }
     }
 }

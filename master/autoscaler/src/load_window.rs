@@ -14,7 +14,7 @@ use std::{
 
 use skein_common::{
     NodeId, ServiceId, Timestamp,
-    load::{Latencies, LoadReport, PortLoad},
+    load::{LatencyHistogram, LoadReport, PortLoad},
     node::{Liveness, Node},
 };
 
@@ -33,9 +33,9 @@ const SILENCE: Duration = Duration::from_secs(30);
 pub struct LoadWindow {
     nodes: BTreeMap<NodeId, NodeReport>,
     /// Sums of the latest reports from all nodes.
-    gauges: BTreeMap<ServiceId, Gauge>,
+    gauges: BTreeMap<ServiceId, RequestGauge>,
     /// Oldest first.
-    ticks: VecDeque<Tick>,
+    ticks: VecDeque<LoadTick>,
     complete: bool,
 }
 
@@ -45,35 +45,35 @@ struct NodeReport {
     at: Timestamp,
     /// Whether its counts are included in the ticks.
     counted: bool,
-    gauges: BTreeMap<ServiceId, Gauge>,
+    gauges: BTreeMap<ServiceId, RequestGauge>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Gauge {
+struct RequestGauge {
     under_way: u64,
     waiting: u64,
 }
 
 /// The load between two passes.
 #[derive(Debug)]
-struct Tick {
+struct LoadTick {
     at: Timestamp,
     /// The interval that the counts cover, averaged across nodes.
     length: Duration,
-    services: BTreeMap<ServiceId, Sum>,
+    services: BTreeMap<ServiceId, RequestTotals>,
 }
 
 #[derive(Debug, Default)]
-struct Sum {
+struct RequestTotals {
     asked: u64,
     /// Total duration of all requests, in seconds. Dividing it by the elapsed time gives the average concurrency.
     busy: f64,
-    latencies: Latencies,
+    latencies: LatencyHistogram,
 }
 
 /// Sums over several ticks.
 #[derive(Debug, Default)]
-struct Window {
+struct WindowTotals {
     time: Duration,
     asked: u64,
     busy: f64,
@@ -81,7 +81,7 @@ struct Window {
 
 /// The measured demand for one service.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Demand {
+pub struct MeasuredDemand {
     /// Requests per second from clients, including those that are waiting or were rejected.
     pub rate: f64,
     /// The request rate over the short window.
@@ -104,11 +104,11 @@ impl LoadWindow {
         nodes: impl Iterator<Item = &'a Node>,
         with_latencies: impl Fn(ServiceId) -> bool,
     ) {
-        let mut tick = Tick { at: now, length: Duration::ZERO, services: BTreeMap::new() };
+        let mut tick = LoadTick { at: now, length: Duration::ZERO, services: BTreeMap::new() };
         let mut time = Duration::ZERO;
         for (node, report) in reports {
             let counted = report.interval <= SILENCE;
-            let mut gauges: BTreeMap<ServiceId, Gauge> = BTreeMap::new();
+            let mut gauges: BTreeMap<ServiceId, RequestGauge> = BTreeMap::new();
             for port in &report.ports {
                 if counted {
                     let with_latencies = with_latencies(port.service);
@@ -162,9 +162,9 @@ impl LoadWindow {
         !self.ticks.is_empty()
     }
 
-    pub fn of(&self, service: ServiceId) -> Demand {
-        let (mut long, mut short) = (Window::default(), Window::default());
-        let mut latencies = Latencies::default();
+    pub fn of(&self, service: ServiceId) -> MeasuredDemand {
+        let (mut long, mut short) = (WindowTotals::default(), WindowTotals::default());
+        let mut latencies = LatencyHistogram::default();
         for tick in self.ticks.iter().rev() {
             let sum = tick.services.get(&service);
             // Includes the number of whole ticks that comes closest to the short window.
@@ -177,7 +177,7 @@ impl LoadWindow {
             }
         }
         let gauge = self.gauges.get(&service).copied().unwrap_or_default();
-        Demand {
+        MeasuredDemand {
             rate: long.rate(gauge),
             rate_now: short.rate(gauge),
             in_flight: long.in_flight(gauge),
@@ -188,26 +188,26 @@ impl LoadWindow {
     }
 }
 
-impl Window {
-    fn add(&mut self, time: Duration, sum: Option<&Sum>) {
+impl WindowTotals {
+    fn add(&mut self, time: Duration, sum: Option<&RequestTotals>) {
         self.time += time;
         self.asked = self.asked.saturating_add(sum.map_or(0, |sum| sum.asked));
         self.busy += sum.map_or(0.0, |sum| sum.busy);
     }
 
-    fn rate(&self, gauge: Gauge) -> f64 {
+    fn rate(&self, gauge: RequestGauge) -> f64 {
         // A shorter interval would not give a meaningful rate.
         float(self.asked.saturating_add(gauge.waiting)) / self.time.max(SHORT).as_secs_f64()
     }
 
-    fn in_flight(&self, gauge: Gauge) -> f64 {
+    fn in_flight(&self, gauge: RequestGauge) -> f64 {
         let under_way =
             if self.time.is_zero() { float(gauge.under_way) } else { self.busy / self.time.as_secs_f64() };
         under_way + float(gauge.waiting)
     }
 }
 
-impl Sum {
+impl RequestTotals {
     fn add(&mut self, port: &PortLoad, time: Duration, with_latencies: bool) {
         self.asked = self.asked.saturating_add(port.front.refused);
         for one in &port.instances {
@@ -220,7 +220,7 @@ impl Sum {
     }
 }
 
-impl Gauge {
+impl RequestGauge {
     fn add(&mut self, port: &PortLoad) {
         self.waiting = self.waiting.saturating_add(port.front.waiting.into());
         for one in &port.instances {

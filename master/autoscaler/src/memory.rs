@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use skein_common::Timestamp;
-use skein_master_state::scaling_decision::{Burst, Step};
+use skein_master_state::scaling_decision::{Burst, ReplicaChange};
 
 /// Longer than every window and period of a policy.
 pub(super) const KEPT: Duration = Duration::from_secs(24 * 3600);
@@ -16,21 +16,21 @@ pub(super) const MAX_STEPS: usize = 4096;
 
 /// The recent scaling history of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Memory {
-    pub wishes: VecDeque<Wish>,
+pub struct ScalingHistory {
+    pub wishes: VecDeque<RawRecommendation>,
     /// Changes to the replica count, by the autoscaler or by users.
-    pub steps: VecDeque<Step>,
+    pub steps: VecDeque<ReplicaChange>,
     pub burst: Option<Burst>,
 }
 
 /// The replica count that the metrics proposed, before any window or limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wish {
+pub struct RawRecommendation {
     pub at: Timestamp,
     pub replicas: u32,
 }
 
-impl Memory {
+impl ScalingHistory {
     /// Proposals within the window.
     pub fn wishes_of(&self, window: Duration, now: Timestamp) -> impl Iterator<Item = u32> {
         self.wishes.iter().filter(move |wish| now.since(wish.at) < window).map(|wish| wish.replicas)

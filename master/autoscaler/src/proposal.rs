@@ -3,20 +3,20 @@
 //! Invariant: a pressure above 1 never removes instances, and a pressure below 1 never adds any. Instances without
 //! measurements count as idle when scaling up and as fully utilized when scaling down.
 
-use skein_common::service::{AutoscalePolicy, Metric, Spread, Target};
-use skein_master_state::scaling_decision::{Broken, Source};
+use skein_common::service::{AutoscaleMetric, AutoscalePolicy, ExternalTargetType, MetricTarget};
+use skein_master_state::scaling_decision::{MetricProblem, ProposalSource};
 
 use super::{
-    Question,
+    DecisionInput,
     quantity::{self, Tolerance, float},
-    signal::Class,
+    signal::SampleClass,
 };
 
 /// The proposal of a metric, or of its forecast.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Proposal {
-    pub metric: Metric,
-    pub source: Source,
+pub struct ReplicaProposal {
+    pub metric: AutoscaleMetric,
+    pub source: ProposalSource,
     pub target_milli: u64,
     /// In the unit of the target: percent, average or total. For a forecast: the number of instances needed to meet the
     /// target.
@@ -27,7 +27,7 @@ pub struct Proposal {
     pub of_ready: f64,
     pub unready: u32,
     pub missing: u32,
-    pub replicas: Result<u32, Broken>,
+    pub replicas: Result<u32, MetricProblem>,
     /// The proposal of the short window, when there is one.
     pub burst: Option<u32>,
     /// False for a forecast that is only shown or has not proved reliable.
@@ -37,30 +37,30 @@ pub struct Proposal {
 }
 
 /// Sums over instances.
-struct Sum {
+struct InstanceTotals {
     values: u128,
     of: u128,
     counted: u32,
 }
 
-impl Proposal {
+impl ReplicaProposal {
     /// Whether there is no measurement only because no instance has been ready for long enough.
     pub(super) fn awaits_start(&self) -> bool {
-        self.replicas == Err(Broken::NoReading) && self.unready > 0 && self.missing == 0
+        self.replicas == Err(MetricProblem::NoReading) && self.unready > 0 && self.missing == 0
     }
 }
 
-pub fn measured(question: &Question<'_>, target: &Target) -> Proposal {
-    let mut proposal = Proposal {
+pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaProposal {
+    let mut proposal = ReplicaProposal {
         metric: target.metric.clone(),
-        source: Source::Measured,
+        source: ProposalSource::Measured,
         target_milli: target.value_milli,
         value_milli: 0,
         pressure: 1.0,
         of_ready: 1.0,
         unready: 0,
         missing: 0,
-        replicas: Err(Broken::NoReading),
+        replicas: Err(MetricProblem::NoReading),
         burst: None,
         moves: true,
         edges_milli: Tolerance::of(question.policy).edges(target.value_milli),
@@ -68,27 +68,27 @@ pub fn measured(question: &Question<'_>, target: &Target) -> Proposal {
     match question.signals.shared.get(&target.metric) {
         Some(shared) if shares(&target.metric) => {
             let each = float(question.policy.each_milli(target).max(1));
-            spread(question, &mut proposal, float(shared.value_milli), each);
+            propose_from_total(question, &mut proposal, float(shared.value_milli), each);
             let recent = shared.recent_milli.map(|recent| quantity::ceil(float(recent) / each));
             proposal.burst = recent;
         }
-        Some(shared) => whole(question, &mut proposal, shared.value_milli),
+        Some(shared) => propose_service_wide(question, &mut proposal, shared.value_milli),
         None => of_instances(question, &mut proposal),
     }
     proposal
 }
 
 /// Whether instances share the metric, so that the total divided by the target is the number of instances needed.
-fn shares(metric: &Metric) -> bool {
+fn shares(metric: &AutoscaleMetric) -> bool {
     match metric {
-        Metric::Requests | Metric::InFlight | Metric::Load => true,
-        Metric::External { spread, .. } => *spread == Spread::Each,
-        Metric::Cpu | Metric::Memory | Metric::LatencyP95 => false,
+        AutoscaleMetric::Requests | AutoscaleMetric::InFlight | AutoscaleMetric::Load => true,
+        AutoscaleMetric::External { spread, .. } => *spread == ExternalTargetType::Each,
+        AutoscaleMetric::Cpu | AutoscaleMetric::Memory | AutoscaleMetric::LatencyP95 => false,
     }
 }
 
 /// Computes the proposal for a total that is spread across the instances.
-fn spread(question: &Question<'_>, proposal: &mut Proposal, total: f64, each: f64) {
+fn propose_from_total(question: &DecisionInput<'_>, proposal: &mut ReplicaProposal, total: f64, each: f64) {
     let needed = total / each;
     let current = question.current;
     let share = needed / f64::from(current.max(1));
@@ -100,7 +100,7 @@ fn spread(question: &Question<'_>, proposal: &mut Proposal, total: f64, each: f6
 }
 
 /// Computes the proposal for a service-wide metric: a value of twice the target doubles the number of ready instances.
-fn whole(question: &Question<'_>, proposal: &mut Proposal, value_milli: u64) {
+fn propose_service_wide(question: &DecisionInput<'_>, proposal: &mut ReplicaProposal, value_milli: u64) {
     let pressure = float(value_milli) / float(proposal.target_milli.max(1));
     proposal.value_milli = value_milli;
     proposal.pressure = pressure;
@@ -120,28 +120,28 @@ fn whole(question: &Question<'_>, proposal: &mut Proposal, value_milli: u64) {
 }
 
 /// Computes the proposal for a per-instance metric.
-fn of_instances(question: &Question<'_>, proposal: &mut Proposal) {
-    let usage = matches!(proposal.metric, Metric::Cpu | Metric::Memory);
-    let mut ready = Sum { values: 0, of: 0, counted: 0 };
-    let mut fill = Fill { usage, missing_of: 0, unready_of: 0 };
+fn of_instances(question: &DecisionInput<'_>, proposal: &mut ReplicaProposal) {
+    let usage = matches!(proposal.metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory);
+    let mut ready = InstanceTotals { values: 0, of: 0, counted: 0 };
+    let mut fill = MissingValueImputer { usage, missing_of: 0, unready_of: 0 };
     for one in &question.signals.instances {
         let class =
             one.class(&proposal.metric, question.policy.warm_up, question.readiness_delay, question.now);
-        if class == Class::Ignored {
+        if class == SampleClass::Ignored {
             continue;
         }
         let of = u128::from(one.reserved.get(&proposal.metric).copied().unwrap_or_default());
         if usage && of == 0 {
-            proposal.replicas = Err(Broken::NoReservation);
+            proposal.replicas = Err(MetricProblem::NoReservation);
             return;
         }
         match (class, one.readings.get(&proposal.metric)) {
-            (Class::Ready, Some(reading)) => {
+            (SampleClass::Ready, Some(reading)) => {
                 ready.values += u128::from(reading.value_milli);
                 ready.of += of;
                 ready.counted += 1;
             }
-            (Class::Unready, _) => {
+            (SampleClass::Unready, _) => {
                 proposal.unready += 1;
                 fill.unready_of += of;
             }
@@ -157,14 +157,14 @@ fn of_instances(question: &Question<'_>, proposal: &mut Proposal) {
 }
 
 /// Imputes values for instances that have no measurement or are not ready.
-struct Fill {
+struct MissingValueImputer {
     usage: bool,
     missing_of: u128,
     unready_of: u128,
 }
 
-impl Fill {
-    fn propose(&self, question: &Question<'_>, proposal: &mut Proposal, mut sum: Sum) {
+impl MissingValueImputer {
+    fn propose(&self, question: &DecisionInput<'_>, proposal: &mut ReplicaProposal, mut sum: InstanceTotals) {
         let tolerance = Tolerance::of(question.policy);
         let current = question.current;
         let first = self.pressure(proposal, &sum);
@@ -199,7 +199,7 @@ impl Fill {
 
     /// Instances without measurements count as idle when scaling up, and as fully utilized when scaling down. For CPU
     /// and memory, that means the whole reservation or the target, whichever is greater.
-    fn fill_missing(&self, proposal: &Proposal, sum: &mut Sum, first: f64) {
+    fn fill_missing(&self, proposal: &ReplicaProposal, sum: &mut InstanceTotals, first: f64) {
         if first < 1.0 {
             sum.values += if self.usage {
                 self.missing_of * u128::from(proposal.target_milli.max(100_000)) / 100_000
@@ -212,7 +212,7 @@ impl Fill {
     }
 
     /// Utilization is in whole percent; any other metric is an average.
-    fn value(&self, sum: &Sum) -> u64 {
+    fn value(&self, sum: &InstanceTotals) -> u64 {
         let value = if self.usage {
             sum.values * 100 / sum.of.max(1) * 1000
         } else {
@@ -221,7 +221,7 @@ impl Fill {
         u64::try_from(value).unwrap_or(u64::MAX)
     }
 
-    fn pressure(&self, proposal: &Proposal, sum: &Sum) -> f64 {
+    fn pressure(&self, proposal: &ReplicaProposal, sum: &InstanceTotals) -> f64 {
         float(self.value(sum)) / float(proposal.target_milli.max(1))
     }
 }
@@ -232,14 +232,14 @@ fn turned(first: f64, then: f64) -> bool {
 }
 
 /// The proposal of the forecast. It is also reported when it has no effect.
-pub fn foreseen(question: &Question<'_>) -> Option<Proposal> {
-    let foreseen = question.foreseen.filter(|_| question.policy.mode.foresees())?;
+pub fn forecast_proposal(question: &DecisionInput<'_>) -> Option<ReplicaProposal> {
+    let foreseen = question.foreseen.filter(|_| question.policy.mode.uses_forecast())?;
     let needed = float(foreseen.need_milli) / 1000.0;
     let current = question.current;
     let pressure = needed / f64::from(current.max(1));
-    Some(Proposal {
+    Some(ReplicaProposal {
         metric: foreseen.metric.clone(),
-        source: Source::Forecast,
+        source: ProposalSource::Forecast,
         target_milli: u64::from(current) * 1000,
         value_milli: foreseen.need_milli,
         pressure,

@@ -5,14 +5,14 @@
 use skein_master_state::scaling_decision::{DecisionRecord, ForecastRecord, ProposalRecord};
 
 use super::{
-    Decision, Foreseen, Proposal,
+    Decision, PredictedDemand, ReplicaProposal,
     quantity::{float, milli},
 };
 
 impl Decision {
     /// The replicated form of the decision.
     #[must_use]
-    pub fn record(&self, ready: u32, foreseen: Option<&Foreseen>) -> DecisionRecord {
+    pub fn record(&self, ready: u32, foreseen: Option<&PredictedDemand>) -> DecisionRecord {
         DecisionRecord {
             at: self.at,
             from: self.from,
@@ -44,7 +44,7 @@ impl From<&DecisionRecord> for Decision {
     }
 }
 
-fn proposal_record(proposal: &Proposal) -> ProposalRecord {
+fn proposal_record(proposal: &ReplicaProposal) -> ProposalRecord {
     ProposalRecord {
         metric: proposal.metric.clone(),
         source: proposal.source,
@@ -59,9 +59,9 @@ fn proposal_record(proposal: &Proposal) -> ProposalRecord {
     }
 }
 
-fn proposal(record: &ProposalRecord) -> Proposal {
+fn proposal(record: &ProposalRecord) -> ReplicaProposal {
     let pressure = float(record.pressure_permille) / 1000.0;
-    Proposal {
+    ReplicaProposal {
         metric: record.metric.clone(),
         source: record.source,
         target_milli: record.target_milli,
@@ -77,7 +77,7 @@ fn proposal(record: &ProposalRecord) -> Proposal {
     }
 }
 
-fn forecast_record(foreseen: &Foreseen) -> ForecastRecord {
+fn forecast_record(foreseen: &PredictedDemand) -> ForecastRecord {
     ForecastRecord {
         model: foreseen.model.to_owned(),
         need_milli: foreseen.need_milli,

@@ -9,16 +9,16 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    service::{AutoscalePolicy, Metric, Target},
+    service::{AutoscaleMetric, AutoscalePolicy, MetricTarget},
 };
 use skein_master_state::{
     command::DemandBucket,
-    scaling_decision::Source,
+    scaling_decision::ProposalSource,
     state::{BUCKET, DemandHistory, MAX_BUCKETS},
 };
 
 use super::{
-    Decision, Forecaster, Foreseen, Outlook, quantity,
+    Decision, ForecastResult, Forecaster, PredictedDemand, quantity,
     time_buckets::{Mean, STEP, number, stored_need},
 };
 
@@ -31,7 +31,7 @@ const DECISION_PERIOD: Duration = Duration::from_secs(5);
 
 /// A service's data point for one minute.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Point {
+pub struct MinutePoint {
     pub at: Timestamp,
     pub replicas: u32,
     pub ready: u32,
@@ -44,20 +44,20 @@ pub struct Point {
 /// The forecasts of one service.
 #[derive(Debug, Default)]
 pub struct ServiceForecast {
-    aim: Option<Target>,
+    aim: Option<MetricTarget>,
     /// The target value for one instance.
     each_milli: u64,
-    minute: Span,
-    bucket: Span,
-    points: VecDeque<Point>,
+    minute: DemandInterval,
+    bucket: DemandInterval,
+    points: VecDeque<MinutePoint>,
     start_up: Option<Duration>,
-    forecaster: Option<(Task, Forecaster)>,
-    outlook: Option<Outlook>,
+    forecaster: Option<(ForecasterParams, Forecaster)>,
+    outlook: Option<ForecastResult>,
 }
 
 /// An interval of one minute or five minutes.
 #[derive(Debug, Clone, Copy, Default)]
-struct Span {
+struct DemandInterval {
     /// Index of the interval, counted from the Unix epoch.
     number: u64,
     need: Mean,
@@ -84,13 +84,13 @@ impl Horizons {
 
 /// The parameters that a forecaster is built for.
 #[derive(Debug, Clone, Copy)]
-struct Task {
+struct ForecasterParams {
     horizons: Horizons,
     quantile_permille: u16,
     room: f64,
 }
 
-impl Task {
+impl ForecasterParams {
     fn is_like(&self, other: &Self) -> bool {
         self.horizons.steps() == other.horizons.steps()
             && self.quantile_permille == other.quantile_permille
@@ -100,9 +100,9 @@ impl Task {
 
 /// A forecaster to build outside the decision path.
 #[derive(Debug, Clone)]
-pub struct Refit {
+pub struct RefitJob {
     pub service: ServiceId,
-    task: Task,
+    task: ForecasterParams,
     history: Option<Arc<DemandHistory>>,
     target_milli: u64,
     /// Includes minutes that are also in the history; NaN = not measured.
@@ -110,16 +110,16 @@ pub struct Refit {
     at: Timestamp,
 }
 
-impl Refit {
+impl RefitJob {
     /// Builds the forecaster. This takes a few milliseconds.
     #[must_use]
     pub fn run(&self) -> Forecaster {
-        let Task { horizons, quantile_permille, room } = self.task;
+        let ForecasterParams { horizons, quantile_permille, room } = self.task;
         let mut forecaster = Forecaster::new(STEP, horizons.instance, quantile_permille);
         if let Some(horizon) = horizons.node {
             forecaster = forecaster.with_far(horizon, quantile_permille);
         }
-        forecaster = forecaster.with_room(room);
+        forecaster = forecaster.with_headroom(room);
         let end = self.history.as_ref().map(|history| history.end()).unwrap_or_default();
         let newer = || self.minutes.iter().filter(|(at, _)| *at >= end);
         if let Some(history) = &self.history {
@@ -147,10 +147,14 @@ impl ServiceForecast {
     }
 
     /// The forecast for a decision.
-    pub(super) fn foreseen(&self, policy: &AutoscalePolicy, now: Timestamp) -> Option<Foreseen> {
+    pub(super) fn predicted_demand(
+        &self,
+        policy: &AutoscalePolicy,
+        now: Timestamp,
+    ) -> Option<PredictedDemand> {
         let (task, _) = self.fresh(policy, now)?;
         let outlook = self.outlook?;
-        Some(Foreseen {
+        Some(PredictedDemand {
             metric: self.aim.as_ref()?.metric.clone(),
             need_milli: quantity::milli(outlook.demand),
             horizon: task.horizons.instance,
@@ -161,21 +165,25 @@ impl ServiceForecast {
     }
 
     /// The predicted demand for when an instance on a newly requested node could be ready, and that time.
-    pub(super) fn beyond(&self, policy: &AutoscalePolicy, now: Timestamp) -> Option<(f64, Timestamp)> {
+    pub(super) fn demand_at_node_horizon(
+        &self,
+        policy: &AutoscalePolicy,
+        now: Timestamp,
+    ) -> Option<(f64, Timestamp)> {
         let (task, forecaster) = self.fresh(policy, now)?;
         let outlook = forecaster.far().filter(|outlook| outlook.trusted && !policy.forecast.only)?;
         Some((outlook.demand, now + task.horizons.node?))
     }
 
     /// A forecast that has not been updated recently is not used.
-    fn fresh(&self, policy: &AutoscalePolicy, now: Timestamp) -> Option<&(Task, Forecaster)> {
+    fn fresh(&self, policy: &AutoscalePolicy, now: Timestamp) -> Option<&(ForecasterParams, Forecaster)> {
         let is_fresh = self.points.back().is_some_and(|newest| now.since(newest.at) <= 3 * STEP);
-        self.forecaster.as_ref().filter(|_| is_fresh && policy.mode.foresees())
+        self.forecaster.as_ref().filter(|_| is_fresh && policy.mode.uses_forecast())
     }
 
     /// Adapts to the current policy.
     pub(super) fn follow(&mut self, policy: &AutoscalePolicy) {
-        let aim = aim(policy);
+        let aim = forecast_target(policy);
         let each_milli = aim.map_or(0, |aim| policy.each_milli(aim));
         if self.aim.as_ref() == aim && self.each_milli == each_milli {
             return;
@@ -207,7 +215,7 @@ impl ServiceForecast {
         }
         (self.minute.replicas, self.minute.ready) = (decision.replicas, ready);
         let measured = decision.proposals.iter().find(|proposal| {
-            proposal.source == Source::Measured
+            proposal.source == ProposalSource::Measured
                 && self.aim.as_ref().is_some_and(|aim| aim.metric == proposal.metric)
         });
         if let Some(proposal) = measured.filter(|proposal| proposal.replicas.is_ok()) {
@@ -216,19 +224,22 @@ impl ServiceForecast {
     }
 
     /// Closes the current minute if it has elapsed, and returns whether it has.
-    pub(super) fn turn(&mut self, now: Timestamp) -> bool {
+    pub(super) fn roll_over_minute(&mut self, now: Timestamp) -> bool {
         let present = number(now, STEP);
         if self.minute.number == 0 || self.minute.number == present {
             return false;
         }
-        let over = std::mem::replace(&mut self.minute, Span { number: present, ..Span::default() });
+        let over = std::mem::replace(
+            &mut self.minute,
+            DemandInterval { number: present, ..DemandInterval::default() },
+        );
         let need = over.need.value();
         if let Some(need) = need {
             self.bucket.need.add(need);
         }
         let foreseen = self.outlook.filter(|outlook| outlook.trusted).map(|outlook| outlook.demand);
         let at = Timestamp::from_unix_ms(over.number.saturating_mul(60_000));
-        self.points.push_back(Point { at, replicas: over.replicas, ready: over.ready, need, foreseen });
+        self.points.push_back(MinutePoint { at, replicas: over.replicas, ready: over.ready, need, foreseen });
         let excess = self.points.len().saturating_sub(MAX_POINTS);
         self.points.drain(..excess);
         if let Some((_, forecaster)) = &mut self.forecaster {
@@ -243,8 +254,11 @@ impl ServiceForecast {
         if self.bucket.number == 0 || self.bucket.number == present {
             return None;
         }
-        let over = std::mem::replace(&mut self.bucket, Span { number: present, ..Span::default() });
-        let metric = kept_as(&self.aim.as_ref()?.metric).clone();
+        let over = std::mem::replace(
+            &mut self.bucket,
+            DemandInterval { number: present, ..DemandInterval::default() },
+        );
+        let metric = history_metric(&self.aim.as_ref()?.metric).clone();
         let need_milli = stored_need(over.need.value()?);
         let target_milli = self.each_milli;
         Some((over.number, DemandBucket { service, metric, target_milli, need_milli }))
@@ -261,29 +275,29 @@ impl ServiceForecast {
         &self,
         service: ServiceId,
         policy: &AutoscalePolicy,
-        history: impl FnOnce(&Metric) -> Option<Arc<DemandHistory>>,
+        history: impl FnOnce(&AutoscaleMetric) -> Option<Arc<DemandHistory>>,
         node: Option<Duration>,
         now: Timestamp,
-    ) -> Option<Refit> {
+    ) -> Option<RefitJob> {
         let aim = self.aim.as_ref()?;
         let minutes = self.points.iter().map(|point| (point.at, point.need.unwrap_or(f64::NAN)));
-        Some(Refit {
+        Some(RefitJob {
             service,
             task: self.task(policy, node)?,
-            history: history(kept_as(&aim.metric)),
+            history: history(history_metric(&aim.metric)),
             target_milli: self.each_milli,
             minutes: minutes.collect(),
             at: now,
         })
     }
 
-    pub(super) fn install(&mut self, refit: &Refit, forecaster: Forecaster) {
+    pub(super) fn install(&mut self, refit: &RefitJob, forecaster: Forecaster) {
         self.outlook = None;
         self.forecaster = Some((refit.task, forecaster));
     }
 
     /// The latest per-minute data points, oldest first.
-    pub(super) fn points(&self) -> impl Iterator<Item = &Point> {
+    pub(super) fn points(&self) -> impl Iterator<Item = &MinutePoint> {
         self.points.iter()
     }
 
@@ -297,31 +311,32 @@ impl ServiceForecast {
     }
 
     /// The parameters of the forecaster that must be built; `None` = a suitable one exists.
-    fn task(&self, policy: &AutoscalePolicy, node: Option<Duration>) -> Option<Task> {
-        let wanted = Task {
+    fn task(&self, policy: &AutoscalePolicy, node: Option<Duration>) -> Option<ForecasterParams> {
+        let wanted = ForecasterParams {
             horizons: self.horizons(policy, node),
             quantile_permille: policy.forecast.quantile_permille,
-            room: self.aim.as_ref()?.room().unwrap_or_default(),
+            room: self.aim.as_ref()?.capacity_ratio().unwrap_or_default(),
         };
         let is_built = self.forecaster.as_ref().is_some_and(|(built, _)| built.is_like(&wanted));
-        (policy.mode.foresees() && !is_built).then_some(wanted)
+        (policy.mode.uses_forecast() && !is_built).then_some(wanted)
     }
 }
 
 /// The target whose demand is predicted. A metric of client requests is preferred.
 #[must_use]
-pub fn aim(policy: &AutoscalePolicy) -> Option<&Target> {
-    let of_clients =
-        |target: &&Target| matches!(target.metric, Metric::Requests | Metric::Load | Metric::InFlight);
+pub fn forecast_target(policy: &AutoscalePolicy) -> Option<&MetricTarget> {
+    let of_clients = |target: &&MetricTarget| {
+        matches!(target.metric, AutoscaleMetric::Requests | AutoscaleMetric::Load | AutoscaleMetric::InFlight)
+    };
     policy.targets.iter().find(of_clients).or_else(|| policy.targets.first())
 }
 
 /// The metric under which a demand is recorded. A load is recorded as requests, which are also known for services
 /// without a policy.
 #[must_use]
-pub const fn kept_as(metric: &Metric) -> &Metric {
+pub const fn history_metric(metric: &AutoscaleMetric) -> &AutoscaleMetric {
     match metric {
-        Metric::Load => &Metric::Requests,
+        AutoscaleMetric::Load => &AutoscaleMetric::Requests,
         metric => metric,
     }
 }

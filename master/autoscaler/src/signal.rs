@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use skein_common::{Timestamp, service::Metric};
+use skein_common::{Timestamp, service::AutoscaleMetric};
 
 /// All measurements of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -16,13 +16,13 @@ pub struct Signals {
     /// that is at zero.
     pub held: bool,
     /// Service-wide metrics.
-    pub shared: ByMetric<Shared>,
+    pub shared: ByMetric<ServiceReading>,
 }
 
 /// A small map from metrics to values. A pass creates thousands of them, and the first node of a `BTreeMap` alone takes
 /// a kilobyte.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ByMetric<T>(Vec<(Metric, T)>);
+pub struct ByMetric<T>(Vec<(AutoscaleMetric, T)>);
 
 /// The state and the usage of one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -32,7 +32,7 @@ pub struct InstanceSample {
     pub started: Option<Timestamp>,
     /// When it last became ready or stopped being ready; `None` = at its start.
     pub ready_changed: Option<Timestamp>,
-    pub readings: ByMetric<Reading>,
+    pub readings: ByMetric<InstanceReading>,
     /// The reservations that utilization is relative to, in thousandths of their unit. Utilization cannot be computed
     /// without one.
     pub reserved: ByMetric<u64>,
@@ -50,7 +50,7 @@ pub enum SampleState {
 
 /// A measurement of one instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Reading {
+pub struct InstanceReading {
     pub value_milli: u64,
     pub at: Option<Timestamp>,
     /// The value is an average over this time before `at`.
@@ -59,7 +59,7 @@ pub struct Reading {
 
 /// A service-wide measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Shared {
+pub struct ServiceReading {
     pub value_milli: u64,
     /// The value over a short time, for detecting bursts.
     pub recent_milli: Option<u64>,
@@ -67,9 +67,9 @@ pub struct Shared {
 
 /// A predicted demand.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Foreseen {
+pub struct PredictedDemand {
     /// The metric that the forecast is based on.
-    pub metric: Metric,
+    pub metric: AutoscaleMetric,
     /// Instances needed to meet the target, in thousandths: the chosen quantile of the demand at the horizon.
     pub need_milli: u64,
     pub horizon: Duration,
@@ -82,7 +82,7 @@ pub struct Foreseen {
 
 /// How an instance is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Class {
+pub enum SampleClass {
     Ready,
     /// Its usage does not reflect the load.
     Unready,
@@ -99,12 +99,12 @@ impl<T> Default for ByMetric<T> {
 
 impl<T> ByMetric<T> {
     #[must_use]
-    pub fn get(&self, metric: &Metric) -> Option<&T> {
+    pub fn get(&self, metric: &AutoscaleMetric) -> Option<&T> {
         self.0.iter().find(|(known, _)| known == metric).map(|(_, value)| value)
     }
 
     /// Returns the previous value.
-    pub fn insert(&mut self, metric: Metric, value: T) -> Option<T> {
+    pub fn insert(&mut self, metric: AutoscaleMetric, value: T) -> Option<T> {
         if let Some((_, before)) = self.0.iter_mut().find(|(known, _)| *known == metric) {
             return Some(std::mem::replace(before, value));
         }
@@ -112,27 +112,27 @@ impl<T> ByMetric<T> {
         None
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = (&Metric, &T)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&AutoscaleMetric, &T)> {
         self.0.iter().map(|(metric, value)| (metric, value))
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &Metric> {
+    pub fn keys(&self) -> impl Iterator<Item = &AutoscaleMetric> {
         self.entries().map(|(metric, _)| metric)
     }
 
-    pub fn retain(&mut self, is_kept: impl Fn(&Metric) -> bool) {
+    pub fn retain(&mut self, is_kept: impl Fn(&AutoscaleMetric) -> bool) {
         self.0.retain(|(metric, _)| is_kept(metric));
     }
 }
 
-impl<T> Extend<(Metric, T)> for ByMetric<T> {
-    fn extend<I: IntoIterator<Item = (Metric, T)>>(&mut self, values: I) {
+impl<T> Extend<(AutoscaleMetric, T)> for ByMetric<T> {
+    fn extend<I: IntoIterator<Item = (AutoscaleMetric, T)>>(&mut self, values: I) {
         values.into_iter().for_each(|(metric, value)| drop(self.insert(metric, value)));
     }
 }
 
-impl<T> FromIterator<(Metric, T)> for ByMetric<T> {
-    fn from_iter<I: IntoIterator<Item = (Metric, T)>>(values: I) -> Self {
+impl<T> FromIterator<(AutoscaleMetric, T)> for ByMetric<T> {
+    fn from_iter<I: IntoIterator<Item = (AutoscaleMetric, T)>>(values: I) -> Self {
         let mut all = Self::default();
         all.extend(values);
         all
@@ -149,8 +149,8 @@ impl Signals {
     }
 
     #[must_use]
-    pub fn with(mut self, metric: Metric, value_milli: u64) -> Self {
-        self.shared.insert(metric, Shared { value_milli, recent_milli: None });
+    pub fn with(mut self, metric: AutoscaleMetric, value_milli: u64) -> Self {
+        self.shared.insert(metric, ServiceReading { value_milli, recent_milli: None });
         self
     }
 }
@@ -159,18 +159,28 @@ impl InstanceSample {
     /// Classifies the instance. CPU and memory usage before it first becomes ready is startup cost, not load. Other
     /// metrics always count.
     #[must_use]
-    pub fn class(&self, metric: &Metric, warm_up: Duration, delay: Duration, now: Timestamp) -> Class {
+    pub fn class(
+        &self,
+        metric: &AutoscaleMetric,
+        warm_up: Duration,
+        delay: Duration,
+        now: Timestamp,
+    ) -> SampleClass {
         match self.state {
-            SampleState::Ending => return Class::Ignored,
-            SampleState::Pending => return Class::Unready,
+            SampleState::Ending => return SampleClass::Ignored,
+            SampleState::Pending => return SampleClass::Unready,
             SampleState::Running => {}
         }
-        let Some(reading) = self.readings.get(metric) else { return Class::Missing };
-        let is_usage = matches!(metric, Metric::Cpu | Metric::Memory);
-        if !is_usage || self.serves(reading, warm_up, delay, now) { Class::Ready } else { Class::Unready }
+        let Some(reading) = self.readings.get(metric) else { return SampleClass::Missing };
+        let is_usage = matches!(metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory);
+        if !is_usage || self.serves(reading, warm_up, delay, now) {
+            SampleClass::Ready
+        } else {
+            SampleClass::Unready
+        }
     }
 
-    fn serves(&self, reading: &Reading, warm_up: Duration, delay: Duration, now: Timestamp) -> bool {
+    fn serves(&self, reading: &InstanceReading, warm_up: Duration, delay: Duration, now: Timestamp) -> bool {
         let Some(started) = self.started else { return self.ready };
         let changed = self.ready_changed.unwrap_or(started);
         if self.ready {

@@ -11,14 +11,14 @@ use std::{
 
 use skein_common::{
     InstanceId, Timestamp,
-    instance::{Desired, Instance, Phase},
+    instance::{DesiredState, Instance, InstancePhase},
     monitoring::MAX_INTERVAL,
-    service::{Metric, ServiceSpec},
+    service::{AutoscaleMetric, ServiceSpec},
     usage::InstanceUsage,
 };
 use skein_master_state::state::{ClusterState, Service};
 
-use super::{InstanceSample, Reading, SampleState, quantity::float};
+use super::{InstanceReading, InstanceSample, SampleState, quantity::float};
 
 /// Readings are averages over this time.
 const WINDOW: Duration = Duration::from_secs(15);
@@ -30,20 +30,20 @@ const TRANSIT: Duration = Duration::from_secs(7);
 /// Recent samples by instance.
 #[derive(Debug, Default)]
 pub struct UsageWindow {
-    samples: BTreeMap<InstanceId, Recent>,
+    samples: BTreeMap<InstanceId, RecentSamples>,
 }
 
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentSamples {
     /// Timestamp of the latest sample, by the agent's clock. Used to detect duplicates.
     newest: Timestamp,
     /// Oldest first.
-    seen: VecDeque<Sample>,
+    seen: VecDeque<TimedUsage>,
 }
 
 /// A measurement. Both times are by the leader's clock.
 #[derive(Debug, Clone, Copy)]
-struct Sample {
+struct TimedUsage {
     seen: Timestamp,
     /// The earliest possible start of the interval over which the CPU usage was averaged.
     begun: Timestamp,
@@ -55,7 +55,7 @@ impl UsageWindow {
     /// Removes the samples of deleted instances, and samples that were not refreshed.
     pub fn forget_old(&mut self, now: Timestamp) {
         let is_recent =
-            |recent: &Recent| recent.seen.back().is_some_and(|last| now.since(last.seen) <= SILENCE);
+            |recent: &RecentSamples| recent.seen.back().is_some_and(|last| now.since(last.seen) <= SILENCE);
         self.samples.retain(|_, recent| is_recent(recent));
     }
 
@@ -67,7 +67,7 @@ impl UsageWindow {
         // The start of the first sample is unknown, so assume the longest interval.
         let covered = if recent.seen.is_empty() { MAX_INTERVAL } else { usage.at.since(recent.newest) };
         recent.newest = usage.at;
-        recent.seen.push_back(Sample {
+        recent.seen.push_back(TimedUsage {
             seen: now,
             begun: now - covered.min(MAX_INTERVAL) - TRANSIT,
             cpu_millis: usage.cpu_millis,
@@ -89,8 +89,9 @@ impl UsageWindow {
     ) -> Vec<InstanceSample> {
         let targets = service.spec.autoscale.iter().flat_map(|policy| &policy.targets);
         let metrics = targets.map(|target| &target.metric);
-        let measured: Vec<_> =
-            metrics.filter(|metric| matches!(metric, Metric::Cpu | Metric::Memory)).collect();
+        let measured: Vec<_> = metrics
+            .filter(|metric| matches!(metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory))
+            .collect();
         let mut samples = Vec::new();
         let mut slot = None;
         let mut best: Option<&Instance> = None;
@@ -119,7 +120,7 @@ impl UsageWindow {
         &self,
         instance: &Instance,
         spec: &ServiceSpec,
-        measured: &[&Metric],
+        measured: &[&AutoscaleMetric],
         now: Timestamp,
     ) -> InstanceSample {
         let mut sample = InstanceSample {
@@ -130,8 +131,11 @@ impl UsageWindow {
             ..InstanceSample::default()
         };
         let (cpu, memory) = reserved(spec);
-        let of = |metric: &Metric, cpu: u64, memory| if *metric == Metric::Cpu { cpu } else { memory };
-        let reserved = |metric: &&Metric| ((*metric).clone(), of(metric, cpu, memory).saturating_mul(1000));
+        let of = |metric: &AutoscaleMetric, cpu: u64, memory| {
+            if *metric == AutoscaleMetric::Cpu { cpu } else { memory }
+        };
+        let reserved =
+            |metric: &&AutoscaleMetric| ((*metric).clone(), of(metric, cpu, memory).saturating_mul(1000));
         sample.reserved = measured.iter().map(reserved).collect();
         let recent = self.samples.get(&instance.id).filter(|_| sample.state == SampleState::Running);
         let Some((recent, last)) = recent.and_then(|recent| Some((recent, recent.seen.back()?))) else {
@@ -142,17 +146,17 @@ impl UsageWindow {
         }
         // If no sample was taken entirely after startup, the reading includes the startup cost. Its window reflects
         // this (`Class::Unready`).
-        let is_of_service = |one: &&Sample| first_ready(instance).is_some_and(|ready| ready <= one.begun);
-        let of_service: Vec<&Sample> = recent.seen.iter().filter(is_of_service).collect();
+        let is_of_service = |one: &&TimedUsage| first_ready(instance).is_some_and(|ready| ready <= one.begun);
+        let of_service: Vec<&TimedUsage> = recent.seen.iter().filter(is_of_service).collect();
         let counted = if of_service.is_empty() { recent.seen.iter().collect() } else { of_service };
         let count = u64::try_from(counted.len()).unwrap_or(1).max(1);
         let sum = counted.iter().fold((0u64, 0u64), |sum, one| {
             (sum.0.saturating_add(one.cpu_millis), sum.1.saturating_add(one.memory_bytes))
         });
         let window = counted.first().map_or(Duration::ZERO, |first| last.seen.since(first.begun));
-        let reading = |metric: &&Metric| {
+        let reading = |metric: &&AutoscaleMetric| {
             let value_milli = (of(metric, sum.0, sum.1) / count).saturating_mul(1000);
-            ((*metric).clone(), Reading { value_milli, at: Some(last.seen), window })
+            ((*metric).clone(), InstanceReading { value_milli, at: Some(last.seen), window })
         };
         sample.readings = measured.iter().map(reading).collect();
         sample
@@ -168,7 +172,7 @@ fn reserved(spec: &ServiceSpec) -> (u64, u64) {
 }
 
 /// The number of instances that could do the current work at full CPU usage; `None` = there are no measurements.
-pub fn busy(
+pub fn cpu_demand(
     state: &ClusterState,
     service: &Service,
     usage: &dyn Fn(&Instance) -> Option<InstanceUsage>,
@@ -195,14 +199,14 @@ pub fn busy(
 }
 
 /// Of two instances in a slot, the one that serves has the higher rank.
-fn rank(instance: &Instance) -> (bool, bool, Phase, InstanceId) {
+fn rank(instance: &Instance) -> (bool, bool, InstancePhase, InstanceId) {
     let phase = instance.observed.progress.phase;
     (instance.is_live(), instance.is_ready(), phase, instance.id)
 }
 
 fn state_of(instance: &Instance) -> SampleState {
     let phase = instance.observed.progress.phase;
-    if instance.desired != Desired::Run || instance.lost || phase.is_terminal() {
+    if instance.desired != DesiredState::Run || instance.lost || phase.is_terminal() {
         SampleState::Ending
     } else if phase.is_running() {
         SampleState::Running
@@ -215,7 +219,7 @@ fn state_of(instance: &Instance) -> SampleState {
 fn assigned(instance: &Instance) -> Timestamp {
     let attempt = instance.observed.progress.attempt;
     let mut steps = instance.history.iter().filter(|step| step.progress.attempt == attempt);
-    let first = steps.find(|step| step.progress.phase >= Phase::Assigned);
+    let first = steps.find(|step| step.progress.phase >= InstancePhase::Assigned);
     first.map_or(instance.created_at, |step| step.at)
 }
 
@@ -239,7 +243,7 @@ fn last_change(instance: &Instance) -> Option<Timestamp> {
 }
 
 /// The median time from the placement of an instance until it is ready.
-pub fn start_up(state: &ClusterState, service: &Service) -> Option<Duration> {
+pub fn median_startup_time(state: &ClusterState, service: &Service) -> Option<Duration> {
     let mut took: Vec<Duration> = state
         .instances_of(service.id)
         .filter(|instance| instance.observed.progress.attempt == 1)
@@ -267,7 +271,7 @@ mod tests {
     const MEGABYTE: u64 = 1 << 20;
 
     /// Two instances that use twice their reservation until they are ready, and a tenth of it afterwards.
-    struct Starting {
+    struct StartupFixture {
         cluster: Cluster,
         service: ServiceId,
         scaler: Autoscaler,
@@ -275,8 +279,8 @@ mod tests {
         used: Vec<u64>,
     }
 
-    impl Starting {
-        fn new(metric: Metric) -> Self {
+    impl StartupFixture {
+        fn new(metric: AutoscaleMetric) -> Self {
             let mut policy = AutoscalePolicy { min: 2, ..AutoscalePolicy::new(6).with(metric, 50) };
             policy.mode = AutoscaleMode::Reactive;
             let spec = reserving(replicated("web", 2), 200, 200 * MEGABYTE);
@@ -284,10 +288,10 @@ mod tests {
             let service = cluster.create(ServiceSpec { autoscale: Some(Box::new(policy)), ..spec });
             cluster.plan_out();
             let starting = Self { cluster, service, scaler: Autoscaler::default(), used: Vec::new() };
-            starting.reports(Phase::Running)
+            starting.reports(InstancePhase::Running)
         }
 
-        fn reports(mut self, phase: Phase) -> Self {
+        fn reports(mut self, phase: InstancePhase) -> Self {
             for instance in self.cluster.live(self.service) {
                 self.cluster.report(instance.id, phase);
             }
@@ -320,13 +324,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_start_costs_is_no_load() {
-        for metric in [Metric::Cpu, Metric::Memory] {
+    fn startup_usage_is_not_counted_as_load() {
+        for metric in [AutoscaleMetric::Cpu, AutoscaleMetric::Memory] {
             // Within the warm-up and long after it, at different times between two measurements.
             for start in [20, 25, 400] {
-                let mut service = Starting::new(metric.clone());
+                let mut service = StartupFixture::new(metric.clone());
                 let mut asked_for = service.uses(400, start);
-                let mut service = service.reports(Phase::Ready);
+                let mut service = service.reports(InstancePhase::Ready);
                 asked_for.extend(service.uses(20, 100));
                 assert_eq!(asked_for.iter().max(), Some(&2), "{metric} after {start} s: {asked_for:?}");
                 let loaded = service.uses(400, 30);
@@ -336,17 +340,17 @@ mod tests {
     }
 
     #[test]
-    fn the_history_of_demand_leaves_out_what_starts() {
-        let service = Starting::new(Metric::Cpu);
-        let of = |service: &Starting| {
+    fn demand_history_excludes_starting_instances() {
+        let service = StartupFixture::new(AutoscaleMetric::Cpu);
+        let of = |service: &StartupFixture| {
             let usage = |one: &Instance| {
                 Some(InstanceUsage { cpu_millis: 300, ..InstanceUsage::idle(one.id, one.created_at) })
             };
             let state = &service.cluster.state;
-            busy(state, state.service(service.service).unwrap(), &usage, service.cluster.now)
+            cpu_demand(state, state.service(service.service).unwrap(), &usage, service.cluster.now)
         };
         assert_eq!(of(&service), None);
-        let mut service = service.reports(Phase::Ready);
+        let mut service = service.reports(InstancePhase::Ready);
         assert_eq!(of(&service), None, "the newest sample may be of its start");
         service.cluster.pass(MAX_INTERVAL + TRANSIT);
         assert_eq!(of(&service), Some(3.0));

@@ -1,12 +1,12 @@
 //! The cluster's time, which tolerates a wrong wall clock on a minority of the masters.
 //!
-//! See `skein_shell::clock` for the clock of this machine.
+//! See `skein_os::clock` for the clock of this machine.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use skein_common::Timestamp;
-use skein_shell::clock::{SET, now};
+use skein_os::clock::{SET, now};
 use tokio::time::Instant;
 
 /// The cluster follows a clock that was set forward only after this time, so a clock that jumps and returns has no
@@ -18,7 +18,7 @@ const JUST_STARTED: Duration = Duration::from_secs(60);
 /// The cluster's time, as computed by one master.
 ///
 /// It advances with this machine's monotonic clock and is kept within the median of the masters' wall clocks
-/// ([`middle`]), with two exceptions:
+/// ([`median_clocks`]), with two exceptions:
 /// - If the wall clocks suddenly jump ahead, they are ignored for a minute.
 /// - If the latest applied command is ahead of the wall clocks, time advances from there at nine tenths of its speed
 ///   until they have caught up. It neither steps back nor stops, so timeouts still expire and rates are nearly correct.
@@ -26,10 +26,10 @@ const JUST_STARTED: Duration = Duration::from_secs(60);
 /// A master that has just started knows only its own clock, which may be the wrong one. It reevaluates the time
 /// whenever it learns another master's clock.
 #[derive(Debug, Default)]
-pub struct ClusterClock(Mutex<Reading>);
+pub struct ClusterClock(Mutex<ClockState>);
 
 #[derive(Debug, Default)]
-struct Reading {
+struct ClockState {
     /// Set while cluster time is ahead of the wall clocks: a cluster time, and the instant at which it was valid.
     ahead: Option<(Timestamp, Instant)>,
     /// The last accepted wall-clock time, and when it was accepted.
@@ -43,21 +43,21 @@ struct Reading {
 }
 
 /// Returns the two median clocks, the earlier one first. With an odd number of clocks both are the same.
-fn middle(own: Timestamp, others: &[Timestamp]) -> (Timestamp, Timestamp) {
+fn median_clocks(own: Timestamp, others: &[Timestamp]) -> (Timestamp, Timestamp) {
     let mut all = [&[own][..], others].concat();
     all.sort_unstable();
     (all[(all.len() - 1) / 2], all[all.len() / 2])
 }
 
-impl Reading {
-    fn believe(
+impl ClockState {
+    fn accept_wall_time(
         &mut self,
         applied: Timestamp,
         own: Timestamp,
         others: &[Timestamp],
         instant: Instant,
     ) -> Timestamp {
-        let (earlier, later) = middle(own, others);
+        let (earlier, later) = median_clocks(own, others);
         let has_just_started = instant.duration_since(*self.began.get_or_insert(instant)) < JUST_STARTED;
         if others.len() > self.others && has_just_started {
             (self.believed, self.set_at) = (None, None);
@@ -101,7 +101,7 @@ impl ClusterClock {
 
     fn at(&self, applied: Timestamp, own: Timestamp, others: &[Timestamp], instant: Instant) -> Timestamp {
         let mut reading = self.0.lock();
-        let wall = reading.believe(applied, own, others, instant);
+        let wall = reading.accept_wall_time(applied, own, others, instant);
         let slow = reading.ahead.map(|(time, since)| time + instant.duration_since(since) * 9 / 10);
         if wall >= slow.map_or(applied, |slow| slow.max(applied)) {
             reading.ahead = None;
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_ahead_is_waited_for_but_never_stands_still() {
+    fn cluster_time_slews_when_ahead_of_the_wall_clock() {
         let (clock, start, began) =
             (ClusterClock::default(), Timestamp::from_unix_ms(1_000_000), Instant::now());
         let after = |seconds| Duration::from_secs(seconds);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_of_three_does_not_count() {
+    fn median_ignores_one_skewed_clock_of_three() {
         let year = 8_760;
         let at = |hours| Timestamp::from_unix_ms(1_800_000_000_000) + Duration::from_hours(hours);
         // Hours: this master's clock, the other masters' clocks, and the expected two medians.
@@ -159,13 +159,13 @@ mod tests {
             (5, &[], (5, 5)),
         ] {
             let clocks: Vec<_> = others.iter().map(|hours| at(*hours)).collect();
-            let found = middle(at(own), &clocks);
+            let found = median_clocks(at(own), &clocks);
             assert_eq!(found, (at(expected.0), at(expected.1)), "{own} {others:?}");
         }
     }
 
     #[test]
-    fn of_two_clocks_the_one_counts_that_the_cluster_went_by() {
+    fn with_two_clocks_the_one_nearest_cluster_time_wins() {
         let (start, began) = (Timestamp::from_unix_ms(1_000_000), Instant::now());
         let (second, year) = (Duration::from_secs(1), Duration::from_hours(8_760));
         let clock = ClusterClock::default();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_whose_clock_is_wrong_corrects_itself_when_it_learns_the_others() {
+    fn skewed_master_corrects_its_time_from_peer_clocks() {
         let (start, began) = (Timestamp::from_unix_ms(1_800_000_000_000), Instant::now());
         let (second, day) = (Duration::from_secs(1), Duration::from_hours(24));
         for own in [start + day, start - day] {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_and_comes_back_changes_nothing() {
+    fn transient_clock_jump_is_ignored() {
         let (clock, start, began) =
             (ClusterClock::default(), Timestamp::from_unix_ms(1_000_000), Instant::now());
         let after = |seconds| Duration::from_secs(seconds);

@@ -10,8 +10,8 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_common::load::Latencies;
-use skein_master_metrics::catalogue::Timing;
+use skein_common::load::LatencyHistogram;
+use skein_master_metrics::catalogue::DurationSummary;
 use skein_master_state::command::Actor;
 
 /// Quantiles cover the current and the previous window.
@@ -19,31 +19,31 @@ const WINDOW: Duration = Duration::from_secs(30);
 
 /// Measures how long an operation takes.
 #[derive(Debug, Default)]
-pub struct Meter(Mutex<Durations>);
+pub struct Meter(Mutex<DurationStats>);
 
 #[derive(Debug, Default)]
-struct Durations {
+struct DurationStats {
     count: u64,
     seconds: f64,
-    lately: Latencies,
-    before: Latencies,
+    lately: LatencyHistogram,
+    before: LatencyHistogram,
     window_began: Option<Instant>,
 }
 
-impl Durations {
+impl DurationStats {
     fn turn(&mut self) {
         let now = Instant::now();
         let passed = now.duration_since(*self.window_began.get_or_insert(now));
         if passed >= WINDOW {
             let lately = mem::take(&mut self.lately);
-            self.before = if passed >= 2 * WINDOW { Latencies::default() } else { lately };
+            self.before = if passed >= 2 * WINDOW { LatencyHistogram::default() } else { lately };
             self.window_began = Some(now);
         }
     }
 }
 
 impl Meter {
-    fn lock(&self) -> MutexGuard<'_, Durations> {
+    fn lock(&self) -> MutexGuard<'_, DurationStats> {
         self.0.lock()
     }
 
@@ -56,12 +56,12 @@ impl Meter {
     }
 
     #[must_use]
-    pub fn read(&self) -> Timing {
+    pub fn read(&self) -> DurationSummary {
         let mut durations = self.lock();
         durations.turn();
         let mut lately = durations.before.clone();
         lately.merge(&durations.lately);
-        Timing { count: durations.count, seconds: durations.seconds, lately }
+        DurationSummary { count: durations.count, seconds: durations.seconds, lately }
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_recorded_is_read() {
+    fn meters_report_recorded_durations_and_commands() {
         let meter = Meter::default();
         assert_eq!(meter.read().count, 0);
         for millis in [1, 1, 100] {

@@ -11,7 +11,7 @@ use skein_common::{
     Timestamp,
     omit_defaults::{OldestReader, without_defaults},
 };
-use skein_master_state::{Command, CommandKind, Level, Outcome, Rejection};
+use skein_master_state::{Command, CommandKind, CommandOutcome, FeatureLevel, Rejection};
 
 pub mod codec;
 pub mod digest;
@@ -34,7 +34,7 @@ openraft::declare_raft_types!(
     /// Agents fence by the term alone, so two leaders must never share one.
     pub TypeConfig:
         D = Proposal,
-        R = Response,
+        R = ApplyResponse,
         NodeId = u64,
         Node = MemberNode,
         Term = u64,
@@ -109,7 +109,7 @@ pub struct Proposal {
 impl Proposal {
     /// Encodes a command as MessagePack with named fields, without the default values that all masters of a cluster at
     /// `level` fill in.
-    pub fn encode(command: Command, level: Level) -> Result<Self, rmp_serde::encode::Error> {
+    pub fn encode(command: Command, level: FeatureLevel) -> Result<Self, rmp_serde::encode::Error> {
         let reader = if level.is_first() { OldestReader::V0_1 } else { OldestReader::V0_2 };
         let bytes = without_defaults(reader, || command.to_bytes())?;
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
@@ -120,7 +120,7 @@ impl Proposal {
     pub fn from_peer(bytes: Bytes, now: Timestamp) -> Result<Self, FromPeerError> {
         let command = Command::from_bytes(&bytes)?;
         if command.at > now + MAX_AHEAD {
-            return Ok(Self::encode(Command { at: now, ..command }, Level::FIRST)?);
+            return Ok(Self::encode(Command { at: now, ..command }, FeatureLevel::FIRST)?);
         }
         Ok(Self { bytes, command: Some(Arc::new(Mutex::new(Some(command)))) })
     }
@@ -200,11 +200,11 @@ impl<'de> Deserialize<'de> for Proposal {
 
 /// The result of applying an entry; `None` for Raft's own entries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Response(pub Option<Result<Outcome, Rejection>>);
+pub struct ApplyResponse(pub Option<Result<CommandOutcome, Rejection>>);
 
 /// Raft's heartbeat interval, election timeouts, snapshot policy and log retention.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     pub heartbeat_ms: u64,
     /// A follower waits at least 1.5 times this long without a heartbeat before it starts an election.
     pub election_min_ms: u64,
@@ -220,7 +220,7 @@ pub struct Timing {
     pub keep_bytes: u64,
 }
 
-impl Default for Timing {
+impl Default for RaftTiming {
     /// A failed leader is replaced in about a second. A small, busy machine does not trigger an election.
     fn default() -> Self {
         Self {
@@ -235,7 +235,7 @@ impl Default for Timing {
     }
 }
 
-impl Timing {
+impl RaftTiming {
     /// How long a leader may continue without a response from a quorum, and how long a follower withholds its vote from
     /// other members after a message from the leader.
     #[must_use]
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_ids_are_stable_for_ever() {
+    fn member_ids_are_stable() {
         // These IDs are stored in logs on disk. FNV-1a of "" is its offset basis.
         for (name, id) in [("", 0xcbf2_9ce4_8422_2325), ("a", 0xaf63_dc4c_8601_ec8c)] {
             assert_eq!(member_id(name), id);
@@ -305,14 +305,14 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_applies_what_its_followers_decode() {
+    fn cached_and_decoded_commands_are_equal() {
         let command = Command {
             request: None,
             at: skein_common::Timestamp::default(),
             actor: skein_master_state::command::Actor::User,
             kind: skein_master_state::CommandKind::Observe { reports: Vec::new() },
         };
-        let proposal = Proposal::encode(command.clone(), Level::NEWEST).unwrap();
+        let proposal = Proposal::encode(command.clone(), FeatureLevel::NEWEST).unwrap();
         // The second call finds no decoded copy.
         for _ in 0..2 {
             assert_eq!(proposal.decode().unwrap(), command);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_lack_default_values_and_mean_the_same() {
+    fn entries_omit_defaults_and_round_trip() {
         let plain = ServiceSpec::new("web", ContainerSpec::new("nginx"));
         let mut special = plain.clone();
         special.container.init = true;
@@ -330,10 +330,10 @@ mod tests {
         special.restart.max_attempts = Some(3);
         for (spec, level, sizes) in [
             // Version 0.1 requires some fields.
-            (plain.clone(), Level::FIRST, 400..500),
-            (plain, Level::SECOND, 0..200),
-            (special.clone(), Level::FIRST, 0..1_200),
-            (special, Level::SECOND, 0..1_000),
+            (plain.clone(), FeatureLevel::FIRST, 400..500),
+            (plain, FeatureLevel::SECOND, 0..200),
+            (special.clone(), FeatureLevel::FIRST, 0..1_200),
+            (special, FeatureLevel::SECOND, 0..1_000),
         ] {
             let id = skein_common::ServiceId::from_random(1);
             let kind = skein_master_state::CommandKind::CreateService { id, spec: Arc::new(spec) };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn default_values_are_stable_for_ever() {
+    fn spec_default_values_are_stable() {
         // Entries on disk omit default values, so changing a default would change the meaning of old entries.
         let spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
         let entry = without_defaults(OldestReader::V0_2, || rmp_serde::to_vec_named(&spec)).unwrap();
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_followers_clock_does_not_set_everybodys() {
+    fn future_timestamp_from_a_peer_is_clamped() {
         let now = Timestamp::from_unix_ms(1_000_000);
         let command = |at| Command {
             request: None,
@@ -387,17 +387,19 @@ mod tests {
         for (replicas, is_valid) in [(1, true), (u32::MAX, false)] {
             let kind =
                 skein_master_state::CommandKind::ScaleService { id, expected: None, replicas, stops: false };
-            let sent =
-                Proposal::encode(Command::by(skein_master_state::command::Actor::User, kind), Level::NEWEST)
-                    .unwrap();
+            let sent = Proposal::encode(
+                Command::by(skein_master_state::command::Actor::User, kind),
+                FeatureLevel::NEWEST,
+            )
+            .unwrap();
             let proposal = Proposal::from_peer(sent.bytes().clone(), Timestamp::default()).unwrap();
             assert_eq!(proposal.check(CommandKind::check).is_ok(), is_valid);
         }
     }
 
     #[test]
-    fn the_default_timing_is_accepted_and_leaves_time_for_distant_masters() {
-        let timing = Timing::default();
+    fn default_timing_is_valid_and_tolerates_high_latency() {
+        let timing = RaftTiming::default();
         let config = timing.config("test".to_owned()).unwrap();
         assert!(config.heartbeat_interval >= 300 && timing.heartbeat_ms == 150, "{config:?}");
         let longest = config.election_timeout_max + config.election_timeout_max;

@@ -18,22 +18,22 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use skein_common::{Revision, Timestamp};
 use skein_master_metrics::catalogue;
-use skein_master_state::{ClusterState, Outcome, Rejection};
-use skein_security::Trust;
-use skein_shell::clock;
+use skein_master_state::{ClusterState, CommandOutcome, Rejection};
+use skein_os::clock;
+use skein_security::ConnectionTrust;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::raft::{
     Raft,
     identity::{Identity, IdentityError},
-    log_store::{Closed, LogReader, LogStore, OpenLogError},
+    log_store::{LogReader, LogStore, OpenLogError, WriterClosed},
     network::{Network, peers::Peers},
-    snapshot::{SnapshotError, SnapshotFolder},
-    state_machine::{Published, StateMachine},
-    voting_without_data::Admission,
+    snapshot::{SnapshotDirectory, SnapshotError},
+    state_machine::{PublishedState, StateMachine},
+    voting_without_data::ConsensusAdmission,
 };
-use crate::{cluster_clock::ClusterClock, meter::Meter, shared::Shared};
+use crate::{cluster_clock::ClusterClock, meter::Meter, shared::ErasedArc};
 
 mod batch_proposals;
 mod compaction;
@@ -52,20 +52,20 @@ mod votes;
 use disk_space::DiskSpace;
 pub(crate) use leadership::LastHeard;
 pub use leadership::{Leadership, leaderless};
-pub(crate) use membership::Change;
+pub(crate) use membership::MembershipChange;
 pub use membership::MembershipError;
-pub(crate) use propose::Attempt;
+pub(crate) use propose::ProposeAttempt;
 pub use propose::{LEADER_PATIENCE, ProposeError};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
-pub use state_comparison::{Comparison, ReplaceStateError};
+pub use state_comparison::{ReplaceStateError, StateComparison};
 pub use status::{ClusterStatus, Member, Role};
-pub use upgrade::{MemberVersion, Obstacle};
+pub use upgrade::{MemberVersion, UpgradeBlocker};
 
 pub use crate::raft::{
-    MemberNode, Timing,
+    MemberNode, RaftTiming,
     fatal::{EXIT_STORAGE_FAILED, FatalHandler},
-    feed::{ChangeBatch, Compacted, Feed, FeedEnd},
+    feed::{ChangeBatch, ChangeFeed, Compacted, FeedEnd},
     log_store::LogOptions,
     member_id,
     version::MasterVersion,
@@ -89,10 +89,10 @@ pub struct StoreOptions {
     pub me: MemberNode,
     /// The initial masters of a new cluster, used only at the first start. If empty, this master waits to be added.
     pub initial_masters: Vec<MemberNode>,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub log: LogOptions,
     /// How this master connects to the others.
-    pub trust: Trust,
+    pub trust: ConnectionTrust,
     /// The version that this master advertises to its peers. Tests set it to simulate an earlier version.
     pub version: MasterVersion,
     /// How long all masters must have supported a new feature level before the cluster is upgraded to it.
@@ -109,9 +109,9 @@ impl StoreOptions {
             data_dir: data_dir.into(),
             me,
             initial_masters,
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             log: LogOptions::default(),
-            trust: Trust::Plain,
+            trust: ConnectionTrust::Plain,
             version: MasterVersion::of_this_build(),
             upgrade_delay: UPGRADE_DELAY,
             fatal: FatalHandler::exit_process(),
@@ -153,25 +153,25 @@ impl From<SnapshotError> for OpenError {
 
 /// A command that a quorum has stored durably, and its result.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Committed {
+pub struct CommittedCommand {
     /// Index of its log entry. `snapshot()` on the master that was called contains it, unless that master lags more
     /// than half a second behind the leader.
     pub revision: Revision,
-    pub outcome: Result<Outcome, Rejection>,
+    pub outcome: Result<CommandOutcome, Rejection>,
 }
 
 /// A cheap handle; all clones share the same store.
 #[derive(Clone)]
-pub struct Store(pub(crate) Shared<Inner>);
+pub struct Store(pub(crate) ErasedArc<StoreInner>);
 
-pub(crate) struct Inner {
+pub(crate) struct StoreInner {
     pub raft: Raft,
     pub identity: Identity,
     api_address: String,
     disk: DiskSpace,
-    pub admission: Admission,
+    pub admission: ConsensusAdmission,
     pub peers: Peers,
-    pub snapshots: SnapshotFolder,
+    pub snapshots: SnapshotDirectory,
     pub last_heard: LastHeard,
     pub log: LogReader,
     syncs: Arc<Meter>,
@@ -179,11 +179,11 @@ pub(crate) struct Inner {
     pub version: MasterVersion,
     upgrade_delay: Duration,
     pub fatal: FatalHandler,
-    published: Published,
+    published: PublishedState,
     leadership: watch::Receiver<Leadership>,
-    timing: Timing,
+    timing: RaftTiming,
     proposals: Semaphore,
-    batches: batch_proposals::Batches,
+    batches: batch_proposals::ProposalQueue,
     /// Held while this master changes the membership.
     membership: tokio::sync::Mutex<()>,
     /// Names of the masters whose states had diverged at this leader's last comparison.
@@ -191,32 +191,32 @@ pub(crate) struct Inner {
     stop: CancellationToken,
     tasks: TaskTracker,
     clock: ClusterClock,
-    closed: Mutex<Option<Closed>>,
+    closed: Mutex<Option<WriterClosed>>,
 }
 
-struct Opened {
+struct OpenedStorage {
     log: LogStore,
-    closed: Closed,
+    closed: WriterClosed,
     identity: Identity,
-    snapshots: SnapshotFolder,
+    snapshots: SnapshotDirectory,
     machine: StateMachine,
-    published: Published,
+    published: PublishedState,
 }
 
-fn open_files(options: &StoreOptions) -> Result<Opened, OpenError> {
+fn open_files(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     let folder: &Path = &options.data_dir;
     std::fs::create_dir_all(folder)
         .map_err(|source| OpenError::Folder { folder: folder.to_owned(), source })?;
     // Open the log first, because that locks the directory.
     let (log, closed) = LogStore::open(&folder.join("log"), options.log, options.fatal.clone())?;
     let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
-    let snapshots = SnapshotFolder::open(&folder.join("snapshots"))?;
+    let snapshots = SnapshotDirectory::open(&folder.join("snapshots"))?;
     let (machine, published) = StateMachine::open(snapshots.clone(), options.fatal.clone())?;
-    Ok(Opened { log, closed, identity, snapshots, machine, published })
+    Ok(OpenedStorage { log, closed, identity, snapshots, machine, published })
 }
 
 /// Opens the data on a blocking thread, because this reads the whole log.
-async fn open_aside(options: &StoreOptions) -> Result<Opened, OpenError> {
+async fn open_aside(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     let options = options.clone();
     let opened = tokio::task::spawn_blocking(move || open_files(&options)).await;
     opened.map_err(|error| OpenError::Raft(error.to_string()))?
@@ -228,9 +228,9 @@ fn raft_config(options: &StoreOptions) -> Result<Arc<openraft::Config>, OpenErro
 }
 
 /// A vote also counts as data: a master that voted during bootstrap may have no entries yet.
-fn admission(log: &LogReader, published: &Published, options: &StoreOptions) -> Admission {
-    let has_data = log.standing() != (0, 0) || published.applied.borrow().0 > 0;
-    Admission::new(has_data, !options.initial_masters.is_empty())
+fn admission(log: &LogReader, published: &PublishedState, options: &StoreOptions) -> ConsensusAdmission {
+    let has_data = log.term_and_next_index() != (0, 0) || published.applied.borrow().0 > 0;
+    ConsensusAdmission::new(has_data, !options.initial_masters.is_empty())
 }
 
 /// Sends heartbeats while this master is the leader, and publishes leadership changes.
@@ -250,7 +250,7 @@ fn follow_leadership(
     };
     tasks.spawn(observer.run(stop.clone()).boxed());
     let heartbeat = Duration::from_millis(options.timing.heartbeat_ms);
-    tasks.spawn(leadership::beat(raft.clone(), heartbeat, stop.clone()).boxed());
+    tasks.spawn(leadership::trigger_heartbeats(raft.clone(), heartbeat, stop.clone()).boxed());
     leadership
 }
 
@@ -264,7 +264,8 @@ impl Store {
 
     async fn assemble(options: StoreOptions) -> Result<Self, OpenError> {
         let config = raft_config(&options)?;
-        let Opened { log, closed, identity, snapshots, machine, published } = open_aside(&options).await?;
+        let OpenedStorage { log, closed, identity, snapshots, machine, published } =
+            open_aside(&options).await?;
         let peers = Peers::new(identity.clone(), &options.initial_masters, options.trust.clone());
         let (reader, syncs) = (log.reader(), log.syncs());
         let admission = admission(&reader, &published, &options);
@@ -274,7 +275,7 @@ impl Store {
         peers.follow(raft.metrics());
         let (last_heard, stop, tasks) = (LastHeard::default(), CancellationToken::new(), TaskTracker::new());
         let leadership = follow_leadership(&options, &raft, &last_heard, (&stop, &tasks));
-        let formation = formation::Formation {
+        let formation = formation::ClusterBootstrap {
             raft: raft.clone(),
             peers: peers.clone(),
             admission: admission.clone(),
@@ -282,7 +283,7 @@ impl Store {
             masters: options.initial_masters,
         };
         tasks.spawn(formation.run(stop.clone()).boxed());
-        let compaction = compaction::Compaction {
+        let compaction = compaction::LogCompactor {
             raft: raft.clone(),
             log: reader.clone(),
             snapshots: snapshots.clone(),
@@ -293,7 +294,7 @@ impl Store {
         let (batcher, batches) =
             batch_proposals::Batcher::new(raft.clone(), identity.id(), leadership.clone(), lease);
         tasks.spawn(batcher.run(stop.clone()).boxed());
-        let store = Self(Shared::new(Inner {
+        let store = Self(ErasedArc::new(StoreInner {
             raft,
             identity,
             api_address: options.me.api_address,
@@ -326,7 +327,7 @@ impl Store {
 
     /// Starts the background tasks, which run until the store is closed.
     fn start_tasks(&self) {
-        self.0.tasks.spawn(self.clone().keep_votes().boxed());
+        self.0.tasks.spawn(self.clone().reconcile_voters().boxed());
         self.0.tasks.spawn(self.clone().watch_disk().boxed());
         self.0.tasks.close();
     }
@@ -366,7 +367,7 @@ impl Store {
     }
 
     /// Follows the changes after a revision, which is itself excluded.
-    pub fn feed(&self, after: Revision) -> Result<Feed, Compacted> {
+    pub fn feed(&self, after: Revision) -> Result<ChangeFeed, Compacted> {
         self.0.published.feed.follow(after, self.changed())
     }
 
@@ -378,7 +379,7 @@ impl Store {
 
     /// How long the disk takes to make entries durable.
     #[must_use]
-    pub fn syncs(&self) -> catalogue::Timing {
+    pub fn syncs(&self) -> catalogue::DurationSummary {
         self.0.syncs.read()
     }
 
@@ -417,7 +418,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreInner {
     /// A leader loses its quorum after this long without a response from it.
     fn lease(&self) -> Duration {
         Duration::from_millis(self.timing.lease_ms())

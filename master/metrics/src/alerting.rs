@@ -19,10 +19,13 @@ use std::collections::BTreeMap;
 
 pub use self::{
     default_rules::default_rules,
-    evaluation::{Judgement, RuleProblem, Warmth, judge},
-    notifications::{ALERTMANAGER_FORGETS, ALERTMANAGER_REPEAT, Notice, NoticeAlert, notices, receivers_of},
+    evaluation::{EvaluationResult, RecordingSince, RuleProblem, evaluate_rules},
+    notifications::{
+        ALERTMANAGER_FORGETS, ALERTMANAGER_REPEAT, DueNotification, NotificationAlert, due_notifications,
+        receivers_of,
+    },
     rules::{Rule, RuleSet, violations},
-    silences::{Mute, is_silenced, mutes},
+    silences::{SuppressionReason, is_silenced, suppressed_alerts},
 };
 
 /// The alert that each master sends on its own while it sees no leader, because rules are not evaluated without one.

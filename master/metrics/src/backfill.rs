@@ -72,7 +72,7 @@ mod tests {
     use crate::series::SeriesStore;
 
     #[test]
-    fn a_new_leader_knows_the_minutes_before() {
+    fn backfill_records_history_from_before_the_election() {
         let mut cluster = Cluster::new(2);
         let web = cluster.create(replicated("web", 2));
         cluster.settle();
@@ -91,8 +91,11 @@ mod tests {
             }
         }
         let mut store = SeriesStore::default();
-        let own =
-            |value| Sample { name: "skein_nodes", labels: skein_common::metric::Labels::default(), value };
+        let own = |value| Sample {
+            name: "skein_nodes",
+            labels: skein_common::metric::MetricLabels::default(),
+            value,
+        };
         store.record(began, [own(2.0)]);
         past.record(&cluster.state, began, |at, samples| store.record(at, samples));
         assert_eq!(store.newest(), began);
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_makes_it_grow_beyond_its_bounds() {
+    fn backfill_buffer_is_bounded() {
         let mut past = Backfill::default();
         for number in 0..1_000u64 {
             let at = Timestamp::from_unix_ms(number * 60_000);

@@ -24,11 +24,11 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
-    load::{Latencies, LoadSums},
+    load::{LatencyHistogram, LoadSums},
     metric::{
-        Kind, Labels,
-        catalogue::{MASTERS, Metric},
-        exposition::Exposition,
+        MetricLabels, MetricType,
+        catalogue::{MASTERS, MetricDefinition},
+        exposition::ExpositionWriter,
     },
     usage::{HostUsage, InstanceUsage},
 };
@@ -36,7 +36,7 @@ use skein_master_state::ClusterState;
 
 use super::{
     instance_counters::InstanceCounters,
-    series::{Dropped, Sample},
+    series::{DroppedCounts, Sample},
 };
 use crate::alerting::AlertFacts;
 
@@ -54,7 +54,7 @@ pub struct ClusterFacts<'a> {
     /// Nodes that are not marked as down because too many nodes are late at the same time.
     pub held: &'a BTreeSet<NodeId>,
     pub tally: &'a InstanceCounters,
-    pub planner: &'a Timing,
+    pub planner: &'a DurationSummary,
     pub series: StoreFacts,
     pub alerts: &'a AlertFacts,
     pub backups: BackupFacts,
@@ -66,7 +66,7 @@ pub struct ClusterFacts<'a> {
 
 /// Instance counts for one service.
 #[derive(Debug, Clone, Copy, Default)]
-struct Counts {
+struct ServiceInstanceCounts {
     desired: u64,
     running: u64,
     ready: u64,
@@ -80,7 +80,7 @@ struct Counts {
 pub struct StoreFacts {
     pub series: usize,
     pub runs: usize,
-    pub dropped: Dropped,
+    pub dropped: DroppedCounts,
 }
 
 /// Status of the leader's scheduled backups. All fields are `None` if it takes none.
@@ -107,7 +107,7 @@ pub struct MasterFacts {
     pub applied: u64,
     pub snapshot: u64,
     pub members: Vec<MemberFacts>,
-    pub fsync: Timing,
+    pub fsync: DurationSummary,
     /// Number of applied commands, by actor and by whether they were accepted.
     pub commands: BTreeMap<(String, bool), u64>,
     pub started_at: Timestamp,
@@ -128,39 +128,44 @@ pub struct MemberFacts {
 
 /// Statistics of durations.
 #[derive(Debug, Clone, Default)]
-pub struct Timing {
+pub struct DurationSummary {
     pub count: u64,
     pub seconds: f64,
     /// Durations of the last minute.
-    pub lately: Latencies,
+    pub lately: LatencyHistogram,
 }
 
 /// Collects samples.
 #[derive(Debug, Default)]
-pub(super) struct Samples(Vec<Sample>);
+pub(super) struct SampleCollector(Vec<Sample>);
 
-impl Samples {
-    pub(super) fn put(&mut self, name: &'static str, labels: &Labels, value: f64) {
+impl SampleCollector {
+    pub(super) fn put(&mut self, name: &'static str, labels: &MetricLabels, value: f64) {
         self.0.push(Sample { name, labels: labels.clone(), value });
     }
 
-    pub(super) fn count(&mut self, name: &'static str, labels: &Labels, value: u64) {
+    pub(super) fn count(&mut self, name: &'static str, labels: &MetricLabels, value: u64) {
         self.put(name, labels, float(value));
     }
 
     /// Adds nothing when the value is unknown.
-    pub(super) fn known(&mut self, name: &'static str, labels: &Labels, value: Option<u64>) {
+    pub(super) fn known(&mut self, name: &'static str, labels: &MetricLabels, value: Option<u64>) {
         if let Some(value) = value {
             self.count(name, labels, value);
         }
     }
 
-    pub(super) fn truth(&mut self, name: &'static str, labels: &Labels, value: bool) {
+    pub(super) fn put_bool(&mut self, name: &'static str, labels: &MetricLabels, value: bool) {
         self.put(name, labels, f64::from(u8::from(value)));
     }
 
     /// `names` are the metric names for the quantiles, the sum and the count.
-    pub(super) fn timing(&mut self, names: [&'static str; 3], labels: &Labels, timing: &Timing) {
+    pub(super) fn timing(
+        &mut self,
+        names: [&'static str; 3],
+        labels: &MetricLabels,
+        timing: &DurationSummary,
+    ) {
         for part in QUANTILES {
             if let Some(value) = timing.lately.quantile(part) {
                 self.put(names[0], &labels.with("quantile", part.to_string()), value.as_secs_f64());
@@ -187,14 +192,14 @@ pub(super) fn cores(millis: u64) -> f64 {
 
 /// Finds a metric of the masters by name.
 #[must_use]
-pub fn find(name: &str) -> Option<&'static Metric> {
+pub fn find(name: &str) -> Option<&'static MetricDefinition> {
     MASTERS.iter().find(|metric| metric.name == name)
 }
 
 /// Computes all metrics of the cluster.
 #[must_use]
 pub fn of_cluster(facts: &ClusterFacts<'_>) -> Vec<Sample> {
-    let mut samples = Samples::default();
+    let mut samples = SampleCollector::default();
     node::write(&mut samples, facts);
     service::write(&mut samples, facts);
     instance::write(&mut samples, facts);
@@ -212,7 +217,7 @@ pub fn of_past(
     hosts: &BTreeMap<NodeId, HostUsage>,
     usage: &BTreeMap<InstanceId, InstanceUsage>,
 ) -> Vec<Sample> {
-    let mut samples = Samples::default();
+    let mut samples = SampleCollector::default();
     node::write_past(&mut samples, state, hosts);
     service::write_past(&mut samples, state, usage);
     instance::write_past(&mut samples, state, usage);
@@ -222,7 +227,7 @@ pub fn of_past(
 /// Computes a master's own metrics.
 #[must_use]
 pub fn of_master(facts: &MasterFacts) -> Vec<Sample> {
-    let mut samples = Samples::default();
+    let mut samples = SampleCollector::default();
     master::write(&mut samples, facts);
     samples.0
 }
@@ -237,7 +242,7 @@ pub fn expose(mut samples: Vec<Sample>) -> String {
         let key = |sample: &Sample| places.get(sample.name).copied().flatten();
         key(one).cmp(&key(next)).then_with(|| one.labels.cmp(&next.labels))
     });
-    let mut text = Exposition::default();
+    let mut text = ExpositionWriter::default();
     let mut told = "";
     for sample in &samples {
         let Some(metric) = places.get(sample.name).copied().flatten().and_then(|at| MASTERS.get(at)) else {
@@ -245,7 +250,7 @@ pub fn expose(mut samples: Vec<Sample>) -> String {
         };
         if told != metric.name {
             told = metric.name;
-            if metric.kind != Kind::Histogram {
+            if metric.kind != MetricType::Histogram {
                 write_head(&mut text, metric);
             }
         }
@@ -255,9 +260,9 @@ pub fn expose(mut samples: Vec<Sample>) -> String {
 }
 
 /// `_sum` and `_count` belong to the family of their summary.
-fn write_head(text: &mut Exposition, metric: &Metric) {
+fn write_head(text: &mut ExpositionWriter, metric: &MetricDefinition) {
     let family = ["_sum", "_count"].iter().find_map(|end| metric.name.strip_suffix(end));
-    if family.and_then(find).is_some_and(|family| family.kind == Kind::Summary) {
+    if family.and_then(find).is_some_and(|family| family.kind == MetricType::Summary) {
         return;
     }
     text.family(metric.name, metric.kind, metric.help);
@@ -268,9 +273,9 @@ pub(super) fn seconds_since(now: Timestamp, earlier: Timestamp) -> f64 {
 }
 
 /// The labels of a service and of its instances.
-pub(super) fn service_labels(state: &ClusterState, service: ServiceId) -> Labels {
+pub(super) fn service_labels(state: &ClusterState, service: ServiceId) -> MetricLabels {
     let spec = state.service(service).map(|service| &service.spec);
     let name = spec.map_or_else(|| service.to_string(), |spec| spec.name.clone());
     let stack = spec.map_or_else(String::new, |spec| spec.stack().to_owned());
-    Labels::from([("service", name), ("stack", stack)])
+    MetricLabels::from([("service", name), ("stack", stack)])
 }

@@ -15,10 +15,10 @@ mod value;
 
 use std::{fmt, str::FromStr, time::Duration};
 
-use skein_common::metric::Selector;
+use skein_common::metric::SeriesSelector;
 
-pub use self::eval::Source;
-pub use self::value::{Element, EvalError, Value};
+pub use self::eval::SeriesSource;
+pub use self::value::{EvalError, ExprValue, VectorElement};
 
 /// Maximum number of characters in an expression.
 pub const MAX_EXPRESSION: usize = 4096;
@@ -32,7 +32,7 @@ const MAX_PARTS: usize = 128;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Expression {
     text: String,
-    root: Node,
+    root: ExprNode,
 }
 
 /// Why a string is not a valid expression.
@@ -47,20 +47,20 @@ pub struct ParseError {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Node {
+enum ExprNode {
     Number(f64),
-    Select { selector: Selector, range: Option<Duration>, offset: Duration },
-    Negate(Box<Node>),
-    Binary(Box<Binary>),
-    Aggregate { op: AggregateOp, grouping: Grouping, body: Box<Node> },
-    Call { function: Function, arguments: Vec<Node> },
+    Select { selector: SeriesSelector, range: Option<Duration>, offset: Duration },
+    Negate(Box<ExprNode>),
+    Binary(Box<BinaryExpr>),
+    Aggregate { op: AggregateOp, grouping: Grouping, body: Box<ExprNode> },
+    Call { function: Function, arguments: Vec<ExprNode> },
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Binary {
+struct BinaryExpr {
     op: BinaryOp,
-    left: Node,
-    right: Node,
+    left: ExprNode,
+    right: ExprNode,
     /// The comparison returns 0 or 1 instead of filtering (`bool` in PromQL).
     is_bool: bool,
     matching: Matching,
@@ -190,7 +190,7 @@ impl BinaryOp {
     }
 
     /// The operator's precedence. Higher values bind more tightly.
-    const fn strength(self) -> u8 {
+    const fn precedence(self) -> u8 {
         match self {
             Self::Or => 1,
             Self::And | Self::Unless => 2,
@@ -207,7 +207,7 @@ impl BinaryOp {
     }
 }
 
-impl Node {
+impl ExprNode {
     fn gives(&self) -> Type {
         match self {
             Self::Number(_) => Type::Scalar,
@@ -228,7 +228,7 @@ impl Node {
             Self::Number(_) | Self::Select { .. } => false,
             Self::Negate(body) | Self::Aggregate { body, .. } => body.asks_absence(),
             Self::Binary(binary) => {
-                let Binary { op, left, right, .. } = binary.as_ref();
+                let BinaryExpr { op, left, right, .. } = binary.as_ref();
                 let is_small = match op {
                     BinaryOp::Unless => true,
                     BinaryOp::Less | BinaryOp::LessOrEqual => left.is_counted(),
@@ -257,7 +257,7 @@ impl Node {
     }
 
     /// Calls `see` for every selector. If `is_needed` is set, skips selectors that are tested for absence.
-    fn selections<'a>(&'a self, is_needed: bool, see: &mut impl FnMut(&'a Selector, Duration)) {
+    fn selections<'a>(&'a self, is_needed: bool, see: &mut impl FnMut(&'a SeriesSelector, Duration)) {
         match self {
             Self::Number(_) => {}
             Self::Select { selector, range, offset } => see(selector, range.unwrap_or_default() + *offset),
@@ -278,7 +278,7 @@ impl Expression {
     /// The selectors that need data, and how far back each one reads. Selectors that are tested for absence are
     /// omitted.
     #[must_use]
-    pub fn selections(&self) -> Vec<(&Selector, Duration)> {
+    pub fn selections(&self) -> Vec<(&SeriesSelector, Duration)> {
         let mut found = Vec::new();
         self.root.selections(true, &mut |selector, back| found.push((selector, back)));
         found
@@ -286,7 +286,7 @@ impl Expression {
 
     /// All selectors, including those that are tested for absence.
     #[must_use]
-    pub fn reads(&self) -> Vec<(&Selector, Duration)> {
+    pub fn reads(&self) -> Vec<(&SeriesSelector, Duration)> {
         let mut found = Vec::new();
         self.root.selections(false, &mut |selector, back| found.push((selector, back)));
         found

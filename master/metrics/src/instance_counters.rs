@@ -10,7 +10,7 @@ use skein_master_state::ClusterState;
 
 /// The counters of one service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counters {
+pub struct RestartCounts {
     /// Attempts after the first one of an instance.
     pub restarts: u64,
     /// Instances that failed permanently.
@@ -22,12 +22,12 @@ pub struct Counters {
 pub struct InstanceCounters {
     has_begun: bool,
     seen: BTreeMap<InstanceId, (u32, bool)>,
-    services: BTreeMap<ServiceId, Counters>,
+    services: BTreeMap<ServiceId, RestartCounts>,
 }
 
 impl InstanceCounters {
     /// Counts restarts and failures since the last call.
-    pub fn look(&mut self, state: &ClusterState) {
+    pub fn update_from_state(&mut self, state: &ClusterState) {
         let mut seen = BTreeMap::new();
         for instance in state.instances() {
             let restarts = instance.observed.progress.attempt.saturating_sub(1);
@@ -45,7 +45,7 @@ impl InstanceCounters {
     }
 
     #[must_use]
-    pub fn of(&self, service: ServiceId) -> Counters {
+    pub fn of(&self, service: ServiceId) -> RestartCounts {
         self.services.get(&service).copied().unwrap_or_default()
     }
 }

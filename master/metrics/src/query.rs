@@ -9,11 +9,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     Timestamp,
-    metric::{Labels, Selector},
+    metric::{MetricLabels, SeriesSelector},
 };
 
 use super::series::{RECORD_EVERY, STALE_AFTER, Series, SeriesStore};
-use crate::expression::{EvalError, Expression, Source};
+use crate::expression::{EvalError, Expression, SeriesSource};
 
 /// Maximum number of points that an evaluation may read. This takes a few hundred milliseconds and at most 80 MB.
 const MAX_TOUCHED: usize = 5_000_000;
@@ -24,25 +24,25 @@ const LABELS_COST: usize = 25;
 
 /// The evaluation times: the latest recording, and earlier times at regular intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Moments {
+pub struct EvaluationTimes {
     pub count: usize,
     pub step: Duration,
 }
 
 /// The values of one series at all times.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Curve {
-    pub labels: Labels,
+pub struct ResultSeries {
+    pub labels: MetricLabels,
     /// One value for each time, oldest first; NaN where there is none.
     pub values: Vec<f64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Answer {
+pub struct RangeQueryResult {
     /// The first time; zero when nothing has been recorded yet.
     pub start: Timestamp,
     /// Ordered by labels.
-    pub curves: Vec<Curve>,
+    pub curves: Vec<ResultSeries>,
     /// Number of series that were omitted because the result reached its size limit.
     pub left_out: usize,
 }
@@ -59,7 +59,7 @@ pub enum QueryError {
     Evaluate(#[from] EvalError),
 }
 
-impl Moments {
+impl EvaluationTimes {
     /// Only the latest recording.
     pub const NOW: Self = Self { count: 1, step: RECORD_EVERY };
 
@@ -87,24 +87,24 @@ fn recordings(time: Duration) -> usize {
 
 /// The data that an expression reads, copied from the store.
 #[derive(Debug)]
-pub struct Query<'a> {
+pub struct RangeQuery<'a> {
     expression: &'a Expression,
-    moments: Moments,
+    moments: EvaluationTimes,
     start: Timestamp,
-    read: Vec<(&'a Selector, Vec<Series>)>,
+    read: Vec<(&'a SeriesSelector, Vec<Series>)>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> RangeQuery<'a> {
     /// # Errors
     /// The expression would read too much data.
     pub fn read(
         store: &SeriesStore,
         expression: &'a Expression,
-        moments: Moments,
+        moments: EvaluationTimes,
     ) -> Result<Self, QueryError> {
         let start = store.newest() - moments.range();
         // Each selector is copied only once, but counted for each use.
-        let mut selectors: Vec<(&Selector, usize)> = Vec::new();
+        let mut selectors: Vec<(&SeriesSelector, usize)> = Vec::new();
         let (mut series, mut touched, mut back) = (0, 0_usize, STALE_AFTER);
         for (selector, of_it) in expression.reads() {
             let known = selectors.iter().find(|(known, _)| *known == selector).map(|(_, count)| *count);
@@ -128,11 +128,11 @@ impl<'a> Query<'a> {
 
     /// # Errors
     /// The elements of two vectors cannot be matched uniquely.
-    pub fn answer(&self) -> Result<Answer, QueryError> {
+    pub fn evaluate_range(&self) -> Result<RangeQueryResult, QueryError> {
         if self.start.unix_ms() == 0 {
-            return Ok(Answer::default());
+            return Ok(RangeQueryResult::default());
         }
-        let mut curves: BTreeMap<Labels, Vec<f64>> = BTreeMap::new();
+        let mut curves: BTreeMap<MetricLabels, Vec<f64>> = BTreeMap::new();
         for number in 0..self.moments.count {
             for element in self.expression.named(self, self.moments.at(self.start, number))? {
                 let values =
@@ -144,14 +144,14 @@ impl<'a> Query<'a> {
         }
         let room = MAX_TOLD / (self.moments.count + LABELS_COST);
         let left_out = curves.len().saturating_sub(room);
-        let curves = curves.into_iter().take(room).map(|(labels, values)| Curve { labels, values });
-        Ok(Answer { start: self.start, curves: curves.collect(), left_out })
+        let curves = curves.into_iter().take(room).map(|(labels, values)| ResultSeries { labels, values });
+        Ok(RangeQueryResult { start: self.start, curves: curves.collect(), left_out })
     }
 }
 
-impl Source for Query<'_> {
+impl SeriesSource for RangeQuery<'_> {
     /// Staleness is determined from the points at each evaluation time, not from the current time.
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, _is_now: bool) -> Vec<Series> {
+    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, _is_now: bool) -> Vec<Series> {
         let read = self.read.iter().find(|(known, _)| *known == selector);
         let mut found = Vec::new();
         for series in read.into_iter().flat_map(|(_, series)| series) {
@@ -192,10 +192,10 @@ mod tests {
         store
     }
 
-    fn ask(store: &SeriesStore, text: &str, range: u64, step: u64) -> Result<Answer, QueryError> {
+    fn ask(store: &SeriesStore, text: &str, range: u64, step: u64) -> Result<RangeQueryResult, QueryError> {
         let expression: Expression = text.parse().expect(text);
-        let moments = Moments::within(Duration::from_secs(range), Duration::from_secs(step));
-        Query::read(store, &expression, moments)?.answer()
+        let moments = EvaluationTimes::within(Duration::from_secs(range), Duration::from_secs(step));
+        RangeQuery::read(store, &expression, moments)?.evaluate_range()
     }
 
     fn shown(text: &str, range: u64, step: u64) -> Vec<String> {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_told_moment_by_moment() {
+    fn range_query_is_evaluated_at_each_step() {
         for (text, range, step, expected) in [
             ("used", 0, 0, vec![r#"{__name__="used",node="n1"} [40.0]"#]),
             (
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn names_tell_apart_what_labels_do_not() {
+    fn metric_names_distinguish_series_with_equal_labels() {
         let all = r#"{__name__=~"used|asked_total", node="n1"}"#;
         assert_eq!(
             shown(all, 0, 0),
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_take_too_long_is_refused_and_what_is_too_long_is_cut() {
+    fn expensive_query_is_rejected_and_large_result_truncated() {
         let mut store = SeriesStore::default();
         let many = (0..20_000).map(|number: u32| Sample {
             name: "many",
@@ -262,14 +262,14 @@ mod tests {
         let error = ask(&store, "many", 3600, 15).expect_err("241 moments").to_string();
         assert!(error.starts_with("the query reads 20000 series at 241 steps"), "{error}");
         // A selector is counted each time it is used.
-        let moments = Moments::within(Duration::from_secs(1200), RECORD_EVERY);
-        assert!(Query::read(&store, &"many".parse().expect("once"), moments).is_ok());
+        let moments = EvaluationTimes::within(Duration::from_secs(1200), RECORD_EVERY);
+        assert!(RangeQuery::read(&store, &"many".parse().expect("once"), moments).is_ok());
         let error = ask(&store, "many + many", 1200, 15).expect_err("twice").to_string();
         assert!(error.starts_with("the query reads 40000 series at 81 steps"), "{error}");
     }
 
     #[test]
-    fn before_the_first_recording_there_is_nothing() {
-        assert_eq!(ask(&SeriesStore::default(), "used", 600, 15), Ok(Answer::default()));
+    fn query_on_an_empty_store_returns_nothing() {
+        assert_eq!(ask(&SeriesStore::default(), "used", 600, 15), Ok(RangeQueryResult::default()));
     }
 }

@@ -14,7 +14,9 @@ use std::{
 };
 
 use skein_common::Timestamp;
-pub use skein_common::metric::{Kind, Labels, MatchOp, Matcher, ParseSelectorError, Selector};
+pub use skein_common::metric::{
+    LabelMatcher, MatchOp, MetricLabels, MetricType, ParseSelectorError, SeriesSelector,
+};
 
 /// Time between two recordings.
 pub const RECORD_EVERY: Duration = Duration::from_secs(15);
@@ -32,7 +34,7 @@ const TICK_MS: u64 = 100;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sample {
     pub name: &'static str,
-    pub labels: Labels,
+    pub labels: MetricLabels,
     pub value: f64,
 }
 
@@ -46,7 +48,7 @@ pub struct Point {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
     pub name: &'static str,
-    pub labels: Labels,
+    pub labels: MetricLabels,
     /// Oldest first, at least one.
     pub points: Vec<Point>,
 }
@@ -78,7 +80,7 @@ impl Default for SeriesLimits {
 
 /// The data that was dropped since the store was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Dropped {
+pub struct DroppedCounts {
     /// Samples of new series beyond the limit.
     pub samples: u64,
     /// Runs that were removed early.
@@ -107,10 +109,10 @@ pub struct SeriesStore {
     origin: Option<Timestamp>,
     /// Time of the latest recording.
     newest: Timestamp,
-    series: BTreeMap<&'static str, BTreeMap<Labels, Runs>>,
+    series: BTreeMap<&'static str, BTreeMap<MetricLabels, Runs>>,
     count: usize,
     runs: usize,
-    dropped: Dropped,
+    dropped: DroppedCounts,
 }
 
 impl Default for SeriesStore {
@@ -129,7 +131,7 @@ impl SeriesStore {
             series: BTreeMap::new(),
             count: 0,
             runs: 0,
-            dropped: Dropped { samples: 0, runs: 0, invalid: 0 },
+            dropped: DroppedCounts { samples: 0, runs: 0, invalid: 0 },
         }
     }
 
@@ -143,7 +145,7 @@ impl SeriesStore {
         self.dropped.invalid += invalid.len() as u64;
         let (of_instances, others): (Vec<_>, Vec<_>) =
             finite.into_iter().partition(|sample| is_of_instance(&sample.labels));
-        self.make_room(&others);
+        self.evict_instance_series(&others);
         for sample in others.into_iter().chain(of_instances) {
             self.put(tick, sample);
         }
@@ -153,7 +155,7 @@ impl SeriesStore {
     }
 
     /// Evicts per-instance series when the other series would not fit.
-    fn make_room(&mut self, others: &[Sample]) {
+    fn evict_instance_series(&mut self, others: &[Sample]) {
         let free = self.limits.series.saturating_sub(self.count);
         if others.len() <= free {
             return;
@@ -194,11 +196,11 @@ impl SeriesStore {
     }
 
     /// Removes all matching series, for example the series of deleted objects.
-    pub fn forget(&mut self, selector: &Selector) {
+    pub fn forget(&mut self, selector: &SeriesSelector) {
         self.retain(|name, labels, _| !selector.selects(name, labels));
     }
 
-    fn retain(&mut self, mut keeps: impl FnMut(&str, &Labels, &mut Runs) -> bool) {
+    fn retain(&mut self, mut keeps: impl FnMut(&str, &MetricLabels, &mut Runs) -> bool) {
         let (mut count, mut runs) = (0, 0);
         self.series.retain(|name, of_name| {
             of_name.retain(|labels, found| {
@@ -247,18 +249,23 @@ impl SeriesStore {
 
     /// The matching series that are not stale, with their points since `from`. Series without such points are omitted.
     #[must_use]
-    pub fn select(&self, selector: &Selector, from: Timestamp) -> Vec<Series> {
+    pub fn select(&self, selector: &SeriesSelector, from: Timestamp) -> Vec<Series> {
         let stale = self.newest - STALE_AFTER;
         self.find(selector, from, |newest| newest >= stale)
     }
 
     /// Like [`Self::select`], but including series that no longer exist.
     #[must_use]
-    pub fn history(&self, selector: &Selector, from: Timestamp) -> Vec<Series> {
+    pub fn history(&self, selector: &SeriesSelector, from: Timestamp) -> Vec<Series> {
         self.find(selector, from, |_| true)
     }
 
-    fn find(&self, selector: &Selector, from: Timestamp, wanted: impl Fn(Timestamp) -> bool) -> Vec<Series> {
+    fn find(
+        &self,
+        selector: &SeriesSelector,
+        from: Timestamp,
+        wanted: impl Fn(Timestamp) -> bool,
+    ) -> Vec<Series> {
         let Some(origin) = self.origin else { return Vec::new() };
         let names = self.series.iter().filter(|(name, _)| selector.selects_name(name));
         let mut found = Vec::new();
@@ -278,7 +285,7 @@ impl SeriesStore {
 
     /// Number of matching series, including those that no longer exist.
     #[must_use]
-    pub fn count(&self, selector: &Selector) -> usize {
+    pub fn count(&self, selector: &SeriesSelector) -> usize {
         let of_names = self.series.iter().filter(|(name, _)| selector.selects_name(name));
         of_names.map(|(_, all)| all.keys().filter(|labels| selector.selects_labels(labels)).count()).sum()
     }
@@ -307,12 +314,12 @@ impl SeriesStore {
     }
 
     #[must_use]
-    pub const fn dropped(&self) -> Dropped {
+    pub const fn dropped(&self) -> DroppedCounts {
         self.dropped
     }
 }
 
-fn is_of_instance(labels: &Labels) -> bool {
+fn is_of_instance(labels: &MetricLabels) -> bool {
     labels.get(INSTANCE_LABEL).is_some()
 }
 

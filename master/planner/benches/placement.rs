@@ -13,15 +13,15 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Resources, Revision, ServiceId, Timestamp,
-    instance::{News, Observed, Phase, Progress, Slot},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus, Slot},
     node::{NodeDescription, Platform},
-    placement::{Affinity, Direction, Strategy, TopologyKey, TopologySpread},
-    service::{ContainerSpec, Disruption, Generation, Mode, ServiceSpec},
+    placement::{Affinity, AffinityKind, PlacementStrategy, TopologyKey, TopologySpread},
+    service::{ContainerSpec, DisruptionBudget, Generation, ServiceMode, ServiceSpec},
 };
-use skein_master_planner::scheduler::{Decision, Group, Item, Scheduler};
+use skein_master_planner::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
 use skein_master_state::{
     ClusterState, Command, CommandKind,
-    command::{Actor, NewInstance, Plan, Report},
+    command::{Actor, AgentInstanceReport, NewInstance, Plan},
 };
 
 const GIB: u64 = 1 << 30;
@@ -65,7 +65,7 @@ fn nodes(count: u64) -> ClusterState {
 
 fn spec(name: &str, replicas: u32, cpu_millis: u64) -> ServiceSpec {
     let mut spec = ServiceSpec::new(name, ContainerSpec::new("image"));
-    spec.mode = Mode::Replicated { replicas };
+    spec.mode = ServiceMode::Replicated { replicas };
     spec.resources.reservation = Resources { cpu_millis, memory_bytes: GIB / 4 };
     spec
 }
@@ -74,7 +74,7 @@ fn label(name: &str) -> TopologyKey {
     TopologyKey::Label(name.to_owned())
 }
 
-struct Outcome {
+struct PlacementTimings {
     placed: Vec<NodeId>,
     total: Duration,
     /// Time per instance, for each group.
@@ -82,32 +82,32 @@ struct Outcome {
 }
 
 /// Places each spec as a separate group, all in one pass.
-fn place(state: &ClusterState, specs: &[ServiceSpec]) -> Outcome {
+fn place(state: &ClusterState, specs: &[ServiceSpec]) -> PlacementTimings {
     let mut scheduler = Scheduler::new(state);
-    let mut outcome = Outcome { placed: Vec::new(), total: Duration::ZERO, each: Vec::new() };
+    let mut outcome = PlacementTimings { placed: Vec::new(), total: Duration::ZERO, each: Vec::new() };
     let mut next = 0;
     for (number, spec) in (1u64..).zip(specs) {
         let item = |_| {
             next += 1;
-            Item::new(InstanceId::from_random(next))
+            PlacementItem::new(InstanceId::from_random(next))
         };
         let items: Vec<_> = (0..spec.replicas().unwrap_or(0)).map(item).collect();
         let count = u32::try_from(items.len()).expect("a small group");
-        let group = Group { service: ServiceId::from_random(number), items, spec };
+        let group = PlacementGroup { service: ServiceId::from_random(number), items, spec };
         let begun = Instant::now();
         let decisions = scheduler.place(&group);
         let elapsed = begun.elapsed();
         outcome.total += elapsed;
         outcome.each.push(elapsed / count.max(1));
         outcome.placed.extend(decisions.iter().filter_map(|decision| match decision {
-            Decision::Placed(placed) => Some(placed.node),
-            Decision::Unplaced { .. } => None,
+            PlacementDecision::Placed(placed) => Some(placed.node),
+            PlacementDecision::Unplaced { .. } => None,
         }));
     }
     outcome
 }
 
-fn tell(name: &str, target: &str, mut outcome: Outcome) {
+fn print_result(name: &str, target: &str, mut outcome: PlacementTimings) {
     outcome.each.sort_unstable();
     let p99 = outcome.each[outcome.each.len() * 99 / 100];
     let count = u32::try_from(outcome.placed.len()).expect("not so many");
@@ -126,7 +126,7 @@ fn preemption() {
     let mut state = nodes(5_000);
     let mut low = spec("low", 5_000, 40_000);
     low.placement.priority = 10;
-    low.disruption = Some(Disruption::MaxUnavailable(5_000));
+    low.disruption = Some(DisruptionBudget::MaxUnavailable(5_000));
     let service = ServiceId::from_random(1);
     apply(&mut state, CommandKind::CreateService { id: service, spec: Arc::new(low) });
     let create = (1u32..=5_000).map(|number| NewInstance {
@@ -147,9 +147,13 @@ fn preemption() {
         apply(&mut state, CommandKind::Plan(Plan { create: part.to_vec(), ..Plan::default() }));
     }
     let reports = (1u64..=5_000).map(|number| {
-        let progress = Progress { attempt: 1, phase: Phase::Ready };
-        let news = News::Observed(Observed::of(progress, Timestamp::default()));
-        Report { node: NodeId::from_random(number), instance: InstanceId::from_random(number), news }
+        let progress = AttemptProgress { attempt: 1, phase: InstancePhase::Ready };
+        let news = ReportedStatus::Observed(ObservedState::of(progress, Timestamp::default()));
+        AgentInstanceReport {
+            node: NodeId::from_random(number),
+            instance: InstanceId::from_random(number),
+            news,
+        }
     });
     apply(&mut state, CommandKind::Observe { reports: reports.collect() });
     let groups = many(20, |n| {
@@ -158,9 +162,9 @@ fn preemption() {
         spec
     });
     let mut scheduler = Scheduler::new(&state);
-    let mut outcome = Outcome { placed: Vec::new(), total: Duration::ZERO, each: Vec::new() };
+    let mut outcome = PlacementTimings { placed: Vec::new(), total: Duration::ZERO, each: Vec::new() };
     for (number, spec) in (100u64..).zip(&groups) {
-        let group = Group { service: ServiceId::from_random(number), items: Vec::new(), spec };
+        let group = PlacementGroup { service: ServiceId::from_random(number), items: Vec::new(), spec };
         let begun = Instant::now();
         let found = scheduler.preempt(&group, 200);
         let elapsed = begun.elapsed();
@@ -170,7 +174,7 @@ fn preemption() {
         outcome.placed.extend(found.iter().map(|preemption| preemption.node));
     }
     assert_eq!(outcome.placed.len(), 4_000);
-    tell("5,000 nodes, preemption, groups of 200", "20,000/s", outcome);
+    print_result("5,000 nodes, preemption, groups of 200", "20,000/s", outcome);
 }
 
 fn main() {
@@ -180,31 +184,31 @@ fn main() {
     );
     let state = nodes(5_000);
     let groups = many(100, |n| spec(&format!("s{n}"), 500, 100));
-    tell("5,000 nodes, groups of 500, spread", "100,000/s", place(&state, &groups));
-    for strategy in [Strategy::Binpack, Strategy::Balanced] {
+    print_result("5,000 nodes, groups of 500, spread", "100,000/s", place(&state, &groups));
+    for strategy in [PlacementStrategy::Binpack, PlacementStrategy::Balanced] {
         let mut groups = groups.clone();
         groups.iter_mut().for_each(|spec| spec.placement.strategy = Some(strategy));
-        tell(&format!("5,000 nodes, groups of 500, {strategy}"), "100,000/s", place(&state, &groups));
+        print_result(&format!("5,000 nodes, groups of 500, {strategy}"), "100,000/s", place(&state, &groups));
     }
     let different = many(20_000, |n| spec(&format!("s{n}"), 1, 100 + u64::from(n % 997)));
-    tell("5,000 nodes, all different, spread", "20,000/s", place(&state, &different));
+    print_result("5,000 nodes, all different, spread", "20,000/s", place(&state, &different));
     let zones = many(100, |n| {
         let mut spec = spec(&format!("s{n}"), 200, 100);
         spec.placement.spread = vec![TopologySpread { key: label("zone"), max_skew: 1, min_domains: 0 }];
         spec
     });
-    tell("5,000 nodes, hard zone spread, groups of 200", "20,000/s", place(&state, &zones));
+    print_result("5,000 nodes, hard zone spread, groups of 200", "20,000/s", place(&state, &zones));
     let apart = many(100, |n| {
         let mut spec = spec(&format!("s{n}"), 200, 100);
         let service = spec.name.clone();
         spec.placement.affinities =
-            vec![Affinity { service, key: TopologyKey::Node, direction: Direction::Away, weight: None }];
+            vec![Affinity { service, key: TopologyKey::Node, direction: AffinityKind::Away, weight: None }];
         spec
     });
-    tell("5,000 nodes, required anti-affinity, groups of 200", "20,000/s", place(&state, &apart));
+    print_result("5,000 nodes, required anti-affinity, groups of 200", "20,000/s", place(&state, &apart));
     preemption();
     let state = nodes(10_000);
-    tell("10,000 nodes, all different, spread", "p99 1 ms", place(&state, &different));
+    print_result("10,000 nodes, all different, spread", "p99 1 ms", place(&state, &different));
     let mut soft = spec("soft", 1_200, 100);
     soft.placement.preferences = vec![label("rack")];
     let mut hard = spec("hard", 1_200, 100);
@@ -215,6 +219,6 @@ fn main() {
         outcome.placed.iter().for_each(|node| *racks.entry((node.get() - 1) % 50).or_default() += 1);
         let (most, least) = (racks.values().max(), racks.values().min());
         assert!(racks.len() == 50 && most.zip(least).is_some_and(|(most, least)| most - least <= 1));
-        tell(&format!("10,000 nodes, 1,200 over 50 racks, {name}"), "20 ms", outcome);
+        print_result(&format!("10,000 nodes, 1,200 over 50 racks, {name}"), "20 ms", outcome);
     }
 }

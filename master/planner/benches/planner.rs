@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use skein_common::{
     InstanceId,
-    instance::{News, Observed, Phase, Progress},
-    service::{Disruption, ServiceSpec},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
+    service::{DisruptionBudget, ServiceSpec},
 };
 use skein_master_planner::{
-    Scope,
+    PlanScope,
     testing::{Cluster, GIB, Planning, node, replicated, reserving},
 };
-use skein_master_state::{CommandKind, command::Report};
+use skein_master_state::{CommandKind, command::AgentInstanceReport};
 
 const NODES: usize = 5_000;
 const PASSES: usize = 21;
@@ -34,14 +34,14 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn important(spec: ServiceSpec, priority: u8) -> ServiceSpec {
-    let mut spec = ServiceSpec { disruption: Some(Disruption::MaxUnavailable(100_000)), ..spec };
+fn with_priority(spec: ServiceSpec, priority: u8) -> ServiceSpec {
+    let mut spec = ServiceSpec { disruption: Some(DisruptionBudget::MaxUnavailable(100_000)), ..spec };
     spec.placement.priority = priority;
     spec
 }
 
 /// Median over passes on the same state.
-fn pass(cluster: &mut Cluster, scope: &Scope) -> (Duration, usize) {
+fn pass(cluster: &mut Cluster, scope: &PlanScope) -> (Duration, usize) {
     let mut times = Vec::new();
     let mut placed = 0;
     for _ in 0..PASSES {
@@ -54,16 +54,16 @@ fn pass(cluster: &mut Cluster, scope: &Scope) -> (Duration, usize) {
     (times[PASSES / 2], placed)
 }
 
-fn tell(name: &str, target: &str, (time, placed): (Duration, usize)) {
+fn print_result(name: &str, target: &str, (time, placed): (Duration, usize)) {
     println!("{name:<60}{placed:>8}{:>12.2}{target:>12}", time.as_secs_f64() * 1e3);
 }
 
-fn ends(cluster: &mut Cluster, id: InstanceId, phase: Phase) -> Scope {
+fn terminate_instance(cluster: &mut Cluster, id: InstanceId, phase: InstancePhase) -> PlanScope {
     let instance = cluster.state.instance(id).expect("it runs");
-    let progress = Progress { attempt: 1, phase };
-    let news = News::Observed(Observed::of(progress, cluster.now));
-    let report = Report { node: instance.node.expect("a node"), instance: id, news };
-    Scope::of(&cluster.accept(CommandKind::Observe { reports: vec![report] }).changes)
+    let progress = AttemptProgress { attempt: 1, phase };
+    let news = ReportedStatus::Observed(ObservedState::of(progress, cluster.now));
+    let report = AgentInstanceReport { node: instance.node.expect("a node"), instance: id, news };
+    PlanScope::of(&cluster.accept(CommandKind::Observe { reports: vec![report] }).changes)
 }
 
 /// 100,000 instances are running, and 1,000 instances of 100 services do not fit on any node.
@@ -79,12 +79,12 @@ fn passes() {
     cluster.settle();
     assert_eq!(cluster.state.pending().count(), 1_000);
     let first = cluster.live(services[0])[0].id;
-    let scope = ends(&mut cluster, first, Phase::Rejected);
-    tell("an instance ended", "few ms", pass(&mut cluster, &scope));
+    let scope = terminate_instance(&mut cluster, first, InstancePhase::Rejected);
+    print_result("an instance ended", "few ms", pass(&mut cluster, &scope));
     cluster.settle();
-    let new = Scope::of(&cluster.accept(join()).changes);
-    tell("a node joined", "", pass(&mut cluster, &new));
-    tell("everything", "", pass(&mut cluster, &Scope::All));
+    let new = PlanScope::of(&cluster.accept(join()).changes);
+    print_result("a node joined", "", pass(&mut cluster, &new));
+    print_result("everything", "", pass(&mut cluster, &PlanScope::All));
 }
 
 fn join() -> CommandKind {
@@ -97,9 +97,9 @@ fn preemption() {
     const WANTED: u32 = 4_000;
     let mut cluster = cluster();
     let count = u32::try_from(NODES).expect("not so many");
-    cluster.create(important(reserving(replicated("low", count), 40_000, GIB), 10));
+    cluster.create(with_priority(reserving(replicated("low", count), 40_000, GIB), 10));
     cluster.settle();
-    let high = cluster.create(important(reserving(replicated("high", WANTED), 30_000, GIB), 90));
+    let high = cluster.create(with_priority(reserving(replicated("high", WANTED), 30_000, GIB), 90));
     let mut spent = Duration::ZERO;
     loop {
         let began = Instant::now();
@@ -112,7 +112,7 @@ fn preemption() {
         if placed == WANTED as usize {
             break;
         }
-        cluster.obey();
+        cluster.run_agents();
     }
     let per_second = f64::from(WANTED) / spent.as_secs_f64();
     println!(

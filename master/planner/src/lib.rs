@@ -18,4 +18,4 @@ pub mod spec_warnings;
 pub mod testing;
 pub mod volume_backups;
 
-pub use orchestrator::{Planned, Scope, plan};
+pub use orchestrator::{PlanScope, PlannerOutput, plan};

@@ -82,7 +82,7 @@ impl LivenessConfig {
     }
 
     /// How many nodes may become unresponsive together and still be considered dead.
-    fn believable(&self, alive: usize) -> usize {
+    fn max_plausible_failures(&self, alive: usize) -> usize {
         let share = alive.saturating_mul(usize::try_from(self.brake_percent).unwrap_or(100)) / 100;
         share.max(usize::try_from(self.brake_nodes).unwrap_or(usize::MAX))
     }
@@ -90,7 +90,7 @@ impl LivenessConfig {
 
 /// What the leader knows about one node.
 #[derive(Debug, Clone, Copy)]
-struct Watched {
+struct TrackedNode {
     /// The node is Unknown from this time on.
     unknown_at: Duration,
     /// The node is Down from this time on.
@@ -103,7 +103,7 @@ struct Watched {
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     config: LivenessConfig,
-    nodes: BTreeMap<NodeId, Watched>,
+    nodes: BTreeMap<NodeId, TrackedNode>,
     held: BTreeSet<NodeId>,
     /// Nodes whose agent is connected but whose container engine is unresponsive. They are treated as missing
     /// heartbeats, with a distinct reason.
@@ -112,7 +112,7 @@ pub struct FailureDetector {
 
 /// The result of evaluating the liveness of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Judgement {
+pub struct LivenessEvaluation {
     /// Only verdicts that differ from the state.
     pub verdicts: Vec<LivenessChange>,
     /// When the result may change even if nothing else happens.
@@ -121,7 +121,7 @@ pub struct Judgement {
     pub held: Vec<NodeId>,
 }
 
-impl Judgement {
+impl LivenessEvaluation {
     /// Whether the brake is engaged.
     #[must_use]
     pub fn braked(&self) -> bool {
@@ -144,16 +144,16 @@ impl FailureDetector {
                     Liveness::Unknown => (now, now + rest),
                     Liveness::Down => (now, now),
                 };
-                (node.id, Watched { unknown_at, down_at, believed: node.liveness })
+                (node.id, TrackedNode { unknown_at, down_at, believed: node.liveness })
             })
             .collect();
         Self { config, nodes, held: BTreeSet::new(), silent_engines: BTreeSet::new() }
     }
 
     /// Records a heartbeat, a Hello, or any other message from the node.
-    pub fn heard(&mut self, node: NodeId, now: Duration) {
+    pub fn record_heartbeat(&mut self, node: NodeId, now: Duration) {
         let count = self.nodes.len();
-        let watched = Watched {
+        let watched = TrackedNode {
             unknown_at: now + self.config.unknown_after(count),
             down_at: now + self.config.down_after(count),
             believed: Liveness::Ready,
@@ -163,16 +163,17 @@ impl FailureDetector {
     }
 
     /// Sets the nodes whose container engine is unresponsive. Their heartbeats are not reported while this lasts.
-    pub fn know_silent_engines(&mut self, nodes: BTreeSet<NodeId>) {
+    pub fn set_unresponsive_engines(&mut self, nodes: BTreeSet<NodeId>) {
         self.silent_engines = nodes;
     }
 
     /// Evaluates all nodes against the heartbeats received so far. Nodes that joined since the last call count as
     /// having just sent one.
-    pub fn judge(&mut self, state: &ClusterState, now: Duration) -> Judgement {
-        self.follow(state, now);
+    pub fn judge(&mut self, state: &ClusterState, now: Duration) -> LivenessEvaluation {
+        self.sync_with_state(state, now);
         self.brake(state, now);
-        let mut judgement = Judgement { held: self.held.iter().copied().collect(), ..Judgement::default() };
+        let mut judgement =
+            LivenessEvaluation { held: self.held.iter().copied().collect(), ..LivenessEvaluation::default() };
         for (id, watched) in &self.nodes {
             let Some(node) = state.node(*id) else { continue };
             let (liveness, reason) = self.conclude(node, *watched, now);
@@ -188,18 +189,18 @@ impl FailureDetector {
         judgement
     }
 
-    fn follow(&mut self, state: &ClusterState, now: Duration) {
+    fn sync_with_state(&mut self, state: &ClusterState, now: Duration) {
         self.nodes.retain(|id, _| state.node(*id).is_some());
         self.held.retain(|id| state.node(*id).is_some());
         let joined: Vec<_> = state.nodes().map(|n| n.id).filter(|id| !self.nodes.contains_key(id)).collect();
-        joined.into_iter().for_each(|id| self.heard(id, now));
+        joined.into_iter().for_each(|id| self.record_heartbeat(id, now));
         // A Hello counts as a heartbeat, even if the node's session failed or has not started.
         let registered = self.nodes.iter().filter(|(id, watched)| {
             let is_ready = state.node(**id).is_some_and(|node| node.liveness == Liveness::Ready);
             is_ready && watched.believed != Liveness::Ready && watched.unknown_at <= now
         });
         let registered: Vec<_> = registered.map(|(id, _)| *id).collect();
-        registered.into_iter().for_each(|id| self.heard(id, now));
+        registered.into_iter().for_each(|id| self.record_heartbeat(id, now));
         for (id, watched) in &mut self.nodes {
             watched.believed = state.node(*id).map_or(Liveness::Ready, |node| node.liveness);
         }
@@ -209,7 +210,8 @@ impl FailureDetector {
     fn brake(&mut self, state: &ClusterState, now: Duration) {
         let given_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.liveness == Liveness::Down);
         let silent: Vec<_> = self.nodes.iter().filter(|(_, watched)| watched.unknown_at <= now).collect();
-        let lately = |watched: &Watched| now.saturating_sub(watched.unknown_at) < self.config.brake_window;
+        let lately =
+            |watched: &TrackedNode| now.saturating_sub(watched.unknown_at) < self.config.brake_window;
         // A node that was already Down when this leader took over is not a recent failure.
         let fresh: BTreeSet<NodeId> = silent
             .iter()
@@ -219,7 +221,7 @@ impl FailureDetector {
         // Nodes that have been Down for a long time do not count as nodes that can fail now.
         let dead = silent.iter().filter(|(id, _)| given_up(id) && !fresh.contains(*id)).count();
         let alive = self.nodes.len() - dead;
-        let believable = self.config.believable(alive);
+        let believable = self.config.max_plausible_failures(alive);
         let due = silent.iter().filter(|(id, watched)| watched.down_at <= now && !given_up(id));
         let due: BTreeSet<NodeId> = due.map(|(id, _)| **id).collect();
         let together = fresh.union(&self.held).count();
@@ -242,11 +244,11 @@ impl FailureDetector {
     }
 
     /// When this node's failure no longer counts as recent. Only relevant while the brake is engaged.
-    fn forgotten_at(&self, watched: Watched) -> Duration {
+    fn forgotten_at(&self, watched: TrackedNode) -> Duration {
         if self.held.is_empty() { watched.down_at } else { watched.unknown_at + self.config.brake_window }
     }
 
-    fn conclude(&self, node: &Node, watched: Watched, now: Duration) -> (Liveness, String) {
+    fn conclude(&self, node: &Node, watched: TrackedNode, now: Duration) -> (Liveness, String) {
         let (unknown_after, down_after) =
             (self.config.unknown_after(self.nodes.len()), self.config.down_after(self.nodes.len()));
         if now < watched.unknown_at {

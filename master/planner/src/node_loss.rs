@@ -20,7 +20,7 @@ use skein_master_state::{
     volume_backups::{ReplicaBackups, StopCause},
 };
 
-use crate::scheduler::{Decision, Group, Item, Scheduler};
+use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
 
 /// A replica whose node has been lost for longer than the configured delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct LostReplica {
     pub target: Result<NodeId, String>,
 }
 
-struct Waiting<'a> {
+struct RestoreCandidate<'a> {
     service: &'a Service,
     policy: &'a BackupPolicy,
     instance: &'a Instance,
@@ -47,7 +47,8 @@ struct Waiting<'a> {
 /// cannot.
 #[must_use]
 pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
-    let waiting: Vec<_> = state.pending().filter_map(|instance| waits(state, instance, now)).collect();
+    let waiting: Vec<_> =
+        state.pending().filter_map(|instance| restore_candidate(state, instance, now)).collect();
     if waiting.is_empty() {
         return Vec::new();
     }
@@ -62,7 +63,11 @@ pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
     decided.collect()
 }
 
-fn waits<'a>(state: &'a ClusterState, instance: &'a Instance, now: Timestamp) -> Option<Waiting<'a>> {
+fn restore_candidate<'a>(
+    state: &'a ClusterState,
+    instance: &'a Instance,
+    now: Timestamp,
+) -> Option<RestoreCandidate<'a>> {
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
     let policy = service.spec.backup.as_deref()?;
     let rule = policy.on_node_loss?;
@@ -73,7 +78,7 @@ fn waits<'a>(state: &'a ClusterState, instance: &'a Instance, now: Timestamp) ->
     let failure = known.failed_restore.as_ref().filter(|failure| failure.at >= home.liveness_at);
     let has_paused = failure.is_none_or(|failure| failure.retry_at() <= now);
     let is_due = is_lost && has_paused && known.stopped_for.is_none();
-    is_due.then_some(Waiting { service, policy, instance, home, known })
+    is_due.then_some(RestoreCandidate { service, policy, instance, home, known })
 }
 
 /// Reserves capacity for replicas whose volumes are being restored.
@@ -81,26 +86,30 @@ fn after_restores(state: &ClusterState) -> Scheduler<'_> {
     let mut scheduler = Scheduler::new(state);
     for (service, _, cause) in state.stopped_slots() {
         if let (Some(service), StopCause::Restore { node, .. }) = (state.service(service), cause) {
-            let item = Item { pinned: Some(*node), ..Item::new(InstanceId::from_random(1)) };
-            scheduler.place(&Group { service: service.id, items: vec![item], spec: &service.spec });
+            let item =
+                PlacementItem { pinned: Some(*node), ..PlacementItem::new(InstanceId::from_random(1)) };
+            scheduler.place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec });
         }
     }
     scheduler
 }
 
-fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &Waiting<'a>) -> Result<NodeId, String> {
-    let Waiting { service, policy, instance, home, known } = waiting;
+fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &RestoreCandidate<'a>) -> Result<NodeId, String> {
+    let RestoreCandidate { service, policy, instance, home, known } = waiting;
     let last = known.last.ok_or("it has no backup")?;
-    if !policy.replaces_data_of(home.liveness_at, last) {
+    if !policy.allows_restore_from(home.liveness_at, last) {
         return Err(format!("its last backup, of {last}, is older than x-skein.backup.on_node_loss allows"));
     }
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty = matches!(policy.method, BackupMethod::Dump { .. });
     let former_copies = if needs_empty { known.former_copies.clone() } else { BTreeSet::new() };
-    let item = Item { former_copies, ..Item::new(instance.id) };
-    match scheduler.place(&Group { service: service.id, items: vec![item], spec: &service.spec }).pop() {
-        Some(Decision::Placed(placed)) => Ok(placed.node),
-        Some(Decision::Unplaced { explanation }) => {
+    let item = PlacementItem { former_copies, ..PlacementItem::new(instance.id) };
+    match scheduler
+        .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })
+        .pop()
+    {
+        Some(PlacementDecision::Placed(placed)) => Ok(placed.node),
+        Some(PlacementDecision::Unplaced { explanation }) => {
             Err(format!("it does not fit on any other node: {explanation}"))
         }
         None => Err("it does not fit on any other node".to_owned()),
@@ -175,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_goes_on_elsewhere_when_its_node_has_been_down_for_long_enough() {
+    fn replica_is_restored_elsewhere_after_the_node_loss_delay() {
         let (mut cluster, service) = lose(Some(NodeLossRestore::default()), true);
         cluster.pass(MINUTE * 9);
         assert_eq!(targets(&cluster), []);
@@ -194,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_unless_its_service_wants_otherwise_and_has_a_recent_backup() {
+    fn restore_on_node_loss_requires_opt_in_and_a_recent_backup() {
         let at_once = |max_age| Some(NodeLossRestore { after: Duration::ZERO, max_age });
         assert_eq!(targets(&lose(None, true).0), []);
         assert_eq!(targets(&lose(at_once(None), false).0), [Err("it has no backup".to_owned())]);
@@ -209,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_kept_for_a_replica_that_is_being_restored() {
+    fn capacity_is_reserved_for_a_replica_being_restored() {
         let (mut cluster, service) =
             lose(Some(NodeLossRestore { after: Duration::ZERO, max_age: None }), true);
         let node = cluster.node(&empty_node(&cluster));

@@ -32,9 +32,9 @@ use skein_master_state::{
 };
 
 pub use self::{
-    grow::{Growth, start_time},
-    shrink::Idle,
-    simulate::{Simulated, SimulatedPool, simulate},
+    grow::{GrowthPlan, start_time},
+    shrink::IdleNode,
+    simulate::{PoolForecast, SimulatedPool, simulate},
 };
 
 /// Prefixes of the error messages for failed provider calls.
@@ -48,7 +48,7 @@ pub const FRESH: Duration = Duration::from_secs(60);
 
 /// The machines that a provider reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Listing {
+pub struct ProviderListing {
     /// When the list was requested. It reflects everything that was decided before.
     pub at: Timestamp,
     pub machines: Vec<Machine>,
@@ -79,7 +79,7 @@ pub enum MachineState {
 
 /// A provider call that the committed records require.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call {
+pub struct ProviderCall {
     pub pool: PoolId,
     pub verb: NodeOperation,
     /// Sorted by name.
@@ -95,17 +95,17 @@ pub enum NodeOperation {
 }
 
 /// Nodes that a call could not create or delete, by name, with the reason. All others succeeded.
-pub type Failures = BTreeMap<String, String>;
+pub type NodeFailures = BTreeMap<String, String>;
 
-impl Call {
+impl ProviderCall {
     /// The result when the whole call failed for one reason.
     #[must_use]
-    pub fn failed(&self, why: &str) -> Failures {
+    pub fn failed(&self, why: &str) -> NodeFailures {
         self.nodes.iter().map(|node| (node.name.clone(), why.to_owned())).collect()
     }
 }
 
-pub type Listings = BTreeMap<PoolId, Listing>;
+pub type ProviderListings = BTreeMap<PoolId, ProviderListing>;
 
 /// In-memory state of the leader's pool controller. Each leader term starts with a new one.
 #[derive(Debug, Clone)]
@@ -144,10 +144,10 @@ impl PoolController {
     }
 
     /// Returns the next steps; none when there is nothing to do now. `bits` returns random bits for node names.
-    pub fn look(
+    pub fn next_steps(
         &mut self,
         state: &ClusterState,
-        listings: &Listings,
+        listings: &ProviderListings,
         now: Timestamp,
         bits: &mut dyn FnMut() -> u64,
     ) -> Vec<PoolStep> {
@@ -156,16 +156,21 @@ impl PoolController {
         if !steps.is_empty() {
             return steps;
         }
-        let growth = Growth::plan(state, listings, now);
+        let growth = GrowthPlan::plan(state, listings, now);
         self.notes.clone_from(&growth.notes);
-        let steps = self.asks(&growth, now, bits);
+        let steps = self.growth_steps(&growth, now, bits);
         if !steps.is_empty() || self.wanting_since.is_some() {
             return steps;
         }
         self.removals(state, listings, now)
     }
 
-    fn asks(&mut self, growth: &Growth, now: Timestamp, bits: &mut dyn FnMut() -> u64) -> Vec<PoolStep> {
+    fn growth_steps(
+        &mut self,
+        growth: &GrowthPlan,
+        now: Timestamp,
+        bits: &mut dyn FnMut() -> u64,
+    ) -> Vec<PoolStep> {
         if growth.is_nothing() {
             self.wanting_since = None;
             return Vec::new();
@@ -188,8 +193,13 @@ impl PoolController {
         steps
     }
 
-    fn removals(&mut self, state: &ClusterState, listings: &Listings, now: Timestamp) -> Vec<PoolStep> {
-        let unsure = self.unsure(state, now);
+    fn removals(
+        &mut self,
+        state: &ClusterState,
+        listings: &ProviderListings,
+        now: Timestamp,
+    ) -> Vec<PoolStep> {
+        let unsure = self.removal_blocker(state, now);
         let idle = match &unsure {
             Some(_) => Vec::new(),
             None => shrink::idle(state, listings, now, &self.idle_since),
@@ -216,7 +226,7 @@ impl PoolController {
     }
 
     /// Why no node may be removed now.
-    fn unsure(&self, state: &ClusterState, now: Timestamp) -> Option<String> {
+    fn removal_blocker(&self, state: &ClusterState, now: Timestamp) -> Option<String> {
         if now < self.trusted_from {
             return Some("the new leader has not received a heartbeat from every node yet".to_owned());
         }
@@ -229,10 +239,10 @@ impl PoolController {
     pub fn due(
         &mut self,
         state: &ClusterState,
-        listings: &Listings,
+        listings: &ProviderListings,
         now: Timestamp,
         free: impl Fn(PoolId) -> bool,
-    ) -> Vec<Call> {
+    ) -> Vec<ProviderCall> {
         let mut calls = Vec::new();
         for pool in state.pools().filter(|pool| free(pool.id)) {
             let Some(listing) = fresh(listings, pool, now) else { continue };
@@ -252,7 +262,7 @@ impl PoolController {
                     self.called.insert((pool.id, node.name.clone(), verb), now);
                 }
                 let wanted = pool.count(|phase| phase != PoolPhase::Deleting);
-                calls.push(Call { pool: pool.id, verb, nodes, wanted });
+                calls.push(ProviderCall { pool: pool.id, verb, nodes, wanted });
             }
         }
         calls
@@ -263,7 +273,7 @@ impl PoolController {
         pool: &Pool,
         node: &PoolNode,
         verb: NodeOperation,
-        listing: &Listing,
+        listing: &ProviderListing,
         now: Timestamp,
     ) -> bool {
         // An older list cannot show the effect of the decision.
@@ -291,7 +301,7 @@ impl PoolController {
     }
 
     /// Whether the call that reduces the requested number of nodes has been made, if one is needed.
-    fn has_taken_back(&self, pool: &Pool, node: &PoolNode) -> bool {
+    fn has_withdrawn_request(&self, pool: &Pool, node: &PoolNode) -> bool {
         pool.spec.provider.takes_names()
             || node.provider_id.is_some()
             || self.called.contains_key(&(pool.id, node.name.clone(), NodeOperation::Delete))
@@ -299,7 +309,7 @@ impl PoolController {
 
     /// Returns the steps that follow from the failures of a finished call.
     #[must_use]
-    pub fn ended(&self, call: &Call, failures: &Failures) -> Vec<PoolStep> {
+    pub fn steps_after_call(&self, call: &ProviderCall, failures: &NodeFailures) -> Vec<PoolStep> {
         let step =
             |node: &str, change, reason| PoolStep { pool: call.pool, node: node.to_owned(), change, reason };
         let failed = failures.iter();
@@ -338,22 +348,22 @@ fn is_held(pool: &Pool, verb: NodeOperation, now: Timestamp) -> bool {
     pool.spec.provider.is_static() || (concerns && pool.retry_at.is_some_and(|at| at > now))
 }
 
-fn fresh<'a>(listings: &'a Listings, pool: &Pool, now: Timestamp) -> Option<&'a Listing> {
+fn fresh<'a>(listings: &'a ProviderListings, pool: &Pool, now: Timestamp) -> Option<&'a ProviderListing> {
     listings.get(&pool.id).filter(|listing| now.since(listing.at) < FRESH)
 }
 
 /// The pool's setting, else the provider's, else the default.
-fn quiet(pool: &Pool, listing: Option<&Listing>) -> Duration {
+fn quiet_period(pool: &Pool, listing: Option<&ProviderListing>) -> Duration {
     let told = listing.and_then(|listing| listing.quiet);
     pool.spec.pace.quiet.or(told).unwrap_or(PoolPace::DEFAULT_QUIET)
 }
 
-fn provision_timeout(pool: &Pool, listing: Option<&Listing>) -> Duration {
+fn provision_timeout(pool: &Pool, listing: Option<&ProviderListing>) -> Duration {
     let told = listing.and_then(|listing| listing.provision_timeout);
     pool.spec.pace.provision_timeout.or(told).unwrap_or(PoolPace::DEFAULT_PROVISION_TIMEOUT)
 }
 
-fn machine_of<'a>(listing: &'a Listing, node: &PoolNode) -> Option<&'a Machine> {
+fn machine_of<'a>(listing: &'a ProviderListing, node: &PoolNode) -> Option<&'a Machine> {
     listing.machines.iter().find(|machine| is_machine(machine, node))
 }
 

@@ -35,12 +35,12 @@ use skein_master_state::{
     state::{ClusterState, Service},
 };
 
-use self::{draft::Draft, slots::Slots};
+use self::{draft::PlanDraft, slots::ServiceSlots};
 pub use self::{
     draft::{MAX_PARTS, explain},
     history::KEPT,
     retries::{BACKOFF_MAX, BACKOFF_START},
-    scope::Scope,
+    scope::PlanScope,
 };
 
 /// Prefix of the reason that is given to a preempted instance.
@@ -48,10 +48,10 @@ const GIVES_WAY: &str = "gives way to ";
 
 /// The result of one pass of the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Planned {
+pub struct PlannerOutput {
     /// Proposed as one command, unless it is empty.
     pub plan: Plan,
-    /// When the plan will change even if nothing else happens. A full pass (`Scope::All`) must run at that time. With a
+    /// When the plan will change even if nothing else happens. A full pass (`PlanScope::All`) must run at that time. With a
     /// narrow scope, the time covers only that scope, so the caller keeps the earlier of this time and its current
     /// wake-up time. A time at or before `now` means that the plan was truncated at [`MAX_PARTS`] and more work
     /// remains.
@@ -63,23 +63,23 @@ pub struct Planned {
 /// `ids` must return an unused id. `apply` skips an id that exists, and the next pass plans the instance again.
 pub fn plan(
     state: &ClusterState,
-    scope: &Scope,
+    scope: &PlanScope,
     now: Timestamp,
     ids: &mut dyn FnMut() -> InstanceId,
-) -> Planned {
+) -> PlannerOutput {
     plan_measured(state, scope, now, &BTreeMap::new(), ids)
 }
 
 /// Like [`plan`], with the measured load of nodes, in thousandths of the scarcer resource.
 pub fn plan_measured(
     state: &ClusterState,
-    scope: &Scope,
+    scope: &PlanScope,
     now: Timestamp,
     measured: &BTreeMap<NodeId, u16>,
     ids: &mut dyn FnMut() -> InstanceId,
-) -> Planned {
+) -> PlannerOutput {
     // A leader whose clock is behind must not wait for times that the cluster has already reached.
-    let mut draft = Draft::new(state, now.max(state.time()), ids);
+    let mut draft = PlanDraft::new(state, now.max(state.time()), ids);
     let scope = scope.complete(state);
     for service in scope.services(state) {
         plan_service(&mut draft, service);
@@ -89,7 +89,7 @@ pub fn plan_measured(
     draft.finish()
 }
 
-fn plan_service<'a>(draft: &mut Draft<'a>, service: &'a Service) {
+fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     if service.deleting {
         history::delete(draft, service);
         return;
@@ -100,7 +100,7 @@ fn plan_service<'a>(draft: &mut Draft<'a>, service: &'a Service) {
         return;
     }
     draft.release_or_missing(service);
-    let mut slots = Slots::of(draft, service);
+    let mut slots = ServiceSlots::of(draft, service);
     if service.spec.mode.is_job() {
         job::advance(draft, &mut slots);
     } else {

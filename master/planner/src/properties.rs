@@ -7,48 +7,50 @@ use proptest::{collection::vec, prelude::*, sample::Index};
 use skein_common::{
     InstanceId, ServiceId,
     cluster::RebalanceGoal,
-    instance::{Desired, News, Observed, Phase, Progress},
+    instance::{AttemptProgress, DesiredState, InstancePhase, ObservedState, ReportedStatus},
     node::{Availability, Liveness},
     rollout::{RolloutControl, RolloutPhase},
-    service::{FailureAction, Mode, Publish, RestartCondition, ServiceSpec, UpdateOrder, UpdatePolicy},
+    service::{
+        FailureAction, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
+    },
 };
 use skein_master_state::{
     ClusterState, CommandKind,
-    command::{Plan, Report},
+    command::{AgentInstanceReport, Plan},
     invariant,
-    state::{Applied, Service},
+    state::{AppliedCommand, Service},
 };
 
 use crate::{
-    Scope,
-    orchestrator::{self, KEPT, Planned},
+    PlanScope,
+    orchestrator::{self, KEPT, PlannerOutput},
     testing::{Cluster, GIB, Planning, global, mix, node, publishing, replicated, reserving, with_image},
 };
 
-const PHASES: [Phase; 11] = [
-    Phase::Assigned,
-    Phase::Pulling,
-    Phase::Creating,
-    Phase::Starting,
-    Phase::Running,
-    Phase::Ready,
-    Phase::Draining,
-    Phase::Stopping,
-    Phase::Stopped,
-    Phase::Failed,
-    Phase::Rejected,
+const PHASES: [InstancePhase; 11] = [
+    InstancePhase::Assigned,
+    InstancePhase::Pulling,
+    InstancePhase::Creating,
+    InstancePhase::Starting,
+    InstancePhase::Running,
+    InstancePhase::Ready,
+    InstancePhase::Draining,
+    InstancePhase::Stopping,
+    InstancePhase::Stopped,
+    InstancePhase::Failed,
+    InstancePhase::Rejected,
 ];
 
 /// One step of a history. Indexes choose among the objects that exist at that moment.
 #[derive(Debug, Clone)]
-enum Action {
+enum HistoryAction {
     Create {
         name: u8,
-        spec: Shape,
+        spec: SpecShape,
     },
     Update {
         service: Index,
-        spec: Shape,
+        spec: SpecShape,
     },
     Scale {
         service: Index,
@@ -94,7 +96,7 @@ enum Action {
     /// An instance that occupies its node terminates.
     End {
         instance: Index,
-        phase: Phase,
+        phase: InstancePhase,
     },
     Rebalance {
         consolidate: bool,
@@ -114,7 +116,7 @@ enum Action {
 
 /// The parts of a spec that decisions depend on.
 #[derive(Debug, Clone)]
-struct Shape {
+struct SpecShape {
     global: bool,
     replicas: u32,
     memory: u64,
@@ -126,7 +128,7 @@ struct Shape {
     update: UpdatePolicy,
 }
 
-impl Shape {
+impl SpecShape {
     fn spec(&self, name: &str) -> ServiceSpec {
         let spec = if self.global { global(name) } else { replicated(name, self.replicas) };
         let spec = with_image(spec, &format!("image:{}", self.image));
@@ -142,9 +144,9 @@ impl Shape {
             spec.placement.constraints = vec!["node.labels.zone == a".parse().expect("a constraint")];
         }
         match self.port {
-            0 => publishing(spec, 80, Publish::Host { port: 8080 }),
-            1 => publishing(spec, 80, Publish::Ingress { port: None }),
-            2 => publishing(spec, 80, Publish::Ingress { port: Some(80) }),
+            0 => publishing(spec, 80, PortPublishing::Host { port: 8080 }),
+            1 => publishing(spec, 80, PortPublishing::Ingress { port: None }),
+            2 => publishing(spec, 80, PortPublishing::Ingress { port: Some(80) }),
             _ => spec,
         }
     }
@@ -168,11 +170,11 @@ fn updates() -> impl Strategy<Value = UpdatePolicy> {
     )
 }
 
-fn shapes() -> impl Strategy<Value = Shape> {
+fn shapes() -> impl Strategy<Value = SpecShape> {
     let rest =
         (prop::bool::weighted(0.2), prop_oneof![2 => Just(50), 1 => Just(20), 1 => Just(80)], updates());
     (prop::bool::weighted(0.25), 0..6u32, 0..5u64, 0..3u8, 0..6u8, 0..4u8, rest).prop_map(
-        |(global, replicas, memory, image, port, condition, (zone, priority, update))| Shape {
+        |(global, replicas, memory, image, port, condition, (zone, priority, update))| SpecShape {
             update,
             priority,
             global,
@@ -187,71 +189,71 @@ fn shapes() -> impl Strategy<Value = Shape> {
     )
 }
 
-fn actions() -> impl Strategy<Value = Action> {
+fn actions() -> impl Strategy<Value = HistoryAction> {
     let index = any::<Index>;
     prop_oneof![
-        3 => (0..4u8, shapes()).prop_map(|(name, spec)| Action::Create { name, spec }),
-        2 => (index(), shapes()).prop_map(|(service, spec)| Action::Update { service, spec }),
-        2 => (index(), 0..6u32).prop_map(|(service, replicas)| Action::Scale { service, replicas }),
-        1 => index().prop_map(|service| Action::Delete { service }),
-        2 => (index(), 0..5u8).prop_map(|(service, control)| Action::Control { service, control }),
-        3 => (0..5u8, 0..3u8, any::<bool>()).prop_map(|(name, host, zone)| Action::AddNode { name, host, zone }),
-        4 => (index(), 0..3u8).prop_map(|(node, liveness)| Action::Judge { node, liveness }),
-        2 => (index(), 0..3u8).prop_map(|(node, availability)| Action::Avail { node, availability }),
-        1 => (index(), any::<bool>()).prop_map(|(node, zone)| Action::Label { node, zone }),
-        1 => (index(), any::<bool>()).prop_map(|(node, force)| Action::RemoveNode { node, force }),
+        3 => (0..4u8, shapes()).prop_map(|(name, spec)| HistoryAction::Create { name, spec }),
+        2 => (index(), shapes()).prop_map(|(service, spec)| HistoryAction::Update { service, spec }),
+        2 => (index(), 0..6u32).prop_map(|(service, replicas)| HistoryAction::Scale { service, replicas }),
+        1 => index().prop_map(|service| HistoryAction::Delete { service }),
+        2 => (index(), 0..5u8).prop_map(|(service, control)| HistoryAction::Control { service, control }),
+        3 => (0..5u8, 0..3u8, any::<bool>()).prop_map(|(name, host, zone)| HistoryAction::AddNode { name, host, zone }),
+        4 => (index(), 0..3u8).prop_map(|(node, liveness)| HistoryAction::Judge { node, liveness }),
+        2 => (index(), 0..3u8).prop_map(|(node, availability)| HistoryAction::Avail { node, availability }),
+        1 => (index(), any::<bool>()).prop_map(|(node, zone)| HistoryAction::Label { node, zone }),
+        1 => (index(), any::<bool>()).prop_map(|(node, force)| HistoryAction::RemoveNode { node, force }),
         8 => (index(), 1..4u32, index(), prop::option::of(0..2i64))
-            .prop_map(|(instance, attempt, phase, exit)| Action::Report { instance, attempt, phase, exit }),
-        1 => index().prop_map(|instance| Action::Gone { instance }),
-        4 => Just(Action::Obey),
-        8 => Just(Action::Plan),
-        2 => Just(Action::Draft),
-        2 => Just(Action::Deliver),
-        1 => any::<bool>().prop_map(|consolidate| Action::Rebalance { consolidate }),
-        3 => (0..400u64).prop_map(|seconds| Action::Pass { seconds }),
+            .prop_map(|(instance, attempt, phase, exit)| HistoryAction::Report { instance, attempt, phase, exit }),
+        1 => index().prop_map(|instance| HistoryAction::Gone { instance }),
+        4 => Just(HistoryAction::Obey),
+        8 => Just(HistoryAction::Plan),
+        2 => Just(HistoryAction::Draft),
+        2 => Just(HistoryAction::Deliver),
+        1 => any::<bool>().prop_map(|consolidate| HistoryAction::Rebalance { consolidate }),
+        3 => (0..400u64).prop_map(|seconds| HistoryAction::Pass { seconds }),
     ]
 }
 
 /// Actions that free capacity. In this case a narrow scope must look beyond its services.
-fn endings() -> impl Strategy<Value = Action> {
+fn endings() -> impl Strategy<Value = HistoryAction> {
     let ended = (any::<Index>(), 8..11usize).prop_map(|(instance, phase)| (instance, PHASES[phase]));
     prop_oneof![
-        ended.prop_map(|(instance, phase)| Action::End { instance, phase }),
-        any::<Index>().prop_map(|instance| Action::Gone { instance }),
-        any::<Index>().prop_map(|service| Action::Delete { service }),
+        ended.prop_map(|(instance, phase)| HistoryAction::End { instance, phase }),
+        any::<Index>().prop_map(|instance| HistoryAction::Gone { instance }),
+        any::<Index>().prop_map(|service| HistoryAction::Delete { service }),
     ]
 }
 
 /// A small cluster that fills up quickly, with a delayed command in flight.
-struct World {
+struct PropertyCluster {
     cluster: Cluster,
     delayed: Option<Plan>,
 }
 
-impl World {
+impl PropertyCluster {
     fn new() -> Self {
         let mut world = Self { cluster: Cluster::new(0), delayed: None };
         for (name, zone) in [(0, true), (1, false)] {
-            world.act(&Action::AddNode { name, host: 0, zone });
+            world.act(&HistoryAction::AddNode { name, host: 0, zone });
         }
         world
     }
 
-    fn act(&mut self, action: &Action) -> Option<Applied> {
+    fn act(&mut self, action: &HistoryAction) -> Option<AppliedCommand> {
         match action {
-            Action::Obey => {
-                self.cluster.obey();
+            HistoryAction::Obey => {
+                self.cluster.run_agents();
                 None
             }
-            Action::Plan => {
+            HistoryAction::Plan => {
                 self.cluster.step();
                 None
             }
-            Action::Draft => {
+            HistoryAction::Draft => {
                 self.delayed = Some(self.cluster.plan().plan);
                 None
             }
-            Action::Pass { seconds } => {
+            HistoryAction::Pass { seconds } => {
                 self.cluster.pass(Duration::from_secs(*seconds));
                 None
             }
@@ -260,36 +262,36 @@ impl World {
     }
 
     /// The command of an action; `None` when its object does not exist.
-    fn command(&mut self, action: &Action) -> Option<CommandKind> {
+    fn command(&mut self, action: &HistoryAction) -> Option<CommandKind> {
         match action {
-            Action::Create { name, spec } => {
+            HistoryAction::Create { name, spec } => {
                 let id = ServiceId::from_random(self.cluster.bits());
                 let spec = spec.spec(&format!("s{name}")).into();
                 Some(CommandKind::CreateService { id, spec })
             }
-            Action::Update { service, spec } => {
+            HistoryAction::Update { service, spec } => {
                 let service = pick(self.cluster.state.services(), service)?;
                 let mut spec = spec.spec(&service.spec.name);
-                if service.spec.mode == Mode::Global {
-                    spec.mode = Mode::Global;
-                } else if spec.mode == Mode::Global {
+                if service.spec.mode == ServiceMode::Global {
+                    spec.mode = ServiceMode::Global;
+                } else if spec.mode == ServiceMode::Global {
                     spec.mode = service.spec.mode;
                 }
                 Some(CommandKind::UpdateService { id: service.id, expected: None, spec: spec.into() })
             }
-            Action::Scale { service, replicas } => {
+            HistoryAction::Scale { service, replicas } => {
                 let id = pick(self.cluster.state.services(), service)?.id;
                 Some(CommandKind::ScaleService { id, expected: None, replicas: *replicas, stops: true })
             }
-            Action::Delete { service } => {
+            HistoryAction::Delete { service } => {
                 let id = pick(self.cluster.state.services(), service)?.id;
                 Some(CommandKind::DeleteService { id, expected: None })
             }
-            Action::Rebalance { consolidate } => {
+            HistoryAction::Rebalance { consolidate } => {
                 let goal = if *consolidate { RebalanceGoal::Consolidate } else { RebalanceGoal::Even };
                 Some(CommandKind::Rebalance { goal, service: None })
             }
-            Action::Control { service, control } => {
+            HistoryAction::Control { service, control } => {
                 let service = pick(self.cluster.state.services(), service)?;
                 let control = match control {
                     0 => RolloutControl::Pause,
@@ -300,22 +302,26 @@ impl World {
                 };
                 Some(CommandKind::ControlRollout { id: service.id, expected: None, control })
             }
-            Action::AddNode { .. }
-            | Action::Judge { .. }
-            | Action::Avail { .. }
-            | Action::Label { .. }
-            | Action::RemoveNode { .. } => self.node_command(action),
-            Action::Report { .. } | Action::End { .. } | Action::Gone { .. } => self.report(action),
-            Action::Deliver => self.delayed.take().map(CommandKind::Plan),
-            Action::Obey | Action::Plan | Action::Draft | Action::Pass { .. } => None,
+            HistoryAction::AddNode { .. }
+            | HistoryAction::Judge { .. }
+            | HistoryAction::Avail { .. }
+            | HistoryAction::Label { .. }
+            | HistoryAction::RemoveNode { .. } => self.node_command(action),
+            HistoryAction::Report { .. } | HistoryAction::End { .. } | HistoryAction::Gone { .. } => {
+                self.report(action)
+            }
+            HistoryAction::Deliver => self.delayed.take().map(CommandKind::Plan),
+            HistoryAction::Obey | HistoryAction::Plan | HistoryAction::Draft | HistoryAction::Pass { .. } => {
+                None
+            }
         }
     }
 
-    fn node_command(&mut self, action: &Action) -> Option<CommandKind> {
+    fn node_command(&mut self, action: &HistoryAction) -> Option<CommandKind> {
         let labels = |zone: bool| [("zone".to_owned(), if zone { "a" } else { "b" }.to_owned())].into();
         let state = &self.cluster.state;
         Some(match action {
-            Action::AddNode { name, host, zone } => {
+            HistoryAction::AddNode { name, host, zone } => {
                 let mut description = node(&format!("n{name}"));
                 description.capacity.memory_bytes = 6 * GIB;
                 // A node keeps its address, so that it does not get an address whose ports another node uses.
@@ -330,12 +336,12 @@ impl World {
                 });
                 CommandKind::RegisterNode { id, description: description.into(), incarnation, replaces: None }
             }
-            Action::Judge { node, liveness } => {
+            HistoryAction::Judge { node, liveness } => {
                 let liveness = [Liveness::Ready, Liveness::Unknown, Liveness::Down][usize::from(*liveness)];
                 let node = pick(state.nodes(), node)?.id;
                 self.cluster.verdict(node, liveness, &format!("{liveness:?}"))
             }
-            Action::Avail { node, availability } => {
+            HistoryAction::Avail { node, availability } => {
                 let all = [Availability::Active, Availability::Paused, Availability::Drained];
                 let availability = Some(all[usize::from(*availability)]);
                 CommandKind::UpdateNode {
@@ -346,39 +352,40 @@ impl World {
                     drain_within: None,
                 }
             }
-            Action::Label { node, zone } => CommandKind::UpdateNode {
+            HistoryAction::Label { node, zone } => CommandKind::UpdateNode {
                 id: pick(state.nodes(), node)?.id,
                 expected: None,
                 availability: None,
                 labels: Some(labels(*zone)),
                 drain_within: None,
             },
-            Action::RemoveNode { node, force } => {
+            HistoryAction::RemoveNode { node, force } => {
                 CommandKind::DeleteNode { id: pick(state.nodes(), node)?.id, expected: None, force: *force }
             }
             _ => return None,
         })
     }
 
-    fn report(&self, action: &Action) -> Option<CommandKind> {
+    fn report(&self, action: &HistoryAction) -> Option<CommandKind> {
         let state = &self.cluster.state;
         let (instance, news) = match action {
-            Action::Report { instance, attempt, phase, exit } => {
+            HistoryAction::Report { instance, attempt, phase, exit } => {
                 let instance = pick(state.instances(), instance)?;
-                let progress = Progress { attempt: *attempt, phase: *phase.get(&PHASES) };
-                let observed = Observed { exit_code: *exit, ..Observed::of(progress, self.cluster.now) };
-                (instance, News::Observed(observed))
+                let progress = AttemptProgress { attempt: *attempt, phase: *phase.get(&PHASES) };
+                let observed =
+                    ObservedState { exit_code: *exit, ..ObservedState::of(progress, self.cluster.now) };
+                (instance, ReportedStatus::Observed(observed))
             }
-            Action::End { instance, phase } => {
+            HistoryAction::End { instance, phase } => {
                 let instance = pick(state.instances().filter(|i| i.occupies().is_some()), instance)?;
-                let progress = Progress { phase: *phase, ..instance.observed.progress };
-                let observed = Observed { progress, at: self.cluster.now, ..instance.observed.clone() };
-                (instance, News::Observed(observed))
+                let progress = AttemptProgress { phase: *phase, ..instance.observed.progress };
+                let observed = ObservedState { progress, at: self.cluster.now, ..instance.observed.clone() };
+                (instance, ReportedStatus::Observed(observed))
             }
-            Action::Gone { instance } => (pick(state.instances(), instance)?, News::Gone),
+            HistoryAction::Gone { instance } => (pick(state.instances(), instance)?, ReportedStatus::Gone),
             _ => return None,
         };
-        let report = Report { node: instance.node?, instance: instance.id, news };
+        let report = AgentInstanceReport { node: instance.node?, instance: instance.id, news };
         Some(CommandKind::Observe { reports: vec![report] })
     }
 
@@ -392,7 +399,7 @@ impl World {
         }
         for _ in 0..100 {
             self.cluster.settle();
-            self.encourage();
+            self.resume_waiting_rollouts();
             let Some(wake_at) = self.cluster.plan().wake_at else { return };
             assert!(wake_at > self.cluster.now, "a back-off lies in the future");
             self.cluster.now = wake_at;
@@ -400,7 +407,7 @@ impl World {
     }
 
     /// Users continue every rollout that waits for them.
-    fn encourage(&mut self) {
+    fn resume_waiting_rollouts(&mut self) {
         let waiting = |service: &&Arc<Service>| {
             let phase = service.rollout.as_ref().map(|rollout| rollout.phase);
             matches!(phase, Some(RolloutPhase::Paused | RolloutPhase::AwaitingPromotion))
@@ -423,7 +430,7 @@ fn pick<T: Clone>(all: impl Iterator<Item = T>, index: &Index) -> Option<T> {
     (!all.is_empty()).then(|| index.get(&all).clone())
 }
 
-fn sound(state: &ClusterState) {
+fn assert_invariants(state: &ClusterState) {
     assert_eq!(invariant::check(state), []);
     assert_eq!(invariant::check_capacity(state), []);
 }
@@ -438,7 +445,7 @@ fn stops_first(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-fn plan_with(state: &ClusterState, cluster: &Cluster, scope: &Scope) -> Planned {
+fn plan_with(state: &ClusterState, cluster: &Cluster, scope: &PlanScope) -> PlannerOutput {
     let mut counter = 1 << 32;
     let mut ids = || {
         counter += 1;
@@ -463,13 +470,14 @@ fn converged(cluster: &Cluster) {
         let mut records = BTreeMap::new();
         for instance in state.instances_of(service.id) {
             let (held, ended): &mut (usize, usize) = records.entry(instance.slot).or_default();
-            *(if instance.desired == Desired::Run { held } else { ended }) += 1;
+            *(if instance.desired == DesiredState::Run { held } else { ended }) += 1;
         }
         for (slot, (held, ended)) in records {
             let most = if stuck { 2 } else { 1 };
             assert!((1..=most).contains(&held) && ended <= KEPT, "slot {slot}: {held} held, {ended} kept");
         }
-        let completed = state.instances_of(service.id).filter(|i| !i.is_live() && i.desired == Desired::Run);
+        let completed =
+            state.instances_of(service.id).filter(|i| !i.is_live() && i.desired == DesiredState::Run);
         if let Some(replicas) = service.spec.replicas() {
             let holders = live.iter().filter(|i| i.beside.is_none_or(|b| live.iter().all(|o| o.id != b)));
             assert_eq!(holders.count() + completed.count(), usize::try_from(replicas).expect("fits"));
@@ -479,7 +487,7 @@ fn converged(cluster: &Cluster) {
             if instance.node.is_none() {
                 assert!(!instance.explanation.is_empty(), "pending without a reason");
             } else {
-                assert_eq!(phase, Phase::Ready);
+                assert_eq!(phase, InstancePhase::Ready);
             }
         }
     }
@@ -489,36 +497,36 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 4_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_rules_hold_after_every_command(history in vec(actions(), 1..80)) {
-        let mut world = World::new();
+    fn invariants_hold_after_every_command(history in vec(actions(), 1..80)) {
+        let mut world = PropertyCluster::new();
         for action in &history {
             let before = world.cluster.state.clone();
             world.act(action);
-            sound(&world.cluster.state);
+            assert_invariants(&world.cluster.state);
             prop_assert_eq!(invariant::check_step(&before, &world.cluster.state), []);
-            if matches!(action, Action::Plan) {
+            if matches!(action, HistoryAction::Plan) {
                 stops_first(&before, &world.cluster.state);
             }
         }
         world.heal();
-        sound(&world.cluster.state);
+        assert_invariants(&world.cluster.state);
         converged(&world.cluster);
     }
 
     #[test]
-    fn equal_input_gives_equal_plans(history in vec(actions(), 1..40)) {
-        let mut world = World::new();
+    fn plans_are_deterministic(history in vec(actions(), 1..40)) {
+        let mut world = PropertyCluster::new();
         history.iter().for_each(|action| { world.act(action); });
         let cluster = &world.cluster;
         let loaded = cluster.state.reloaded();
         prop_assert_eq!(&loaded, &cluster.state);
-        let plan = plan_with(&cluster.state, cluster, &Scope::All);
-        prop_assert_eq!(plan_with(&loaded, cluster, &Scope::All), plan);
+        let plan = plan_with(&cluster.state, cluster, &PlanScope::All);
+        prop_assert_eq!(plan_with(&loaded, cluster, &PlanScope::All), plan);
     }
 
     #[test]
     fn plans_reach_a_fixed_point(history in vec(actions(), 1..60)) {
-        let mut world = World::new();
+        let mut world = PropertyCluster::new();
         history.iter().for_each(|action| { world.act(action); });
         // One pass decides. A second and a third may react to what the first one removed or placed.
         for _ in 0..4 {
@@ -528,15 +536,15 @@ proptest! {
     }
 
     #[test]
-    fn a_narrow_scope_decides_the_same(history in vec(actions(), 1..40), last in prop_oneof![actions(), endings()]) {
-        let mut world = World::new();
+    fn narrow_scope_matches_the_full_plan(history in vec(actions(), 1..40), last in prop_oneof![actions(), endings()]) {
+        let mut world = PropertyCluster::new();
         history.iter().for_each(|action| { world.act(action); });
         world.cluster.plan_out();
         world.delayed = None;
         let Some(applied) = world.command(&last).map(|kind| world.cluster.apply(kind)) else { return Ok(()) };
         let cluster = &world.cluster;
-        let narrow = plan_with(&cluster.state, cluster, &Scope::of(&applied.changes)).plan;
-        let whole = plan_with(&cluster.state, cluster, &Scope::All).plan;
+        let narrow = plan_with(&cluster.state, cluster, &PlanScope::of(&applied.changes)).plan;
+        let whole = plan_with(&cluster.state, cluster, &PlanScope::All).plan;
         // The narrow plan does not update the explanations of instances that cannot be placed.
         let told = |plan: &Plan| plan.explain.clone();
         prop_assert!(told(&narrow).iter().all(|explanation| whole.explain.contains(explanation)));

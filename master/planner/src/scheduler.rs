@@ -13,9 +13,9 @@ mod device;
 mod explain;
 mod filter;
 mod fleet;
-mod fragment;
+mod fragmentation;
 mod gang;
-mod need;
+mod node_requirements;
 mod ports;
 mod preempt;
 mod quick_check;
@@ -36,41 +36,41 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     instance::PortBinding,
-    placement::{DeviceShare, Strategy},
+    placement::{DeviceShare, PlacementStrategy},
     service::ServiceSpec,
 };
 use skein_master_state::state::ClusterState;
 
 pub use self::{
-    explain::{Explained, Rated, Removed},
-    gang::Unfit,
+    explain::{FilteredNodes, PlacementExplanation, ScoredNode},
+    gang::UnplacedGang,
     ports::DYNAMIC_PORTS,
     preempt::Preemption,
-    rebalance_moves::{Candidate, Pace, RebalanceMove, ServiceInstances},
+    rebalance_moves::{MoveCandidate, MoveLimits, RebalanceMove, ServiceInstances},
     score::Weights,
-    usage::{Amount, Usage},
+    usage::{ClusterAllocation, ResourceAllocation},
 };
 use self::{
-    filter::Refusal,
-    fleet::Fleet,
-    fragment::Mix,
-    ports::PortBook,
-    preempt::Preemptions,
-    work::{ClassKey, Costs, EligibleNodes, Work},
+    filter::FilterReason,
+    fleet::NodeTable,
+    fragmentation::WorkloadMix,
+    ports::HostPortAllocator,
+    preempt::PreemptionState,
+    work::{ClassCosts, ClassKey, EligibleNodes, GroupContext},
 };
 
 /// Age after which a failure is ignored, both for backoff and for node selection.
 pub const BACKOFF_TRUST: Duration = Duration::from_secs(600);
 
 /// Instances that run the same spec.
-pub struct Group<'a> {
+pub struct PlacementGroup<'a> {
     pub service: ServiceId,
-    pub items: Vec<Item>,
+    pub items: Vec<PlacementItem>,
     pub spec: &'a ServiceSpec,
 }
 
 /// One instance that needs a node.
-pub struct Item {
+pub struct PlacementItem {
     pub instance: InstanceId,
     /// The only node it may run on (global services, local volumes).
     pub pinned: Option<NodeId>,
@@ -81,12 +81,12 @@ pub struct Item {
     /// Nodes where this slot failed recently, latest last. They are used only when no other node is left.
     pub failed_on: Vec<NodeId>,
     /// The target of a move, used if the instance may run there.
-    pub bound: Option<Bound>,
+    pub bound: Option<MoveTarget>,
 }
 
 /// The target node of a move, and the node that the instance leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bound {
+pub struct MoveTarget {
     pub to: NodeId,
     /// Node of the instance that stops when this one is Ready.
     pub from: Option<NodeId>,
@@ -94,14 +94,14 @@ pub struct Bound {
 
 /// The node of an instance, or why it has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
-    Placed(Placed),
+pub enum PlacementDecision {
+    Placed(NodeAllocation),
     Unplaced { explanation: String },
 }
 
 /// The chosen node, and the ports and devices that the instance gets there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placed {
+pub struct NodeAllocation {
     pub node: NodeId,
     pub ports: Vec<PortBinding>,
     pub devices: Vec<DeviceShare>,
@@ -114,23 +114,23 @@ const HOME: &str = "its local volumes are on ";
 pub struct Scheduler<'a> {
     state: &'a ClusterState,
     /// For services that set no strategy.
-    strategy: Strategy,
+    strategy: PlacementStrategy,
     weights: Weights,
-    fleet: Fleet<'a>,
-    ports: PortBook<'a>,
+    fleet: NodeTable<'a>,
+    ports: HostPortAllocator<'a>,
     /// Positions of the nodes where this pass placed instances, by service.
     placed: BTreeMap<ServiceId, Vec<usize>>,
     /// Nodes that pass the static filters, keyed by the requirements.
     standing: BTreeMap<String, Rc<EligibleNodes>>,
     /// The cluster's typical workload; computed for the first `balanced` group.
-    mix: Option<Mix>,
-    costs: BTreeMap<ClassKey, Costs>,
-    preemptions: Preemptions<'a>,
+    mix: Option<WorkloadMix>,
+    costs: BTreeMap<ClassKey, ClassCosts>,
+    preemptions: PreemptionState<'a>,
     /// Minimum priority difference at which one instance can preempt another.
     preemption_gap: u8,
 }
 
-impl Item {
+impl PlacementItem {
     /// An instance that may run on any node.
     #[must_use]
     pub const fn new(instance: InstanceId) -> Self {
@@ -154,13 +154,13 @@ impl<'a> Scheduler<'a> {
             strategy: config.strategy(),
             weights: Weights::of(&config.weights),
             preemption_gap: config.preemption_gap(),
-            fleet: Fleet::new(state),
-            ports: PortBook::new(state),
+            fleet: NodeTable::new(state),
+            ports: HostPortAllocator::new(state),
             placed: BTreeMap::new(),
             standing: BTreeMap::new(),
             mix: None,
             costs: BTreeMap::new(),
-            preemptions: Preemptions::default(),
+            preemptions: PreemptionState::default(),
         }
     }
 
@@ -176,26 +176,26 @@ impl<'a> Scheduler<'a> {
 
     /// Sets the strategy for services that set none.
     #[must_use]
-    pub fn with_strategy(self, strategy: Strategy) -> Self {
+    pub fn with_strategy(self, strategy: PlacementStrategy) -> Self {
         Self { strategy, ..self }
     }
 
     /// Sets the cluster's typical workload instead of deriving it from the cluster's services.
     #[must_use]
     pub fn with_mix<'s>(mut self, specs: impl Iterator<Item = (&'s ServiceSpec, u64)>) -> Self {
-        self.mix = Some(Mix::of(specs, &mut self.fleet.names));
+        self.mix = Some(WorkloadMix::of(specs, &mut self.fleet.names));
         self
     }
 
     /// Returns one decision for each item, in their order.
-    pub fn place(&mut self, group: &Group<'a>) -> Vec<Decision> {
+    pub fn place(&mut self, group: &PlacementGroup<'a>) -> Vec<PlacementDecision> {
         let mut work = self.work(group);
         // Moves are placed before the nodes are ranked, so that the ranking includes them.
-        let bound: Vec<_> = group.items.iter().map(|item| self.place_bound(&mut work, item)).collect();
+        let bound: Vec<_> = group.items.iter().map(|item| self.place_move(&mut work, item)).collect();
         let mut ranking = None;
         let mut explanation = None;
         let loose = group.items.iter().filter(|item| item.pinned.is_none()).count();
-        let mut decide = |item: &Item| {
+        let mut decide = |item: &PlacementItem| {
             if let Some(node) = item.pinned {
                 return self.place_pinned(&mut work, item, node);
             }
@@ -208,11 +208,11 @@ impl<'a> Scheduler<'a> {
             let best = ranking.as_mut().and_then(|ranking| self.best(&work, ranking, &item.failed_on));
             let Some(position) = best else {
                 let text = explanation.get_or_insert_with(|| self.diagnose(&work, item));
-                return Decision::Unplaced { explanation: text.clone() };
+                return PlacementDecision::Unplaced { explanation: text.clone() };
             };
             let (decision, frees) = self.take(&mut work, item.instance, position);
             if let Some(ranking) = &mut ranking {
-                self.follow(&work);
+                self.update_costs(&work);
                 self.put_back(&work, ranking, position, frees);
             }
             decision
@@ -221,8 +221,8 @@ impl<'a> Scheduler<'a> {
         items.map(|(item, bound)| bound.unwrap_or_else(|| decide(item))).collect()
     }
 
-    fn place_bound(&mut self, work: &mut Work<'a>, item: &Item) -> Option<Decision> {
-        let Bound { to, from } = item.bound?;
+    fn place_move(&mut self, work: &mut GroupContext<'a>, item: &PlacementItem) -> Option<PlacementDecision> {
+        let MoveTarget { to, from } = item.bound?;
         let position = self.fleet.position(to)?;
         let from = from.and_then(|from| self.fleet.position(from));
         let same = self.fleet.same[position];
@@ -233,55 +233,72 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Updates the costs after a placement, before they are read again.
-    fn follow(&mut self, work: &Work<'_>) {
-        if work.need.strategy == Strategy::Balanced {
+    fn update_costs(&mut self, work: &GroupContext<'_>) {
+        if work.need.strategy == PlacementStrategy::Balanced {
             self.refresh_costs(work);
         }
     }
 
-    fn place_pinned(&mut self, work: &mut Work<'a>, item: &Item, node: NodeId) -> Decision {
+    fn place_pinned(
+        &mut self,
+        work: &mut GroupContext<'a>,
+        item: &PlacementItem,
+        node: NodeId,
+    ) -> PlacementDecision {
         let Some(position) = self.fleet.position(node) else {
-            return Decision::Unplaced { explanation: format!("node {node} does not exist") };
+            return PlacementDecision::Unplaced { explanation: format!("node {node} does not exist") };
         };
         match self.refusal(work, position) {
             None => self.take(work, item.instance, position).0,
             Some(refusal) => {
                 let why = if item.is_home { HOME } else { "" };
                 let name = &self.fleet.rooms[position].node.description.name;
-                Decision::Unplaced { explanation: format!("{why}{name}: {refusal}") }
+                PlacementDecision::Unplaced { explanation: format!("{why}{name}: {refusal}") }
             }
         }
     }
 
-    fn place_away_from_copies(&mut self, work: &mut Work<'a>, item: &Item) -> Decision {
-        self.follow(work);
+    fn place_away_from_copies(
+        &mut self,
+        work: &mut GroupContext<'a>,
+        item: &PlacementItem,
+    ) -> PlacementDecision {
+        self.update_costs(work);
         match self.best_without_copy(work, item) {
             Some(position) => self.take(work, item.instance, position).0,
-            None => Decision::Unplaced { explanation: self.diagnose(work, item) },
+            None => PlacementDecision::Unplaced { explanation: self.diagnose(work, item) },
         }
     }
 
     /// The first reason why the node cannot take an instance.
-    fn refusal(&self, work: &Work<'_>, position: usize) -> Option<Refusal> {
+    fn refusal(&self, work: &GroupContext<'_>, position: usize) -> Option<FilterReason> {
         let room = &self.fleet.rooms[position];
-        filter::standing(room, &work.need)
-            .or_else(|| self.is_promised(position, &work.need).then_some(Refusal::Promised))
-            .or_else(|| filter::filling(room, &work.need, &self.ports, &self.fleet.names))
+        filter::static_filters(room, &work.need)
+            .or_else(|| self.is_promised(position, &work.need).then_some(FilterReason::Promised))
+            .or_else(|| filter::capacity_filters(room, &work.need, &self.ports, &self.fleet.names))
             .or_else(|| work.topology.refusal(position, self.fleet.same[position]))
     }
 
     /// Places the instance. The second value is whether previously rejected nodes may now be suitable.
-    fn take(&mut self, work: &mut Work<'a>, instance: InstanceId, position: usize) -> (Decision, bool) {
+    fn take(
+        &mut self,
+        work: &mut GroupContext<'a>,
+        instance: InstanceId,
+        position: usize,
+    ) -> (PlacementDecision, bool) {
         // The filters have just found devices and ports free. These branches only avoid a panic.
         let Some(devices) = self.take_devices(work, position) else {
             return (
-                Decision::Unplaced { explanation: "the node no longer has its devices".to_owned() },
+                PlacementDecision::Unplaced { explanation: "the node no longer has its devices".to_owned() },
                 false,
             );
         };
         let room = &mut self.fleet.rooms[position];
         let Some(ports) = self.ports.take(&room.node.description.address, instance, work.need.ports) else {
-            return (Decision::Unplaced { explanation: Refusal::NoFreePort.to_string() }, false);
+            return (
+                PlacementDecision::Unplaced { explanation: FilterReason::NoFreePort.to_string() },
+                false,
+            );
         };
         room.reserved = room.reserved.saturating_add(work.need.reservation);
         room.instances = room.instances.saturating_add(1);
@@ -291,20 +308,20 @@ impl<'a> Scheduler<'a> {
         self.fleet.add_same(position);
         self.placed.entry(work.service).or_default().push(position);
         let frees = work.topology.placed(position);
-        (Decision::Placed(Placed { node, ports, devices }), frees)
+        (PlacementDecision::Placed(NodeAllocation { node, ports, devices }), frees)
     }
 
-    fn take_devices(&mut self, work: &Work<'_>, position: usize) -> Option<Vec<DeviceShare>> {
+    fn take_devices(&mut self, work: &GroupContext<'_>, position: usize) -> Option<Vec<DeviceShare>> {
         if work.need.asks.is_empty() {
             return Some(Vec::new());
         }
         let chosen = match (&self.mix, work.need.strategy) {
-            (Some(mix), Strategy::Balanced) => {
+            (Some(mix), PlacementStrategy::Balanced) => {
                 mix.choose(&self.fleet.rooms[position], &work.need, self.fleet.largest())?.1
             }
             _ => {
                 let room = &self.fleet.rooms[position];
-                let choose = |ask: &device::Ask| room.bank(ask.name)?.choose(ask);
+                let choose = |ask: &device::DeviceDemand| room.bank(ask.name)?.choose(ask);
                 work.need.asks.iter().map(choose).collect::<Option<_>>()?
             }
         };

@@ -14,7 +14,7 @@ use skein_common::{
     resources::ResourceKind,
     service::{DependencyCondition, ServiceSpec},
 };
-use skein_master_state::state::{ClusterState, acts};
+use skein_master_state::state::{ClusterState, has_active_policy};
 
 /// Few instances start serving faster than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
@@ -110,7 +110,7 @@ fn dependencies(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String
 
 /// A request that wakes a service waits for it. The timeout must be longer than an instance takes to serve.
 fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
-    let sleeps = acts(spec) && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
+    let sleeps = has_active_policy(spec) && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
     let timeouts = &spec.balance.timeouts;
     let hold = timeouts.hold.unwrap_or(timeouts.connect);
     if sleeps && hold < LEAST_HOLD {
@@ -165,7 +165,7 @@ fn sizes(nodes: &[&Node], wanted: Resources, words: &mut Vec<String>) {
 mod tests {
     use skein_common::{
         placement::{GenericRequest, GenericResource},
-        service::{AutoscalePolicy, Dependency, Metric},
+        service::{AutoscaleMetric, AutoscalePolicy, Dependency},
     };
 
     use super::*;
@@ -179,10 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn says_when_who_wakes_a_service_waits_too_short() {
+    fn warns_when_the_hold_timeout_is_too_short_for_a_cold_start() {
         let cluster = Cluster::new(1);
         let mut web = spec("web");
-        let policy = AutoscalePolicy { min: 0, ..AutoscalePolicy::new(3).with(Metric::Requests, 10) };
+        let policy =
+            AutoscalePolicy { min: 0, ..AutoscalePolicy::new(3).with(AutoscaleMetric::Requests, 10) };
         web.autoscale = Some(Box::new(policy));
         assert!(spec_warnings(&cluster.state, &web)[0].starts_with("spec.balance.timeouts.hold: "));
         web.balance.timeouts.hold = Some(Duration::from_secs(30));
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_waited_for() {
+    fn warns_about_unsatisfiable_dependencies() {
         let mut cluster = Cluster::new(1);
         cluster.create(spec("db"));
         let mut web = spec("web");
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_no_node_has() {
+    fn warns_about_devices_and_exclusive_nodes() {
         let mut cluster = Cluster::new(0);
         for (name, exclusive, gpus) in [("n1", Some("gpu"), 2), ("n2", None, 0)] {
             let mut description = node(name);
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_cannot_be() {
+    fn warns_about_specs_that_no_node_can_run() {
         let mut cluster = Cluster::new(0);
         assert_eq!(spec_warnings(&cluster.state, &with(&["node.labels.zone == a"])), [""; 0], "no nodes yet");
         for (name, zone, memory) in [("n1", "a", 8), ("n2", "b", 16)] {

@@ -5,15 +5,15 @@
 use skein_common::InstanceId;
 pub use skein_master_state::testing::*;
 
-use crate::orchestrator::{self, Planned, Scope};
+use crate::orchestrator::{self, PlanScope, PlannerOutput};
 
 /// Extends a [`Cluster`] with the planner.
 pub trait Planning {
     /// Returns what the planner would do now.
-    fn plan(&mut self) -> Planned;
+    fn plan(&mut self) -> PlannerOutput;
 
     /// Like `plan`, for a part of the state only.
-    fn plan_for(&mut self, scope: &Scope) -> Planned;
+    fn plan_for(&mut self, scope: &PlanScope) -> PlannerOutput;
 
     /// Runs one pass of the planner and applies it. Returns whether it changed anything.
     fn step(&mut self) -> bool;
@@ -32,11 +32,11 @@ pub trait Planning {
 }
 
 impl Planning for Cluster {
-    fn plan(&mut self) -> Planned {
-        self.plan_for(&Scope::All)
+    fn plan(&mut self) -> PlannerOutput {
+        self.plan_for(&PlanScope::All)
     }
 
-    fn plan_for(&mut self, scope: &Scope) -> Planned {
+    fn plan_for(&mut self, scope: &PlanScope) -> PlannerOutput {
         let mut counter = self.counter;
         let mut ids = || {
             counter += 1;
@@ -49,7 +49,7 @@ impl Planning for Cluster {
 
     fn step(&mut self) -> bool {
         let plan = self.plan().plan;
-        self.carry_out(plan)
+        self.apply_plan(plan)
     }
 
     fn plan_out(&mut self) {

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn each_replica_follows_its_own_last_backup() {
+    fn backup_is_due_per_replica_based_on_its_last_backup() {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(db("@hourly"));
         let by_hand = cluster.create(ServiceSpec { name: "cache".to_owned(), ..db("") });

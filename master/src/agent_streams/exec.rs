@@ -11,13 +11,13 @@ use crate::status::CallError;
 /// Messages buffered in each direction; a message is tens of KiB in size.
 pub const QUEUE: usize = 4;
 
-pub type Order = Result<v1::ServeExecResponse, Status>;
+pub type AgentExecMessage = Result<v1::ServeExecResponse, Status>;
 
 /// An agent's stream for one command.
 #[derive(Debug)]
 pub struct AgentExec {
     pub said: Streaming<v1::ServeExecRequest>,
-    pub orders: mpsc::Sender<Order>,
+    pub orders: mpsc::Sender<AgentExecMessage>,
     /// Earlier versions of the agent can only run commands.
     pub can_connect: bool,
 }
@@ -30,7 +30,7 @@ impl ExecStreams {
     pub async fn receive(
         &self,
         mut said: Streaming<v1::ServeExecRequest>,
-    ) -> Result<ReceiverStream<Order>, CallError> {
+    ) -> Result<ReceiverStream<AgentExecMessage>, CallError> {
         let first = timeout(OPENED_WITHIN, said.message()).await;
         let first = first.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let (orders, stream) = mpsc::channel(QUEUE);

@@ -22,7 +22,7 @@ pub use self::{
     settings::{BucketSettings, bucket_url},
 };
 use super::stored::{StoredBackup, newest_first};
-use crate::http_client::{self, Answer, Bounds, Call};
+use crate::http_client::{self, HttpCall, HttpLimits, HttpReply};
 
 /// Lifetime of a signed request. Servers tolerate this much clock skew.
 const VALID_FOR: Duration = Duration::from_mins(15);
@@ -43,7 +43,7 @@ const MOST_PAGES: usize = 100;
 
 /// A prefix in a bucket, written as `s3://BUCKET/PREFIX`.
 #[derive(Debug, Clone)]
-pub struct BucketFolder {
+pub struct BucketPrefix {
     bucket: Bucket,
     credentials: Credentials,
     /// The key prefix of its files: either empty or ending in `/`.
@@ -54,20 +54,20 @@ pub struct BucketFolder {
 /// A page of `ListObjectsV2`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Page {
+struct ListObjectsPage {
     #[serde(default)]
-    contents: Vec<Object>,
+    contents: Vec<ListedObject>,
     next_continuation_token: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Object {
+struct ListedObject {
     key: String,
     size: u64,
 }
 
-impl Page {
+impl ListObjectsPage {
     /// Returns `None` if the body is not a listing, for example an HTML page from a web server.
     fn read(body: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(body).ok().filter(|text| text.contains("<ListBucketResult"))?;
@@ -75,27 +75,28 @@ impl Page {
     }
 }
 
-impl fmt::Display for BucketFolder {
+impl fmt::Display for BucketPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = format!("{}/{}", self.bucket.name(), self.prefix);
         write!(f, "s3://{}", path.trim_end_matches('/'))
     }
 }
 
-impl BucketFolder {
+impl BucketPrefix {
     /// `url`: `s3://BUCKET/PREFIX`.
     ///
     /// # Errors
     /// Lists the invalid settings by name.
     pub fn new(url: &str, settings: &BucketSettings) -> Result<Self, Vec<String>> {
         let environment = |name: &str| std::env::var(name).ok();
-        let settings::Checked { bucket, credentials, prefix } = settings::check(url, settings, environment)?;
+        let settings::ValidatedBucket { bucket, credentials, prefix } =
+            settings::check(url, settings, environment)?;
         Ok(Self { bucket, credentials, prefix, pauses: PAUSES.to_vec() })
     }
 
     /// Sets the delays between retries of a failed call.
     #[must_use]
-    pub fn with_pauses(mut self, pauses: &[Duration]) -> Self {
+    pub fn with_retry_delays(mut self, pauses: &[Duration]) -> Self {
         self.pauses = pauses.to_vec();
         self
     }
@@ -131,7 +132,7 @@ impl BucketFolder {
         let (mut found, mut next) = (Vec::new(), None);
         for _ in 0..MOST_PAGES {
             let answer = self.call(|| self.list_call(next.as_deref())).await?;
-            let page = Page::read(&answer.body).ok_or_else(|| BucketError::no_list(self))?;
+            let page = ListObjectsPage::read(&answer.body).ok_or_else(|| BucketError::no_list(self))?;
             let names = page.contents.into_iter().filter_map(|object| {
                 let name = object.key.strip_prefix(&self.prefix)?;
                 let is_file = !["", ".", ".."].contains(&name) && !name.contains('/');
@@ -168,7 +169,7 @@ impl BucketFolder {
         let (name, bounds) = (self.name(file), bounds(content.len() as u64));
         let put = || {
             let url = self.bucket.put_object(Some(&self.credentials), &name).sign(VALID_FOR);
-            Call::put(url, content.clone()).with_bounds(bounds)
+            HttpCall::put(url, content.clone()).with_bounds(bounds)
         };
         self.call(put).await.map(drop)
     }
@@ -178,7 +179,7 @@ impl BucketFolder {
         let name = self.name(file);
         let delete = || {
             let url = self.bucket.delete_object(Some(&self.credentials), &name).sign(VALID_FOR);
-            Call::delete(url).with_bounds(bounds(0))
+            HttpCall::delete(url).with_bounds(bounds(0))
         };
         self.call(delete).await.map(drop)
     }
@@ -187,14 +188,14 @@ impl BucketFolder {
         format!("{}{file}", self.prefix)
     }
 
-    fn get(&self, file: &str, bytes: u64) -> Call {
+    fn get(&self, file: &str, bytes: u64) -> HttpCall {
         let name = self.name(file);
         let url = self.bucket.get_object(Some(&self.credentials), &name).sign(VALID_FOR);
-        Call::get(url).with_bounds(bounds(bytes))
+        HttpCall::get(url).with_bounds(bounds(bytes))
     }
 
     /// A list request is a GET on the bucket itself.
-    fn list_call(&self, next: Option<&str>) -> Call {
+    fn list_call(&self, next: Option<&str>) -> HttpCall {
         let mut list = self.bucket.get_object(Some(&self.credentials), "");
         let query = list.query_mut();
         for (name, value) in [("list-type", "2"), ("delimiter", "/"), ("prefix", self.prefix.as_str())] {
@@ -203,20 +204,20 @@ impl BucketFolder {
         if let Some(next) = next {
             query.insert("continuation-token", next);
         }
-        Call::get(list.sign(VALID_FOR)).with_bounds(bounds(PAGE_BYTES))
+        HttpCall::get(list.sign(VALID_FOR)).with_bounds(bounds(PAGE_BYTES))
     }
 
     /// Sends a request, and retries transient failures after a delay. `request` signs each attempt again.
-    async fn call(&self, request: impl Fn() -> Call) -> Result<Answer, BucketError> {
+    async fn call(&self, request: impl Fn() -> HttpCall) -> Result<HttpReply, BucketError> {
         let mut pauses = self.pauses.iter();
         loop {
             // Boxed, because this future is large and many headers are read concurrently.
-            let error = match Box::pin(http_client::ask(request())).await {
+            let error = match Box::pin(http_client::send_any_status(request())).await {
                 Ok(answer) if answer.is_success() => return Ok(answer),
                 Ok(answer) => BucketError::refused(self, &answer),
                 Err(error) => BucketError::failed(self, &error),
             };
-            match pauses.next().filter(|_| error.may_pass()) {
+            match pauses.next().filter(|_| error.is_retryable()) {
                 Some(pause) => sleep(*pause).await,
                 None => return Err(error),
             }
@@ -225,9 +226,9 @@ impl BucketFolder {
 }
 
 /// The limits for a request that transfers up to `bytes`. The body limit always fits an error message.
-fn bounds(bytes: u64) -> Bounds {
+fn bounds(bytes: u64) -> HttpLimits {
     let within = LATENCY + Duration::from_secs(bytes / SLOWEST);
-    Bounds { within, body_bytes: usize::try_from(bytes.max(HEADER_BYTES)).unwrap_or(usize::MAX) }
+    HttpLimits { within, body_bytes: usize::try_from(bytes.max(HEADER_BYTES)).unwrap_or(usize::MAX) }
 }
 
 #[cfg(test)]
@@ -235,8 +236,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_a_list_is_read_with_and_without_further_fields() {
-        let page = Page::read(
+    fn list_pages_parse_with_and_without_optional_fields() {
+        let page = ListObjectsPage::read(
             br#"<?xml version="1.0" encoding="UTF-8"?>
             <ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Name>shop</Name>
             <Contents><Key>a &amp; b</Key><LastModified>2026-11-06T03:00:00.000Z</LastModified>
@@ -249,13 +250,14 @@ mod tests {
         let objects: Vec<_> = page.contents.iter().map(|object| (object.key.as_str(), object.size)).collect();
         assert_eq!(objects, [("a & b", 7), ("c", 8)]);
         assert_eq!(page.next_continuation_token.as_deref(), Some("t"));
-        let empty = Page::read(b"<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>").unwrap();
+        let empty =
+            ListObjectsPage::read(b"<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>").unwrap();
         assert!(empty.contents.is_empty() && empty.next_continuation_token.is_none());
-        assert!(Page::read(b"<html></html>").is_none());
+        assert!(ListObjectsPage::read(b"<html></html>").is_none());
     }
 
     #[test]
-    fn a_large_file_gets_more_time() {
+    fn the_timeout_grows_with_the_transfer_size() {
         assert_eq!(bounds(0).within, LATENCY);
         assert_eq!(bounds(600 * SLOWEST).within, LATENCY + Duration::from_mins(10));
     }

@@ -12,8 +12,8 @@ use std::{
 use skein_common::ClusterId;
 use skein_master_backup::{BackupError, Header, file};
 use skein_master_state::ClusterState;
+use skein_os::durable_file::StagedFile;
 use skein_security::ClusterKey;
-use skein_shell::durable_file::StagedFile;
 
 use super::stored::{StoredBackup, expired, newest_first, verify};
 
@@ -52,9 +52,9 @@ pub(super) fn delete_expired(folder: &Path, cluster: Option<ClusterId>) -> io::R
 }
 
 /// A backup under a temporary name. The file is deleted on drop unless `finish` has renamed it.
-pub(super) struct Partial(StagedFile);
+pub(super) struct TemporaryBackupFile(StagedFile);
 
-impl Partial {
+impl TemporaryBackupFile {
     pub(super) fn write(
         folder: &Path,
         header: &Header,
@@ -99,7 +99,7 @@ mod tests {
     }
 
     fn save(folder: &Path, header: &Header) -> String {
-        let partial = Partial::write(folder, header, None, &ClusterState::default()).unwrap();
+        let partial = TemporaryBackupFile::write(folder, header, None, &ClusterState::default()).unwrap();
         assert_eq!(partial.verify(None).unwrap(), 0);
         assert!(list(folder).unwrap().iter().all(|one| one.header != *header), "it is not listed yet");
         let path = partial.finish(header).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn two_masters_that_save_at_the_same_time_keep_both_backups() {
+    fn simultaneous_backups_of_two_masters_do_not_collide() {
         let folder = tempfile::tempdir().unwrap();
         let first = header(1, 0, true);
         let second = Header { master: "m2".to_owned(), ..first.clone() };
@@ -139,9 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_is_not_finished_leaves_nothing() {
+    fn an_unfinished_backup_file_is_deleted_on_drop() {
         let folder = tempfile::tempdir().unwrap();
-        drop(Partial::write(folder.path(), &header(1, 0, true), None, &ClusterState::default()).unwrap());
+        drop(
+            TemporaryBackupFile::write(folder.path(), &header(1, 0, true), None, &ClusterState::default())
+                .unwrap(),
+        );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 }

@@ -19,15 +19,15 @@ use skein_master_consensus::raft::{
     MemberNode,
     identity::{Identity, IdentityError},
     log_store::{self, OpenLogError},
-    new_formation::{LoneMaster, ReplaceError, add_others},
+    new_formation::{LoneMaster, ReplaceError, write_rejoin_instructions},
     recover::copy_other_files,
 };
 use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand, invariant};
+use skein_os::clock;
 use skein_security::{ClusterKey, TokenText, cluster_key::ClusterKeyError};
-use skein_shell::clock;
 
 use crate::{
-    backup::bucket::{BucketError, BucketFolder, BucketSettings, bucket_url},
+    backup::bucket::{BucketError, BucketPrefix, BucketSettings, bucket_url},
     security::TLS_ONLY_FILE,
 };
 
@@ -83,7 +83,7 @@ pub enum RestoreError {
 
 /// The result of a restore. Its `Display` output describes what was done and what to do next.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreSummary {
     pub me: MemberNode,
     pub others: Vec<MemberNode>,
     pub revision: Revision,
@@ -96,7 +96,7 @@ pub struct Restored {
     pub accepts_plain: bool,
 }
 
-impl fmt::Display for Restored {
+impl fmt::Display for RestoreSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { me, revision, created_at, .. } = self;
         let minutes = clock::now().since(*created_at).as_secs() / 60;
@@ -124,7 +124,7 @@ impl fmt::Display for Restored {
         )?;
         writeln!(f, "  skein recovery ls")?;
         writeln!(f, "  skein recovery finish")?;
-        add_others(f, &self.others)
+        write_rejoin_instructions(f, &self.others)
     }
 }
 
@@ -132,7 +132,7 @@ impl fmt::Display for Restored {
 ///
 /// # Errors
 /// When the backup or the directory cannot be used.
-pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, RestoreError>> {
+pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<RestoreSummary, RestoreError>> {
     Box::pin(async move {
         let folder = data_folder(&options.data_dir)?;
         // Nothing else may use the directory until the restore has finished.
@@ -174,7 +174,7 @@ pub fn restore(options: &RestoreOptions) -> BoxFuture<'_, Result<Restored, Resto
             Ok(())
         };
         let kept = master.replace(&folder, "restore", add).await?;
-        Ok(Restored {
+        Ok(RestoreSummary {
             me,
             others,
             revision: header.revision,
@@ -194,7 +194,7 @@ async fn read(
     let read = match bucket_url(&options.file) {
         Some(url) => {
             let (folder, name) = url.rsplit_once('/').unwrap_or((url, ""));
-            let folder = BucketFolder::new(folder, &options.bucket).map_err(RestoreError::Settings)?;
+            let folder = BucketPrefix::new(folder, &options.bucket).map_err(RestoreError::Settings)?;
             file::read(Cursor::new(folder.read(name).await?), key)
         }
         None => File::open(&options.file).map_err(BackupError::from).and_then(|input| file::read(input, key)),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
 use super::{
-    bucket::{BucketError, BucketFolder, BucketSettings, bucket_url},
+    bucket::{BucketError, BucketPrefix, BucketSettings, bucket_url},
     folder,
     stored::StoredBackup,
 };
@@ -19,7 +19,7 @@ use super::{
 #[derive(Debug, Clone)]
 pub enum BackupTarget {
     Folder(PathBuf),
-    Bucket(Arc<BucketFolder>),
+    Bucket(Arc<BucketPrefix>),
 }
 
 /// Why the backups in a location cannot be read.
@@ -37,8 +37,8 @@ impl From<PathBuf> for BackupTarget {
     }
 }
 
-impl From<BucketFolder> for BackupTarget {
-    fn from(folder: BucketFolder) -> Self {
+impl From<BucketPrefix> for BackupTarget {
+    fn from(folder: BucketPrefix) -> Self {
         Self::Bucket(Arc::new(folder))
     }
 }
@@ -59,7 +59,7 @@ impl BackupTarget {
     /// Lists the invalid settings by name.
     pub fn of_setting(path: &Path, bucket: &BucketSettings) -> Result<Self, Vec<String>> {
         if let Some(url) = bucket_url(path) {
-            return BucketFolder::new(url, bucket).map(Self::from);
+            return BucketPrefix::new(url, bucket).map(Self::from);
         }
         if path.to_string_lossy().contains("://") {
             return Err(vec![format!(
@@ -80,7 +80,7 @@ impl BackupTarget {
     /// When the location cannot be read.
     pub async fn list(&self) -> Result<Vec<StoredBackup>, ReadError> {
         match self {
-            Self::Folder(folder) => aside(folder, folder::list).await,
+            Self::Folder(folder) => read_blocking(folder, folder::list).await,
             Self::Bucket(folder) => Ok(folder.list().await?),
         }
     }
@@ -92,7 +92,7 @@ impl BackupTarget {
     pub async fn list_once(&self) -> Result<Vec<StoredBackup>, ReadError> {
         match self {
             Self::Folder(_) => self.list().await,
-            Self::Bucket(folder) => Ok(BucketFolder::clone(folder).with_pauses(&[]).list().await?),
+            Self::Bucket(folder) => Ok(BucketPrefix::clone(folder).with_retry_delays(&[]).list().await?),
         }
     }
 
@@ -101,7 +101,7 @@ impl BackupTarget {
         match self {
             Self::Folder(folder) => {
                 let file = backup.file.clone();
-                aside(folder, move |folder| fs::read(folder.join(file)).map(Bytes::from)).await
+                read_blocking(folder, move |folder| fs::read(folder.join(file)).map(Bytes::from)).await
             }
             Self::Bucket(folder) => Ok(folder.read_all(&backup.file, backup.bytes).await?),
         }
@@ -109,7 +109,7 @@ impl BackupTarget {
 }
 
 /// Runs `read` on a blocking thread, because the disk may be slow or network-mounted.
-async fn aside<T: Send + 'static>(
+async fn read_blocking<T: Send + 'static>(
     folder: &Path,
     read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, ReadError> {

@@ -23,10 +23,12 @@ use skein_common::{
     batches::by_size,
 };
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
-use skein_master_metrics::alerting::{self, AlertFacts, Notice, ReceiverTally, RuleSet, Warmth};
+use skein_master_metrics::alerting::{
+    self, AlertFacts, DueNotification, ReceiverTally, RecordingSince, RuleSet,
+};
 use skein_master_state::{
     Command, CommandKind,
-    alerts::{AlertPass, AlertStep, Alerts, Sent},
+    alerts::{AlertPass, AlertStep, AlertingState, NotificationLogEntry},
     command::Actor,
 };
 use tokio::{
@@ -38,7 +40,7 @@ use crate::{
     blocking,
     measurements::MetricHistory,
     notify::{self, Notifier, NotifyError},
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
 };
 
 /// Interval between checks for due notifications.
@@ -74,50 +76,50 @@ impl LeaderAlerts {
 }
 
 /// The result of one notification.
-struct Went {
-    notice: Notice,
+struct DeliveryResult {
+    notice: DueNotification,
     result: Result<(), NotifyError>,
 }
 
 /// The backoff of a group whose notification failed.
-struct Retry {
+struct DeliveryBackoff {
     after: Instant,
     failures: u32,
 }
 
 /// The leader's alerting loop.
-struct Alarms {
+struct AlertController {
     store: Store,
     history: Arc<MetricHistory>,
     /// Shared with the API.
     shared: Arc<LeaderAlerts>,
-    tasks: TermTasks,
+    tasks: TermTaskGroup,
     /// The compiled rules, with the configuration revision that they were compiled from.
     rules: Option<(Revision, Arc<RuleSet>)>,
     /// Groups whose notification is in flight, or whose result is not in the log yet.
     under_way: BTreeSet<GroupKey>,
     /// Results that are not in the log yet.
-    unlogged: Vec<Sent>,
+    unlogged: Vec<NotificationLogEntry>,
     /// When each group was last resent to Alertmanager. Resends are more frequent than their log entries.
     repeated: BTreeMap<GroupKey, Timestamp>,
-    retries: BTreeMap<GroupKey, Retry>,
-    went: mpsc::Sender<Went>,
+    retries: BTreeMap<GroupKey, DeliveryBackoff>,
+    went: mpsc::Sender<DeliveryResult>,
 }
 
 /// Runs until this master loses leadership. Notifications are sent from separate tasks.
-pub async fn run(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAlerts>, tasks: TermTasks) {
+pub async fn run(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAlerts>, tasks: TermTaskGroup) {
     tokio::select! {
         () = watch(store, history, shared, tasks.clone()) => {}
         () = tasks.stopped() => {}
     }
 }
 
-async fn watch(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAlerts>, tasks: TermTasks) {
+async fn watch(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAlerts>, tasks: TermTaskGroup) {
     let mut recorded = history.recorded();
     let mut ticks = interval(LOOK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (sender, mut went) = mpsc::channel(MOST_AT_ONCE);
-    let mut alarms = Alarms {
+    let mut alarms = AlertController {
         store,
         history,
         shared,
@@ -133,10 +135,10 @@ async fn watch(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAler
         tokio::select! {
             biased;
             Some(one) = went.recv() => {
-                alarms.note(one);
+                alarms.handle_delivery_result(one);
                 // Batch all results that are already waiting into the same command.
                 while let Ok(one) = went.try_recv() {
-                    alarms.note(one);
+                    alarms.handle_delivery_result(one);
                 }
                 alarms.propose(AlertPass::default()).await;
             }
@@ -145,19 +147,19 @@ async fn watch(store: Store, history: Arc<MetricHistory>, shared: Arc<LeaderAler
                     return;
                 }
                 let at = *recorded.borrow_and_update();
-                alarms.judge(at).await;
+                alarms.evaluate_rules(at).await;
             }
-            _ = ticks.tick() => alarms.tell().await,
+            _ = ticks.tick() => alarms.send_due_notifications().await,
         }
     }
 }
 
-impl Alarms {
-    fn alerts(&self) -> Arc<Alerts> {
+impl AlertController {
+    fn alerts(&self) -> Arc<AlertingState> {
         self.store.snapshot().alerts().clone()
     }
 
-    fn rules(&mut self, alerts: &Alerts) -> Arc<RuleSet> {
+    fn rules(&mut self, alerts: &AlertingState) -> Arc<RuleSet> {
         let revision = alerts.modified_revision();
         match &self.rules {
             Some((of, rules)) if *of == revision => rules.clone(),
@@ -170,21 +172,22 @@ impl Alarms {
     }
 
     /// Evaluates the rules with the samples recorded at `now`.
-    async fn judge(&mut self, now: Timestamp) {
+    async fn evaluate_rules(&mut self, now: Timestamp) {
         let alerts = self.alerts();
         let rules = self.rules(&alerts);
         let history = self.history.clone();
-        let warmth = Warmth { recording_since: now - history.recording_for() };
+        let warmth = RecordingSince { recording_since: now - history.recording_for() };
         // This takes several milliseconds with many series, so it runs on a blocking thread.
         let judgement =
-            blocking::run(move || alerting::judge(&alerts, &rules, &*history.lock(), now, warmth)).await;
+            blocking::run(move || alerting::evaluate_rules(&alerts, &rules, &*history.lock(), now, warmth))
+                .await;
         self.note_problems(judgement.problems);
         // Split by size: annotations may be long, and a large outage fires thousands of alerts together.
         let weight = |step: &AlertStep| rmp_serde::to_vec_named(step).map_or(0, |bytes| bytes.len());
         for steps in by_size(judgement.steps, MAX_COMMAND_BYTES / 4, weight) {
             self.propose(AlertPass { steps, ..AlertPass::default() }).await;
         }
-        self.tell().await;
+        self.send_due_notifications().await;
     }
 
     fn note_problems(&self, problems: Vec<alerting::RuleProblem>) {
@@ -198,13 +201,13 @@ impl Alarms {
     }
 
     /// Starts every notification that is due and not in flight.
-    async fn tell(&mut self) {
+    async fn send_due_notifications(&mut self) {
         let (alerts, now) = (self.alerts(), self.store.now());
-        let (notices, drop_groups) = alerting::notices(&alerts, now, &self.repeated);
+        let (notices, drop_groups) = alerting::due_notifications(&alerts, now, &self.repeated);
         let due: BTreeSet<GroupKey> = notices.iter().map(|notice| notice.group.clone()).collect();
         self.retries.retain(|group, _| due.contains(group));
-        self.repeated.retain(|group, _| alerts.told().any(|(known, _)| known == group));
-        self.settle(&alerts);
+        self.repeated.retain(|group, _| alerts.notification_log().any(|(known, _)| known == group));
+        self.clear_receiver_problems(&alerts);
         let mut begun = Vec::new();
         for notice in notices {
             let waits = self.retries.get(&notice.group).is_some_and(|retry| Instant::now() < retry.after);
@@ -216,23 +219,23 @@ impl Alarms {
         }
         // A group with a notification in flight will be written to the log again.
         let drop_groups = drop_groups.into_iter().filter(|group| !self.under_way.contains(group)).collect();
-        let sent = begun.iter().filter_map(Notice::intent).collect();
+        let sent = begun.iter().filter_map(DueNotification::intent).collect();
         let is_logged = self.propose(AlertPass { sent, drop_groups, ..AlertPass::default() }).await;
         for notice in begun {
             if is_logged {
-                self.begin(notice, now);
+                self.spawn_delivery(notice, now);
             } else {
                 self.under_way.remove(&notice.group);
             }
         }
     }
 
-    fn begin(&self, notice: Notice, now: Timestamp) {
+    fn spawn_delivery(&self, notice: DueNotification, now: Timestamp) {
         let (shared, tasks, went) = (self.shared.clone(), self.tasks.clone(), self.went.clone());
         self.tasks.spawn(async move {
             tokio::select! {
-                result = shared.notifier.tell(&notice, now) => {
-                    let _ = went.send(Went { notice, result }).await;
+                result = shared.notifier.send_notification(&notice, now) => {
+                    let _ = went.send(DeliveryResult { notice, result }).await;
                 }
                 // A slow receiver must not delay the next leader.
                 () = tasks.stopped() => {}
@@ -241,7 +244,7 @@ impl Alarms {
     }
 
     /// Clears the problem of receivers without pending retries, and drops receivers that no longer exist.
-    fn settle(&self, alerts: &Alerts) {
+    fn clear_receiver_problems(&self, alerts: &AlertingState) {
         let mut facts = self.shared.lock();
         let waiting: BTreeSet<&String> = self.retries.keys().map(|group| &group.receiver).collect();
         facts.receivers.retain(|name, _| alerts.config().receivers.iter().any(|one| one.name == *name));
@@ -253,7 +256,7 @@ impl Alarms {
     }
 
     /// Handles the result of a notification.
-    fn note(&mut self, Went { notice, result }: Went) {
+    fn handle_delivery_result(&mut self, DeliveryResult { notice, result }: DeliveryResult) {
         let (group, name) = (notice.group.clone(), notice.receiver.name.clone());
         let is_alertmanager = matches!(notice.receiver.kind, ReceiverKind::Alertmanager { .. });
         let outcome = match &result {
@@ -261,9 +264,9 @@ impl Alarms {
                 self.repeated.insert(group.clone(), notice.after.at);
                 None
             }
-            Ok(()) => Some(notice.taken()),
-            Err(error) if error.may_be_taken() => None,
-            Err(_) => notice.refused(),
+            Ok(()) => Some(notice.entry_after_delivery()),
+            Err(error) if error.may_have_been_delivered() => None,
+            Err(_) => notice.entry_after_rejection(),
         };
         match outcome {
             Some(sent) => self.unlogged.push(sent),
@@ -273,7 +276,7 @@ impl Alarms {
         if problem.is_some() {
             let failures = self.retries.get(&group).map_or(0, |retry| retry.failures) + 1;
             let wait = RETRY.after(failures);
-            self.retries.insert(group, Retry { after: Instant::now() + wait, failures });
+            self.retries.insert(group, DeliveryBackoff { after: Instant::now() + wait, failures });
         } else {
             self.retries.remove(&group);
         }
@@ -322,7 +325,7 @@ impl Alarms {
     }
 }
 
-fn stale_silences(alerts: &Alerts, now: Timestamp) -> Vec<SilenceId> {
+fn stale_silences(alerts: &AlertingState, now: Timestamp) -> Vec<SilenceId> {
     let old = now - KEEP_SILENCES;
     alerts.silences().filter(|silence| silence.ends_at < old).map(|silence| silence.id).collect()
 }

@@ -15,7 +15,7 @@ use skein_master_autoscaler::{Autoscaler, Observations};
 use skein_master_consensus::store::Store;
 use skein_master_planner::node_pools;
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
-use skein_shell::clock::Beginning;
+use skein_os::clock::ClockAnchor;
 use tokio::{
     sync::Notify,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
@@ -36,12 +36,12 @@ const DECISIONS: usize = 1_000;
 const REFITS: usize = 8;
 
 /// Identifies an external metric: the service, and the name of the target.
-pub type Key = (ServiceId, String);
+pub type ExternalMetricKey = (ServiceId, String);
 
 /// Why a value could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct NoNumber(pub(super) String);
+pub struct MetricSourceError(pub(super) String);
 
 /// The state of the leader's autoscaler, shared with the API.
 #[derive(Debug, Default)]
@@ -49,9 +49,9 @@ pub struct LeaderAutoscaling {
     keeper: Mutex<Autoscaler>,
     reports: Mutex<Vec<(NodeId, Arc<LoadReport>)>>,
     /// External metrics that could be read.
-    external: Mutex<BTreeMap<Key, u64>>,
+    external: Mutex<BTreeMap<ExternalMetricKey, u64>>,
     /// Why the other external metrics could not be read.
-    failures: Mutex<BTreeMap<Key, NoNumber>>,
+    failures: Mutex<BTreeMap<ExternalMetricKey, MetricSourceError>>,
     poked: Notify,
 }
 
@@ -63,7 +63,7 @@ impl LeaderAutoscaling {
 
     /// Stores the report of one heartbeat. Requests that are waiting for a service without replicas trigger an
     /// immediate pass.
-    pub fn heard(&self, node: NodeId, report: &Arc<LoadReport>, state: &ClusterState) {
+    pub fn record_load_report(&self, node: NodeId, report: &Arc<LoadReport>, state: &ClusterState) {
         let sleeps = |service| state.service(service).is_some_and(|one| one.spec.replicas() == Some(0));
         let wakes = report
             .ports
@@ -84,20 +84,24 @@ impl LeaderAutoscaling {
     }
 
     /// Replaces the external metrics.
-    pub fn tell(&self, external: BTreeMap<Key, u64>, failures: BTreeMap<Key, NoNumber>) {
+    pub fn set_external_metrics(
+        &self,
+        external: BTreeMap<ExternalMetricKey, u64>,
+        failures: BTreeMap<ExternalMetricKey, MetricSourceError>,
+    ) {
         *self.external.lock() = external;
         *self.failures.lock() = failures;
     }
 
     /// The service's unreadable external metrics, as pairs of target name and reason.
     #[must_use]
-    pub fn failures(&self, service: ServiceId) -> Vec<(String, NoNumber)> {
+    pub fn failures(&self, service: ServiceId) -> Vec<(String, MetricSourceError)> {
         let failures = self.failures.lock();
         let own = failures.iter().filter(|((of, _), _)| *of == service);
         own.map(|((_, name), failure)| (name.clone(), failure.clone())).collect()
     }
 
-    fn external(&self) -> BTreeMap<Key, u64> {
+    fn external(&self) -> BTreeMap<ExternalMetricKey, u64> {
         self.external.lock().clone()
     }
 }
@@ -119,7 +123,7 @@ pub async fn run(
 async fn watch(store: Store, usage: Arc<UsageStore>, autoscaling: Arc<LeaderAutoscaling>, period: Duration) {
     let mut ticks = interval(period.max(SHORTEST));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut beginning = Beginning::now();
+    let mut beginning = ClockAnchor::now();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -129,8 +133,8 @@ async fn watch(store: Store, usage: Arc<UsageStore>, autoscaling: Arc<LeaderAuto
         // The `ClockSet` alert reports this.
         if beginning.clock_set().is_some() {
             tracing::warn!("the clock was changed; the autoscaler resets its windows");
-            beginning = Beginning::now();
-            autoscaling.keeper().begin_anew();
+            beginning = ClockAnchor::now();
+            autoscaling.keeper().reset_windows();
         }
         let kinds = pass(store.snapshot(), usage.clone(), autoscaling.clone(), store.now()).await;
         for kind in kinds {
@@ -166,7 +170,7 @@ async fn pass(
         let sight = Observations { now, reports: &reports, usage: &newest, external: &external };
         let mut keeper = autoscaling.keeper();
         let decisions = keeper.pass(&state, &sight);
-        let recorded = keeper.foresee(&state, &sight);
+        let recorded = keeper.update_forecasts(&state, &sight);
         let refits = keeper.refits(&state, node_pools::start_time(&state), now);
         drop(keeper);
         // Each refit takes milliseconds, so it runs without the lock.

@@ -11,7 +11,7 @@ use skein_master_consensus::store::Store;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{BackupPlan, Backups};
+use crate::backup::{BackupManager, BackupPlan};
 
 /// Maximum sleep between checks, because the system clock may jump while this task waits.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
@@ -19,13 +19,13 @@ const LOOK_EVERY: Duration = Duration::from_mins(1);
 const RETRY_AFTER: Duration = Duration::from_mins(10);
 
 /// Runs until `stop`.
-pub async fn run(store: Store, backups: Backups, stop: CancellationToken) {
+pub async fn run(store: Store, backups: BackupManager, stop: CancellationToken) {
     let Some(plan) = backups.plan().cloned() else { return };
-    stop.run_until_cancelled(Box::pin(make(&store, &backups, &plan))).await;
+    stop.run_until_cancelled(Box::pin(run_schedule(&store, &backups, &plan))).await;
 }
 
-async fn make(store: &Store, backups: &Backups, plan: &BackupPlan) {
-    backups.begin(plan).await;
+async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan) {
+    backups.load_history(plan).await;
     loop {
         let now = store.now();
         let mut wait = plan.due(backups.last(), now).since(now).min(LOOK_EVERY);

@@ -82,12 +82,12 @@ impl NodeContacts {
 /// Runs until `stop`.
 pub async fn run(store: Store, heard: Arc<NodeContacts>, config: LivenessConfig, stop: CancellationToken) {
     tokio::select! {
-        () = judge(store, &heard, config) => {}
+        () = detect_failures(store, &heard, config) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn judge(store: Store, heard: &NodeContacts, config: LivenessConfig) {
+async fn detect_failures(store: Store, heard: &NodeContacts, config: LivenessConfig) {
     let state = store.snapshot();
     let mut liveness = FailureDetector::new(config, heard.now(), state.nodes().map(AsRef::as_ref));
     drop(state);
@@ -97,10 +97,10 @@ async fn judge(store: Store, heard: &NodeContacts, config: LivenessConfig) {
     loop {
         ticks.tick().await;
         for (node, at) in heard.take() {
-            liveness.heard(node, at);
+            liveness.record_heartbeat(node, at);
         }
         let silent_engines = heard.silent_engines.lock().clone();
-        liveness.know_silent_engines(silent_engines);
+        liveness.set_unresponsive_engines(silent_engines);
         let judgement = liveness.judge(&store.snapshot(), heard.now());
         if mem::replace(&mut held, judgement.held.len()) != held {
             heard.hold(&judgement.held);

@@ -6,11 +6,11 @@
 
 use std::{error::Error, time::Duration};
 
-use skein_common::{batches::by_size, instance::News};
+use skein_common::{batches::by_size, instance::ReportedStatus};
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
 use skein_master_state::{
     ClusterState, Command, CommandKind,
-    command::{Actor, Report},
+    command::{Actor, AgentInstanceReport},
 };
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -26,11 +26,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The queue into which sessions put the reports of their agents.
 #[derive(Debug, Clone)]
-pub struct Reports(mpsc::Sender<Vec<Report>>);
+pub struct ReportSender(mpsc::Sender<Vec<AgentInstanceReport>>);
 
-impl Reports {
+impl ReportSender {
     /// Waits for capacity in the queue. Returns `false` if the observer has stopped.
-    pub async fn send(&self, reports: Vec<Report>) -> bool {
+    pub async fn send(&self, reports: Vec<AgentInstanceReport>) -> bool {
         reports.is_empty() || self.0.send(reports).await.is_ok()
     }
 }
@@ -39,14 +39,14 @@ impl Reports {
 #[derive(Debug)]
 pub struct Observer {
     store: Store,
-    queue: mpsc::Receiver<Vec<Report>>,
+    queue: mpsc::Receiver<Vec<AgentInstanceReport>>,
 }
 
 impl Observer {
     #[must_use]
-    pub fn new(store: Store) -> (Self, Reports) {
+    pub fn new(store: Store) -> (Self, ReportSender) {
         let (sender, queue) = mpsc::channel(QUEUE);
-        (Self { store, queue }, Reports(sender))
+        (Self { store, queue }, ReportSender(sender))
     }
 
     /// Runs until `stop`.
@@ -65,7 +65,7 @@ impl Observer {
                 reports.extend(more);
             }
             let state = self.store.snapshot();
-            reports.retain(|report| is_news(&state, report));
+            reports.retain(|report| changes_state(&state, report));
             drop(state);
             // A single Hello may contain more reports than fit into a command.
             for part in by_size(reports, MAX_BYTES, weight) {
@@ -74,7 +74,7 @@ impl Observer {
         }
     }
 
-    async fn commit(&self, reports: &[Report]) {
+    async fn commit(&self, reports: &[AgentInstanceReport]) {
         loop {
             let kind = CommandKind::Observe { reports: reports.to_vec() };
             let actor = Actor::Controller("observer".to_owned());
@@ -91,19 +91,19 @@ impl Observer {
 }
 
 /// Approximate size of a report in a command.
-fn weight(report: &Report) -> usize {
+fn weight(report: &AgentInstanceReport) -> usize {
     MAX_BYTES / MAX_REPORTS
         + match &report.news {
-            News::Observed(observed) => observed.message.len() + observed.container_id.len(),
-            News::Gone => 0,
+            ReportedStatus::Observed(observed) => observed.message.len() + observed.container_id.len(),
+            ReportedStatus::Gone => 0,
         }
 }
 
 /// Whether the report would change the state. After a leader change, agents resend all their reports.
-fn is_news(state: &ClusterState, report: &Report) -> bool {
+fn changes_state(state: &ClusterState, report: &AgentInstanceReport) -> bool {
     state.instance(report.instance).is_some_and(|instance| match &report.news {
         _ if instance.node != Some(report.node) => false,
-        News::Gone => true,
-        News::Observed(observed) => instance.observed != *observed,
+        ReportedStatus::Gone => true,
+        ReportedStatus::Observed(observed) => instance.observed != *observed,
     })
 }

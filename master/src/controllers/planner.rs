@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
-use skein_master_consensus::store::{ChangeBatch, Feed, FeedEnd, Store};
-use skein_master_planner::orchestrator::{self, Planned, Scope};
+use skein_master_consensus::store::{ChangeBatch, ChangeFeed, FeedEnd, Store};
+use skein_master_planner::orchestrator::{self, PlanScope, PlannerOutput};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ const QUIET_PAUSE: Duration = Duration::from_millis(10);
 pub struct Planner {
     store: Store,
     measurements: Measurements,
-    dirty: Scope,
+    dirty: PlanScope,
     /// When the next full pass is due.
     wake_at: Instant,
     /// The last pass found nothing to do.
@@ -43,7 +43,7 @@ impl Planner {
         Self {
             store,
             measurements,
-            dirty: Scope::All,
+            dirty: PlanScope::All,
             wake_at: Instant::now() + FULL_PASS_EVERY,
             is_quiet: false,
         }
@@ -60,7 +60,7 @@ impl Planner {
     async fn follow(&mut self) {
         loop {
             // Changes from before the feed started are unknown, so start with a full pass.
-            self.dirty = Scope::All;
+            self.dirty = PlanScope::All;
             let Ok(mut feed) = self.store.feed(self.store.snapshot().revision()) else { continue };
             loop {
                 self.pass().await;
@@ -74,11 +74,11 @@ impl Planner {
     }
 
     /// Waits until there is something to plan.
-    async fn next(&mut self, feed: &mut Feed) -> Result<(), FeedEnd> {
+    async fn next(&mut self, feed: &mut ChangeFeed) -> Result<(), FeedEnd> {
         while self.dirty.is_nothing() {
             tokio::select! {
                 batches = feed.next() => self.mark(&batches?),
-                () = sleep_until(self.wake_at) => self.dirty = Scope::All,
+                () = sleep_until(self.wake_at) => self.dirty = PlanScope::All,
             }
         }
         // The feed returns a limited number of batches per call, so drain it.
@@ -96,7 +96,7 @@ impl Planner {
     async fn pass(&mut self) {
         while !self.dirty.is_nothing() {
             let scope = mem::take(&mut self.dirty);
-            if scope == Scope::All {
+            if scope == PlanScope::All {
                 self.wake_at = Instant::now() + FULL_PASS_EVERY;
             }
             let began = Instant::now();
@@ -121,14 +121,14 @@ impl Planner {
                     sleep_until(began + QUIET_PAUSE).await;
                 }
             } else if !self.commit(planned).await {
-                self.dirty = Scope::All;
+                self.dirty = PlanScope::All;
                 sleep(RETRY_AFTER).await;
             }
         }
     }
 
     /// Proposes the plan and waits until this master has applied it.
-    async fn commit(&self, planned: Planned) -> bool {
+    async fn commit(&self, planned: PlannerOutput) -> bool {
         let kind = CommandKind::Plan(planned.plan);
         let actor = Actor::Controller("planner".to_owned());
         let command = Command::by(actor, kind);
@@ -151,10 +151,10 @@ impl Planner {
 /// Computes one plan from the state, on a blocking thread because it may take a while.
 async fn decide(
     state: Arc<ClusterState>,
-    scope: Scope,
+    scope: PlanScope,
     now: Timestamp,
     measured: BTreeMap<NodeId, u16>,
-) -> (Planned, Timestamp) {
+) -> (PlannerOutput, Timestamp) {
     let pass = blocking::run(move || {
         let mut ids = || InstanceId::from_random(rand::random());
         orchestrator::plan_measured(&state, &scope, now, &measured, &mut ids)

@@ -19,13 +19,13 @@ use parking_lot::{Mutex, MutexGuard};
 use skein_common::{PoolId, Timestamp, pool::PoolSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::node_pools::{
-    Call, Failures, LIST, Listing, Listings, NodeOperation, PoolController,
+    LIST, NodeFailures, NodeOperation, PoolController, ProviderCall, ProviderListing, ProviderListings,
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     command::{Actor, PoolChange, PoolStep},
 };
-use skein_shell::settings::with_causes;
+use skein_os::settings::with_causes;
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval},
@@ -34,7 +34,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     blocking,
-    join_tokens::JoinTokens,
+    pool_join_tokens::PoolJoinTokens,
     provider::{self, Provider, ProviderContext},
 };
 
@@ -49,16 +49,16 @@ const MOST_ROUNDS: usize = 8;
 
 /// What the leader knows about pools in addition to the replicated state, for the API.
 #[derive(Debug, Default)]
-pub struct LeaderPools(Mutex<(Listings, BTreeMap<PoolId, String>)>);
+pub struct LeaderPools(Mutex<(ProviderListings, BTreeMap<PoolId, String>)>);
 
 impl LeaderPools {
-    fn lock(&self) -> MutexGuard<'_, (Listings, BTreeMap<PoolId, String>)> {
+    fn lock(&self) -> MutexGuard<'_, (ProviderListings, BTreeMap<PoolId, String>)> {
         self.0.lock()
     }
 
     /// The latest listing from each provider.
     #[must_use]
-    pub fn listings(&self) -> Listings {
+    pub fn listings(&self) -> ProviderListings {
         self.lock().0.clone()
     }
 
@@ -68,22 +68,22 @@ impl LeaderPools {
         self.lock().1.get(&pool).cloned().unwrap_or_default()
     }
 
-    fn put(&self, listings: &Listings, notes: &BTreeMap<PoolId, String>) {
+    fn put(&self, listings: &ProviderListings, notes: &BTreeMap<PoolId, String>) {
         *self.lock() = (listings.clone(), notes.clone());
     }
 }
 
 /// A finished call to a provider, with its result.
 #[derive(Debug)]
-enum Ended {
+enum ProviderEvent {
     List {
         pool: PoolId,
         at: Timestamp,
-        result: Result<Listing, String>,
+        result: Result<ProviderListing, String>,
     },
     Called {
-        call: Call,
-        failures: Failures,
+        call: ProviderCall,
+        failures: NodeFailures,
     },
     /// No call for this pool is in flight any more.
     Free(PoolId),
@@ -99,31 +99,31 @@ struct ProviderClient {
 
 /// The leader's controller for node pools.
 #[derive(Debug)]
-pub struct Pools {
+pub struct PoolLoop {
     store: Store,
     status: Arc<LeaderPools>,
     folder: Option<std::path::PathBuf>,
-    tokens: JoinTokens,
+    tokens: PoolJoinTokens,
     keeper: PoolController,
-    listings: Listings,
+    listings: ProviderListings,
     /// The provider of each pool, created from its current spec.
     providers: BTreeMap<PoolId, ProviderClient>,
     busy: BTreeSet<PoolId>,
     /// Pools whose provider was just called or reconfigured, so a new listing is due immediately.
     eager: BTreeSet<PoolId>,
     tracker: TaskTracker,
-    sender: mpsc::UnboundedSender<Ended>,
-    ended: mpsc::UnboundedReceiver<Ended>,
+    sender: mpsc::UnboundedSender<ProviderEvent>,
+    ended: mpsc::UnboundedReceiver<ProviderEvent>,
 }
 
-impl Pools {
+impl PoolLoop {
     /// `grace`: how long agents have to find a new leader.
     #[must_use]
     pub fn new(
         store: Store,
         status: Arc<LeaderPools>,
         folder: Option<std::path::PathBuf>,
-        tokens: JoinTokens,
+        tokens: PoolJoinTokens,
         grace: Duration,
     ) -> Self {
         // At most one job per pool is in flight, so the number of pools limits the queue.
@@ -134,7 +134,7 @@ impl Pools {
             status,
             folder,
             tokens,
-            listings: Listings::new(),
+            listings: ProviderListings::new(),
             providers: BTreeMap::new(),
             busy: BTreeSet::new(),
             eager: BTreeSet::new(),
@@ -161,20 +161,20 @@ impl Pools {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                Some(ended) = self.ended.recv() => self.take(ended).await,
+                Some(ended) = self.ended.recv() => self.handle_provider_event(ended).await,
             }
             while let Ok(ended) = self.ended.try_recv() {
-                self.take(ended).await;
+                self.handle_provider_event(ended).await;
             }
             if self.store.snapshot().pools().next().is_some() {
-                self.look(stop).await;
+                self.reconcile_pools(stop).await;
             }
         }
     }
 
-    async fn look(&mut self, stop: &CancellationToken) {
+    async fn reconcile_pools(&mut self, stop: &CancellationToken) {
         let state = self.store.snapshot();
-        self.know(&state);
+        self.sync_providers(&state);
         for _ in 0..MOST_ROUNDS {
             let state = self.store.snapshot();
             let steps = self.decide(state).await;
@@ -185,7 +185,7 @@ impl Pools {
         self.status.put(&self.listings, self.keeper.notes());
         let (state, busy) = (self.store.snapshot(), &self.busy);
         let now = self.store.now();
-        let mut jobs: BTreeMap<PoolId, Vec<Call>> = BTreeMap::new();
+        let mut jobs: BTreeMap<PoolId, Vec<ProviderCall>> = BTreeMap::new();
         for call in self.keeper.due(&state, &self.listings, now, |pool| !busy.contains(&pool)) {
             jobs.entry(call.pool).or_default().push(call);
         }
@@ -199,7 +199,7 @@ impl Pools {
     async fn decide(&mut self, state: Arc<ClusterState>) -> Vec<PoolStep> {
         let (mut keeper, listings, now) = (self.keeper.clone(), self.listings.clone(), self.store.now());
         let decided = blocking::run(move || {
-            let steps = keeper.look(&state, &listings, now, &mut rand::random);
+            let steps = keeper.next_steps(&state, &listings, now, &mut rand::random);
             (keeper, steps)
         });
         let (keeper, steps) = decided.await;
@@ -208,7 +208,7 @@ impl Pools {
     }
 
     /// Creates the providers of all pools, and replaces those whose settings have changed.
-    fn know(&mut self, state: &ClusterState) {
+    fn sync_providers(&mut self, state: &ClusterState) {
         let masters: Vec<String> =
             self.store.status().members.into_iter().map(|member| member.api_address).collect();
         let is_known = |pool: &PoolId| state.pool(*pool).is_some();
@@ -253,12 +253,12 @@ impl Pools {
             self.eager.remove(&id);
             self.spawn(id, stop, async move {
                 let result = provider.list().await.map_err(|error| with_causes(&error));
-                let _ = sender.send(Ended::List { pool: id, at, result });
+                let _ = sender.send(ProviderEvent::List { pool: id, at, result });
             });
         }
     }
 
-    fn call(&mut self, pool: PoolId, calls: Vec<Call>, stop: &CancellationToken) {
+    fn call(&mut self, pool: PoolId, calls: Vec<ProviderCall>, stop: &CancellationToken) {
         let Some(ProviderClient { provider, .. }) = self.providers.get(&pool) else { return };
         let (provider, sender) = (provider.clone(), self.sender.clone());
         self.spawn(pool, stop, async move {
@@ -267,7 +267,7 @@ impl Pools {
                     NodeOperation::Create => provider.create(&call).await,
                     NodeOperation::Delete => provider.delete(&call).await,
                 };
-                let _ = sender.send(Ended::Called { call, failures });
+                let _ = sender.send(ProviderEvent::Called { call, failures });
             }
         });
     }
@@ -286,31 +286,31 @@ impl Pools {
                     () = job => {}
                     () = stop.cancelled() => {}
                 }
-                let _ = sender.send(Ended::Free(pool));
+                let _ = sender.send(ProviderEvent::Free(pool));
             }
             .boxed(),
         );
     }
 
-    async fn take(&mut self, ended: Ended) {
+    async fn handle_provider_event(&mut self, ended: ProviderEvent) {
         let steps = match ended {
-            Ended::Free(pool) => {
+            ProviderEvent::Free(pool) => {
                 self.busy.remove(&pool);
                 return;
             }
-            Ended::List { pool, at, result: Ok(listing) } => {
-                self.listings.insert(pool, Listing { at, ..listing });
+            ProviderEvent::List { pool, at, result: Ok(listing) } => {
+                self.listings.insert(pool, ProviderListing { at, ..listing });
                 return;
             }
-            Ended::List { pool, result: Err(error), .. } => {
+            ProviderEvent::List { pool, result: Err(error), .. } => {
                 // The previous listing may be stale, so do not act on it.
                 self.listings.remove(&pool);
                 let reason = format!("{LIST}{error}");
                 vec![PoolStep { pool, node: String::new(), change: PoolChange::Fail, reason }]
             }
-            Ended::Called { call, failures } => {
+            ProviderEvent::Called { call, failures } => {
                 self.eager.insert(call.pool);
-                self.keeper.ended(&call, &failures)
+                self.keeper.steps_after_call(&call, &failures)
             }
         };
         if !steps.is_empty() {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use serde_json::Value;
-use skein_common::service::{Metric, MetricSource};
+use skein_common::service::{AutoscaleMetric, MetricSource};
 use skein_master_consensus::store::Store;
 use skein_master_state::ClusterState;
 use skein_proto::v1::{GetMetricRequest, metric_source_client::MetricSourceClient};
@@ -25,8 +25,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 
-use super::autoscaler::{Key, LeaderAutoscaling, NoNumber};
-use crate::http_client::{Bounds, Call, send};
+use super::autoscaler::{ExternalMetricKey, LeaderAutoscaling, MetricSourceError};
+use crate::http_client::{HttpCall, HttpLimits, send};
 
 /// Timeout of one query.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -42,36 +42,36 @@ pub async fn run(
     stop: CancellationToken,
 ) {
     tokio::select! {
-        () = ask_on(store, autoscaling, period) => {}
+        () = poll_sources(store, autoscaling, period) => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn ask_on(store: Store, autoscaling: Arc<LeaderAutoscaling>, period: Duration) {
+async fn poll_sources(store: Store, autoscaling: Arc<LeaderAutoscaling>, period: Duration) {
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut broken = BTreeSet::new();
     loop {
         ticks.tick().await;
-        let questions = questions(&store.snapshot());
+        let questions = active_sources(&store.snapshot());
         if questions.is_empty() && broken.is_empty() {
-            autoscaling.tell(BTreeMap::new(), BTreeMap::new());
+            autoscaling.set_external_metrics(BTreeMap::new(), BTreeMap::new());
             continue;
         }
-        let (numbers, failures) = ask_all(questions).await;
-        tell_changes(&mut broken, &failures);
-        autoscaling.tell(numbers, failures);
+        let (numbers, failures) = query_sources(questions).await;
+        log_source_changes(&mut broken, &failures);
+        autoscaling.set_external_metrics(numbers, failures);
     }
 }
 
 /// Returns every source of every active policy.
-fn questions(state: &ClusterState) -> Vec<(Key, String, MetricSource)> {
+fn active_sources(state: &ClusterState) -> Vec<(ExternalMetricKey, String, MetricSource)> {
     let mut questions = Vec::new();
     for service in state.services().filter(|service| service.is_autoscaled()) {
         let policy = service.spec.autoscale.iter();
         for (policy, target) in policy.flat_map(|policy| policy.targets.iter().map(move |one| (policy, one)))
         {
-            let Metric::External { name, .. } = &target.metric else { continue };
+            let AutoscaleMetric::External { name, .. } = &target.metric else { continue };
             if let Some(source) = policy.sources.get(name) {
                 questions.push(((service.id, name.clone()), service.spec.name.clone(), source.clone()));
             }
@@ -80,9 +80,9 @@ fn questions(state: &ClusterState) -> Vec<(Key, String, MetricSource)> {
     questions
 }
 
-async fn ask_all(
-    questions: Vec<(Key, String, MetricSource)>,
-) -> (BTreeMap<Key, u64>, BTreeMap<Key, NoNumber>) {
+async fn query_sources(
+    questions: Vec<(ExternalMetricKey, String, MetricSource)>,
+) -> (BTreeMap<ExternalMetricKey, u64>, BTreeMap<ExternalMetricKey, MetricSourceError>) {
     let (mut numbers, mut failures) = (BTreeMap::new(), BTreeMap::new());
     let mut asking = JoinSet::new();
     let mut waiting = questions.into_iter();
@@ -90,8 +90,12 @@ async fn ask_all(
         while asking.len() < AT_ONCE {
             let Some((key, service, source)) = waiting.next() else { break };
             asking.spawn(async move {
-                let answer = timeout(WITHIN, ask(&source, &service, &key.1)).await;
-                (key, answer.unwrap_or_else(|_| Err(NoNumber(format!("no response within {WITHIN:?}")))))
+                let answer = timeout(WITHIN, query_source(&source, &service, &key.1)).await;
+                (
+                    key,
+                    answer
+                        .unwrap_or_else(|_| Err(MetricSourceError(format!("no response within {WITHIN:?}")))),
+                )
             });
         }
         match asking.join_next().await {
@@ -105,7 +109,10 @@ async fn ask_all(
 }
 
 /// Logs each source once when it starts to fail, and once when it recovers.
-fn tell_changes(broken: &mut BTreeSet<Key>, failures: &BTreeMap<Key, NoNumber>) {
+fn log_source_changes(
+    broken: &mut BTreeSet<ExternalMetricKey>,
+    failures: &BTreeMap<ExternalMetricKey, MetricSourceError>,
+) {
     for ((service, metric), failure) in failures.iter().filter(|(key, _)| !broken.contains(*key)) {
         tracing::info!(%service, metric, error = failure as &dyn std::error::Error, "external metric cannot be read");
     }
@@ -115,7 +122,7 @@ fn tell_changes(broken: &mut BTreeSet<Key>, failures: &BTreeMap<Key, NoNumber>) 
     *broken = failures.keys().cloned().collect();
 }
 
-async fn ask(source: &MetricSource, service: &str, metric: &str) -> Result<u64, NoNumber> {
+async fn query_source(source: &MetricSource, service: &str, metric: &str) -> Result<u64, MetricSourceError> {
     match source {
         MetricSource::Prometheus { url, query } => {
             let url = format!("{}/api/v1/query?query={}", url.trim_end_matches('/'), escaped(query));
@@ -124,7 +131,8 @@ async fn ask(source: &MetricSource, service: &str, metric: &str) -> Result<u64, 
         MetricSource::Json { url, pointer } => json(&get(url.clone()).await?, pointer),
         MetricSource::Grpc { address, query } => {
             let endpoint = Endpoint::from_shared(format!("http://{address}"));
-            let endpoint = endpoint.map_err(|error| NoNumber(error.to_string()))?.connect_timeout(WITHIN);
+            let endpoint =
+                endpoint.map_err(|error| MetricSourceError(error.to_string()))?.connect_timeout(WITHIN);
             let mut client = MetricSourceClient::new(endpoint.connect_lazy());
             let request = GetMetricRequest {
                 service: service.to_owned(),
@@ -132,23 +140,23 @@ async fn ask(source: &MetricSource, service: &str, metric: &str) -> Result<u64, 
                 query: query.clone(),
             };
             let answer = client.get_metric(request).await;
-            milli(answer.map_err(|status| NoNumber(status.message().to_owned()))?.into_inner().value)
+            milli(answer.map_err(|status| MetricSourceError(status.message().to_owned()))?.into_inner().value)
         }
     }
 }
 
-async fn get(url: String) -> Result<bytes::Bytes, NoNumber> {
-    let bounds = Bounds { within: WITHIN, body_bytes: BODY_BYTES };
-    let answer = send(Call::get(url).with_bounds(bounds)).await;
-    answer.map(|answer| answer.body).map_err(|error| NoNumber(error.to_string()))
+async fn get(url: String) -> Result<bytes::Bytes, MetricSourceError> {
+    let bounds = HttpLimits { within: WITHIN, body_bytes: BODY_BYTES };
+    let answer = send(HttpCall::get(url).with_bounds(bounds)).await;
+    answer.map(|answer| answer.body).map_err(|error| MetricSourceError(error.to_string()))
 }
 
 /// Converts a finite, non-negative number to thousandths.
-fn milli(number: f64) -> Result<u64, NoNumber> {
+fn milli(number: f64) -> Result<u64, MetricSourceError> {
     /// The largest value whose thousandths still fit into 64 bits.
     const MOST: f64 = 9.0e15;
     if !(0.0..=MOST).contains(&number) {
-        return Err(NoNumber(format!("{number} is not a number from 0 to {MOST}")));
+        return Err(MetricSourceError(format!("{number} is not a number from 0 to {MOST}")));
     }
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     let milli = (number * 1000.0).round() as u64;
@@ -156,46 +164,48 @@ fn milli(number: f64) -> Result<u64, NoNumber> {
 }
 
 /// Parses the response to an instant query: a scalar, or a vector with one sample.
-fn prometheus(body: &[u8]) -> Result<u64, NoNumber> {
+fn prometheus(body: &[u8]) -> Result<u64, MetricSourceError> {
     let answer: Value =
-        serde_json::from_slice(body).map_err(|error| NoNumber(format!("invalid JSON: {error}")))?;
+        serde_json::from_slice(body).map_err(|error| MetricSourceError(format!("invalid JSON: {error}")))?;
     if answer["status"] != "success" {
         let error = answer["error"].as_str().unwrap_or("the response is not a Prometheus query result");
-        return Err(NoNumber(error.chars().take(200).collect()));
+        return Err(MetricSourceError(error.chars().take(200).collect()));
     }
     let result = &answer["data"]["result"];
     let sample = match (answer["data"]["resultType"].as_str(), result.as_array()) {
         (Some("scalar"), Some(_)) => result,
         (Some("vector"), Some(series)) => match series.as_slice() {
             [one] => &one["value"],
-            [] => return Err(NoNumber("the query returns no data".to_owned())),
+            [] => return Err(MetricSourceError("the query returns no data".to_owned())),
             many => {
-                return Err(NoNumber(format!(
+                return Err(MetricSourceError(format!(
                     "the query returns {} series instead of one: aggregate them with sum()",
                     many.len()
                 )));
             }
         },
         (kind, _) => {
-            return Err(NoNumber(format!(
+            return Err(MetricSourceError(format!(
                 "the query returns a {}, not a single number",
                 kind.unwrap_or("nothing")
             )));
         }
     };
-    let text = sample[1].as_str().ok_or_else(|| NoNumber("the sample has no value".to_owned()))?;
-    milli(text.parse().map_err(|_| NoNumber(format!("{text:?} is not a number")))?)
+    let text = sample[1].as_str().ok_or_else(|| MetricSourceError("the sample has no value".to_owned()))?;
+    milli(text.parse().map_err(|_| MetricSourceError(format!("{text:?} is not a number")))?)
 }
 
-fn json(body: &[u8], pointer: &str) -> Result<u64, NoNumber> {
+fn json(body: &[u8], pointer: &str) -> Result<u64, MetricSourceError> {
     let answer: Value =
-        serde_json::from_slice(body).map_err(|error| NoNumber(format!("invalid JSON: {error}")))?;
-    let found = answer.pointer(pointer).ok_or_else(|| NoNumber(format!("there is no value at {pointer}")))?;
+        serde_json::from_slice(body).map_err(|error| MetricSourceError(format!("invalid JSON: {error}")))?;
+    let found = answer
+        .pointer(pointer)
+        .ok_or_else(|| MetricSourceError(format!("there is no value at {pointer}")))?;
     match found.as_f64() {
         Some(number) => milli(number),
         None => {
             let text: String = found.to_string().chars().take(60).collect();
-            Err(NoNumber(format!("{text} is not a number")))
+            Err(MetricSourceError(format!("{text} is not a number")))
         }
     }
 }

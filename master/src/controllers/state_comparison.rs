@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, error::Error, time::Duration};
 
 use skein_common::Revision;
-use skein_master_consensus::store::{Comparison, ProposeError, Store};
+use skein_master_consensus::store::{ProposeError, StateComparison, Store};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +47,7 @@ impl StateComparer {
     /// Compares the states, unless nothing has changed since they were last equal, and replaces those that differ.
     /// Returns the last comparison. Every replacement is followed by another comparison, which records it as an event
     /// and shows whether it helped.
-    pub async fn pass(&mut self) -> Option<Comparison> {
+    pub async fn pass(&mut self) -> Option<StateComparison> {
         if self.equal_at == Some(self.store.snapshot().revision()) {
             return None;
         }
@@ -71,7 +71,7 @@ impl StateComparer {
     }
 
     /// Returns the masters whose state was replaced.
-    async fn repair(&mut self, comparison: &Comparison) -> Vec<String> {
+    async fn repair(&mut self, comparison: &StateComparison) -> Vec<String> {
         if comparison.differing.is_empty() {
             return Vec::new();
         }
@@ -102,7 +102,7 @@ impl StateComparer {
         }
     }
 
-    async fn replace(&mut self, comparison: &Comparison) -> Vec<String> {
+    async fn replace(&mut self, comparison: &StateComparison) -> Vec<String> {
         let mut replaced = Vec::new();
         for master in &comparison.differing {
             if self.replaced_at.get(master).is_some_and(|at| at.elapsed() < REPLACE_EVERY) {

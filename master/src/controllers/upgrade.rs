@@ -9,7 +9,7 @@
 use std::{error::Error, time::Duration};
 
 use skein_master_consensus::store::{MemberVersion, Store};
-use skein_master_state::{ClusterState, Command, CommandKind, Level, command::Actor};
+use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel, command::Actor};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Runs until `stop`.
 pub async fn run(store: Store, stop: CancellationToken) {
     let watching = async {
-        let mut support = Support::default();
+        let mut support = LevelSupportTimer::default();
         loop {
             if let Some(level) = look(&store, &mut support).await {
                 raise(&store, level).await;
@@ -30,7 +30,7 @@ pub async fn run(store: Store, stop: CancellationToken) {
     stop.run_until_cancelled(watching).await;
 }
 
-async fn look(store: &Store, support: &mut Support) -> Option<Level> {
+async fn look(store: &Store, support: &mut LevelSupportTimer) -> Option<FeatureLevel> {
     let state = store.snapshot();
     if state.level() >= store.version().level {
         return None;
@@ -44,7 +44,7 @@ fn is_unused(state: &ClusterState) -> bool {
     state.node_count() == 0 && state.services().next().is_none()
 }
 
-async fn raise(store: &Store, level: Level) {
+async fn raise(store: &Store, level: FeatureLevel) {
     let command = Command::by(Actor::Controller("upgrade".to_owned()), CommandKind::RaiseLevel { level });
     match store.propose(command).await {
         Ok(_) => tracing::info!(%level, version = level.version(), "all masters are upgraded"),
@@ -54,26 +54,26 @@ async fn raise(store: &Store, level: Level) {
     }
 }
 
-/// The highest level that all members support. [`Level::FIRST`] if one of them is unreachable.
+/// The highest level that all members support. [`FeatureLevel::FIRST`] if one of them is unreachable.
 #[must_use]
-pub fn common_level(members: &[MemberVersion]) -> Level {
+pub fn common_level(members: &[MemberVersion]) -> FeatureLevel {
     let levels = members.iter().map(|member| member.version.as_ref().map(|version| version.level));
     levels.min().flatten().unwrap_or_default()
 }
 
 /// A level above the cluster's that all members support, and since when they have supported it.
 #[derive(Debug, Default)]
-struct Support(Option<(Level, Instant)>);
+struct LevelSupportTimer(Option<(FeatureLevel, Instant)>);
 
-impl Support {
+impl LevelSupportTimer {
     /// Returns the level to which the cluster can be raised now.
     fn look(
         &mut self,
         members: &[MemberVersion],
-        present: Level,
+        present: FeatureLevel,
         delay: Duration,
         now: Instant,
-    ) -> Option<Level> {
+    ) -> Option<FeatureLevel> {
         let answers: Vec<_> = members.iter().filter(|member| member.version.is_some()).cloned().collect();
         let (all_answer, level) = (answers.len() == members.len(), common_level(&answers));
         self.0 = match self.0 {
@@ -94,11 +94,11 @@ mod tests {
 
     use super::*;
 
-    const NEW: Option<Level> = Some(Level::SECOND);
-    const OLD: Option<Level> = Some(Level::FIRST);
+    const NEW: Option<FeatureLevel> = Some(FeatureLevel::SECOND);
+    const OLD: Option<FeatureLevel> = Some(FeatureLevel::FIRST);
 
-    fn members(levels: [Option<Level>; 3]) -> Vec<MemberVersion> {
-        let member = |level: Option<Level>| MemberVersion {
+    fn members(levels: [Option<FeatureLevel>; 3]) -> Vec<MemberVersion> {
+        let member = |level: Option<FeatureLevel>| MemberVersion {
             name: "m".to_owned(),
             version: level.map(|level| MasterVersion { version: "x".to_owned(), level }),
         };
@@ -106,8 +106,8 @@ mod tests {
     }
 
     #[test]
-    fn the_level_rises_when_all_masters_have_supported_it_for_a_while() {
-        let (mut support, start) = (Support::default(), Instant::now());
+    fn the_level_is_raised_after_all_masters_support_it_for_the_delay() {
+        let (mut support, start) = (LevelSupportTimer::default(), Instant::now());
         for (minute, levels, expected) in [
             (0, [NEW, NEW, OLD], None),
             (1, [NEW, NEW, None], None),
@@ -123,25 +123,25 @@ mod tests {
             (25, [NEW, NEW, NEW], NEW),
         ] {
             let now = start + Duration::from_mins(minute);
-            let raised = support.look(&members(levels), Level::FIRST, Duration::from_mins(10), now);
+            let raised = support.look(&members(levels), FeatureLevel::FIRST, Duration::from_mins(10), now);
             assert_eq!(raised, expected, "minute {minute}");
         }
         assert_eq!(
-            support.look(&members([NEW; 3]), Level::SECOND, Duration::ZERO, start),
+            support.look(&members([NEW; 3]), FeatureLevel::SECOND, Duration::ZERO, start),
             None,
             "it has risen"
         );
     }
 
     #[test]
-    fn a_new_cluster_begins_at_the_level_of_all_its_masters() {
+    fn a_new_cluster_starts_at_the_highest_common_level() {
         for (levels, expected) in [
-            ([NEW, NEW, NEW], Level::SECOND),
-            ([NEW, OLD, NEW], Level::FIRST),
-            ([NEW, None, NEW], Level::FIRST),
+            ([NEW, NEW, NEW], FeatureLevel::SECOND),
+            ([NEW, OLD, NEW], FeatureLevel::FIRST),
+            ([NEW, None, NEW], FeatureLevel::FIRST),
         ] {
             assert_eq!(common_level(&members(levels)), expected);
         }
-        assert_eq!(common_level(&[]), Level::FIRST);
+        assert_eq!(common_level(&[]), FeatureLevel::FIRST);
     }
 }

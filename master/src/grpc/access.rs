@@ -14,13 +14,13 @@ use skein_proto::{
     convert::{duration_from_wire, timestamp_to_wire},
     v1::{self, access_service_server::AccessService},
 };
-use skein_security::{ClusterKey, Purpose, TokenText};
+use skein_security::{ClusterKey, TokenPurpose, TokenText};
 use tokio::time::timeout;
 use tonic::{Request, Response, transport::Endpoint};
 
 use super::{
-    Answer, Api, read,
-    write::{self, Checks},
+    Api, RpcResult, read,
+    write::{self, RequestValidator},
 };
 use crate::{
     current_call, sessions,
@@ -40,13 +40,16 @@ impl Api {
     }
 
     /// Proposes an access change on behalf of the caller.
-    pub(super) async fn change_access(&self, command: AccessCommand) -> Result<write::Written, CallError> {
+    pub(super) async fn change_access(
+        &self,
+        command: AccessCommand,
+    ) -> Result<write::WriteResult, CallError> {
         self.cluster_key()?;
-        let write = Checks::default().write(String::new(), false, &())?;
+        let write = RequestValidator::default().write(String::new(), false, &())?;
         write.run(&self.store, CommandKind::Access(command)).await
     }
 
-    pub(super) async fn newest(&self) -> Result<Arc<ClusterState>, CallError> {
+    pub(super) async fn linearizable_state(&self) -> Result<Arc<ClusterState>, CallError> {
         read::state(&self.store, v1::Consistency::Linearizable.into()).await
     }
 
@@ -73,21 +76,21 @@ impl Api {
 
 #[tonic::async_trait]
 impl AccessService for Api {
-    async fn login(&self, request: Request<v1::LoginRequest>) -> Answer<v1::LoginResponse> {
+    async fn login(&self, request: Request<v1::LoginRequest>) -> RpcResult<v1::LoginResponse> {
         let key = self.cluster_key()?;
-        let login = token(&request.into_inner().token, Purpose::Login).map_err(CallError::from)?;
+        let login = token(&request.into_inner().token, TokenPurpose::Login).map_err(CallError::from)?;
         // Never write to the Raft log on behalf of an unauthenticated client.
-        if !self.sees(|state| state.access().tokens.contains_key(&login.digest())).await {
+        if !self.holds_in_latest_state(|state| state.access().tokens.contains_key(&login.digest())).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
-        let api = TokenText::generate(Purpose::Api, key.pin());
+        let api = TokenText::generate(TokenPurpose::Api, key.pin());
         // The command takes the user from the login token and ignores this value.
         let kind = TokenKind::Api { user: String::new() };
         let stored = stored(&api, kind, "login".to_owned(), self.store.now(), None);
         if let Some(user) =
             self.store.snapshot().access().tokens.get(&login.digest()).and_then(|token| token.user())
         {
-            current_call::changes(|| format!("user {user}"));
+            current_call::record_changed_object(|| format!("user {user}"));
         }
         let command = AccessCommand::Login { token: login.digest(), api: Arc::new(stored) };
         let state = self.propose_for_machine(command).await?;
@@ -99,7 +102,7 @@ impl AccessService for Api {
     async fn get_authority(
         &self,
         _request: Request<v1::GetAuthorityRequest>,
-    ) -> Answer<v1::GetAuthorityResponse> {
+    ) -> RpcResult<v1::GetAuthorityResponse> {
         let certificate = self.cluster_key()?.authority_pem();
         Ok(Response::new(v1::GetAuthorityResponse { certificate }))
     }
@@ -107,7 +110,7 @@ impl AccessService for Api {
     async fn get_security(
         &self,
         _request: Request<v1::GetSecurityRequest>,
-    ) -> Answer<v1::GetSecurityResponse> {
+    ) -> RpcResult<v1::GetSecurityResponse> {
         let state = self.store.snapshot();
         let plain = self.security.plain_clients().into_iter().map(|(address, last)| v1::PlainClient {
             address: address.to_string(),
@@ -122,14 +125,17 @@ impl AccessService for Api {
         }))
     }
 
-    async fn require_tls(&self, request: Request<v1::RequireTlsRequest>) -> Answer<v1::RequireTlsResponse> {
+    async fn require_tls(
+        &self,
+        request: Request<v1::RequireTlsRequest>,
+    ) -> RpcResult<v1::RequireTlsResponse> {
         self.cluster_key()?;
         if !request.into_inner().force {
             let masters = self.masters_without_key().await;
             if !masters.is_empty() {
                 return Err(CallError::MastersWithoutKey { names: masters.join(", ") }.into());
             }
-            let nodes = without_key(&*self.newest().await?);
+            let nodes = without_key(&*self.linearizable_state().await?);
             if !nodes.is_empty() {
                 return Err(CallError::NodesWithoutKey { names: nodes.join(", ") }.into());
             }
@@ -138,7 +144,7 @@ impl AccessService for Api {
         Ok(Response::new(v1::RequireTlsResponse {}))
     }
 
-    async fn get_caller(&self, _request: Request<v1::GetCallerRequest>) -> Answer<v1::GetCallerResponse> {
+    async fn get_caller(&self, _request: Request<v1::GetCallerRequest>) -> RpcResult<v1::GetCallerResponse> {
         let user = match current_call::caller() {
             Caller::User(user) => Some(user.as_ref().into()),
             _ => None,
@@ -146,21 +152,24 @@ impl AccessService for Api {
         Ok(Response::new(v1::GetCallerResponse { user }))
     }
 
-    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> Answer<v1::SetUserResponse> {
+    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::SetUserResponse> {
         let user = request.into_inner().user.unwrap_or_default();
         let user = Arc::new(User::try_from(user).map_err(CallError::from)?);
         self.change_access(AccessCommand::SetUser { user: user.clone() }).await?;
         Ok(Response::new(v1::SetUserResponse { user: Some(user.as_ref().into()) }))
     }
 
-    async fn list_users(&self, _request: Request<v1::ListUsersRequest>) -> Answer<v1::ListUsersResponse> {
+    async fn list_users(&self, _request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         self.cluster_key()?;
-        let state = self.newest().await?;
+        let state = self.linearizable_state().await?;
         let users = state.access().users.values().map(|user| user.as_ref().into()).collect();
         Ok(Response::new(v1::ListUsersResponse { users }))
     }
 
-    async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> Answer<v1::DeleteUserResponse> {
+    async fn delete_user(
+        &self,
+        request: Request<v1::DeleteUserRequest>,
+    ) -> RpcResult<v1::DeleteUserResponse> {
         self.change_access(AccessCommand::DeleteUser { name: request.into_inner().name }).await?;
         Ok(Response::new(v1::DeleteUserResponse {}))
     }
@@ -168,7 +177,7 @@ impl AccessService for Api {
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,
-    ) -> Answer<v1::CreateTokenResponse> {
+    ) -> RpcResult<v1::CreateTokenResponse> {
         let key = self.cluster_key()?;
         let (purpose, kind, note, valid_for) = decode(request.into_inner()).map_err(CallError::from)?;
         let text = TokenText::generate(purpose, key.pin());
@@ -186,10 +195,13 @@ impl AccessService for Api {
         }))
     }
 
-    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
+    async fn list_tokens(
+        &self,
+        request: Request<v1::ListTokensRequest>,
+    ) -> RpcResult<v1::ListTokensResponse> {
         self.cluster_key()?;
         let user = request.into_inner().user;
-        let (state, now) = (self.newest().await?, self.store.now());
+        let (state, now) = (self.linearizable_state().await?, self.store.now());
         let shown = |token: &&Arc<Token>| {
             !token.has_expired(now) && (user.is_empty() || token.user() == Some(user.as_str()))
         };
@@ -203,9 +215,9 @@ impl AccessService for Api {
     async fn revoke_token(
         &self,
         request: Request<v1::RevokeTokenRequest>,
-    ) -> Answer<v1::RevokeTokenResponse> {
+    ) -> RpcResult<v1::RevokeTokenResponse> {
         self.cluster_key()?;
-        let state = self.newest().await?;
+        let state = self.linearizable_state().await?;
         let digest = find(&state, &request.into_inner().token).map_err(CallError::from)?;
         self.change_access(AccessCommand::RevokeToken { digest }).await?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
@@ -219,7 +231,7 @@ fn without_key(state: &ClusterState) -> Vec<String> {
 }
 
 /// Parses a token, and checks that it has the given purpose.
-pub(super) fn token(text: &str, purpose: Purpose) -> Result<TokenText, Violations> {
+pub(super) fn token(text: &str, purpose: TokenPurpose) -> Result<TokenText, Violations> {
     let mut found = Violations::default();
     match text.parse::<TokenText>() {
         Ok(token) if token.purpose == purpose => return Ok(token),
@@ -231,9 +243,9 @@ pub(super) fn token(text: &str, purpose: Purpose) -> Result<TokenText, Violation
     Err(found)
 }
 
-type Wanted = (Purpose, TokenKind, String, Option<Duration>);
+type DecodedTokenRequest = (TokenPurpose, TokenKind, String, Option<Duration>);
 
-fn decode(request: v1::CreateTokenRequest) -> Result<Wanted, Violations> {
+fn decode(request: v1::CreateTokenRequest) -> Result<DecodedTokenRequest, Violations> {
     let mut found = Violations::default();
     let kind = request.kind();
     let v1::CreateTokenRequest { kind: _, user, valid_for, uses, node_name, note } = request;
@@ -247,13 +259,17 @@ fn decode(request: v1::CreateTokenRequest) -> Result<Wanted, Violations> {
     }
     let uses_left = (uses > 0).then_some(uses);
     let wanted = match kind {
-        v1::TokenKind::Login => Some((Purpose::Login, TokenKind::Login { user }, valid_for.or(Some(DAY)))),
-        v1::TokenKind::Api => Some((Purpose::Api, TokenKind::Api { user }, valid_for)),
-        v1::TokenKind::Node => {
-            Some((Purpose::Join, TokenKind::Node { uses_left, name: node_name }, valid_for.or(Some(DAY))))
+        v1::TokenKind::Login => {
+            Some((TokenPurpose::Login, TokenKind::Login { user }, valid_for.or(Some(DAY))))
         }
+        v1::TokenKind::Api => Some((TokenPurpose::Api, TokenKind::Api { user }, valid_for)),
+        v1::TokenKind::Node => Some((
+            TokenPurpose::Join,
+            TokenKind::Node { uses_left, name: node_name },
+            valid_for.or(Some(DAY)),
+        )),
         v1::TokenKind::Master => {
-            Some((Purpose::Join, TokenKind::Master, valid_for.or(Some(Duration::from_hours(1)))))
+            Some((TokenPurpose::Join, TokenKind::Master, valid_for.or(Some(Duration::from_hours(1)))))
         }
         v1::TokenKind::Unspecified => None,
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     ConfigId,
-    config::Content,
+    config::ConfigBytes,
     image::{login_secret, registry},
     service::Route,
 };
@@ -13,11 +13,11 @@ use skein_proto::v1::{self, agent_service_server::AgentService, session_response
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answer, Api};
+use super::{Api, RpcResult};
 use crate::{
     current_call,
     listener::{Peer, PeerKind},
-    outbox::{Delivery, outbox},
+    outbox::{OutboxStream, outbox},
     security::Security,
     sessions::{self, SESSION_QUEUE},
     status::{AccessError, CallError},
@@ -45,9 +45,12 @@ impl Api {
 
 #[tonic::async_trait]
 impl AgentService for Api {
-    type SessionStream = Delivery<v1::SessionResponse>;
+    type SessionStream = OutboxStream<v1::SessionResponse>;
 
-    async fn session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Answer<Self::SessionStream> {
+    async fn session(
+        &self,
+        request: Request<Streaming<v1::SessionRequest>>,
+    ) -> RpcResult<Self::SessionStream> {
         let (outbox, delivery) = outbox(SESSION_QUEUE);
         match self.leader.services().await {
             Some(leader) => {
@@ -67,7 +70,7 @@ impl AgentService for Api {
     async fn push_logs(
         &self,
         request: Request<Streaming<v1::PushLogsRequest>>,
-    ) -> Answer<v1::PushLogsResponse> {
+    ) -> RpcResult<v1::PushLogsResponse> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         leader.logs.receive(request.into_inner()).await?;
         Ok(Response::new(v1::PushLogsResponse {}))
@@ -76,7 +79,7 @@ impl AgentService for Api {
     async fn fetch_config(
         &self,
         request: Request<v1::FetchConfigRequest>,
-    ) -> Answer<v1::FetchConfigResponse> {
+    ) -> RpcResult<v1::FetchConfigResponse> {
         let request = request.into_inner();
         check_node(&request.node_id)?;
         self.leader.services().await.ok_or(CallError::NoLeader)?;
@@ -97,7 +100,7 @@ impl AgentService for Api {
     async fn serve_exec(
         &self,
         request: Request<Streaming<v1::ServeExecRequest>>,
-    ) -> Answer<Self::ServeExecStream> {
+    ) -> RpcResult<Self::ServeExecStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.exec.receive(request.into_inner()).await?))
     }
@@ -107,7 +110,7 @@ impl AgentService for Api {
     async fn serve_volume_task(
         &self,
         request: Request<Streaming<v1::ServeVolumeTaskRequest>>,
-    ) -> Answer<Self::ServeVolumeTaskStream> {
+    ) -> RpcResult<Self::ServeVolumeTaskStream> {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         Ok(Response::new(leader.volumes.streams.receive(request.into_inner()).await?))
     }
@@ -115,7 +118,11 @@ impl AgentService for Api {
 
 /// A node may fetch the configs and secrets that its own instances refer to, and route certificates, which every node
 /// serves. All other requests are denied.
-fn config_of(state: &ClusterState, security: &Security, request: &v1::FetchConfigRequest) -> Option<Content> {
+fn config_of(
+    state: &ClusterState,
+    security: &Security,
+    request: &v1::FetchConfigRequest,
+) -> Option<ConfigBytes> {
     let (node, id) = (request.node_id.parse().ok()?, request.config_id.parse().ok()?);
     if request.instance_id.is_empty() {
         state.node(node)?;
@@ -135,21 +142,25 @@ fn config_of(state: &ClusterState, security: &Security, request: &v1::FetchConfi
 }
 
 /// A node may fetch a registry's credentials only if one of its instances uses an image from that registry.
-fn login_of(state: &ClusterState, security: &Security, request: &v1::FetchConfigRequest) -> Option<Content> {
+fn login_of(
+    state: &ClusterState,
+    security: &Security,
+    request: &v1::FetchConfigRequest,
+) -> Option<ConfigBytes> {
     let (node, image) = (request.node_id.parse().ok()?, &request.registry_login_for);
     let mut specs = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
     specs.find(|spec| spec.container.image == *image)?;
     let name = login_secret(registry(image));
     let newest = state.access().secrets.get(&name)?.newest()?;
-    security.open(&name, &newest.sealed).map(Content::from)
+    security.open(&name, &newest.sealed).map(ConfigBytes::from)
 }
 
 /// The content of a config, or of one version of a secret.
-fn content(state: &ClusterState, security: &Security, name: &str, id: ConfigId) -> Option<Content> {
+fn content(state: &ClusterState, security: &Security, name: &str, id: ConfigId) -> Option<ConfigBytes> {
     if let Some(config) = state.config(id) {
         return Some(config.spec.content.clone());
     }
-    security.open(name, &state.secret_version(name, id)?.sealed).map(Content::from)
+    security.open(name, &state.secret_version(name, id)?.sealed).map(ConfigBytes::from)
 }
 
 /// Rejects a node that claims another node's ID. Without a cluster key, nodes have no keys and are not checked.

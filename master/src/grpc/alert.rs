@@ -8,17 +8,22 @@ use skein_common::{
         ALERT_NAME, Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, ReceiverKind, SEVERITY, Silence,
         matcher,
     },
-    metric::Matcher,
+    metric::LabelMatcher,
 };
-use skein_master_metrics::alerting::{Mute, Notice, NoticeAlert, RuleSet, mutes, receivers_of, violations};
-use skein_master_state::{CommandKind, Outcome, Rejection, alerts::Alerts, command::ObjectKind};
+use skein_master_metrics::alerting::{
+    DueNotification, NotificationAlert, RuleSet, SuppressionReason, receivers_of, suppressed_alerts,
+    violations,
+};
+use skein_master_state::{
+    CommandKind, CommandOutcome, Rejection, alerts::AlertingState, command::ObjectKind,
+};
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire},
     v1::{self, alert_service_client::AlertServiceClient, alert_service_server::AlertService},
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
+use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
 use crate::{controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
 
 /// Maximum duration of a silence; every silence must expire.
@@ -27,12 +32,15 @@ const MAX_TEXT: usize = 1_024;
 
 #[tonic::async_trait]
 impl AlertService for Api {
-    async fn list_alerts(&self, request: Request<v1::ListAlertsRequest>) -> Answer<v1::ListAlertsResponse> {
+    async fn list_alerts(
+        &self,
+        request: Request<v1::ListAlertsRequest>,
+    ) -> RpcResult<v1::ListAlertsResponse> {
         let request = request.into_inner();
         let matchers = matchers(&request.matchers).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
         let alerts = state.alerts();
-        let muted = mutes(alerts, self.store.now());
+        let muted = suppressed_alerts(alerts, self.store.now());
         let fits = |alert: &&Arc<Alert>| {
             matchers.iter().all(|one| one.holds(alert.labels.get(one.label()).map_or("", String::as_str)))
         };
@@ -40,13 +48,13 @@ impl AlertService for Api {
         Ok(Response::new(v1::ListAlertsResponse { alerts }))
     }
 
-    async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> Answer<v1::ListRulesResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> RpcResult<v1::ListRulesResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             AlertServiceClient::new(leader).list_rules(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 Ok(Response::new(rules(self.store.snapshot().alerts(), &leader.alerts)))
             }
         }
@@ -55,7 +63,7 @@ impl AlertService for Api {
     async fn get_alert_config(
         &self,
         request: Request<v1::GetAlertConfigRequest>,
-    ) -> Answer<v1::GetAlertConfigResponse> {
+    ) -> RpcResult<v1::GetAlertConfigResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         Ok(Response::new(v1::GetAlertConfigResponse {
             config: Some(state.alerts().config().as_ref().into()),
@@ -66,9 +74,9 @@ impl AlertService for Api {
     async fn set_alert_config(
         &self,
         request: Request<v1::SetAlertConfigRequest>,
-    ) -> Answer<v1::SetAlertConfigResponse> {
+    ) -> RpcResult<v1::SetAlertConfigResponse> {
         let request = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let expected = checks.etag(&request.etag);
         let config = checks.required("config", request.config).and_then(|wire| config(wire, &mut checks));
         let body = ("set_alert_config", &config, &request.etag);
@@ -85,9 +93,9 @@ impl AlertService for Api {
     async fn create_silence(
         &self,
         request: Request<v1::CreateSilenceRequest>,
-    ) -> Answer<v1::CreateSilenceResponse> {
+    ) -> RpcResult<v1::CreateSilenceResponse> {
         let request = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let body = format!("{:?} {:?}", request.silence, request.lasts);
         let wire = checks.required("silence", request.silence);
         let silence =
@@ -104,7 +112,7 @@ impl AlertService for Api {
     async fn list_silences(
         &self,
         request: Request<v1::ListSilencesRequest>,
-    ) -> Answer<v1::ListSilencesResponse> {
+    ) -> RpcResult<v1::ListSilencesResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let silences = state.alerts().silences().map(|silence| silence.as_ref().into()).collect();
         Ok(Response::new(v1::ListSilencesResponse { silences }))
@@ -113,9 +121,9 @@ impl AlertService for Api {
     async fn expire_silence(
         &self,
         request: Request<v1::ExpireSilenceRequest>,
-    ) -> Answer<v1::ExpireSilenceResponse> {
+    ) -> RpcResult<v1::ExpireSilenceResponse> {
         let request = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let id = request.id.parse::<SilenceId>().ok();
         if id.is_none() {
             checks.add("id", format!("{:?} is not a valid silence ID", request.id));
@@ -132,18 +140,18 @@ impl AlertService for Api {
     async fn test_receiver(
         &self,
         request: Request<v1::TestReceiverRequest>,
-    ) -> Answer<v1::TestReceiverResponse> {
+    ) -> RpcResult<v1::TestReceiverResponse> {
         decode::reference("receiver", &request.get_ref().receiver).map_err(CallError::from)?;
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             AlertServiceClient::new(leader).test_receiver(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let name = request.into_inner().receiver;
                 let now = self.store.now();
                 let notice = test_notice(&self.store.snapshot().alerts().clone(), &name, now)?;
-                let told = leader.alerts.notifier.tell(&notice, now).await;
+                let told = leader.alerts.notifier.send_notification(&notice, now).await;
                 let problem = told.err().map(|error| notify::chain(&error)).unwrap_or_default();
                 Ok(Response::new(v1::TestReceiverResponse { problem }))
             }
@@ -151,7 +159,7 @@ impl AlertService for Api {
     }
 }
 
-fn matchers(texts: &[String]) -> Result<Vec<Matcher>, skein_common::Violations> {
+fn matchers(texts: &[String]) -> Result<Vec<LabelMatcher>, skein_common::Violations> {
     let mut found = skein_common::Violations::default();
     let mut matchers = Vec::new();
     for (at, text) in texts.iter().enumerate() {
@@ -163,7 +171,7 @@ fn matchers(texts: &[String]) -> Result<Vec<Matcher>, skein_common::Violations> 
     found.into_result(matchers)
 }
 
-fn shown(alerts: &Alerts, alert: &Alert, muted: &BTreeMap<LabelSet, Mute>) -> v1::Alert {
+fn shown(alerts: &AlertingState, alert: &Alert, muted: &BTreeMap<LabelSet, SuppressionReason>) -> v1::Alert {
     let mut wire = v1::Alert::from(alert);
     wire.receivers = receivers_of(alerts.config(), &alert.labels);
     if let Some(mute) = muted.get(&alert.labels) {
@@ -174,7 +182,7 @@ fn shown(alerts: &Alerts, alert: &Alert, muted: &BTreeMap<LabelSet, Mute>) -> v1
     wire
 }
 
-fn rules(alerts: &Alerts, leader: &LeaderAlerts) -> v1::ListRulesResponse {
+fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> v1::ListRulesResponse {
     let facts = leader.facts();
     let mut counts: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
     for alert in alerts.alerts() {
@@ -211,7 +219,7 @@ const fn kind(kind: &ReceiverKind) -> &'static str {
 }
 
 /// Returns `None` if the configuration is invalid; `checks` then contains all problems.
-fn config(wire: v1::AlertConfig, checks: &mut Checks) -> Option<AlertConfig> {
+fn config(wire: v1::AlertConfig, checks: &mut RequestValidator) -> Option<AlertConfig> {
     let config = match AlertConfig::try_from(wire) {
         Ok(config) => config,
         Err(found) => {
@@ -231,7 +239,7 @@ fn config(wire: v1::AlertConfig, checks: &mut Checks) -> Option<AlertConfig> {
             ReceiverKind::Email(_) | ReceiverKind::Exec { .. } => Vec::new(),
         };
         for (field, url) in urls {
-            if let Some(why) = http_client::wrong_url(url) {
+            if let Some(why) = http_client::url_problem(url) {
                 checks.add(&format!("config.receivers[{at}].{field}"), format!("{url:?}: {why}"));
             }
         }
@@ -243,7 +251,7 @@ fn silence(
     wire: v1::Silence,
     lasts: Option<prost_types::Duration>,
     now: Timestamp,
-    checks: &mut Checks,
+    checks: &mut RequestValidator,
 ) -> Option<Silence> {
     let mut time = |field: &'static str, at: Option<prost_types::Timestamp>| -> Option<Timestamp> {
         let read = timestamp_from_wire(field, at?);
@@ -283,15 +291,15 @@ fn silence(
     })
 }
 
-fn made(outcome: &Outcome, alerts: &Alerts) -> Option<v1::Silence> {
+fn made(outcome: &CommandOutcome, alerts: &AlertingState) -> Option<v1::Silence> {
     match outcome {
-        Outcome::Silence(id) => alerts.silence(*id).map(|silence| silence.as_ref().into()),
+        CommandOutcome::Silence(id) => alerts.silence(*id).map(|silence| silence.as_ref().into()),
         _ => None,
     }
 }
 
 /// A notification that tests a receiver, without a real alert.
-fn test_notice(alerts: &Alerts, name: &str, now: Timestamp) -> Result<Notice, CallError> {
+fn test_notice(alerts: &AlertingState, name: &str, now: Timestamp) -> Result<DueNotification, CallError> {
     let receiver = alerts.config().receivers.iter().find(|one| one.name == name);
     let Some(receiver) = receiver else {
         let id = name.to_owned();
@@ -311,6 +319,6 @@ fn test_notice(alerts: &Alerts, name: &str, now: Timestamp) -> Result<Notice, Ca
         quiet_since: None,
     };
     let group = GroupKey { route: "test".to_owned(), receiver: name.to_owned(), labels };
-    let alerts = vec![NoticeAlert { alert: Arc::new(alert), is_firing: true }];
-    Ok(Notice::unlogged(group, receiver.clone(), alerts))
+    let alerts = vec![NotificationAlert { alert: Arc::new(alert), is_firing: true }];
+    Ok(DueNotification::unlogged(group, receiver.clone(), alerts))
 }

@@ -9,23 +9,24 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp, Violations,
-    service::{AutoscalePolicy, Metric, READINESS_DELAY},
+    service::{AutoscaleMetric, AutoscalePolicy, READINESS_DELAY},
 };
 use skein_master_autoscaler::{
-    ByMetric, Decision, Forecaster, Foreseen, InstanceSample, Memory, Proposal, Question, Reading,
-    SampleState, Shared, Signals, Wish, aim, decide,
+    ByMetric, Decision, DecisionInput, Forecaster, InstanceReading, InstanceSample, PredictedDemand,
+    RawRecommendation, ReplicaProposal, SampleState, ScalingHistory, ServiceReading, Signals, decide,
+    forecast_target,
 };
-use skein_master_state::scaling_decision::{Burst, Reason, Source, Step};
+use skein_master_state::scaling_decision::{Burst, ProposalSource, ReplicaChange, ScalingReason};
+use skein_os::clock;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},
     v1::{
         self, autoscale_service_client::AutoscaleServiceClient, autoscale_service_server::AutoscaleService,
     },
 };
-use skein_shell::clock;
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, forward_to_leader::Answerer, read, scaling};
+use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, scaling};
 use crate::{blocking, status::CallError};
 
 const MAX_INSTANCES: usize = 10_000;
@@ -41,22 +42,22 @@ const PERIOD: Duration = Duration::from_secs(15);
 
 #[tonic::async_trait]
 impl AutoscaleService for Api {
-    async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> Answer<v1::EvaluateResponse> {
+    async fn evaluate(&self, request: Request<v1::EvaluateRequest>) -> RpcResult<v1::EvaluateResponse> {
         let wire = request.into_inner();
-        let answer = blocking::run(move || AutoscaleQuestion::read(wire).map(|asked| asked.answer())).await;
+        let answer = blocking::run(move || EvaluationInput::read(wire).map(|asked| asked.answer())).await;
         Ok(Response::new(answer.map_err(CallError::from)?))
     }
 
     async fn status(
         &self,
         request: Request<v1::AutoscaleStatusRequest>,
-    ) -> Answer<v1::AutoscaleStatusResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::AutoscaleStatusResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             AutoscaleServiceClient::new(leader).status(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let state = self.store.snapshot();
                 let reference = request.into_inner().service;
                 let services = scaling::status(&state, &leader.autoscaler.keeper(), &reference);
@@ -69,7 +70,7 @@ impl AutoscaleService for Api {
     async fn list_decisions(
         &self,
         request: Request<v1::ListDecisionsRequest>,
-    ) -> Answer<v1::ListDecisionsResponse> {
+    ) -> RpcResult<v1::ListDecisionsResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -80,14 +81,14 @@ impl AutoscaleService for Api {
     async fn explain(
         &self,
         request: Request<v1::ExplainAutoscaleRequest>,
-    ) -> Answer<v1::ExplainAutoscaleResponse> {
+    ) -> RpcResult<v1::ExplainAutoscaleResponse> {
         decode::reference("service", &request.get_ref().service).map_err(CallError::from)?;
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             AutoscaleServiceClient::new(leader).explain(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let request = request.into_inner();
                 let state = self.store.snapshot();
                 let service = scaling::with_policy(&state, &request.service).map_err(CallError::from)?;
@@ -107,24 +108,30 @@ impl AutoscaleService for Api {
 }
 
 /// Metrics that can be used without a target in the policy.
-static OWN: [Metric; 6] =
-    [Metric::Cpu, Metric::Memory, Metric::Requests, Metric::InFlight, Metric::LatencyP95, Metric::Load];
+static OWN: [AutoscaleMetric; 6] = [
+    AutoscaleMetric::Cpu,
+    AutoscaleMetric::Memory,
+    AutoscaleMetric::Requests,
+    AutoscaleMetric::InFlight,
+    AutoscaleMetric::LatencyP95,
+    AutoscaleMetric::Load,
+];
 
 /// The decoded request.
-struct AutoscaleQuestion {
+struct EvaluationInput {
     policy: AutoscalePolicy,
     current: u32,
     asleep: bool,
     signals: Signals,
-    memory: Memory,
-    foreseen: Option<Foreseen>,
+    memory: ScalingHistory,
+    foreseen: Option<PredictedDemand>,
     now: Timestamp,
     readiness_delay: Duration,
 }
 
-impl AutoscaleQuestion {
+impl EvaluationInput {
     fn read(wire: v1::EvaluateRequest) -> Result<Self, Violations> {
-        let mut door = Door::default();
+        let mut door = EvaluateFieldReader::default();
         let policy = wire.policy.map(AutoscalePolicy::try_from);
         let policy = policy.unwrap_or_else(|| {
             let mut found = Violations::default();
@@ -165,17 +172,17 @@ impl AutoscaleQuestion {
     }
 
     fn answer(&self) -> v1::EvaluateResponse {
-        let question = Question {
+        let question = DecisionInput {
             asleep: self.asleep,
             foreseen: self.foreseen.as_ref(),
             readiness_delay: self.readiness_delay,
-            ..Question::new(&self.policy, self.current, &self.signals, &self.memory, self.now)
+            ..DecisionInput::new(&self.policy, self.current, &self.signals, &self.memory, self.now)
         };
         let mut decision = decide(&question);
-        if decision.reason == Reason::Stopped {
+        if decision.reason == ScalingReason::Stopped {
             // The metrics of a stopped service are not acted on, but the response shows the replicas they would call
             // for.
-            let asked = decide(&Question { asleep: true, ..question });
+            let asked = decide(&DecisionInput { asleep: true, ..question });
             (decision.wish, decision.proposals) = (asked.wish, asked.proposals);
         }
         response(&decision, self.foreseen.as_ref())
@@ -184,9 +191,10 @@ impl AutoscaleQuestion {
 
 /// If no instances are described, all current replicas count as ready. A service with requests is kept awake, as the
 /// balancers would keep it.
-fn signals(instances: Vec<InstanceSample>, shared: ByMetric<Shared>, current: u32) -> Signals {
-    let is_of_clients =
-        |metric: &Metric| matches!(metric, Metric::Requests | Metric::InFlight | Metric::Load);
+fn signals(instances: Vec<InstanceSample>, shared: ByMetric<ServiceReading>, current: u32) -> Signals {
+    let is_of_clients = |metric: &AutoscaleMetric| {
+        matches!(metric, AutoscaleMetric::Requests | AutoscaleMetric::InFlight | AutoscaleMetric::Load)
+    };
     let held = shared.entries().any(|(metric, number)| is_of_clients(metric) && number.value_milli > 0);
     let described = !instances.is_empty();
     let signals = Signals::of(instances);
@@ -196,12 +204,12 @@ fn signals(instances: Vec<InstanceSample>, shared: ByMetric<Shared>, current: u3
 
 /// Decodes the request's fields, and collects all violations.
 #[derive(Default)]
-struct Door {
+struct EvaluateFieldReader {
     found: Violations,
     now: Timestamp,
 }
 
-impl Door {
+impl EvaluateFieldReader {
     fn time(&mut self, field: &str, wire: Option<prost_types::Timestamp>) -> Option<Timestamp> {
         let time = wire.map(|wire| timestamp_from_wire("", wire))?;
         time.map_err(|_| self.found.add(field, "must be a time between the years 1970 and 9999")).ok()
@@ -224,7 +232,7 @@ impl Door {
     }
 
     /// Finds a metric of the policy by its name. The built-in metrics such as cpu and memory are always known.
-    fn metric(&mut self, policy: &AutoscalePolicy, field: &str, name: &str) -> Option<Metric> {
+    fn metric(&mut self, policy: &AutoscalePolicy, field: &str, name: &str) -> Option<AutoscaleMetric> {
         let targets = policy.targets.iter().map(|target| &target.metric);
         let found = targets.chain(&OWN).find(|metric| metric.to_string() == name);
         if found.is_none() {
@@ -254,7 +262,7 @@ impl Door {
         for (index, wire) in wire.readings.into_iter().enumerate() {
             let at = format!("{at}.readings[{index}]");
             let Some(metric) = self.metric(policy, &format!("{at}.metric"), &wire.metric) else { continue };
-            let reading = Reading {
+            let reading = InstanceReading {
                 value_milli: self.milli(&format!("{at}.value"), wire.value),
                 at: self.time(&format!("{at}.at"), wire.at).or(Some(self.now)),
                 window: self.span(&format!("{at}.window"), wire.window).unwrap_or(DEFAULT_WINDOW),
@@ -263,8 +271,8 @@ impl Door {
         }
         let mut reserved = ByMetric::default();
         for (metric, leaf, value) in [
-            (Metric::Cpu, "cpu_reserved_millis", wire.cpu_reserved_millis),
-            (Metric::Memory, "memory_reserved_bytes", wire.memory_reserved_bytes),
+            (AutoscaleMetric::Cpu, "cpu_reserved_millis", wire.cpu_reserved_millis),
+            (AutoscaleMetric::Memory, "memory_reserved_bytes", wire.memory_reserved_bytes),
         ] {
             if let Some(value) = value {
                 reserved.insert(metric, self.milli(&format!("{at}.{leaf}"), value));
@@ -280,18 +288,18 @@ impl Door {
         }
     }
 
-    fn metrics(&mut self, policy: &AutoscalePolicy, wire: Vec<v1::MetricSample>) -> ByMetric<Shared> {
+    fn metrics(&mut self, policy: &AutoscalePolicy, wire: Vec<v1::MetricSample>) -> ByMetric<ServiceReading> {
         let mut shared = ByMetric::default();
         for (index, wire) in wire.into_iter().enumerate() {
             let at = format!("metrics[{index}]");
             let Some(metric) = self.metric(policy, &format!("{at}.metric"), &wire.metric) else { continue };
-            if matches!(metric, Metric::Cpu | Metric::Memory) {
+            if matches!(metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory) {
                 self.found.add(format!("{at}.metric"), format!("{metric} is a per-instance metric"));
                 continue;
             }
             let value_milli = self.milli(&format!("{at}.value"), wire.value);
             let recent_milli = wire.recent.map(|recent| self.milli(&format!("{at}.recent"), recent));
-            if shared.insert(metric, Shared { value_milli, recent_milli }).is_some() {
+            if shared.insert(metric, ServiceReading { value_milli, recent_milli }).is_some() {
                 self.found.add(format!("{at}.metric"), "is listed twice");
             }
         }
@@ -303,17 +311,17 @@ impl Door {
         wishes: Vec<v1::PastWish>,
         changes: Vec<v1::PastChange>,
         burst: Option<v1::BurstState>,
-    ) -> Memory {
-        let mut memory = Memory::default();
+    ) -> ScalingHistory {
+        let mut memory = ScalingHistory::default();
         for (index, wire) in wishes.into_iter().take(MAX_PAST).enumerate() {
             let at = self.required(&format!("wishes[{index}].at"), wire.at);
-            memory.wishes.push_back(Wish { at, replicas: wire.replicas });
+            memory.wishes.push_back(RawRecommendation { at, replicas: wire.replicas });
         }
         for (index, wire) in changes.into_iter().take(MAX_PAST).enumerate() {
             let at = self.required(&format!("changes[{index}].at"), wire.at);
             // Clamp to the range of a replica count.
             let by = wire.by.clamp(i64::from(i32::MIN), i64::from(i32::MAX));
-            memory.steps.push_back(Step { at, by });
+            memory.steps.push_back(ReplicaChange { at, by });
         }
         memory.burst =
             burst.map(|wire| Burst { seen: self.required("burst.seen", wire.seen), most: wire.most });
@@ -332,7 +340,7 @@ impl Door {
         policy: &AutoscalePolicy,
         demand: Vec<v1::DemandSample>,
         start_up: Duration,
-    ) -> Option<Foreseen> {
+    ) -> Option<PredictedDemand> {
         let mut samples = Vec::new();
         for (index, wire) in demand.into_iter().take(MAX_DEMAND).enumerate() {
             let at = self.required(&format!("demand[{index}].at"), wire.at);
@@ -359,11 +367,11 @@ impl Door {
             return None;
         }
         let horizon = policy.forecast.horizon.unwrap_or(start_up + PERIOD);
-        let aim = aim(policy)?;
+        let aim = forecast_target(policy)?;
         let mut forecaster = Forecaster::new(step, horizon, policy.forecast.quantile_permille)
-            .with_room(aim.room().unwrap_or_default());
+            .with_headroom(aim.capacity_ratio().unwrap_or_default());
         let outlook = samples.into_iter().map(|(_, demand)| forecaster.push(demand)).last()?;
-        Some(Foreseen {
+        Some(PredictedDemand {
             metric: aim.metric.clone(),
             need_milli: self.milli("demand", outlook.demand),
             horizon,
@@ -374,7 +382,7 @@ impl Door {
     }
 }
 
-fn response(decision: &Decision, foreseen: Option<&Foreseen>) -> v1::EvaluateResponse {
+fn response(decision: &Decision, foreseen: Option<&PredictedDemand>) -> v1::EvaluateResponse {
     v1::EvaluateResponse {
         replicas: decision.replicas,
         reason: decision.reason.name().to_owned(),
@@ -397,13 +405,13 @@ fn response(decision: &Decision, foreseen: Option<&Foreseen>) -> v1::EvaluateRes
     }
 }
 
-fn proposal(proposal: &Proposal, foreseen: Option<&Foreseen>) -> v1::MetricProposal {
+fn proposal(proposal: &ReplicaProposal, foreseen: Option<&PredictedDemand>) -> v1::MetricProposal {
     /// Exact below 2^53.
     #[allow(clippy::cast_precision_loss)]
     fn number(milli: u64) -> f64 {
         milli as f64 / 1000.0
     }
-    let forecast = proposal.source == Source::Forecast;
+    let forecast = proposal.source == ProposalSource::Forecast;
     let foreseen = foreseen.filter(|_| forecast);
     v1::MetricProposal {
         metric: proposal.metric.to_string(),

@@ -6,11 +6,11 @@ use std::{io, sync::Arc, time::Duration};
 use bytes::Bytes;
 use skein_common::{Violations, access::Digest};
 use skein_master_backup::FileKey;
+use skein_os::settings::with_causes;
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{self, backup_service_client::BackupServiceClient, backup_service_server::BackupService},
 };
-use skein_shell::settings::with_causes;
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
@@ -18,7 +18,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Api, forward_to_leader::Answerer, read};
+use super::{Api, RpcResult, forward_to_leader::ServedBy, read};
 use crate::{
     backup::{BackupTarget, RestoreTest, StoredBackup},
     status::CallError,
@@ -33,21 +33,24 @@ const LIST_WITHIN: Duration = Duration::from_secs(4);
 
 /// Limits how many backups are streamed concurrently.
 #[derive(Debug, Clone)]
-pub struct Senders(Arc<Semaphore>);
+pub struct BackupStreamLimiter(Arc<Semaphore>);
 
-impl Default for Senders {
+impl Default for BackupStreamLimiter {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(AT_ONCE)))
     }
 }
 
-type Part = Result<v1::SaveBackupResponse, Status>;
+type BackupChunk = Result<v1::SaveBackupResponse, Status>;
 
 #[tonic::async_trait]
 impl BackupService for Api {
-    type SaveBackupStream = ReceiverStream<Part>;
+    type SaveBackupStream = ReceiverStream<BackupChunk>;
 
-    async fn save_backup(&self, request: Request<v1::SaveBackupRequest>) -> Answer<Self::SaveBackupStream> {
+    async fn save_backup(
+        &self,
+        request: Request<v1::SaveBackupRequest>,
+    ) -> RpcResult<Self::SaveBackupStream> {
         let permit = self.backup_senders.0.clone().try_acquire_owned();
         let permit = permit.map_err(|_| CallError::TooMany { what: "backups", limit: AT_ONCE })?;
         let state = read::state(&self.store, request.into_inner().consistency).await?;
@@ -56,7 +59,7 @@ impl BackupService for Api {
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
             // This fails only if the caller has disconnected.
-            let _ = backups.write(&state, false, Parts(parts));
+            let _ = backups.write(&state, false, BackupChunkWriter(parts));
         });
         Ok(Response::new(ReceiverStream::new(received)))
     }
@@ -64,7 +67,7 @@ impl BackupService for Api {
     async fn get_backup_key(
         &self,
         request: Request<v1::GetBackupKeyRequest>,
-    ) -> Answer<v1::GetBackupKeyResponse> {
+    ) -> RpcResult<v1::GetBackupKeyResponse> {
         let v1::GetBackupKeyRequest { salt, cluster_key: id } = request.into_inner();
         if salt.parse::<Digest>().is_err() {
             let mut found = Violations::default();
@@ -79,13 +82,13 @@ impl BackupService for Api {
     async fn list_backups(
         &self,
         request: Request<v1::ListBackupsRequest>,
-    ) -> Answer<v1::ListBackupsResponse> {
+    ) -> RpcResult<v1::ListBackupsResponse> {
         if request.get_ref().consistency() != v1::Consistency::Stale {
-            let asked = self.forwarder.ask(&request, |leader, request| async move {
+            let asked = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
                 let client = BackupServiceClient::new(leader);
                 client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).list_backups(request).await
             });
-            if let Answerer::There(answer) = asked.await? {
+            if let ServedBy::There(answer) = asked.await? {
                 return Ok(answer);
             }
         }
@@ -107,14 +110,14 @@ impl BackupService for Api {
     async fn get_recovery(
         &self,
         request: Request<v1::GetRecoveryRequest>,
-    ) -> Answer<v1::GetRecoveryResponse> {
+    ) -> RpcResult<v1::GetRecoveryResponse> {
         self.show_recovery(&request).await
     }
 
     async fn finish_recovery(
         &self,
         request: Request<v1::FinishRecoveryRequest>,
-    ) -> Answer<v1::FinishRecoveryResponse> {
+    ) -> RpcResult<v1::FinishRecoveryResponse> {
         self.end_recovery(&request).await
     }
 }
@@ -144,9 +147,9 @@ fn restore_test(RestoreTest { ended_at, problem }: RestoreTest) -> v1::RestoreTe
 }
 
 /// A writer that streams its bytes to the caller.
-struct Parts(mpsc::Sender<Part>);
+struct BackupChunkWriter(mpsc::Sender<BackupChunk>);
 
-impl io::Write for Parts {
+impl io::Write for BackupChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let content = Bytes::copy_from_slice(bytes);
         let sent = self.0.blocking_send(Ok(v1::SaveBackupResponse { content }));

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     endpoint::{BalancedPort, Endpoint, ServiceEndpoints},
-    instance::{Desired, Instance},
-    load::{InstanceSum, Out, OutCause, ServiceLoad},
+    instance::{DesiredState, Instance},
+    load::{EjectionCause, EjectionStatus, InstanceSum, ServiceLoad},
 };
 use skein_master_state::ClusterState;
 use skein_proto::{
@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, forward_to_leader::Answerer, read};
+use super::{Api, RpcResult, forward_to_leader::ServedBy, read};
 use crate::{
     load::{KEEP, LoadStore},
     status::CallError,
@@ -28,35 +28,42 @@ const NAMED_NODES: usize = 3;
 
 #[tonic::async_trait]
 impl BalanceService for Api {
-    async fn get_balance(&self, request: Request<v1::GetBalanceRequest>) -> Answer<v1::GetBalanceResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    async fn get_balance(
+        &self,
+        request: Request<v1::GetBalanceRequest>,
+    ) -> RpcResult<v1::GetBalanceResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             BalanceServiceClient::new(leader).get_balance(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let request = request.into_inner();
                 let window = request.window.map(|wire| duration_from_wire("window", wire)).transpose();
                 let window = window.map_err(CallError::from)?.unwrap_or(DEFAULT_WINDOW).min(KEEP);
                 let state = self.store.snapshot();
                 let service = read::filter(&request.service, |name| read::service(&state, name));
                 let service = service.map_err(CallError::from)?.map(|service| service.id);
-                let view =
-                    View { state: &state, load: &leader.measurements.load, window, by_node: request.by_node };
+                let view = BalanceView {
+                    state: &state,
+                    load: &leader.measurements.load,
+                    window,
+                    by_node: request.by_node,
+                };
                 Ok(Response::new(v1::GetBalanceResponse { ports: view.ports(service) }))
             }
         }
     }
 }
 
-struct View<'a> {
+struct BalanceView<'a> {
     state: &'a ClusterState,
     load: &'a LoadStore,
     window: Duration,
     by_node: bool,
 }
 
-impl View<'_> {
+impl BalanceView<'_> {
     fn ports(&self, wanted: Option<ServiceId>) -> Vec<v1::PortBalance> {
         let mut services: Vec<ServiceEndpoints> = match wanted {
             Some(service) => self.state.endpoints_of(service).into_iter().collect(),
@@ -199,7 +206,7 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
     let said = [instance.explanation.as_str(), instance.observed.message.as_str()];
     let because =
         said.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}")).unwrap_or_default();
-    if instance.desired > Desired::Run {
+    if instance.desired > DesiredState::Run {
         return match in_flight {
             0 => "it is stopping".to_owned(),
             count => format!("it is stopping; {count} requests are in flight"),
@@ -212,13 +219,13 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
 }
 
 /// Groups the nodes that have ejected an instance by cause, with a description of each cause.
-fn by_cause(out: &BTreeMap<NodeId, Out>) -> Vec<(&'static str, Vec<(NodeId, Out)>)> {
+fn by_cause(out: &BTreeMap<NodeId, EjectionStatus>) -> Vec<(&'static str, Vec<(NodeId, EjectionStatus)>)> {
     let causes = [
-        (OutCause::ServerErrors, "too many 502, 503 or 504 responses"),
-        (OutCause::Unreachable, "too many connection failures"),
-        (OutCause::Late, "too many timeouts"),
-        (OutCause::Broken, "too many connections closed before a response"),
-        (OutCause::Check, "checks fail"),
+        (EjectionCause::ServerErrors, "too many 502, 503 or 504 responses"),
+        (EjectionCause::Unreachable, "too many connection failures"),
+        (EjectionCause::Late, "too many timeouts"),
+        (EjectionCause::Broken, "too many connections closed before a response"),
+        (EjectionCause::Check, "checks fail"),
     ];
     let of = |cause| out.iter().filter(move |(_, out)| out.cause == cause).map(|(node, out)| (*node, *out));
     let found = causes.into_iter().map(|(cause, words)| (words, of(cause).collect::<Vec<_>>()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
 use skein_master_consensus::store::MemberNode;
-use skein_master_planner::orchestrator::dry_run::{self, Move};
+use skein_master_planner::orchestrator::dry_run::{self, PredictedMove};
 use skein_master_state::{ClusterState, CommandKind};
 use skein_proto::{
     convert::duration_to_wire,
@@ -12,12 +12,12 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, read, view, write::Checks};
+use super::{Api, RpcResult, decode, read, view, write::RequestValidator};
 use crate::{blocking, status::CallError};
 
 #[tonic::async_trait]
 impl ClusterService for Api {
-    async fn get_status(&self, _request: Request<v1::GetStatusRequest>) -> Answer<v1::GetStatusResponse> {
+    async fn get_status(&self, _request: Request<v1::GetStatusRequest>) -> RpcResult<v1::GetStatusResponse> {
         let upgrade_waits_for = self.store.upgrade_waits_for().await;
         let status = self.store.status();
         Ok(Response::new(v1::GetStatusResponse {
@@ -40,7 +40,7 @@ impl ClusterService for Api {
         }))
     }
 
-    async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> Answer<v1::AddMasterResponse> {
+    async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> RpcResult<v1::AddMasterResponse> {
         let request = request.into_inner();
         check_master(&request).map_err(CallError::from)?;
         let v1::AddMasterRequest { name, api_address, cluster_address } = request;
@@ -52,7 +52,7 @@ impl ClusterService for Api {
     async fn remove_master(
         &self,
         request: Request<v1::RemoveMasterRequest>,
-    ) -> Answer<v1::RemoveMasterResponse> {
+    ) -> RpcResult<v1::RemoveMasterResponse> {
         let name = request.into_inner().name;
         check_name(&name).map_err(CallError::from)?;
         // A linearizable read reveals members that were just added through another master. If it fails, the membership
@@ -66,7 +66,7 @@ impl ClusterService for Api {
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
-    ) -> Answer<v1::TransferLeadershipResponse> {
+    ) -> RpcResult<v1::TransferLeadershipResponse> {
         let to = request.into_inner().to;
         let to = (!to.is_empty()).then_some(to.as_str());
         let leader = self.store.transfer_leadership(to).await.map_err(CallError::from)?;
@@ -76,7 +76,7 @@ impl ClusterService for Api {
     async fn get_cluster_config(
         &self,
         request: Request<v1::GetClusterConfigRequest>,
-    ) -> Answer<v1::GetClusterConfigResponse> {
+    ) -> RpcResult<v1::GetClusterConfigResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
         let settings = state.settings();
         Ok(Response::new(v1::GetClusterConfigResponse {
@@ -90,7 +90,7 @@ impl ClusterService for Api {
     async fn update_cluster_config(
         &self,
         request: Request<v1::UpdateClusterConfigRequest>,
-    ) -> Answer<v1::UpdateClusterConfigResponse> {
+    ) -> RpcResult<v1::UpdateClusterConfigResponse> {
         let (change, expected, write) =
             decode::update_cluster_config(request.into_inner()).map_err(CallError::from)?;
         let written = self.change_settings(change, expected, &write).await?;
@@ -102,9 +102,9 @@ impl ClusterService for Api {
         }))
     }
 
-    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> Answer<v1::RebalanceResponse> {
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
         let (wanted, write) = decode::rebalance(request.into_inner()).map_err(CallError::from)?;
-        let decode::Rebalance { service, goal } = wanted;
+        let decode::DecodedRebalance { service, goal } = wanted;
         let service = match service {
             Some(reference) => {
                 Some(read::find(&self.store, |state| read::service(state, &reference)).await?.id)
@@ -112,7 +112,7 @@ impl ClusterService for Api {
             None => None,
         };
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-        let moves = foresee(Arc::clone(&state), goal, service, self.store.now()).await?;
+        let moves = predict_moves(Arc::clone(&state), goal, service, self.store.now()).await?;
         let moves = moves.iter().map(|one| view::rebalance_move(&state, one)).collect();
         // A dry run uses only a copy of the state, and starts nothing.
         let now = if write.validate_only {
@@ -127,8 +127,8 @@ impl ClusterService for Api {
     async fn stop_rebalance(
         &self,
         request: Request<v1::StopRebalanceRequest>,
-    ) -> Answer<v1::StopRebalanceResponse> {
-        let write = Checks::default()
+    ) -> RpcResult<v1::StopRebalanceResponse> {
+        let write = RequestValidator::default()
             .write(request.into_inner().request_id, false, &"stop_rebalance")
             .map_err(CallError::from)?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
@@ -138,12 +138,12 @@ impl ClusterService for Api {
     }
 }
 
-async fn foresee(
+async fn predict_moves(
     state: Arc<ClusterState>,
     goal: RebalanceGoal,
     service: Option<ServiceId>,
     now: Timestamp,
-) -> Result<Vec<Move>, CallError> {
+) -> Result<Vec<PredictedMove>, CallError> {
     Ok(blocking::run(move || dry_run::moves(&state, goal, service, now)).await?)
 }
 

@@ -18,14 +18,14 @@ use skein_master_state::{
 use skein_proto::v1::{
     self, cluster_key_service_client::ClusterKeyServiceClient, cluster_key_service_server::ClusterKeyService,
 };
-use skein_security::{ClusterKey, Purpose, TokenText, sealing};
+use skein_security::{ClusterKey, TokenPurpose, TokenText, sealing};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, transport::Endpoint};
 
 use super::{
-    Answer, Api,
-    forward_to_leader::hand_on,
-    write::{MAX_TURNS, Written},
+    Api, RpcResult,
+    forward_to_leader::forwarded_request,
+    write::{MAX_TURNS, WriteResult},
 };
 use crate::{
     security::{KeyChangeError, Security},
@@ -42,7 +42,7 @@ impl Api {
     pub(super) async fn change_encrypted(
         &self,
         command: impl Fn(&AccessState, &ClusterKey) -> Result<AccessCommand, CallError>,
-    ) -> Result<Written, CallError> {
+    ) -> Result<WriteResult, CallError> {
         let mut turn = 0;
         loop {
             let state = self.store.snapshot();
@@ -59,7 +59,7 @@ impl Api {
 
     /// Stores the key on all masters that are not in `have`. Returns the operator-provided files that contain the old
     /// key.
-    async fn share(
+    async fn distribute_key(
         &self,
         key: &ClusterKey,
         have: &mut BTreeSet<String>,
@@ -93,7 +93,7 @@ impl Api {
         let channel = self.security.trust_with_key()?.connect_lazy(&endpoint.connect_timeout(STORED_WITHIN));
         let request = v1::StoreClusterKeyRequest { cluster_key: text.to_owned() };
         let mut client = ClusterKeyServiceClient::new(channel);
-        let stored = timeout(STORED_WITHIN, client.store_cluster_key(hand_on(request))).await;
+        let stored = timeout(STORED_WITHIN, client.store_cluster_key(forwarded_request(request))).await;
         let status = match stored {
             Ok(Ok(answer)) => return Some(answer.into_inner()),
             Ok(Err(status)) => status,
@@ -119,7 +119,7 @@ impl Api {
     }
 
     /// Re-encrypts as many of the secrets that are not in `done` as fit into one command.
-    fn encrypted_again(
+    fn reencrypt_batch(
         &self,
         access: &AccessState,
         new: &ClusterKey,
@@ -149,17 +149,17 @@ impl Api {
     /// Makes `new`, which all masters already have, the current key, and re-encrypts all secrets with it.
     async fn use_key(&self, former: Option<Digest>, new: &ClusterKey) -> Result<(), CallError> {
         let pin = Some(new.pin());
-        let (mut present, mut state) = (former, self.newest().await?);
+        let (mut present, mut state) = (former, self.linearizable_state().await?);
         let mut done = BTreeSet::new();
         loop {
-            let secrets = self.encrypted_again(state.access(), new, &mut done)?;
+            let secrets = self.reencrypt_batch(state.access(), new, &mut done)?;
             if present == pin && secrets.is_empty() {
                 return Ok(());
             }
             self.propose_key(present, new, &secrets).await?;
             if present != pin {
                 // Secrets set from now on are encrypted with the new key, so only the secrets in this state remain.
-                (present, state) = (pin, self.newest().await?);
+                (present, state) = (pin, self.linearizable_state().await?);
             }
         }
     }
@@ -171,7 +171,7 @@ impl Api {
         secrets: &[SealedVersion],
     ) -> Result<(), CallError> {
         loop {
-            let state = self.newest().await?;
+            let state = self.linearizable_state().await?;
             let access = state.access();
             if access.cluster_key != present {
                 return Err(CallError::KeyReplaced);
@@ -202,18 +202,18 @@ impl ClusterKeyService for Api {
     async fn replace_cluster_key(
         &self,
         _request: Request<v1::ReplaceClusterKeyRequest>,
-    ) -> Answer<v1::ReplaceClusterKeyResponse> {
+    ) -> RpcResult<v1::ReplaceClusterKeyResponse> {
         self.cluster_key()?;
         if self.security.accepts_plain() {
             return Err(CallError::AcceptsPlain.into());
         }
-        let state = self.newest().await?;
+        let state = self.linearizable_state().await?;
         let former = self.security.key_of(state.access()).ok_or(CallError::NoClusterKey)?;
         let new = former.successor();
         let (mut have, mut outdated_files) = (BTreeSet::new(), Vec::new());
         // Masters that were added in the meantime also need the key.
         while self.store.status().members.iter().any(|member| !have.contains(&member.name)) {
-            outdated_files.extend(self.share(&new, &mut have).await?);
+            outdated_files.extend(self.distribute_key(&new, &mut have).await?);
         }
         self.use_key(state.access().cluster_key, &new).await?;
         Ok(Response::new(v1::ReplaceClusterKeyResponse {
@@ -225,16 +225,17 @@ impl ClusterKeyService for Api {
     async fn store_cluster_key(
         &self,
         request: Request<v1::StoreClusterKeyRequest>,
-    ) -> Answer<v1::StoreClusterKeyResponse> {
+    ) -> RpcResult<v1::StoreClusterKeyResponse> {
         Ok(Response::new(self.store_key(&request.into_inner().cluster_key)?))
     }
 
     async fn lock_masters(
         &self,
         request: Request<v1::LockMastersRequest>,
-    ) -> Answer<v1::LockMastersResponse> {
+    ) -> RpcResult<v1::LockMastersResponse> {
         let key = self.cluster_key()?;
-        let unlock = (!request.into_inner().off).then(|| TokenText::generate(Purpose::Unlock, key.pin()));
+        let unlock =
+            (!request.into_inner().off).then(|| TokenText::generate(TokenPurpose::Unlock, key.pin()));
         let command = |access: &AccessState, key: &ClusterKey| {
             Ok(AccessCommand::SetUnlockKey {
                 cluster_key: access.cluster_key,
@@ -249,7 +250,7 @@ impl ClusterKeyService for Api {
     async fn unlock_master(
         &self,
         _request: Request<v1::UnlockMasterRequest>,
-    ) -> Answer<v1::UnlockMasterResponse> {
+    ) -> RpcResult<v1::UnlockMasterResponse> {
         Err(CallError::NotLocked.into())
     }
 }

@@ -6,14 +6,14 @@ use skein_common::{
     ConfigId,
     config::{Config, ConfigSpec},
 };
-use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
+use skein_master_state::{ClusterState, CommandKind, CommandOutcome, Rejection, command::ObjectKind};
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{self, config_service_server::ConfigService},
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, page::PageRequest, read, write::Checks};
+use super::{Api, RpcResult, decode, page::PageRequest, read, write::RequestValidator};
 use crate::status::CallError;
 
 #[tonic::async_trait]
@@ -21,9 +21,9 @@ impl ConfigService for Api {
     async fn create_config(
         &self,
         request: Request<v1::CreateConfigRequest>,
-    ) -> Answer<v1::CreateConfigResponse> {
+    ) -> RpcResult<v1::CreateConfigResponse> {
         let request = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let spec = checks.required("spec", request.spec).map(ConfigSpec::from).map(Arc::new);
         for violation in spec.iter().flat_map(|spec| spec.violations().0) {
             checks.add(&violation.field, violation.description);
@@ -35,7 +35,7 @@ impl ConfigService for Api {
         let written = write.run(&self.store, CommandKind::CreateConfig { id, spec }).await?;
         // A retry may arrive after the config was deleted.
         let made = match written.outcome {
-            Outcome::Config(id) => written.state.config(id),
+            CommandOutcome::Config(id) => written.state.config(id),
             _ => None,
         };
         let mut config = made.map(|config| view(config)).unwrap_or_default();
@@ -45,7 +45,7 @@ impl ConfigService for Api {
         Ok(Response::new(v1::CreateConfigResponse { config: Some(config) }))
     }
 
-    async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> Answer<v1::GetConfigResponse> {
+    async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> RpcResult<v1::GetConfigResponse> {
         let request = request.into_inner();
         decode::reference("config", &request.config).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -58,7 +58,7 @@ impl ConfigService for Api {
     async fn list_configs(
         &self,
         request: Request<v1::ListConfigsRequest>,
-    ) -> Answer<v1::ListConfigsResponse> {
+    ) -> RpcResult<v1::ListConfigsResponse> {
         let request = request.into_inner();
         let page =
             PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
@@ -71,9 +71,9 @@ impl ConfigService for Api {
     async fn delete_config(
         &self,
         request: Request<v1::DeleteConfigRequest>,
-    ) -> Answer<v1::DeleteConfigResponse> {
+    ) -> RpcResult<v1::DeleteConfigResponse> {
         let request = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let reference = checks.reference("config", request.config);
         let write = checks.write(request.request_id, request.validate_only, &("delete_config", &reference));
         let write = write.map_err(CallError::from)?;
@@ -82,7 +82,7 @@ impl ConfigService for Api {
                 write.run(&self.store, CommandKind::DeleteConfig { id: config.id }).await?;
             }
             // This is a retry, and the config has already been deleted.
-            Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
+            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
         Ok(Response::new(v1::DeleteConfigResponse {}))

@@ -19,19 +19,19 @@ use skein_master_state::command::validation::node_update;
 use skein_proto::{convert::duration_from_wire, v1};
 
 use super::{
-    field_mask::Partial,
-    write::{Checks, Write},
+    field_mask::MaskedFields,
+    write::{RequestValidator, WriteOptions},
 };
 
-type Checked<T> = Result<T, Violations>;
+type DecodeResult<T> = Result<T, Violations>;
 
-/// Unwraps a value that `Checks` has validated. It cannot be missing, because `Checks::write` would have rejected it.
-fn present<T>(value: Option<T>) -> Checked<T> {
+/// Unwraps a value that `RequestValidator` has validated. It cannot be missing, because `RequestValidator::write` would have rejected it.
+fn present<T>(value: Option<T>) -> DecodeResult<T> {
     value.ok_or_else(Violations::default)
 }
 
-pub fn create_service(wire: v1::CreateServiceRequest) -> Checked<(Arc<ServiceSpec>, Write)> {
-    let mut checks = Checks::default();
+pub fn create_service(wire: v1::CreateServiceRequest) -> DecodeResult<(Arc<ServiceSpec>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let spec = checks.spec(wire.spec);
     let write = checks.write(wire.request_id, wire.validate_only, &("create_service", &spec))?;
     Ok((present(spec)?, write))
@@ -39,15 +39,15 @@ pub fn create_service(wire: v1::CreateServiceRequest) -> Checked<(Arc<ServiceSpe
 
 /// An update to an object: either a complete new value or selected fields.
 #[derive(Debug)]
-pub enum Change<T> {
+pub enum ObjectUpdate<T> {
     Whole(Arc<T>),
-    Fields(Partial),
+    Fields(MaskedFields),
 }
 
-type Update = (String, Change<ServiceSpec>, Option<Revision>, Write);
+type DecodedServiceUpdate = (String, ObjectUpdate<ServiceSpec>, Option<Revision>, WriteOptions);
 
-pub fn update_service(wire: v1::UpdateServiceRequest) -> Checked<Update> {
-    let mut checks = Checks::default();
+pub fn update_service(wire: v1::UpdateServiceRequest) -> DecodeResult<DecodedServiceUpdate> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let fields = fields("skein.v1.ServiceSpec", wire.spec.as_ref(), wire.update_mask)?;
     let expected = checks.etag(&wire.etag);
@@ -55,11 +55,11 @@ pub fn update_service(wire: v1::UpdateServiceRequest) -> Checked<Update> {
         let spec = checks.spec(wire.spec);
         let body = ("update_service", &reference, &spec, expected);
         let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-        return Ok((reference, Change::Whole(present(spec)?), expected, write));
+        return Ok((reference, ObjectUpdate::Whole(present(spec)?), expected, write));
     };
     let body = ("update_fields_of_service", &reference, fields.lines(), expected);
     let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-    Ok((reference, Change::Fields(fields), expected, write))
+    Ok((reference, ObjectUpdate::Fields(fields), expected, write))
 }
 
 /// Parses an update mask; `None` means the whole object. An invalid mask fails the call immediately, because it is then
@@ -68,25 +68,29 @@ fn fields<M: prost::Message>(
     name: &str,
     given: Option<&M>,
     mask: Option<prost_types::FieldMask>,
-) -> Checked<Option<Partial>> {
+) -> DecodeResult<Option<MaskedFields>> {
     let Some(given) = given else { return Ok(None) };
-    Partial::new(name, given, mask).map_err(|wrong| {
+    MaskedFields::new(name, given, mask).map_err(|wrong| {
         let mut found = Violations::default();
         wrong.into_iter().for_each(|text| found.add("update_mask", text));
         found
     })
 }
 
-pub fn apply_service(wire: v1::ApplyServiceRequest) -> Checked<(Arc<ServiceSpec>, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+pub fn apply_service(
+    wire: v1::ApplyServiceRequest,
+) -> DecodeResult<(Arc<ServiceSpec>, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let spec = checks.spec(wire.spec);
     let expected = checks.etag(&wire.etag);
     let write = checks.write(wire.request_id, wire.validate_only, &("apply_service", &spec, expected))?;
     Ok((present(spec)?, expected, write))
 }
 
-pub fn scale_service(wire: v1::ScaleServiceRequest) -> Checked<(String, u32, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+pub fn scale_service(
+    wire: v1::ScaleServiceRequest,
+) -> DecodeResult<(String, u32, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let replicas = checks.required("replicas", wire.replicas);
     let expected = checks.etag(&wire.etag);
@@ -97,8 +101,8 @@ pub fn scale_service(wire: v1::ScaleServiceRequest) -> Checked<(String, u32, Opt
 
 pub fn control_rollout(
     wire: v1::ControlRolloutRequest,
-) -> Checked<(String, RolloutControl, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+) -> DecodeResult<(String, RolloutControl, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let to = (wire.to_generation != 0).then_some(Generation(wire.to_generation));
     let control = match v1::RolloutControl::try_from(wire.control) {
@@ -118,8 +122,8 @@ pub fn control_rollout(
     Ok((reference, present(control)?, expected, write))
 }
 
-pub fn run_job(wire: v1::RunJobRequest) -> Checked<(String, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+pub fn run_job(wire: v1::RunJobRequest) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let expected = checks.etag(&wire.etag);
     let body = ("run_job", &reference, expected);
@@ -130,8 +134,8 @@ pub fn run_job(wire: v1::RunJobRequest) -> Checked<(String, Option<Revision>, Wr
 /// Decodes a request to suspend or resume a schedule.
 pub fn control_schedule(
     wire: v1::ControlScheduleRequest,
-) -> Checked<(String, bool, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+) -> DecodeResult<(String, bool, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let suspend = match v1::ScheduleControl::try_from(wire.control) {
         Ok(v1::ScheduleControl::Suspend) => Some(true),
@@ -145,8 +149,10 @@ pub fn control_schedule(
     Ok((reference, present(suspend)?, expected, write))
 }
 
-pub fn delete_service(wire: v1::DeleteServiceRequest) -> Checked<(String, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+pub fn delete_service(
+    wire: v1::DeleteServiceRequest,
+) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("service", wire.service);
     let expected = checks.etag(&wire.etag);
     let body = ("delete_service", &reference, expected);
@@ -164,8 +170,8 @@ pub struct NodeUpdate {
     pub expected: Option<Revision>,
 }
 
-pub fn update_node(wire: v1::UpdateNodeRequest) -> Checked<(NodeUpdate, Write)> {
-    let mut checks = Checks::default();
+pub fn update_node(wire: v1::UpdateNodeRequest) -> DecodeResult<(NodeUpdate, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("node", wire.node);
     let availability = match v1::Availability::try_from(wire.availability) {
         Ok(known) => known.into(),
@@ -187,8 +193,10 @@ pub fn update_node(wire: v1::UpdateNodeRequest) -> Checked<(NodeUpdate, Write)> 
     Ok((NodeUpdate { reference, availability, labels, drain_within, expected }, write))
 }
 
-pub fn delete_node(wire: v1::DeleteNodeRequest) -> Checked<(String, bool, Option<Revision>, Write)> {
-    let mut checks = Checks::default();
+pub fn delete_node(
+    wire: v1::DeleteNodeRequest,
+) -> DecodeResult<(String, bool, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let reference = checks.reference("node", wire.node);
     let expected = checks.etag(&wire.etag);
     let body = ("delete_node", &reference, wire.force, expected);
@@ -196,41 +204,41 @@ pub fn delete_node(wire: v1::DeleteNodeRequest) -> Checked<(String, bool, Option
     Ok((reference, wire.force, expected, write))
 }
 
-type Configuration = (Change<ClusterConfig>, Option<Revision>, Write);
+type DecodedConfigUpdate = (ObjectUpdate<ClusterConfig>, Option<Revision>, WriteOptions);
 
-pub fn update_cluster_config(wire: v1::UpdateClusterConfigRequest) -> Checked<Configuration> {
-    let mut checks = Checks::default();
+pub fn update_cluster_config(wire: v1::UpdateClusterConfigRequest) -> DecodeResult<DecodedConfigUpdate> {
+    let mut checks = RequestValidator::default();
     let fields = fields("skein.v1.ClusterConfig", wire.config.as_ref(), wire.update_mask)?;
     let expected = checks.etag(&wire.etag);
     let Some(fields) = fields else {
         let config = checks.required("config", wire.config).and_then(|wire| checks.config(wire));
         let body = ("update_cluster_config", &config, expected);
         let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-        return Ok((Change::Whole(present(config)?), expected, write));
+        return Ok((ObjectUpdate::Whole(present(config)?), expected, write));
     };
     let body = ("update_fields_of_cluster_config", fields.lines(), expected);
     let write = checks.write(wire.request_id, wire.validate_only, &body)?;
-    Ok((Change::Fields(fields), expected, write))
+    Ok((ObjectUpdate::Fields(fields), expected, write))
 }
 
 /// The decoded Rebalance request.
 #[derive(Debug)]
-pub struct Rebalance {
+pub struct DecodedRebalance {
     pub service: Option<String>,
     pub goal: RebalanceGoal,
 }
 
-pub fn rebalance(wire: v1::RebalanceRequest) -> Checked<(Rebalance, Write)> {
-    let mut checks = Checks::default();
+pub fn rebalance(wire: v1::RebalanceRequest) -> DecodeResult<(DecodedRebalance, WriteOptions)> {
+    let mut checks = RequestValidator::default();
     let goal = v1::RebalanceGoal::try_from(wire.goal).ok().map(RebalanceGoal::from);
     let goal = checks.required("goal", goal);
     let service = (!wire.service.is_empty()).then_some(wire.service);
     let write = checks.write(wire.request_id, wire.dry_run, &("rebalance", &service, goal))?;
-    Ok((Rebalance { service, goal: present(goal)? }, write))
+    Ok((DecodedRebalance { service, goal: present(goal)? }, write))
 }
 
 /// Checks the name or id in a read request.
-pub fn reference(field: &str, text: &str) -> Checked<()> {
+pub fn reference(field: &str, text: &str) -> DecodeResult<()> {
     let mut found = Violations::default();
     if text.is_empty() {
         found.add(field, "an id or a name is required");

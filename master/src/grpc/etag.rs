@@ -8,13 +8,13 @@ use skein_common::Revision;
 use skein_master_state::{ClusterState, CommandKind};
 
 /// A command's `expected` revision, and the current revisions of its object.
-struct Etag<'a> {
+struct EtagRevisions<'a> {
     expected: &'a mut Revision,
     modified: Revision,
     by_user: Revision,
 }
 
-fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<Etag<'a>> {
+fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<EtagRevisions<'a>> {
     let (expected, modified, by_user) = match kind {
         CommandKind::UpdateService { id, expected, .. }
         | CommandKind::ScaleService { id, expected, .. }
@@ -38,7 +38,7 @@ fn of<'a>(state: &ClusterState, kind: &'a mut CommandKind) -> Option<Etag<'a>> {
         // The objects of all other commands are changed only by users.
         _ => return None,
     };
-    Some(Etag { expected: expected.as_mut()?, modified, by_user })
+    Some(EtagRevisions { expected: expected.as_mut()?, modified, by_user })
 }
 
 /// Replaces an etag that is still valid with the object's current etag. Returns whether it did so.
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn an_etag_holds_until_a_user_changes_the_object() {
+    fn an_etag_stays_valid_until_a_user_changes_the_object() {
         let mut cluster = Cluster::new(0);
         let id = cluster.create(spec("web"));
         let modified = |cluster: &Cluster| cluster.state.service(id).unwrap().modified_revision;
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_an_etag_stays_without() {
+    fn renewal_does_not_add_a_missing_etag() {
         let mut cluster = Cluster::new(0);
         let id = cluster.create(spec("web"));
         let mut kind = CommandKind::DeleteService { id, expected: None };

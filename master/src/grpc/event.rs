@@ -3,21 +3,24 @@
 use std::iter;
 
 use skein_master_consensus::store::ChangeBatch;
-use skein_master_state::{ClusterState, state::Change};
+use skein_master_state::{ClusterState, state::StateChange};
 use skein_proto::v1::{self, event_service_server::EventService};
 use tonic::{Request, Response};
 
 use super::{
-    Answer, Api,
+    Api, RpcResult,
     page::PageRequest,
     read, view,
-    watch::{Snapshot, Topic},
+    watch::{SnapshotObjects, Topic},
 };
-use crate::{outbox::Delivery, status::CallError};
+use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl EventService for Api {
-    async fn list_events(&self, request: Request<v1::ListEventsRequest>) -> Answer<v1::ListEventsResponse> {
+    async fn list_events(
+        &self,
+        request: Request<v1::ListEventsRequest>,
+    ) -> RpcResult<v1::ListEventsResponse> {
         let request = request.into_inner();
         let page = PageRequest::decode(request.page_size, &request.page_token, &request.subject)
             .map_err(CallError::from)?;
@@ -36,12 +39,12 @@ impl EventService for Api {
         }))
     }
 
-    type WatchEventsStream = Delivery<v1::WatchEventsResponse>;
+    type WatchEventsStream = OutboxStream<v1::WatchEventsResponse>;
 
     async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
-    ) -> Answer<Self::WatchEventsStream> {
+    ) -> RpcResult<Self::WatchEventsStream> {
         let request = request.into_inner();
         let topic = EventTopic { subject: request.subject };
         Ok(Response::new(self.watches.start(request.after_revision, topic).await?))
@@ -62,13 +65,13 @@ impl EventTopic {
 impl Topic for EventTopic {
     type Message = v1::WatchEventsResponse;
 
-    fn snapshot<'a>(&'a self, _state: &'a ClusterState) -> Snapshot<'a, Self::Message> {
+    fn snapshot<'a>(&'a self, _state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message> {
         Box::new(iter::empty())
     }
 
     fn changes(&self, _state: &ClusterState, batch: &ChangeBatch) -> Vec<v1::Event> {
         let told = batch.changes.iter().filter_map(|change| match change {
-            Change::Event(event) if self.is_about(event) => Some(view::event(event)),
+            StateChange::Event(event) if self.is_about(event) => Some(view::event(event)),
             _ => None,
         });
         told.collect()

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::BoxFuture};
 use skein_common::{
     Violations,
-    instance::{Desired, Instance},
+    instance::{DesiredState, Instance},
 };
 use skein_master_consensus::store::Store;
 use skein_master_state::{ClusterState, authorization};
@@ -39,17 +39,17 @@ use tonic::{Request, Status, Streaming, transport::Channel};
 
 use crate::{
     agent_streams::{
-        NotOpened,
-        exec::{AgentExec, ExecStreams, Order, QUEUE},
+        StreamOpenError,
+        exec::{AgentExec, AgentExecMessage, ExecStreams, QUEUE},
     },
     current_call,
     grpc::{
-        forward_to_leader::{Answerer, Forwarder, hand_on},
+        forward_to_leader::{Forwarder, ServedBy, forwarded_request},
         read,
     },
-    sessions::registry::{Mailbox, Registry},
+    sessions::registry::{Mailbox, SessionRegistry},
     status::{CallError, ExecError},
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
 };
 
 /// Timeout for the caller's first message.
@@ -61,8 +61,8 @@ const MAX_CALLS: usize = 64;
 const MAX_ARGUMENTS: usize = 1024;
 const MAX_COMMAND_BYTES: usize = 128 * 1024;
 
-type Answer = Result<v1::ExecResponse, Status>;
-pub type ExecStream = Pin<Box<dyn Stream<Item = Answer> + Send>>;
+type ExecResponseItem = Result<v1::ExecResponse, Status>;
+pub type ExecStream = Pin<Box<dyn Stream<Item = ExecResponseItem> + Send>>;
 
 /// The Exec call, which any master accepts.
 #[derive(Debug)]
@@ -86,13 +86,13 @@ impl ExecCalls {
         Box::pin(async move {
             let permit = self.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
-            let answers: ExecStream = match self.forwarder.answerer_apart(&request).await? {
-                Answerer::There(channel) => Box::pin(pass_on(channel, request.into_inner()).await?),
-                Answerer::Here(leader) => {
+            let answers: ExecStream = match self.forwarder.connect_unless_leader(&request).await? {
+                ServedBy::There(channel) => Box::pin(forward_exec(channel, request.into_inner()).await?),
+                ServedBy::Here(leader) => {
                     let mut requests = request.into_inner();
-                    let start = first(&mut requests).await?;
+                    let start = read_start_message(&mut requests).await?;
                     self.store.linearize().await?;
-                    Box::pin(begin(&self.store.snapshot(), &leader.exec, start, requests).await?)
+                    Box::pin(start_command(&self.store.snapshot(), &leader.exec, start, requests).await?)
                 }
             };
             Ok(answers
@@ -106,31 +106,31 @@ impl ExecCalls {
 }
 
 /// Forwards the call to the leader.
-async fn pass_on(
+async fn forward_exec(
     channel: Channel,
     mut requests: Streaming<v1::ExecRequest>,
-) -> Result<impl Stream<Item = Answer>, CallError> {
+) -> Result<impl Stream<Item = ExecResponseItem>, CallError> {
     let (orders, stream) = mpsc::channel(QUEUE);
-    let credit = Arc::new(Credit::default());
+    let credit = Arc::new(StdinCredit::default());
     let mut client = InstanceServiceClient::new(channel);
     let sending = {
         let credit = credit.clone();
         async move {
-            let orders = Orders { queue: orders, credit: &credit };
-            orders.all_of(&mut requests).await
+            let orders = ExecInputForwarder { queue: orders, credit: &credit };
+            orders.forward_all(&mut requests).await
         }
     };
     // Runs only while the responses are being polled.
     let mut sending = Box::pin(sending);
-    let call = client.exec(hand_on(ReceiverStream::new(stream)));
+    let call = client.exec(forwarded_request(ReceiverStream::new(stream)));
     let call = tokio::select! {
         call = call => call,
         never = &mut sending => match never {},
     };
-    let answers = call.map_err(not_handed_on)?.into_inner();
+    let answers = call.map_err(forwarding_error)?.into_inner();
     let answers = answers.map(move |answer| {
         credit.note(answer.as_ref().ok());
-        answer.map_err(|status| Status::from(not_handed_on(status)))
+        answer.map_err(|status| Status::from(forwarding_error(status)))
     });
     Ok(WithSender { answers, sending })
 }
@@ -154,15 +154,15 @@ impl<A: Stream + Unpin> Stream for WithSender<A> {
 /// Flow control for stdin: the number of bytes that may be in flight. The transport window must never fill up, or the
 /// end of the stream would be blocked behind it.
 #[derive(Debug)]
-struct Credit(Semaphore);
+struct StdinCredit(Semaphore);
 
-impl Default for Credit {
+impl Default for StdinCredit {
     fn default() -> Self {
         Self(Semaphore::new(STDIN_WINDOW))
     }
 }
 
-impl Credit {
+impl StdinCredit {
     /// Restores credit for the bytes that the peer has consumed.
     fn note(&self, answer: Option<&v1::ExecResponse>) {
         if let Some(Said::StdinTaken(bytes)) = answer.and_then(|answer| answer.message.as_ref()) {
@@ -181,15 +181,15 @@ impl Credit {
 }
 
 /// Sends the caller's messages to the side that runs the command: the agent, or the leader.
-struct Orders<'a, T> {
+struct ExecInputForwarder<'a, T> {
     queue: mpsc::Sender<T>,
-    credit: &'a Credit,
+    credit: &'a StdinCredit,
 }
 
-impl<T: From<Forwarded>> Orders<'_, T> {
+impl<T: From<ForwardedExecRequest>> ExecInputForwarder<'_, T> {
     /// Forwards everything that the caller sends. Never returns, because a caller that has finished sending still reads
     /// responses.
-    async fn all_of(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
+    async fn forward_all(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
         while let Ok(Some(request)) = requests.message().await {
             match request.message {
                 Some(exec_request::Message::Stdin(bytes)) => self.stdin(bytes).await,
@@ -210,27 +210,27 @@ impl<T: From<Forwarded>> Orders<'_, T> {
 
     /// Send errors are ignored, because the response stream also closes when the receiver is gone.
     async fn send(&self, message: Option<exec_request::Message>) {
-        let _gone = self.queue.send(Forwarded(v1::ExecRequest { message }).into()).await;
+        let _gone = self.queue.send(ForwardedExecRequest(v1::ExecRequest { message }).into()).await;
     }
 }
 
 /// One request, for the leader or for an agent.
-struct Forwarded(v1::ExecRequest);
+struct ForwardedExecRequest(v1::ExecRequest);
 
-impl From<Forwarded> for v1::ExecRequest {
-    fn from(Forwarded(request): Forwarded) -> Self {
+impl From<ForwardedExecRequest> for v1::ExecRequest {
+    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
         request
     }
 }
 
-impl From<Forwarded> for Order {
-    fn from(Forwarded(request): Forwarded) -> Self {
+impl From<ForwardedExecRequest> for AgentExecMessage {
+    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
         Ok(v1::ServeExecResponse { request: Some(request) })
     }
 }
 
 /// Converts a forwarding failure into the leader's own error, `NoLeader` if connecting failed, or a lost connection.
-fn not_handed_on(status: Status) -> CallError {
+fn forwarding_error(status: Status) -> CallError {
     let mut cause = std::error::Error::source(&status);
     if cause.is_none() {
         return CallError::Forwarded(status);
@@ -245,7 +245,7 @@ fn not_handed_on(status: Status) -> CallError {
 }
 
 /// Reads and validates the caller's first message, which specifies what to run.
-async fn first(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStart, CallError> {
+async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStart, CallError> {
     let message = timeout(SAID_WITHIN, requests.message()).await;
     let message = message.ok().map(|first| first.map_err(CallError::Forwarded)).transpose()?.flatten();
     let mut found = Violations::default();
@@ -279,7 +279,7 @@ async fn first(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStar
 }
 
 /// Finds the instance that `target` refers to.
-fn find(sessions: &Registry, state: &ClusterState, target: &str) -> Result<Arc<Instance>, CallError> {
+fn find(sessions: &SessionRegistry, state: &ClusterState, target: &str) -> Result<Arc<Instance>, CallError> {
     if let Ok(instance) = read::instance(state, target) {
         return running(state, instance);
     }
@@ -302,7 +302,9 @@ fn find(sessions: &Registry, state: &ClusterState, target: &str) -> Result<Arc<I
 }
 
 fn is_up(instance: &Instance) -> bool {
-    instance.observed.progress.phase.is_running() && instance.desired != Desired::Remove && !instance.lost
+    instance.observed.progress.phase.is_running()
+        && instance.desired != DesiredState::Remove
+        && !instance.lost
 }
 
 fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance>, CallError> {
@@ -314,15 +316,15 @@ fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance
 }
 
 /// Waits until the command has started, then relays its streams in a leader task.
-async fn begin(
+async fn start_command(
     state: &ClusterState,
     agents: &Arc<ExecStreams>,
     start: v1::ExecStart,
     requests: Streaming<v1::ExecRequest>,
-) -> Result<ReceiverStream<Answer>, CallError> {
+) -> Result<ReceiverStream<ExecResponseItem>, CallError> {
     let instance = find(&agents.sessions, state, &start.target)?;
     let name = state.instance_name(&instance);
-    current_call::changes(|| name.clone());
+    current_call::record_changed_object(|| name.clone());
     authorization::authorize_exec(&current_call::caller(), state, instance.service)?;
     let node = instance.node.map(|node| state.node_name(node)).unwrap_or_default();
     let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
@@ -374,7 +376,7 @@ async fn open(
     name: &str,
     node: &str,
 ) -> Result<AgentExec, CallError> {
-    let unreachable = |why: NotOpened| ExecError::Unreachable {
+    let unreachable = |why: StreamOpenError| ExecError::Unreachable {
         name: name.to_owned(),
         node: node.to_owned(),
         why: why.to_string(),
@@ -388,13 +390,13 @@ async fn open(
     }
 }
 
-async fn send(orders: &mpsc::Sender<Order>, request: v1::ExecRequest) -> Result<(), ()> {
+async fn send(orders: &mpsc::Sender<AgentExecMessage>, request: v1::ExecRequest) -> Result<(), ()> {
     orders.send(Ok(v1::ServeExecResponse { request: Some(request) })).await.map_err(|_| ())
 }
 
 /// Relays messages between a caller and an agent.
 struct Relay {
-    caller: mpsc::Sender<Answer>,
+    caller: mpsc::Sender<ExecResponseItem>,
     requests: Streaming<v1::ExecRequest>,
     agent: AgentExec,
     node: String,
@@ -402,13 +404,13 @@ struct Relay {
 
 impl Relay {
     /// Runs until the command exits, the caller or agent disconnects, or this master loses leadership.
-    async fn run(self, tasks: TermTasks) {
+    async fn run(self, tasks: TermTaskGroup) {
         let Self { caller, mut requests, agent: AgentExec { mut said, orders, .. }, node } = self;
-        let credit = Credit::default();
-        let orders = Orders { queue: orders, credit: &credit };
+        let credit = StdinCredit::default();
+        let orders = ExecInputForwarder { queue: orders, credit: &credit };
         let last = tokio::select! {
             last = output(&mut said, &caller, &credit, &node) => last,
-            never = orders.all_of(&mut requests) => match never {},
+            never = orders.forward_all(&mut requests) => match never {},
             () = caller.closed() => return,
             () = tasks.stopped() => {
                 let _ = caller.try_send(Err(CallError::Stopping.into()));
@@ -426,8 +428,8 @@ impl Relay {
 /// Forwards the command's output, up to its exit code.
 async fn output(
     said: &mut Streaming<v1::ServeExecRequest>,
-    caller: &mpsc::Sender<Answer>,
-    credit: &Credit,
+    caller: &mpsc::Sender<ExecResponseItem>,
+    credit: &StdinCredit,
     node: &str,
 ) -> Result<(), CallError> {
     loop {

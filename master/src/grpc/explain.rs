@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use skein_common::{NodeId, instance::Instance, placement::Strategy};
-use skein_master_planner::{orchestrator, scheduler::Explained};
+use skein_common::{NodeId, instance::Instance, placement::PlacementStrategy};
+use skein_master_planner::{orchestrator, scheduler::PlacementExplanation};
 use skein_master_state::{ClusterState, Rejection};
 use skein_proto::v1;
 
@@ -44,12 +44,16 @@ fn named(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejecti
     of_name.max_by_key(|i| (i.is_live(), i.created_revision)).cloned().map_or(found, Ok)
 }
 
-fn encode(state: &ClusterState, answer: v1::ExplainResponse, explained: &Explained) -> v1::ExplainResponse {
+fn encode(
+    state: &ClusterState,
+    answer: v1::ExplainResponse,
+    explained: &PlacementExplanation,
+) -> v1::ExplainResponse {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let strategy = match explained.strategy {
-        Strategy::Spread => v1::Strategy::Spread,
-        Strategy::Binpack => v1::Strategy::Binpack,
-        Strategy::Balanced => v1::Strategy::Balanced,
+        PlacementStrategy::Spread => v1::Strategy::Spread,
+        PlacementStrategy::Binpack => v1::Strategy::Binpack,
+        PlacementStrategy::Balanced => v1::Strategy::Balanced,
     };
     let filters = explained.removed.iter().map(|removed| v1::FilterExplanation {
         reason: removed.reason.clone(),

@@ -19,13 +19,13 @@ static POOL: LazyLock<DescriptorPool> =
 
 /// The fields selected by an update mask, with the values that the caller supplied.
 #[derive(Debug, Clone)]
-pub struct Partial {
+pub struct MaskedFields {
     given: DynamicMessage,
     /// Sorted, so that a message comes before its fields.
     paths: BTreeSet<String>,
 }
 
-impl Partial {
+impl MaskedFields {
     /// `name` is the name of the message type. Returns `None` when the mask covers the whole object.
     ///
     /// # Errors
@@ -147,13 +147,13 @@ mod tests {
         }
     }
 
-    fn partial(given: &v1::ServiceSpec, paths: &[&str]) -> Result<Option<Partial>, Vec<String>> {
+    fn partial(given: &v1::ServiceSpec, paths: &[&str]) -> Result<Option<MaskedFields>, Vec<String>> {
         let paths = paths.iter().map(|path| (*path).to_owned()).collect();
-        Partial::new("skein.v1.ServiceSpec", given, Some(prost_types::FieldMask { paths }))
+        MaskedFields::new("skein.v1.ServiceSpec", given, Some(prost_types::FieldMask { paths }))
     }
 
     #[test]
-    fn only_named_fields_change() {
+    fn only_masked_fields_change() {
         let present = v1::ServiceSpec { aliases: vec!["www".to_owned()], ..spec("web:1", Some(3)) };
         let given = v1::ServiceSpec {
             container: Some(v1::ContainerSpec { image: "web:2".to_owned(), ..Default::default() }),
@@ -174,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_object_needs_no_mask() {
+    fn an_empty_or_wildcard_mask_selects_the_whole_object() {
         let given = spec("web:1", None);
-        assert!(Partial::new("skein.v1.ServiceSpec", &given, None).unwrap().is_none());
+        assert!(MaskedFields::new("skein.v1.ServiceSpec", &given, None).unwrap().is_none());
         assert!(partial(&given, &[]).unwrap().is_none());
         assert!(partial(&given, &["*"]).unwrap().is_none());
     }
 
     #[test]
-    fn every_wrong_path_is_named() {
+    fn every_invalid_mask_path_is_reported() {
         let wrong =
             partial(&spec("web:1", None), &["imag", "container.environment.A", "name.x", "labels", "*"]);
         assert_eq!(
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_change_has_the_same_lines() {
+    fn equal_masked_updates_serialize_identically() {
         // Maps have a random order on the wire.
         let of =
             |image: &str| partial(&spec(image, Some(1)), &["container", "labels"]).unwrap().unwrap().lines();

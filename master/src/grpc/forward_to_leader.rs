@@ -10,10 +10,10 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use skein_common::access::Caller;
 use skein_master_consensus::{
-    shared::Shared,
+    shared::ErasedArc,
     store::{Leadership, Store},
 };
-use skein_security::{Trust, connect::TrustVersion};
+use skein_security::{ConnectionTrust, connect::TrustVersion};
 use tokio::time::{Instant, timeout_at};
 use tonic::{
     Code, Request, Response, Status,
@@ -42,14 +42,14 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Which master serves a call.
 #[derive(Debug)]
-pub enum Answerer<T> {
-    Here(Shared<LeaderServices>),
+pub enum ServedBy<T> {
+    Here(ErasedArc<LeaderServices>),
     /// The leader is another master: its response, or a connection to it.
     There(T),
 }
 
 /// The leader's ID and address, when it is another master.
-struct Remote {
+struct RemoteLeader {
     id: u64,
     /// Where it accepts forwarded calls: its cluster port, or its API port in a cluster without a cluster key.
     address: String,
@@ -81,38 +81,38 @@ impl Forwarder {
 
     /// Forwards the call to the leader, unless this master is the leader. `call` is retried when the leader is lost, so
     /// it must be idempotent.
-    pub async fn ask<T, R, F>(
+    pub async fn forward_unless_leader<T, R, F>(
         &self,
         request: &Request<T>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<Answerer<Response<R>>, CallError>
+    ) -> Result<ServedBy<Response<R>>, CallError>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        self.ask_over(request, |address| self.channel(address), call).await
+        self.forward_with_retries(request, |address| self.channel(address), call).await
     }
 
-    /// Like [`Forwarder::ask`], but over a separate connection. A caller that does not read its stream fills the window of
+    /// Like [`Forwarder::forward_unless_leader`], but over a separate connection. A caller that does not read its stream fills the window of
     /// its connection, and would delay every other call on it.
-    pub async fn ask_apart<T, R, F>(
+    pub async fn forward_on_new_connection<T, R, F>(
         &self,
         request: &Request<T>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<Answerer<Response<R>>, CallError>
+    ) -> Result<ServedBy<Response<R>>, CallError>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        self.ask_over(request, |address| self.dial(&address), call).await
+        self.forward_with_retries(request, |address| self.dial(&address), call).await
     }
 
-    async fn ask_over<T, R, F>(
+    async fn forward_with_retries<T, R, F>(
         &self,
         request: &Request<T>,
         connect: impl Fn(String) -> Result<Channel, CallError>,
         call: impl Fn(Channel, Request<T>) -> F,
-    ) -> Result<Answerer<Response<R>>, CallError>
+    ) -> Result<ServedBy<Response<R>>, CallError>
     where
         T: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
@@ -121,16 +121,16 @@ impl Forwarder {
         let mut was_lost = false;
         loop {
             let leader = match self.find(request.metadata(), until).await? {
-                Answerer::Here(services) => return Ok(Answerer::Here(services)),
-                Answerer::There(leader) => leader,
+                ServedBy::Here(services) => return Ok(ServedBy::Here(services)),
+                ServedBy::There(leader) => leader,
             };
             let channel = connect(leader.address)?;
             let answer = tokio::select! {
-                answer = call(channel, hand_on(request.get_ref().clone())) => answer,
+                answer = call(channel, forwarded_request(request.get_ref().clone())) => answer,
                 () = self.store.lost(leader.id) => Err(Status::unavailable("the leader was lost")),
             };
             match answer {
-                Ok(answer) => return Ok(Answerer::There(answer)),
+                Ok(answer) => return Ok(ServedBy::There(answer)),
                 Err(status) if !is_lost(&status) => return Err(CallError::Forwarded(status)),
                 Err(_) => {}
             }
@@ -148,10 +148,13 @@ impl Forwarder {
     }
 
     /// Finds the master that serves this call, and opens a separate connection to it. For calls that cannot be retried.
-    pub async fn answerer_apart<T>(&self, request: &Request<T>) -> Result<Answerer<Channel>, CallError> {
+    pub async fn connect_unless_leader<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<ServedBy<Channel>, CallError> {
         match self.find(request.metadata(), Instant::now() + LEADER_WITHIN).await? {
-            Answerer::Here(services) => Ok(Answerer::Here(services)),
-            Answerer::There(leader) => Ok(Answerer::There(self.dial(&leader.address)?)),
+            ServedBy::Here(services) => Ok(ServedBy::Here(services)),
+            ServedBy::There(leader) => Ok(ServedBy::There(self.dial(&leader.address)?)),
         }
     }
 
@@ -159,10 +162,10 @@ impl Forwarder {
         &'a self,
         metadata: &'a MetadataMap,
         until: Instant,
-    ) -> BoxFuture<'a, Result<Answerer<Remote>, CallError>> {
+    ) -> BoxFuture<'a, Result<ServedBy<RemoteLeader>, CallError>> {
         Box::pin(async move {
             if let Some(services) = self.leader.services().await {
-                return Ok(Answerer::Here(services));
+                return Ok(ServedBy::Here(services));
             }
             if metadata.contains_key(MARK) {
                 return Err(CallError::NoLeader);
@@ -174,9 +177,9 @@ impl Forwarder {
                 Ok(Err(_)) | Err(_) => return Err(CallError::NoLeader),
             };
             if seen.is_self {
-                return self.leader.services().await.map(Answerer::Here).ok_or(CallError::NoLeader);
+                return self.leader.services().await.map(ServedBy::Here).ok_or(CallError::NoLeader);
             }
-            self.remote(&seen).map(Answerer::There).ok_or(CallError::NoLeader)
+            self.remote(&seen).map(ServedBy::There).ok_or(CallError::NoLeader)
         })
     }
 
@@ -193,12 +196,12 @@ impl Forwarder {
     }
 
     /// The leader's API address is unknown for a moment after the cluster is formed (see `leadership::announce`).
-    fn remote(&self, seen: &Leadership) -> Option<Remote> {
+    fn remote(&self, seen: &Leadership) -> Option<RemoteLeader> {
         let leader = seen.leader.as_ref()?;
         // Other masters may not have the cluster key yet.
         let is_plain = self.security.accepts_plain();
         let address = if is_plain { &leader.api_address } else { &leader.cluster_address };
-        Some(Remote {
+        Some(RemoteLeader {
             id: seen.leader_id?,
             address: Some(address.clone()).filter(|address| !address.is_empty())?,
         })
@@ -214,8 +217,8 @@ impl Forwarder {
         Ok(self.trust().connect_lazy(&endpoint))
     }
 
-    fn trust(&self) -> Trust {
-        if self.security.accepts_plain() { Trust::Plain } else { self.security.trust() }
+    fn trust(&self) -> ConnectionTrust {
+        if self.security.accepts_plain() { ConnectionTrust::Plain } else { self.security.trust() }
     }
 }
 
@@ -226,7 +229,7 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
 }
 
 /// Marks a call as forwarded on behalf of the current caller.
-pub fn hand_on<T>(body: T) -> Request<T> {
+pub fn forwarded_request<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert(MARK, MetadataValue::from_static("1"));
     // Without this header, the leader rejects the call.
@@ -248,7 +251,7 @@ fn is_lost(status: &Status) -> bool {
 
 /// Converts the error that terminated a forwarded stream into the error for the caller.
 #[must_use]
-pub fn end_of_answer(status: Status) -> Status {
+pub fn forwarded_stream_error(status: Status) -> Status {
     if is_lost(&status) { CallError::NoLeader.into() } else { status }
 }
 
@@ -257,18 +260,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_leader_is_told_apart_from_what_it_answers() {
+    fn leader_loss_is_distinguished_from_errors_that_the_leader_returns() {
         let answers = [CallError::NoLeader, CallError::Stopping].map(Status::from);
         let broken = [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::Internal];
         for status in answers.into_iter().chain(broken.map(|code| Status::new(code, "h2 protocol error"))) {
             assert!(is_lost(&status), "{status:?}");
-            let end = end_of_answer(status);
+            let end = forwarded_stream_error(status);
             assert_eq!(end.get_details_error_info().unwrap().reason, "NO_LEADER");
         }
         let unread = CallError::SlowConsumer { resume: skein_common::Revision(1) };
         for status in [Status::from(unread), Status::unimplemented("an earlier version")] {
             assert!(!is_lost(&status), "{status:?}");
-            assert_eq!(end_of_answer(status.clone()).code(), status.code());
+            assert_eq!(forwarded_stream_error(status.clone()).code(), status.code());
         }
     }
 }

@@ -4,30 +4,30 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{NodeId, ServiceId, instance::Instance};
 use skein_master_consensus::store::ChangeBatch;
-use skein_master_state::{ClusterState, Rejection, state::Change};
+use skein_master_state::{ClusterState, Rejection, state::StateChange};
 use skein_proto::v1::{
     self, instance_service_client::InstanceServiceClient, instance_service_server::InstanceService,
 };
 use tonic::{Request, Response, Streaming};
 
 use super::{
-    Answer, Api, decode,
+    Api, RpcResult, decode,
     exec::ExecStream,
     explain,
-    forward_to_leader::Answerer,
+    forward_to_leader::ServedBy,
     logs::LogStream,
     page::PageRequest,
     read, view,
-    watch::{Snapshot, Topic, change_type},
+    watch::{SnapshotObjects, Topic, change_type},
 };
-use crate::{outbox::Delivery, status::CallError};
+use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl InstanceService for Api {
     async fn get_instance(
         &self,
         request: Request<v1::GetInstanceRequest>,
-    ) -> Answer<v1::GetInstanceResponse> {
+    ) -> RpcResult<v1::GetInstanceResponse> {
         let request = request.into_inner();
         decode::reference("instance", &request.instance).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -38,7 +38,7 @@ impl InstanceService for Api {
     async fn list_instances(
         &self,
         request: Request<v1::ListInstancesRequest>,
-    ) -> Answer<v1::ListInstancesResponse> {
+    ) -> RpcResult<v1::ListInstancesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.service, request.node);
         let page =
@@ -57,12 +57,12 @@ impl InstanceService for Api {
         }))
     }
 
-    type WatchInstancesStream = Delivery<v1::WatchInstancesResponse>;
+    type WatchInstancesStream = OutboxStream<v1::WatchInstancesResponse>;
 
     async fn watch_instances(
         &self,
         request: Request<v1::WatchInstancesRequest>,
-    ) -> Answer<Self::WatchInstancesStream> {
+    ) -> RpcResult<Self::WatchInstancesStream> {
         let request = request.into_inner();
         let topic =
             read::find(&self.store, |state| InstanceTopic::look(state, &request.service, &request.node))
@@ -73,7 +73,7 @@ impl InstanceService for Api {
     async fn list_instance_events(
         &self,
         request: Request<v1::ListInstanceEventsRequest>,
-    ) -> Answer<v1::ListInstanceEventsResponse> {
+    ) -> RpcResult<v1::ListInstanceEventsResponse> {
         let request = request.into_inner();
         decode::reference("instance", &request.instance).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -82,7 +82,7 @@ impl InstanceService for Api {
         Ok(Response::new(v1::ListInstanceEventsResponse { events: events.collect() }))
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::ExplainResponse> {
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainResponse> {
         decode::reference("instance", &request.get_ref().instance).map_err(CallError::from)?;
         let is_stale = request.get_ref().consistency == i32::from(v1::Consistency::Stale);
         let measured = if is_stale {
@@ -90,12 +90,12 @@ impl InstanceService for Api {
                 .try_services()
                 .map_or_else(BTreeMap::new, |leader| leader.measurements.usage.measured())
         } else {
-            let answer = self.forwarder.ask(&request, |leader, request| async move {
+            let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
                 InstanceServiceClient::new(leader).explain(request).await
             });
             match answer.await? {
-                Answerer::There(answer) => return Ok(answer),
-                Answerer::Here(leader) => leader.measurements.usage.measured(),
+                ServedBy::There(answer) => return Ok(answer),
+                ServedBy::Here(leader) => leader.measurements.usage.measured(),
             }
         };
         let request = request.into_inner();
@@ -105,13 +105,16 @@ impl InstanceService for Api {
 
     type StreamLogsStream = LogStream;
 
-    async fn stream_logs(&self, request: Request<v1::StreamLogsRequest>) -> Answer<Self::StreamLogsStream> {
+    async fn stream_logs(
+        &self,
+        request: Request<v1::StreamLogsRequest>,
+    ) -> RpcResult<Self::StreamLogsStream> {
         Ok(Response::new(self.logs.stream(request).await?))
     }
 
     type ExecStream = ExecStream;
 
-    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Answer<Self::ExecStream> {
+    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> RpcResult<Self::ExecStream> {
         Ok(Response::new(self.exec.exec(request).await?))
     }
 }
@@ -156,17 +159,19 @@ impl InstanceTopic {
 impl Topic for InstanceTopic {
     type Message = v1::WatchInstancesResponse;
 
-    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> Snapshot<'a, Self::Message> {
+    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message> {
         let matching = self.instances_after(state, None);
         Box::new(matching.map(|instance| view::instance(state, instance)))
     }
 
     fn changes(&self, state: &ClusterState, batch: &ChangeBatch) -> Vec<v1::InstanceChange> {
         let changed = batch.changes.iter().filter_map(|change| match change {
-            Change::Instance { instance, deleted } if self.is_about(instance) => Some(v1::InstanceChange {
-                r#type: change_type(*deleted),
-                instance: Some(view::instance(state, instance)),
-            }),
+            StateChange::Instance { instance, deleted } if self.is_about(instance) => {
+                Some(v1::InstanceChange {
+                    r#type: change_type(*deleted),
+                    instance: Some(view::instance(state, instance)),
+                })
+            }
             _ => None,
         });
         changed.collect()

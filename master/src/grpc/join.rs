@@ -16,11 +16,11 @@ use skein_proto::{
     convert::timestamp_to_wire,
     v1::{self, join_service_server::JoinService},
 };
-use skein_security::Purpose;
+use skein_security::TokenPurpose;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Api, access::token, write::wait_applied};
+use super::{Api, RpcResult, access::token, write::wait_applied};
 use crate::{
     current_call,
     listener::{Peer, PeerKind},
@@ -35,7 +35,7 @@ const NEWS_WITHIN: Duration = Duration::from_millis(500);
 impl Api {
     /// Whether the condition holds in the local state, or else after a linearizable read. A token may have just been
     /// created on another master.
-    pub(super) async fn sees(&self, holds: impl Fn(&ClusterState) -> bool) -> bool {
+    pub(super) async fn holds_in_latest_state(&self, holds: impl Fn(&ClusterState) -> bool) -> bool {
         if holds(&self.store.snapshot()) {
             return true;
         }
@@ -59,24 +59,24 @@ impl Api {
 
 #[tonic::async_trait]
 impl JoinService for Api {
-    async fn join_node(&self, request: Request<v1::JoinNodeRequest>) -> Answer<v1::JoinNodeResponse> {
+    async fn join_node(&self, request: Request<v1::JoinNodeRequest>) -> RpcResult<v1::JoinNodeResponse> {
         self.cluster_key()?;
         let key = match request.extensions().get::<Peer>().map(|peer| peer.kind) {
             Some(PeerKind::Tls { key: Some(key) }) => key,
             _ => return Err(Status::invalid_argument("an agent must present its node key when it connects")),
         };
         let v1::JoinNodeRequest { token: text, node_id, node_name } = request.into_inner();
-        let token = token(&text, Purpose::Join).map_err(CallError::from)?;
+        let token = token(&text, TokenPurpose::Join).map_err(CallError::from)?;
         let node = node(&node_id).map_err(CallError::from)?;
         // Never write to the Raft log on behalf of an unauthenticated client.
         let is_known = |state: &ClusterState| {
             let known = state.access().node_keys.get(&node).is_some_and(|known| known.digest == key);
             known || state.access().tokens.contains_key(&token.digest())
         };
-        if node_name.len() > MAX_NODE_NAME || !self.sees(is_known).await {
+        if node_name.len() > MAX_NODE_NAME || !self.holds_in_latest_state(is_known).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
-        current_call::changes(|| format!("node {node_name}"));
+        current_call::record_changed_object(|| format!("node {node_name}"));
         let command = AccessCommand::JoinNode { token: token.digest(), node, name: node_name, key };
         let state = self.propose_for_machine(command).await?;
         Ok(Response::new(v1::JoinNodeResponse { key_expires_at: expiry(&state, node) }))
@@ -85,7 +85,7 @@ impl JoinService for Api {
     async fn renew_node_key(
         &self,
         request: Request<v1::RenewNodeKeyRequest>,
-    ) -> Answer<v1::RenewNodeKeyResponse> {
+    ) -> RpcResult<v1::RenewNodeKeyResponse> {
         let node = current_call::node().ok_or(CallError::from(AccessError::UnknownNode))?;
         let digest = request.into_inner().key_digest.to_vec().try_into();
         let next = Digest(digest.map_err(|_| Status::invalid_argument("key_digest: must be 32 bytes"))?);
@@ -95,19 +95,22 @@ impl JoinService for Api {
         Ok(Response::new(v1::RenewNodeKeyResponse { key_expires_at }))
     }
 
-    async fn join_master(&self, request: Request<v1::JoinMasterRequest>) -> Answer<v1::JoinMasterResponse> {
+    async fn join_master(
+        &self,
+        request: Request<v1::JoinMasterRequest>,
+    ) -> RpcResult<v1::JoinMasterResponse> {
         let key = self.cluster_key()?;
         let v1::JoinMasterRequest { token: text, name } = request.into_inner();
-        let digest = token(&text, Purpose::Join).map_err(CallError::from)?.digest();
+        let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();
         let now = self.store.now();
         let is_valid = |state: &ClusterState| {
             let known = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
             known.is_some_and(|token| token.kind == TokenKind::Master)
         };
-        if name.len() > MAX_NODE_NAME || !self.sees(is_valid).await {
+        if name.len() > MAX_NODE_NAME || !self.holds_in_latest_state(is_valid).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
-        current_call::changes(|| format!("master {name}"));
+        current_call::record_changed_object(|| format!("master {name}"));
         tracing::info!(name, "sending the cluster key to a new master");
         let members = self.store.status().members.into_iter();
         Ok(Response::new(v1::JoinMasterResponse {

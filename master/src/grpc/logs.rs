@@ -14,18 +14,18 @@ use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 use futures_util::{Stream, StreamExt as _, future::BoxFuture};
 use skein_common::{
     InstanceId, ServiceId, Violations,
-    instance::{Desired, Instance},
+    instance::{DesiredState, Instance},
 };
-use skein_master_consensus::store::{Feed, Store};
-use skein_master_state::{ClusterState, state::Change};
+use skein_master_consensus::store::{ChangeFeed, Store};
+use skein_master_state::{ClusterState, state::StateChange};
 use skein_proto::v1::{self, instance_service_client::InstanceServiceClient, stream_logs_request::Source};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
 use self::{
-    choice::{Candidate, Choice},
-    merge::Patience,
+    choice::{Candidate, LogSelection},
+    merge::MergeDelay,
 };
 use crate::{
     agent_streams::{
@@ -33,12 +33,12 @@ use crate::{
         logs::{AgentLogs, LogStreams, next_message},
     },
     grpc::{
-        forward_to_leader::{Answerer, Forwarder, end_of_answer},
+        forward_to_leader::{Forwarder, ServedBy, forwarded_stream_error},
         read,
     },
     sessions::registry::Mailbox,
     status::CallError,
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
 };
 
 /// Merged lines buffered for a caller.
@@ -46,25 +46,26 @@ const QUEUE: usize = 256;
 /// Lines buffered for each instance before they are merged.
 const SOURCE_QUEUE: usize = 64;
 /// Without `follow`, the merge waits for every instance, so that the order is exact.
-const WHEN_ENDING: Patience = Patience { first: Duration::from_secs(6), next: Duration::from_secs(6) };
+const WHEN_ENDING: MergeDelay = MergeDelay { first: Duration::from_secs(6), next: Duration::from_secs(6) };
 /// With `follow`, new lines should appear promptly.
-const WHEN_FOLLOWING: Patience = Patience { first: Duration::from_secs(1), next: Duration::from_millis(200) };
+const WHEN_FOLLOWING: MergeDelay =
+    MergeDelay { first: Duration::from_secs(1), next: Duration::from_millis(200) };
 /// Concurrent calls on one master.
 const MAX_CALLS: usize = 256;
 /// Maximum number of instances in one call.
 const MAX_SOURCES: usize = 1000;
 
-type Line = Result<v1::StreamLogsResponse, Status>;
-pub type LogStream = Pin<Box<dyn Stream<Item = Line> + Send>>;
+type LogResponseItem = Result<v1::StreamLogsResponse, Status>;
+pub type LogStream = Pin<Box<dyn Stream<Item = LogResponseItem> + Send>>;
 
 /// The queue of one instance in one call, and the label of its lines.
 #[derive(Debug)]
-struct Sink {
-    caller: mpsc::Sender<Line>,
+struct InstanceLogSink {
+    caller: mpsc::Sender<LogResponseItem>,
     label: v1::StreamLogsResponse,
 }
 
-impl Sink {
+impl InstanceLogSink {
     /// Returns `false` when the caller is gone.
     async fn line(&self, line: v1::LogLine, attempt: u32) -> bool {
         let response = v1::StreamLogsResponse {
@@ -83,9 +84,9 @@ impl Sink {
 }
 
 /// Forwards one instance's output until its stream closes, the caller disconnects, or this master loses leadership.
-async fn forward(requested: AwaitedStream<AgentLogs>, sink: Sink, tasks: TermTasks) {
+async fn forward(requested: AwaitedStream<AgentLogs>, sink: InstanceLogSink, tasks: TermTaskGroup) {
     tokio::select! {
-        () = hand_over(requested, &sink) => {}
+        () = relay_stream(requested, &sink) => {}
         () = sink.caller.closed() => {}
         () = tasks.stopped() => {
             let _ = sink.caller.try_send(Err(CallError::Stopping.into()));
@@ -93,17 +94,17 @@ async fn forward(requested: AwaitedStream<AgentLogs>, sink: Sink, tasks: TermTas
     }
 }
 
-async fn hand_over(requested: AwaitedStream<AgentLogs>, sink: &Sink) {
+async fn relay_stream(requested: AwaitedStream<AgentLogs>, sink: &InstanceLogSink) {
     match requested.opened().await {
         Ok(AgentLogs { first, mut rest, end }) => {
-            let _agent_is_gone = end.send(hand_over_lines(sink, first, &mut rest).await);
+            let _agent_is_gone = end.send(relay_lines(sink, first, &mut rest).await);
         }
         Err(error) => drop(sink.error(format!("its node {error}")).await),
     }
 }
 
-async fn hand_over_lines(
-    sink: &Sink,
+async fn relay_lines(
+    sink: &InstanceLogSink,
     first: v1::PushLogsRequest,
     rest: &mut Streaming<v1::PushLogsRequest>,
 ) -> Result<(), CallError> {
@@ -145,14 +146,14 @@ impl LogCalls {
         Box::pin(async move {
             let permit = self.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| CallError::TooMany { what: "log requests", limit: MAX_CALLS })?;
-            let answer = self.forwarder.ask_apart(&request, |leader, request| async move {
+            let answer = self.forwarder.forward_on_new_connection(&request, |leader, request| async move {
                 InstanceServiceClient::new(leader).stream_logs(request).await
             });
             let lines: LogStream = match answer.await? {
-                Answerer::There(answer) => {
-                    Box::pin(answer.into_inner().map(|line| line.map_err(end_of_answer)))
+                ServedBy::There(answer) => {
+                    Box::pin(answer.into_inner().map(|line| line.map_err(forwarded_stream_error)))
                 }
-                Answerer::Here(leader) => {
+                ServedBy::Here(leader) => {
                     self.store.linearize().await?;
                     Box::pin(start(&self.store, &leader.logs, request.into_inner())?)
                 }
@@ -172,7 +173,7 @@ fn start(
     store: &Store,
     agents: &Arc<LogStreams>,
     request: v1::StreamLogsRequest,
-) -> Result<ReceiverStream<Line>, CallError> {
+) -> Result<ReceiverStream<LogResponseItem>, CallError> {
     if request.previous && request.follow {
         let mut found = Violations::default();
         found.add("previous", "the logs of an exited container cannot be followed");
@@ -187,14 +188,14 @@ fn start(
     let (sources, added) = mpsc::unbounded_channel();
     let patience = if request.follow { WHEN_FOLLOWING } else { WHEN_ENDING };
     agents.tasks.spawn(merge::run(added, caller.clone(), patience));
-    let follower = Follower::new(store, agents, &state, &request, &caller, &sources, &wanted);
-    for Wanted { instance, previous } in wanted {
+    let follower = ServiceLogFollower::new(store, agents, &state, &request, &caller, &sources, &wanted);
+    for RequestedLogStream { instance, previous } in wanted {
         if follower.is_some() && instance.node.is_none() {
             continue;
         }
         let sink = add(&sources, label(&state, &instance));
         let request = v1::StreamLogsRequest { previous, ..request.clone() };
-        match ask(agents, &instance, &request) {
+        match request_agent_logs(agents, &instance, &request) {
             Ok(requested) => agents.tasks.spawn(forward(requested, sink, agents.tasks.clone())),
             // The queue is empty, so this cannot fail.
             Err(error) => {
@@ -209,23 +210,27 @@ fn start(
 }
 
 /// A stream to request from an agent.
-struct Wanted {
+struct RequestedLogStream {
     instance: Arc<Instance>,
     /// Read the container before the latest one.
     previous: bool,
 }
 
-type Sources = mpsc::UnboundedSender<mpsc::Receiver<Line>>;
+type LogSourceSender = mpsc::UnboundedSender<mpsc::Receiver<LogResponseItem>>;
 
 /// Adds the queue of one instance to the merged stream.
-fn add(sources: &Sources, label: v1::StreamLogsResponse) -> Sink {
+fn add(sources: &LogSourceSender, label: v1::StreamLogsResponse) -> InstanceLogSink {
     let (caller, lines) = mpsc::channel(SOURCE_QUEUE);
     // If the merge task has finished, the caller has disconnected and the queue is closed.
     let _ = sources.send(lines);
-    Sink { caller, label }
+    InstanceLogSink { caller, label }
 }
 
-fn sources(state: &ClusterState, source: Option<&Source>, previous: bool) -> Result<Vec<Wanted>, CallError> {
+fn sources(
+    state: &ClusterState,
+    source: Option<&Source>,
+    previous: bool,
+) -> Result<Vec<RequestedLogStream>, CallError> {
     match source {
         Some(Source::Instance(name) | Source::Service(name)) if name.is_empty() => {
             let mut found = Violations::default();
@@ -233,13 +238,16 @@ fn sources(state: &ClusterState, source: Option<&Source>, previous: bool) -> Res
             found.add(field, "an id or a name is required");
             Err(found.into())
         }
-        Some(Source::Instance(id)) => Ok(vec![Wanted { instance: read::instance(state, id)?, previous }]),
+        Some(Source::Instance(id)) => {
+            Ok(vec![RequestedLogStream { instance: read::instance(state, id)?, previous }])
+        }
         Some(Source::Service(name)) => {
             let service = read::service(state, name)?.id;
-            let kept = state.instances_of(service).filter(|instance| instance.desired != Desired::Remove);
+            let kept =
+                state.instances_of(service).filter(|instance| instance.desired != DesiredState::Remove);
             let kept: Vec<Arc<Instance>> = kept.cloned().collect();
             let candidates: Vec<Candidate> = kept.iter().map(|instance| instance.as_ref().into()).collect();
-            let wanted = |choice: Choice| Wanted {
+            let wanted = |choice: LogSelection| RequestedLogStream {
                 instance: Arc::clone(&kept[choice.position]),
                 previous: choice.previous,
             };
@@ -263,7 +271,7 @@ fn label(state: &ClusterState, instance: &Instance) -> v1::StreamLogsResponse {
 }
 
 /// Requests the instance's output from its agent. The error is a message for the caller.
-fn ask(
+fn request_agent_logs(
     agents: &Arc<LogStreams>,
     instance: &Instance,
     request: &v1::StreamLogsRequest,
@@ -283,25 +291,25 @@ fn ask(
 }
 
 /// Adds new instances of a service while a caller follows its output.
-struct Follower {
+struct ServiceLogFollower {
     store: Store,
     agents: Arc<LogStreams>,
     service: ServiceId,
-    feed: Feed,
-    caller: mpsc::Sender<Line>,
-    sources: Sources,
+    feed: ChangeFeed,
+    caller: mpsc::Sender<LogResponseItem>,
+    sources: LogSourceSender,
     asked: BTreeSet<InstanceId>,
 }
 
-impl Follower {
+impl ServiceLogFollower {
     fn new(
         store: &Store,
         agents: &Arc<LogStreams>,
         state: &ClusterState,
         request: &v1::StreamLogsRequest,
-        caller: &mpsc::Sender<Line>,
-        sources: &Sources,
-        wanted: &[Wanted],
+        caller: &mpsc::Sender<LogResponseItem>,
+        sources: &LogSourceSender,
+        wanted: &[RequestedLogStream],
     ) -> Option<Self> {
         let Some(Source::Service(name)) = request.source.as_ref().filter(|_| request.follow) else {
             return None;
@@ -334,8 +342,10 @@ impl Follower {
         while let Ok(batches) = self.feed.next().await {
             for change in batches.iter().flat_map(|batch| &batch.changes) {
                 match change {
-                    Change::Service { service, deleted: true } if service.id == self.service => return,
-                    Change::Instance { instance, deleted: false } if instance.service == self.service => {
+                    StateChange::Service { service, deleted: true } if service.id == self.service => return,
+                    StateChange::Instance { instance, deleted: false }
+                        if instance.service == self.service =>
+                    {
                         self.consider(instance);
                     }
                     _ => {}
@@ -352,7 +362,7 @@ impl Follower {
         }
         let label = label(&self.store.snapshot(), instance);
         let request = v1::StreamLogsRequest { follow: true, ..Default::default() };
-        if let Ok(requested) = ask(&self.agents, instance, &request) {
+        if let Ok(requested) = request_agent_logs(&self.agents, instance, &request) {
             let (sink, tasks) = (add(&self.sources, label), &self.agents.tasks);
             tasks.spawn(forward(requested, sink, tasks.clone()));
             self.asked.insert(instance.id);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use skein_common::{
     Violations,
-    metric::catalogue::{MASTERS, Metric, Unit},
+    metric::catalogue::{MASTERS, MetricDefinition, MetricUnit},
 };
 use skein_master_metrics::{
     expression::Expression,
-    query::{Answer as Curves, Curve, Moments, Query},
+    query::{EvaluationTimes, RangeQuery, RangeQueryResult as Curves, ResultSeries},
 };
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire, timestamp_to_wire},
@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, forward_to_leader::Answerer};
+use super::{Api, RpcResult, forward_to_leader::ServedBy};
 use crate::{
     blocking,
     measurements::{LONGEST_RANGE, MetricHistory},
@@ -31,28 +31,29 @@ impl MetricsService for Api {
     async fn query_metrics(
         &self,
         request: Request<v1::QueryMetricsRequest>,
-    ) -> Answer<v1::QueryMetricsResponse> {
-        let asked = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::QueryMetricsResponse> {
+        let asked = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             let client = MetricsServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).query_metrics(request).await
         });
         match asked.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
-                let (expression, moments) = question(request.into_inner()).map_err(CallError::from)?;
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
+                let (expression, moments) = decode_query(request.into_inner()).map_err(CallError::from)?;
                 let answered =
-                    blocking::run(move || answer(&leader.measurements.history, &expression, moments)).await;
+                    blocking::run(move || evaluate_query(&leader.measurements.history, &expression, moments))
+                        .await;
                 Ok(Response::new(answered.map_err(CallError::from)?))
             }
         }
     }
 
-    async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> Answer<v1::ListMetricsResponse> {
+    async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> RpcResult<v1::ListMetricsResponse> {
         Ok(Response::new(v1::ListMetricsResponse { metrics: MASTERS.iter().map(name).collect() }))
     }
 }
 
-fn question(wire: v1::QueryMetricsRequest) -> Result<(Expression, Moments), Violations> {
+fn decode_query(wire: v1::QueryMetricsRequest) -> Result<(Expression, EvaluationTimes), Violations> {
     let mut found = Violations::default();
     let expression: Result<Expression, _> = wire.expression.parse();
     if let Err(error) = &expression {
@@ -69,20 +70,20 @@ fn question(wire: v1::QueryMetricsRequest) -> Result<(Expression, Moments), Viol
         found.add("range", format!("is longer than the leader's retention of {longest} minutes"));
     }
     match expression {
-        Ok(expression) => found.into_result((expression, Moments::within(range, step))),
+        Ok(expression) => found.into_result((expression, EvaluationTimes::within(range, step))),
         Err(_) => Err(found),
     }
 }
 
-fn answer(
+fn evaluate_query(
     history: &MetricHistory,
     expression: &Expression,
-    moments: Moments,
+    moments: EvaluationTimes,
 ) -> Result<v1::QueryMetricsResponse, Violations> {
     // The lock is released here, so recording continues during the evaluation.
-    let query = Query::read(&history.lock(), expression, moments);
-    match query.and_then(|query| query.answer()) {
-        Ok(curves) => Ok(told(curves, moments.step)),
+    let query = RangeQuery::read(&history.lock(), expression, moments);
+    match query.and_then(|query| query.evaluate_range()) {
+        Ok(curves) => Ok(encode_curves(curves, moments.step)),
         Err(error) => {
             let mut found = Violations::default();
             found.add("expression", error.to_string());
@@ -91,8 +92,8 @@ fn answer(
     }
 }
 
-fn told(answer: Curves, step: Duration) -> v1::QueryMetricsResponse {
-    let curve = |curve: Curve| v1::MetricCurve {
+fn encode_curves(answer: Curves, step: Duration) -> v1::QueryMetricsResponse {
+    let curve = |curve: ResultSeries| v1::MetricCurve {
         labels: curve.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         values: curve.values,
     };
@@ -104,11 +105,11 @@ fn told(answer: Curves, step: Duration) -> v1::QueryMetricsResponse {
     }
 }
 
-fn name(metric: &Metric) -> v1::MetricName {
+fn name(metric: &MetricDefinition) -> v1::MetricName {
     v1::MetricName {
         name: metric.name.to_owned(),
         kind: metric.kind.name().to_owned(),
-        unit: metric.unit.map_or("", Unit::name).to_owned(),
+        unit: metric.unit.map_or("", MetricUnit::name).to_owned(),
         labels: metric.labels.split(", ").filter(|label| !label.is_empty()).map(ToOwned::to_owned).collect(),
         help: metric.help.to_owned(),
     }

@@ -6,24 +6,24 @@ use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, node::Node};
 use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
-    ClusterState, CommandKind, Outcome, Rejection,
+    ClusterState, CommandKind, CommandOutcome, Rejection,
     command::Precondition,
-    state::{Change, Occupancy, volume},
+    state::{NodeOccupancy, StateChange, volume},
 };
 use skein_proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response};
 
 use super::{
-    Answer, Api, decode,
+    Api, RpcResult, decode,
     page::PageRequest,
     read, view,
-    watch::{Snapshot, Topic, change_type},
+    watch::{SnapshotObjects, Topic, change_type},
 };
-use crate::{outbox::Delivery, status::CallError};
+use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl NodeService for Api {
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Answer<v1::GetNodeResponse> {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> RpcResult<v1::GetNodeResponse> {
         let request = request.into_inner();
         decode::reference("node", &request.node).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -31,7 +31,7 @@ impl NodeService for Api {
         Ok(Response::new(v1::GetNodeResponse { node: Some(view::node_with_volumes(&state, &node)) }))
     }
 
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> RpcResult<v1::ListNodesResponse> {
         let request = request.into_inner();
         let page =
             PageRequest::decode(request.page_size, &request.page_token, "").map_err(CallError::from)?;
@@ -45,11 +45,14 @@ impl NodeService for Api {
         }))
     }
 
-    async fn update_node(&self, request: Request<v1::UpdateNodeRequest>) -> Answer<v1::UpdateNodeResponse> {
+    async fn update_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> RpcResult<v1::UpdateNodeResponse> {
         let (update, write) = decode::update_node(request.into_inner()).map_err(CallError::from)?;
         let decode::NodeUpdate { reference, availability, labels, drain_within, expected } = update;
         let look = |state: &ClusterState| read::node(state, &reference).map(|node| node.id);
-        let written = |outcome| if let Outcome::Node(id) = outcome { Some(id) } else { None };
+        let written = |outcome| if let CommandOutcome::Node(id) = outcome { Some(id) } else { None };
         let id = write.target(&self.store, look, written).await?;
         let kind = CommandKind::UpdateNode { id, expected, availability, labels, drain_within };
         let written = write.run(&self.store, kind).await?;
@@ -57,27 +60,33 @@ impl NodeService for Api {
         Ok(Response::new(v1::UpdateNodeResponse { node: Some(view::node(&written.state, &node)) }))
     }
 
-    async fn delete_node(&self, request: Request<v1::DeleteNodeRequest>) -> Answer<v1::DeleteNodeResponse> {
+    async fn delete_node(
+        &self,
+        request: Request<v1::DeleteNodeRequest>,
+    ) -> RpcResult<v1::DeleteNodeResponse> {
         let (reference, force, expected, write) =
             decode::delete_node(request.into_inner()).map_err(CallError::from)?;
         match read::find(&self.store, |state| read::node(state, &reference)).await {
             Ok(node) => {
                 if !force {
-                    keep_volumes(&self.store.snapshot(), &node)?;
+                    check_no_local_volumes(&self.store.snapshot(), &node)?;
                 }
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
                 write.run(&self.store, kind).await?;
             }
             // This is a retry, and the node has already been removed.
-            Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
+            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
         Ok(Response::new(v1::DeleteNodeResponse {}))
     }
 
-    type WatchNodesStream = Delivery<v1::WatchNodesResponse>;
+    type WatchNodesStream = OutboxStream<v1::WatchNodesResponse>;
 
-    async fn watch_nodes(&self, request: Request<v1::WatchNodesRequest>) -> Answer<Self::WatchNodesStream> {
+    async fn watch_nodes(
+        &self,
+        request: Request<v1::WatchNodesRequest>,
+    ) -> RpcResult<Self::WatchNodesStream> {
         Ok(Response::new(
             self.watches.start(request.into_inner().after_revision, NodeTopic::default()).await?,
         ))
@@ -86,7 +95,7 @@ impl NodeService for Api {
 
 /// Rejects the loss of local volumes unless the user forces it. This is checked here rather than in the state machine,
 /// because masters running an earlier version apply the same command.
-fn keep_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
+fn check_no_local_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let volumes = state.volumes_on(node.id);
     if volumes.is_empty() {
         return Ok(());
@@ -103,7 +112,7 @@ fn keep_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
 /// last sent to the watcher.
 #[derive(Default)]
 struct NodeTopic {
-    told: Mutex<BTreeMap<NodeId, Occupancy>>,
+    told: Mutex<BTreeMap<NodeId, NodeOccupancy>>,
 }
 
 impl NodeTopic {
@@ -112,7 +121,7 @@ impl NodeTopic {
         view::node(state, node)
     }
 
-    fn told(&self) -> MutexGuard<'_, BTreeMap<NodeId, Occupancy>> {
+    fn told(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeOccupancy>> {
         self.told.lock()
     }
 }
@@ -120,7 +129,7 @@ impl NodeTopic {
 impl Topic for NodeTopic {
     type Message = v1::WatchNodesResponse;
 
-    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> Snapshot<'a, Self::Message> {
+    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message> {
         Box::new(state.nodes().map(|node| self.show(state, node)))
     }
 
@@ -133,12 +142,12 @@ impl Topic for NodeTopic {
             v1::NodeChange { r#type: change_type(deleted), node: shown }
         };
         let changed = batch.changes.iter().filter_map(|one| match one {
-            Change::Node { node, deleted } => Some(change(node, *deleted)),
+            StateChange::Node { node, deleted } => Some(change(node, *deleted)),
             _ => None,
         });
         let mut changes: Vec<_> = changed.collect();
         let hosts = batch.changes.iter().filter_map(|one| match one {
-            Change::Instance { instance, .. } => state.node(instance.node?),
+            StateChange::Instance { instance, .. } => state.node(instance.node?),
             _ => None,
         });
         for node in hosts {

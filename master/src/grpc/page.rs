@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_cover_the_list_once() {
+    fn pagination_returns_every_item_exactly_once() {
         for (size, items, expected) in [
             (2, &[1, 2, 3, 4, 5][..], &[&[1, 2][..], &[3, 4], &[5]][..]),
             (2, &[1, 2], &[&[1, 2]]),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_by_its_size() {
+    fn pages_are_limited_in_bytes() {
         let large = |bytes: usize| "x".repeat(bytes);
         let texts = [
             large(PAGE_BYTES / 2),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_tokens_are_refused() {
+    fn corrupt_or_mismatched_page_tokens_are_rejected() {
         let request = PageRequest::decode(1, "", "web").unwrap();
         let token = request.cut([1u64, 2].into_iter(), |key| *key, |key| key).next_token;
         assert_eq!(PageRequest::decode(1, &token, "web").unwrap().after, Some(1));

@@ -8,15 +8,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{ServiceId, Timestamp, Violations, service::ServiceSpec};
 use skein_master_consensus::raft::fnv1a;
-use skein_master_planner::orchestrator::dry_run::changes::{self, Fate, What};
+use skein_master_planner::orchestrator::dry_run::changes::{self, SlotChange, SlotChangeKind};
 use skein_master_state::{ClusterState, Rejection, command::Precondition};
 use skein_proto::v1;
 
-use super::{Api, Caller, read, run_for_caller, view};
+use super::{Api, CallerPresence, read, run_for_caller, view};
 use crate::status::CallError;
 
 impl Api {
-    pub(super) async fn foresee(
+    pub(super) async fn predict_plan(
         &self,
         request: v1::PlanServicesRequest,
     ) -> Result<v1::PlanServicesResponse, CallError> {
@@ -38,7 +38,7 @@ impl Api {
         }
         let known = specs.iter().filter_map(|spec| state.service_by_name(&spec.name));
         let etags = known.map(|s| (s.spec.name.clone(), view::etag(s.modified_revision))).collect();
-        let fates = play(Arc::clone(&state), specs, remove, self.store.now()).await?;
+        let fates = predict_changes(Arc::clone(&state), specs, remove, self.store.now()).await?;
         let instances = fates.iter().map(|fate| instance(&state, fate)).collect();
         Ok(v1::PlanServicesResponse { instances, plan_etag, etags })
     }
@@ -74,24 +74,25 @@ fn plan_etag(state: &ClusterState, specs: &[Arc<ServiceSpec>], remove: &[Service
 }
 
 /// Runs the prediction on a blocking thread, because it may take a while.
-async fn play(
+async fn predict_changes(
     state: Arc<ClusterState>,
     specs: Vec<Arc<ServiceSpec>>,
     remove: Vec<ServiceId>,
     now: Timestamp,
-) -> Result<Vec<Fate>, CallError> {
-    let foresee =
-        move |caller: &Caller| changes::foresee(&state, &specs, &remove, now, &|| caller.is_waiting());
+) -> Result<Vec<SlotChange>, CallError> {
+    let foresee = move |caller: &CallerPresence| {
+        changes::predict_changes(&state, &specs, &remove, now, &|| caller.is_waiting())
+    };
     Ok(run_for_caller(foresee).await?)
 }
 
-fn instance(state: &ClusterState, fate: &Fate) -> v1::PlannedInstance {
+fn instance(state: &ClusterState, fate: &SlotChange) -> v1::PlannedInstance {
     let change = match fate.what {
-        What::Created => v1::PlannedChange::Created,
-        What::Replaced => v1::PlannedChange::Replaced,
-        What::Preempted => v1::PlannedChange::Preempted,
-        What::Removed => v1::PlannedChange::Removed,
-        What::Pending => v1::PlannedChange::Pending,
+        SlotChangeKind::Created => v1::PlannedChange::Created,
+        SlotChangeKind::Replaced => v1::PlannedChange::Replaced,
+        SlotChangeKind::Preempted => v1::PlannedChange::Preempted,
+        SlotChangeKind::Removed => v1::PlannedChange::Removed,
+        SlotChangeKind::Pending => v1::PlannedChange::Pending,
     };
     let node =
         |node: Option<skein_common::NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();

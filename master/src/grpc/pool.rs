@@ -10,15 +10,15 @@ use skein_common::{
     PoolId, Timestamp, Violations,
     pool::{ManualSize, Pool, PoolSpec},
 };
-use skein_master_planner::node_pools::{self, Listings};
-use skein_master_state::{ClusterState, CommandKind, Outcome, Rejection, command::ObjectKind};
+use skein_master_planner::node_pools::{self, ProviderListings};
+use skein_master_state::{ClusterState, CommandKind, CommandOutcome, Rejection, command::ObjectKind};
 use skein_proto::{
     convert::duration_from_wire,
     v1::{self, pool_service_client::PoolServiceClient, pool_service_server::PoolService},
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, decode, forward_to_leader::Answerer, read, view, write::Checks};
+use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
 use crate::{blocking, controllers::pools::LeaderPools, status::CallError};
 
 /// How long a manually set size is kept by default.
@@ -26,18 +26,18 @@ const DEFAULT_HOLD: Duration = Duration::from_secs(600);
 
 #[tonic::async_trait]
 impl PoolService for Api {
-    async fn apply_pool(&self, request: Request<v1::ApplyPoolRequest>) -> Answer<v1::ApplyPoolResponse> {
+    async fn apply_pool(&self, request: Request<v1::ApplyPoolRequest>) -> RpcResult<v1::ApplyPoolResponse> {
         Ok(Response::new(self.put_pool(request.into_inner()).await?))
     }
 
-    async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> Answer<v1::GetPoolResponse> {
+    async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> RpcResult<v1::GetPoolResponse> {
         decode::reference("pool", &request.get_ref().pool).map_err(CallError::from)?;
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             PoolServiceClient::new(leader).get_pool(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
                 let pool = find(&state, &request.into_inner().pool).map_err(CallError::from)?;
                 Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader.pools))) }))
@@ -45,13 +45,13 @@ impl PoolService for Api {
         }
     }
 
-    async fn list_pools(&self, request: Request<v1::ListPoolsRequest>) -> Answer<v1::ListPoolsResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    async fn list_pools(&self, request: Request<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             PoolServiceClient::new(leader).list_pools(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
                 let pools = state.pools().map(|pool| shown(pool, Some(&leader.pools))).collect();
                 Ok(Response::new(v1::ListPoolsResponse { pools }))
@@ -59,9 +59,12 @@ impl PoolService for Api {
         }
     }
 
-    async fn delete_pool(&self, request: Request<v1::DeletePoolRequest>) -> Answer<v1::DeletePoolResponse> {
+    async fn delete_pool(
+        &self,
+        request: Request<v1::DeletePoolRequest>,
+    ) -> RpcResult<v1::DeletePoolResponse> {
         let wire = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let reference = checks.reference("pool", wire.pool);
         let expected = checks.etag(&wire.etag);
         let body = ("delete_pool", &reference, wire.force, expected);
@@ -72,15 +75,15 @@ impl PoolService for Api {
                 write.run(&self.store, kind).await?;
             }
             // This is a retry, and the pool has already been deleted.
-            Err(_) if write.answered(&self.store.snapshot()).is_some() => {}
+            Err(_) if write.original_outcome(&self.store.snapshot()).is_some() => {}
             Err(error) => return Err(error.into()),
         }
         Ok(Response::new(v1::DeletePoolResponse {}))
     }
 
-    async fn scale_pool(&self, request: Request<v1::ScalePoolRequest>) -> Answer<v1::ScalePoolResponse> {
+    async fn scale_pool(&self, request: Request<v1::ScalePoolRequest>) -> RpcResult<v1::ScalePoolResponse> {
         let wire = request.into_inner();
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let reference = checks.reference("pool", wire.pool);
         let hold = wire.hold.map(|hold| duration_from_wire("hold", hold)).transpose();
         let hold = hold.map_err(|error| checks.add("hold", error.to_string())).ok().flatten();
@@ -89,7 +92,7 @@ impl PoolService for Api {
         let body = ("scale_pool", &reference, wire.nodes, hold, expected);
         let write = checks.write(wire.request_id, wire.validate_only, &body).map_err(CallError::from)?;
         let look = |state: &ClusterState| find(state, &reference).map(|pool| pool.id);
-        let written = |outcome| if let Outcome::Pool(id) = outcome { Some(id) } else { None };
+        let written = |outcome| if let CommandOutcome::Pool(id) = outcome { Some(id) } else { None };
         let id = write.target(&self.store, look, written).await?;
         let size = wire.nodes.map(|nodes| ManualSize { nodes, until: self.store.now() + hold });
         let written = write.run(&self.store, CommandKind::ScalePool { id, expected, size }).await?;
@@ -100,7 +103,7 @@ impl PoolService for Api {
     async fn list_pool_history(
         &self,
         request: Request<v1::ListPoolHistoryRequest>,
-    ) -> Answer<v1::ListPoolHistoryResponse> {
+    ) -> RpcResult<v1::ListPoolHistoryResponse> {
         let wire = request.into_inner();
         decode::reference("pool", &wire.pool).map_err(CallError::from)?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
@@ -114,13 +117,13 @@ impl PoolService for Api {
     async fn simulate_pools(
         &self,
         request: Request<v1::SimulatePoolsRequest>,
-    ) -> Answer<v1::SimulatePoolsResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::SimulatePoolsResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             PoolServiceClient::new(leader).simulate_pools(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let wire = request.into_inner();
                 let specs = specs(wire.pools).map_err(CallError::from)?;
                 let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
@@ -136,7 +139,7 @@ impl PoolService for Api {
 
 impl Api {
     async fn put_pool(&self, wire: v1::ApplyPoolRequest) -> Result<v1::ApplyPoolResponse, CallError> {
-        let mut checks = Checks::default();
+        let mut checks = RequestValidator::default();
         let spec = checks.required("spec", wire.spec).map(PoolSpec::try_from);
         let spec = match spec {
             Some(Ok(spec)) => Some(Arc::new(spec)),
@@ -157,7 +160,7 @@ impl Api {
         };
         let written = write.run(&self.store, kind).await?;
         let pool = match written.outcome {
-            Outcome::Pool(id) => written.state.pool(id),
+            CommandOutcome::Pool(id) => written.state.pool(id),
             _ => None,
         };
         // Derived from the written revision rather than from an earlier read, so that a retry of the call that created
@@ -198,7 +201,7 @@ fn simulate(
     state: &ClusterState,
     specs: Vec<PoolSpec>,
     replicas: HashMap<String, u32>,
-    listings: Listings,
+    listings: ProviderListings,
     now: Timestamp,
 ) -> Result<v1::SimulatePoolsResponse, Rejection> {
     let mut wanted = BTreeMap::new();

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use skein_master_state::{
     ClusterState, CommandKind, Rejection,
     command::Precondition,
-    recovery::{Comparison, Finding, RecoveryAction, late_nodes},
+    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes},
 };
 use skein_proto::{
     convert::timestamp_to_wire,
@@ -13,7 +13,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, forward_to_leader::Answerer, read, write::Checks};
+use super::{Api, RpcResult, forward_to_leader::ServedBy, read, write::RequestValidator};
 use crate::{leadership::LeaderServices, status::CallError};
 
 /// Maximum number of reasons listed in the error when a recovery cannot be finished.
@@ -23,14 +23,14 @@ impl Api {
     pub(super) async fn show_recovery(
         &self,
         request: &Request<v1::GetRecoveryRequest>,
-    ) -> Answer<v1::GetRecoveryResponse> {
-        let asked = self.forwarder.ask(request, |leader, request| async move {
+    ) -> RpcResult<v1::GetRecoveryResponse> {
+        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
             let client = BackupServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).get_recovery(request).await
         });
         let services = match asked.await? {
-            Answerer::Here(services) => services,
-            Answerer::There(answer) => return Ok(answer),
+            ServedBy::Here(services) => services,
+            ServedBy::There(answer) => return Ok(answer),
         };
         let (state, compared) = self.compare(&services).await?;
         Ok(Response::new(v1::GetRecoveryResponse {
@@ -42,14 +42,14 @@ impl Api {
     pub(super) async fn end_recovery(
         &self,
         request: &Request<v1::FinishRecoveryRequest>,
-    ) -> Answer<v1::FinishRecoveryResponse> {
-        let asked = self.forwarder.ask(request, |leader, request| async move {
+    ) -> RpcResult<v1::FinishRecoveryResponse> {
+        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
             let client = BackupServiceClient::new(leader);
             client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).finish_recovery(request).await
         });
         let services = match asked.await? {
-            Answerer::Here(services) => services,
-            Answerer::There(answer) => return Ok(answer),
+            ServedBy::Here(services) => services,
+            ServedBy::There(answer) => return Ok(answer),
         };
         // Read this before the comparison, so that the comparison covers at least these nodes.
         let complete = services.sessions.dispatch.holdings.complete(Instant::now());
@@ -65,24 +65,27 @@ impl Api {
             check_nothing_is_lost(&state, &compared).map_err(CallError::from)?;
         }
         let findings = findings(&state, &compared);
-        let write = Checks::default().write(String::new(), false, &()).map_err(CallError::from)?;
+        let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
     }
 
     /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.
-    async fn compare(&self, services: &LeaderServices) -> Result<(Arc<ClusterState>, Comparison), CallError> {
+    async fn compare(
+        &self,
+        services: &LeaderServices,
+    ) -> Result<(Arc<ClusterState>, RecoveryComparison), CallError> {
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         if state.recovery().is_none() {
-            return Ok((state, Comparison::default()));
+            return Ok((state, RecoveryComparison::default()));
         }
         let (connected, held) = services.sessions.dispatch.holdings.all();
-        let compared = Comparison::new(&state, &connected, &held);
+        let compared = RecoveryComparison::new(&state, &connected, &held);
         Ok((state, compared))
     }
 }
 
-fn check_nothing_is_lost(state: &ClusterState, compared: &Comparison) -> Result<(), Rejection> {
+fn check_nothing_is_lost(state: &ClusterState, compared: &RecoveryComparison) -> Result<(), Rejection> {
     let lost: Vec<_> = compared.findings.iter().filter(|one| one.needs_discard).collect();
     if lost.is_empty() {
         return Ok(());
@@ -107,8 +110,8 @@ fn check_nothing_is_lost(state: &ClusterState, compared: &Comparison) -> Result<
     })
 }
 
-fn findings(state: &ClusterState, compared: &Comparison) -> Vec<v1::RecoveryFinding> {
-    let finding = |one: &Finding| v1::RecoveryFinding {
+fn findings(state: &ClusterState, compared: &RecoveryComparison) -> Vec<v1::RecoveryFinding> {
+    let finding = |one: &RecoveryDifference| v1::RecoveryFinding {
         instance_name: one.name.clone(),
         instance_id: one.instance.map(|id| id.to_string()).unwrap_or_default(),
         node_name: state.node_name(one.node),

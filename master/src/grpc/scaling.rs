@@ -7,13 +7,15 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     Timestamp,
-    service::{AutoscalePolicy, Metric},
+    service::{AutoscaleMetric, AutoscalePolicy},
 };
-use skein_master_autoscaler::{Autoscaler, Decision, Latest, Point, aim, kept_as};
+use skein_master_autoscaler::{
+    Autoscaler, Decision, LatestDecision, MinutePoint, forecast_target, history_metric,
+};
 use skein_master_state::{
     ClusterState, Rejection,
     command::Precondition,
-    scaling_decision::{DecisionRecord, Limit, ProposalRecord, Source},
+    scaling_decision::{DecisionRecord, ProposalRecord, ProposalSource, ScalingLimitRecord},
     state::{BUCKET, Service},
 };
 use skein_proto::{
@@ -93,12 +95,12 @@ fn one(
 }
 
 /// The leader's last decision, or else the last replicated one.
-fn present(service: &Service, latest: Option<&Latest>) -> Option<Arc<DecisionRecord>> {
+fn present(service: &Service, latest: Option<&LatestDecision>) -> Option<Arc<DecisionRecord>> {
     let replicated = || service.autoscale.as_ref()?.last.clone();
     latest.map(|latest| latest.record.clone()).or_else(replicated)
 }
 
-fn point(point: &Point) -> v1::AutoscalePoint {
+fn point(point: &MinutePoint) -> v1::AutoscalePoint {
     v1::AutoscalePoint {
         at: Some(timestamp_to_wire(point.at)),
         replicas: point.replicas,
@@ -110,7 +112,7 @@ fn point(point: &Point) -> v1::AutoscalePoint {
 
 pub fn decision(record: &DecisionRecord) -> v1::AutoscaleDecision {
     let decision = Decision::from(record);
-    let limit = |limit: &skein_master_state::scaling_decision::Limit| v1::AppliedLimit {
+    let limit = |limit: &skein_master_state::scaling_decision::ScalingLimitRecord| v1::AppliedLimit {
         kind: limit.kind.name().to_owned(),
         from: limit.from,
         to: limit.to,
@@ -135,7 +137,7 @@ pub fn decision(record: &DecisionRecord) -> v1::AutoscaleDecision {
 }
 
 fn proposal(record: &DecisionRecord, proposal: &ProposalRecord) -> v1::MetricProposal {
-    let is_forecast = proposal.source == Source::Forecast;
+    let is_forecast = proposal.source == ProposalSource::Forecast;
     let forecast = record.forecast.as_ref().filter(|_| is_forecast);
     v1::MetricProposal {
         metric: proposal.metric.to_string(),
@@ -163,9 +165,9 @@ pub fn decisions(state: &ClusterState, service: &Service) -> v1::ListDecisionsRe
 }
 
 fn demand(state: &ClusterState, service: &Service) -> Vec<v1::DemandSample> {
-    let aimed = service.spec.autoscale.as_deref().and_then(|policy| Some((policy, aim(policy)?)));
+    let aimed = service.spec.autoscale.as_deref().and_then(|policy| Some((policy, forecast_target(policy)?)));
     let Some((policy, aim)) = aimed else { return Vec::new() };
-    let Some(history) = state.demand(service.id, kept_as(&aim.metric)) else { return Vec::new() };
+    let Some(history) = state.demand(service.id, history_metric(&aim.metric)) else { return Vec::new() };
     let length = u32::try_from(history.needs.len()).unwrap_or(u32::MAX);
     let begin: Timestamp = history.end() - BUCKET * length;
     let sample = |(position, need): (u32, Option<f64>)| {
@@ -178,7 +180,7 @@ fn demand(state: &ClusterState, service: &Service) -> Vec<v1::DemandSample> {
 /// Explains the current decision in prose.
 pub fn explain(
     service: &Service,
-    latest: Option<&Latest>,
+    latest: Option<&LatestDecision>,
     last_change: bool,
 ) -> Result<v1::ExplainAutoscaleResponse, Rejection> {
     let changed = || service.autoscale.as_ref()?.decisions.back().cloned();
@@ -193,7 +195,7 @@ pub fn explain(
     Ok(v1::ExplainAutoscaleResponse { decision: Some(decision(&record)), sentences })
 }
 
-fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>) -> Vec<String> {
+fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&LatestDecision>) -> Vec<String> {
     let policy = service.spec.autoscale.as_deref();
     let (min, max) = policy.map_or((0, 0), |policy| (policy.min, policy.max));
     let mut lines = vec![format!("{}: {}.", service.spec.name, Decision::from(record))];
@@ -217,8 +219,9 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>
             number(forecast.error_permille) * 100.0
         ));
     }
-    let limit =
-        |limit: &Limit| format!("Because of {} it is {} instead of {}.", limit.kind, limit.to, limit.from);
+    let limit = |limit: &ScalingLimitRecord| {
+        format!("Because of {} it is {} instead of {}.", limit.kind, limit.to, limit.from)
+    };
     lines.extend(record.limits.iter().map(limit));
     if latest.is_some_and(|latest| !latest.complete) && policy.is_some_and(by_balancers) {
         lines.push(
@@ -231,12 +234,14 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&Latest>
 }
 
 fn by_balancers(policy: &AutoscalePolicy) -> bool {
-    let counted = |metric: &Metric| !matches!(metric, Metric::Cpu | Metric::Memory | Metric::External { .. });
+    let counted = |metric: &AutoscaleMetric| {
+        !matches!(metric, AutoscaleMetric::Cpu | AutoscaleMetric::Memory | AutoscaleMetric::External { .. })
+    };
     policy.targets.iter().any(|target| counted(&target.metric))
 }
 
 fn sentence(proposal: &ProposalRecord) -> String {
-    let what = if proposal.source == Source::Forecast { "The forecast of " } else { "" };
+    let what = if proposal.source == ProposalSource::Forecast { "The forecast of " } else { "" };
     let metric = &proposal.metric;
     match proposal.replicas {
         Err(broken) => format!("{metric} cannot be read: {broken}."),

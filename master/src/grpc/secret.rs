@@ -19,12 +19,12 @@ use skein_proto::{
 use skein_security::{ClusterKey, sealing};
 use tonic::{Request, Response};
 
-use super::{Answer, Api, read};
+use super::{Api, RpcResult, read};
 use crate::{current_call, status::CallError};
 
 #[tonic::async_trait]
 impl SecretService for Api {
-    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> Answer<v1::SetSecretResponse> {
+    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> RpcResult<v1::SetSecretResponse> {
         self.cluster_key()?;
         let v1::SetSecretRequest { name, mut labels, content, create_only } = request.into_inner();
         check(&name, content.len()).map_err(CallError::from)?;
@@ -58,7 +58,7 @@ impl SecretService for Api {
     async fn list_secrets(
         &self,
         _request: Request<v1::ListSecretsRequest>,
-    ) -> Answer<v1::ListSecretsResponse> {
+    ) -> RpcResult<v1::ListSecretsResponse> {
         self.cluster_key()?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
         let secrets = state.access().secrets.values().map(|secret| view(&state, secret)).collect();
@@ -68,7 +68,7 @@ impl SecretService for Api {
     async fn delete_secret(
         &self,
         request: Request<v1::DeleteSecretRequest>,
-    ) -> Answer<v1::DeleteSecretResponse> {
+    ) -> RpcResult<v1::DeleteSecretResponse> {
         self.change_access(AccessCommand::DeleteSecret { name: request.into_inner().name }).await?;
         Ok(Response::new(v1::DeleteSecretResponse {}))
     }

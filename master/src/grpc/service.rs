@@ -5,26 +5,26 @@ use std::sync::Arc;
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::spec_warnings::spec_warnings;
-use skein_master_state::{CommandKind, Outcome, Rejection, command::ObjectKind, state::Service};
+use skein_master_state::{CommandKind, CommandOutcome, Rejection, command::ObjectKind, state::Service};
 use skein_proto::v1::{self, service_service_server::ServiceService};
 use tonic::{Request, Response};
 
 use super::{
-    Answer, Api, decode,
+    Api, RpcResult, decode,
     page::PageRequest,
     read,
     service_watch::{ServiceTopic, has_labels},
     view,
-    write::{MAX_TURNS, Write, Written},
+    write::{MAX_TURNS, WriteOptions, WriteResult},
 };
-use crate::{outbox::Delivery, status::CallError};
+use crate::{outbox::OutboxStream, status::CallError};
 
 #[tonic::async_trait]
 impl ServiceService for Api {
     async fn create_service(
         &self,
         request: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
+    ) -> RpcResult<v1::CreateServiceResponse> {
         let (spec, write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
         let id = ServiceId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::CreateService { id, spec: spec.clone() }).await?;
@@ -36,7 +36,10 @@ impl ServiceService for Api {
         Ok(Response::new(v1::CreateServiceResponse { service: Some(service), warnings }))
     }
 
-    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Answer<v1::GetServiceResponse> {
+    async fn get_service(
+        &self,
+        request: Request<v1::GetServiceRequest>,
+    ) -> RpcResult<v1::GetServiceResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -47,7 +50,7 @@ impl ServiceService for Api {
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
-    ) -> Answer<v1::ListServicesResponse> {
+    ) -> RpcResult<v1::ListServicesResponse> {
         let request = request.into_inner();
         let filter = format!("{}\n{}", request.runs_of, decode::labels(&request.labels));
         let page =
@@ -73,7 +76,7 @@ impl ServiceService for Api {
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::UpdateServiceResponse> {
+    ) -> RpcResult<v1::UpdateServiceResponse> {
         let (reference, change, expected, write) =
             decode::update_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -85,7 +88,7 @@ impl ServiceService for Api {
     async fn apply_service(
         &self,
         request: Request<v1::ApplyServiceRequest>,
-    ) -> Answer<v1::ApplyServiceResponse> {
+    ) -> RpcResult<v1::ApplyServiceResponse> {
         let (spec, expected, write) = decode::apply_service(request.into_inner()).map_err(CallError::from)?;
         let written = apply(&self.store, &spec, expected, &write).await?;
         let service = shown(&written)?;
@@ -97,14 +100,14 @@ impl ServiceService for Api {
     async fn plan_services(
         &self,
         request: Request<v1::PlanServicesRequest>,
-    ) -> Answer<v1::PlanServicesResponse> {
-        Ok(Response::new(self.foresee(request.into_inner()).await?))
+    ) -> RpcResult<v1::PlanServicesResponse> {
+        Ok(Response::new(self.predict_plan(request.into_inner()).await?))
     }
 
     async fn scale_service(
         &self,
         request: Request<v1::ScaleServiceRequest>,
-    ) -> Answer<v1::ScaleServiceResponse> {
+    ) -> RpcResult<v1::ScaleServiceResponse> {
         let (reference, replicas, expected, write) =
             decode::scale_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -116,7 +119,7 @@ impl ServiceService for Api {
     async fn control_rollout(
         &self,
         request: Request<v1::ControlRolloutRequest>,
-    ) -> Answer<v1::ControlRolloutResponse> {
+    ) -> RpcResult<v1::ControlRolloutResponse> {
         let (reference, control, expected, write) =
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -124,7 +127,7 @@ impl ServiceService for Api {
         Ok(Response::new(v1::ControlRolloutResponse { service: Some(shown(&written)?) }))
     }
 
-    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> Answer<v1::RunJobResponse> {
+    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> RpcResult<v1::RunJobResponse> {
         let (reference, expected, write) = decode::run_job(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let run = ServiceId::from_random(rand::random());
@@ -139,7 +142,7 @@ impl ServiceService for Api {
     async fn control_schedule(
         &self,
         request: Request<v1::ControlScheduleRequest>,
-    ) -> Answer<v1::ControlScheduleResponse> {
+    ) -> RpcResult<v1::ControlScheduleResponse> {
         let (reference, suspend, expected, write) =
             decode::control_schedule(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -151,7 +154,7 @@ impl ServiceService for Api {
     async fn list_service_generations(
         &self,
         request: Request<v1::ListServiceGenerationsRequest>,
-    ) -> Answer<v1::ListServiceGenerationsResponse> {
+    ) -> RpcResult<v1::ListServiceGenerationsResponse> {
         let request = request.into_inner();
         decode::reference("service", &request.service).map_err(CallError::from)?;
         let state = read::state(&self.store, request.consistency).await?;
@@ -163,7 +166,7 @@ impl ServiceService for Api {
     async fn delete_service(
         &self,
         request: Request<v1::DeleteServiceRequest>,
-    ) -> Answer<v1::DeleteServiceResponse> {
+    ) -> RpcResult<v1::DeleteServiceResponse> {
         let (reference, expected, write) =
             decode::delete_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
@@ -177,12 +180,12 @@ impl ServiceService for Api {
         Ok(Response::new(v1::DeleteServiceResponse { service: Some(service) }))
     }
 
-    type WatchServicesStream = Delivery<v1::WatchServicesResponse>;
+    type WatchServicesStream = OutboxStream<v1::WatchServicesResponse>;
 
     async fn watch_services(
         &self,
         request: Request<v1::WatchServicesRequest>,
-    ) -> Answer<Self::WatchServicesStream> {
+    ) -> RpcResult<Self::WatchServicesStream> {
         let request = request.into_inner();
         let v1::WatchServicesRequest { after_revision, service, include_status, labels } = request;
         let topic = ServiceTopic { service, labels, include_status };
@@ -195,8 +198,8 @@ async fn apply(
     store: &Store,
     spec: &Arc<ServiceSpec>,
     expected: Option<Revision>,
-    write: &Write,
-) -> Result<Written, CallError> {
+    write: &WriteOptions,
+) -> Result<WriteResult, CallError> {
     if expected.is_some() {
         write.service_id(store, &spec.name).await?;
     }
@@ -239,16 +242,16 @@ fn apply_result(service: &v1::Service, revision: Revision) -> v1::ApplyResult {
 }
 
 /// The service that a command changed, in the resulting state.
-fn shown(written: &Written) -> Result<v1::Service, CallError> {
+fn shown(written: &WriteResult) -> Result<v1::Service, CallError> {
     let gone = || Rejection::NotFound { kind: ObjectKind::Service, id: String::new() };
     let id = match &written.outcome {
-        Outcome::Service(id) => *id,
-        Outcome::Node(_)
-        | Outcome::Config(_)
-        | Outcome::Cluster(_)
-        | Outcome::Done
-        | Outcome::Pool(_)
-        | Outcome::Silence(_) => {
+        CommandOutcome::Service(id) => *id,
+        CommandOutcome::Node(_)
+        | CommandOutcome::Config(_)
+        | CommandOutcome::Cluster(_)
+        | CommandOutcome::Done
+        | CommandOutcome::Pool(_)
+        | CommandOutcome::Silence(_) => {
             return Err(gone().into());
         }
     };

@@ -9,18 +9,18 @@ use std::{
 
 use skein_common::{
     ServiceId,
-    service::{Mode, ServiceSpec},
+    service::{ServiceMode, ServiceSpec},
 };
 use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
     ClusterState,
-    state::{Change, Service},
+    state::{Service, StateChange},
 };
 use skein_proto::v1;
 
 use super::{
     view,
-    watch::{Snapshot, Topic, change_type},
+    watch::{SnapshotObjects, Topic, change_type},
 };
 
 /// A watch of services: all, or the one with this id or name, and only those with all of these labels.
@@ -54,20 +54,20 @@ impl ServiceTopic {
         let mut touched: BTreeSet<ServiceId> = BTreeSet::new();
         for change in &batch.changes {
             match change {
-                Change::Instance { instance, .. } => {
+                StateChange::Instance { instance, .. } => {
                     touched.insert(instance.service);
                 }
-                Change::Node { node, .. } => {
+                StateChange::Node { node, .. } => {
                     touched.extend(state.instances_on(node.id).map(|instance| instance.service));
                     // The desired number of instances of a global service depends on the nodes.
-                    let global = state.services().filter(|service| service.spec.mode == Mode::Global);
+                    let global = state.services().filter(|service| service.spec.mode == ServiceMode::Global);
                     touched.extend(global.map(|service| service.id));
                 }
-                Change::Service { .. } | Change::Event(_) | Change::Settings(_) => {}
+                StateChange::Service { .. } | StateChange::Event(_) | StateChange::Settings(_) => {}
             }
         }
         for change in &batch.changes {
-            if let Change::Service { service, .. } = change {
+            if let StateChange::Service { service, .. } = change {
                 touched.remove(&service.id);
             }
         }
@@ -79,7 +79,7 @@ impl ServiceTopic {
 impl Topic for ServiceTopic {
     type Message = v1::WatchServicesResponse;
 
-    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> Snapshot<'a, Self::Message> {
+    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message> {
         let matching = state.services().filter(|service| self.is_wanted(service));
         Box::new(matching.map(|service| view::service(state, service)))
     }
@@ -91,7 +91,7 @@ impl Topic for ServiceTopic {
         };
         let changed = batch.changes.iter().filter_map(|one| match one {
             // Report it as deleted if its labels no longer match, because they may have matched before.
-            Change::Service { service, deleted } if self.is_about(service) => {
+            StateChange::Service { service, deleted } if self.is_about(service) => {
                 Some(change(service, *deleted || !has_labels(&service.spec, &self.labels)))
             }
             _ => None,
@@ -104,9 +104,9 @@ impl Topic for ServiceTopic {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::instance::Phase;
+    use skein_common::instance::InstancePhase;
     use skein_master_planner::testing::{Cluster, Planning, replicated};
-    use skein_master_state::{CommandKind, state::Applied};
+    use skein_master_state::{CommandKind, state::AppliedCommand};
     use skein_proto::v1::{ChangeType, ReadinessState};
 
     use super::*;
@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// What the watch reports for a command: the type of each change, and whether the service is healthy.
-    fn told(topic: &ServiceTopic, cluster: &Cluster, applied: Applied) -> Vec<(ChangeType, bool)> {
+    fn told(topic: &ServiceTopic, cluster: &Cluster, applied: AppliedCommand) -> Vec<(ChangeType, bool)> {
         let batch = ChangeBatch { revision: cluster.state.revision(), changes: applied.changes };
         let healthy = |change: &v1::ServiceChange| {
             let status = change.service.as_ref().and_then(|service| service.status.as_ref());
@@ -129,16 +129,16 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_status_alone_is_told_when_asked_for() {
+    fn status_only_changes_are_sent_only_with_include_status() {
         let mut cluster = Cluster::new(1);
         let service = cluster.create(replicated("web", 1));
         cluster.plan_out();
         let instance = cluster.live(service)[0].clone();
         let mut observed = instance.observed.clone();
-        observed.progress.phase = Phase::Ready;
-        let news = skein_common::instance::News::Observed(observed);
+        observed.progress.phase = InstancePhase::Ready;
+        let news = skein_common::instance::ReportedStatus::Observed(observed);
         let node = instance.node.expect("it is placed");
-        let report = skein_master_state::command::Report { node, instance: instance.id, news };
+        let report = skein_master_state::command::AgentInstanceReport { node, instance: instance.id, news };
         let ready = cluster.accept(CommandKind::Observe { reports: vec![report] });
         assert_eq!(told(&topic(true, &[]), &cluster, ready.clone()), [(ChangeType::Upserted, true)]);
         assert_eq!(told(&topic(false, &[]), &cluster, ready.clone()), []);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_loses_its_labels_is_gone() {
+    fn a_service_that_stops_matching_the_labels_is_reported_as_deleted() {
         let mut cluster = Cluster::new(1);
         let mut spec = replicated("web", 0);
         spec.labels.insert("team".to_owned(), "a".to_owned());

@@ -11,9 +11,9 @@ use skein_proto::v1;
 
 use super::{
     Api,
-    decode::Change,
-    field_mask::Partial,
-    write::{Checks, MAX_TURNS, Write, Written},
+    decode::ObjectUpdate,
+    field_mask::MaskedFields,
+    write::{MAX_TURNS, RequestValidator, WriteOptions, WriteResult},
 };
 use crate::status::CallError;
 
@@ -22,16 +22,16 @@ impl Api {
     pub(super) async fn change_service(
         &self,
         id: ServiceId,
-        change: Change<ServiceSpec>,
+        change: ObjectUpdate<ServiceSpec>,
         expected: Option<Revision>,
-        write: &Write,
-    ) -> Result<(Arc<ServiceSpec>, Written), CallError> {
+        write: &WriteOptions,
+    ) -> Result<(Arc<ServiceSpec>, WriteResult), CallError> {
         let fields = match change {
-            Change::Whole(spec) => {
+            ObjectUpdate::Whole(spec) => {
                 let kind = CommandKind::UpdateService { id, expected, spec: spec.clone() };
                 return Ok((spec, write.run(&self.store, kind).await?));
             }
-            Change::Fields(fields) => fields,
+            ObjectUpdate::Fields(fields) => fields,
         };
         let mut turn = 0;
         loop {
@@ -39,7 +39,7 @@ impl Api {
             let state = self.store.snapshot();
             let gone = || Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() };
             // A retry receives the original response, even if the service has changed since.
-            if let Some(written) = write.repeated(state.clone()) {
+            if let Some(written) = write.original_result(state.clone()) {
                 let spec = written.state.service(id).ok_or_else(gone)?.spec.clone();
                 return Ok((spec, written));
             }
@@ -57,22 +57,22 @@ impl Api {
     /// Like `change_service`, for the cluster's settings.
     pub(super) async fn change_settings(
         &self,
-        change: Change<ClusterConfig>,
+        change: ObjectUpdate<ClusterConfig>,
         expected: Option<Revision>,
-        write: &Write,
-    ) -> Result<Written, CallError> {
+        write: &WriteOptions,
+    ) -> Result<WriteResult, CallError> {
         let fields = match change {
-            Change::Whole(config) => {
+            ObjectUpdate::Whole(config) => {
                 return write.run(&self.store, CommandKind::ConfigureCluster { expected, config }).await;
             }
-            Change::Fields(fields) => fields,
+            ObjectUpdate::Fields(fields) => fields,
         };
         let mut turn = 0;
         loop {
             self.store.linearize().await?;
             let state = self.store.snapshot();
             let settings = state.settings();
-            if let Some(written) = write.repeated(state.clone()) {
+            if let Some(written) = write.original_result(state.clone()) {
                 return Ok(written);
             }
             let config = changed_config(&fields, &settings.config)?;
@@ -90,19 +90,19 @@ fn is_stale(error: &CallError) -> bool {
     matches!(error, CallError::Rejected(Rejection::StaleEtag { .. }))
 }
 
-fn changed_spec(fields: &Partial, present: &ServiceSpec) -> Result<Arc<ServiceSpec>, Violations> {
-    let mut checks = Checks::default();
+fn changed_spec(fields: &MaskedFields, present: &ServiceSpec) -> Result<Arc<ServiceSpec>, Violations> {
+    let mut checks = RequestValidator::default();
     let spec = checks.spec(Some(fields.onto(&v1::ServiceSpec::from(present))));
     finish(checks, spec)
 }
 
-fn changed_config(fields: &Partial, present: &ClusterConfig) -> Result<Arc<ClusterConfig>, Violations> {
-    let mut checks = Checks::default();
+fn changed_config(fields: &MaskedFields, present: &ClusterConfig) -> Result<Arc<ClusterConfig>, Violations> {
+    let mut checks = RequestValidator::default();
     let config = checks.config(fields.onto(&v1::ClusterConfig::from(present)));
     finish(checks, config)
 }
 
-fn finish<T>(checks: Checks, value: Option<T>) -> Result<T, Violations> {
+fn finish<T>(checks: RequestValidator, value: Option<T>) -> Result<T, Violations> {
     checks.write(String::new(), false, &())?;
     value.ok_or_else(Violations::default)
 }

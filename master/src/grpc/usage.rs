@@ -14,7 +14,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Api, forward_to_leader::Answerer, read, view};
+use super::{Api, RpcResult, forward_to_leader::ServedBy, read, view};
 use crate::{blocking, measurements::Measurements, status::CallError};
 
 /// The window over which requests are counted: a few heartbeats of every agent.
@@ -25,13 +25,13 @@ impl UsageService for Api {
     async fn list_node_usage(
         &self,
         request: Request<v1::ListNodeUsageRequest>,
-    ) -> Answer<v1::ListNodeUsageResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::ListNodeUsageResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_node_usage(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => Ok(Response::new(v1::ListNodeUsageResponse {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => Ok(Response::new(v1::ListNodeUsageResponse {
                 nodes: leader.measurements.usage.nodes(&self.store.snapshot()),
             })),
         }
@@ -40,13 +40,13 @@ impl UsageService for Api {
     async fn list_instance_usage(
         &self,
         request: Request<v1::ListInstanceUsageRequest>,
-    ) -> Answer<v1::ListInstanceUsageResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::ListInstanceUsageResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_instance_usage(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let state = self.store.snapshot();
                 let service = read::filter(&request.into_inner().service, |name| read::service(&state, name));
                 let service = service.map_err(CallError::from)?.map(|service| service.id);
@@ -59,13 +59,13 @@ impl UsageService for Api {
     async fn list_service_usage(
         &self,
         request: Request<v1::ListServiceUsageRequest>,
-    ) -> Answer<v1::ListServiceUsageResponse> {
-        let answer = self.forwarder.ask(&request, |leader, request| async move {
+    ) -> RpcResult<v1::ListServiceUsageResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             UsageServiceClient::new(leader).list_service_usage(request).await
         });
         match answer.await? {
-            Answerer::There(answer) => Ok(answer),
-            Answerer::Here(leader) => {
+            ServedBy::There(answer) => Ok(answer),
+            ServedBy::Here(leader) => {
                 let state = self.store.snapshot();
                 let services = blocking::run(move || services(&state, &leader.measurements)).await;
                 Ok(Response::new(v1::ListServiceUsageResponse { services }))

@@ -5,14 +5,14 @@
 
 use skein_common::{
     Revision, Violations,
-    event::{Event, Severity, Subject},
-    instance::{Author, Desired, Instance, Phase, Slot, Transition},
+    event::{Event, EventSeverity, EventSubject},
+    instance::{DesiredState, Instance, InstancePhase, InstanceTransition, Slot, TransitionAuthor},
     node::Node,
-    service::{Calendar, Mode},
+    service::{CronCalendar, ServiceMode},
 };
 use skein_master_consensus::store::{Member, Role};
 use skein_master_planner::orchestrator::{
-    dry_run::Move,
+    dry_run::PredictedMove,
     readiness::{self, DeploymentStatus},
 };
 use skein_master_state::{
@@ -43,7 +43,7 @@ pub fn parse_etag(text: &str, found: &mut Violations) -> Option<Revision> {
 }
 
 #[must_use]
-pub fn rebalance_move(state: &ClusterState, one: &Move) -> v1::RebalanceMove {
+pub fn rebalance_move(state: &ClusterState, one: &PredictedMove) -> v1::RebalanceMove {
     let shift = &one.shift;
     v1::RebalanceMove {
         instance_id: shift.instance.to_string(),
@@ -106,7 +106,7 @@ pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGe
 
 fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatus> {
     let (known, schedule) = (service.schedule?, service.spec.schedule.as_ref()?);
-    let calendar = Calendar::of(schedule).ok().filter(|_| !schedule.suspend && !service.deleting);
+    let calendar = CronCalendar::of(schedule).ok().filter(|_| !schedule.suspend && !service.deleting);
     let active = state.active_runs(service.id).count();
     Some(v1::ScheduleStatus {
         next: calendar.and_then(|calendar| calendar.after(known.decided())).map(timestamp_to_wire),
@@ -123,7 +123,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     for instance in state.instances_of(service.id) {
         let phase = instance.observed.progress.phase;
         // An instance that is being stopped still serves for a while, but is no longer part of the service.
-        let wanted = instance.desired == Desired::Run && !state.is_out_of_reach(instance);
+        let wanted = instance.desired == DesiredState::Run && !state.is_out_of_reach(instance);
         let runs = wanted && phase.is_running();
         live += u32::from(instance.is_live());
         status.running += u32::from(runs);
@@ -132,7 +132,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
         let done = service.spec.mode.is_job()
             && state.is_current(instance)
             && instance.observed.exit_code == Some(0);
-        status.completed += u32::from(done && phase == Phase::Stopped && !instance.lost);
+        status.completed += u32::from(done && phase == InstancePhase::Stopped && !instance.lost);
         status.pending += u32::from(instance.is_live() && instance.node.is_none());
         if let Some(text) = complaint_of(state, instance) {
             complaint = format!("{}: {text}", state.instance_name(instance));
@@ -143,11 +143,11 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     status.completed += u32::try_from(done).unwrap_or(u32::MAX);
     status.desired = match service.spec.mode {
         _ if service.deleting || service.schedule.is_some() => 0,
-        Mode::Replicated { replicas } => replicas,
-        Mode::Job { completions, .. } => completions,
-        Mode::GlobalJob => live + status.completed,
+        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::Job { completions, .. } => completions,
+        ServiceMode::GlobalJob => live + status.completed,
         // Only the planner knows how many nodes pass the filters. It keeps one instance for each of them.
-        Mode::Global => live,
+        ServiceMode::Global => live,
     };
     if status.ready < status.desired {
         status.message = complaint;
@@ -158,7 +158,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
 
 fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
     let readiness = readiness::readiness(state, service);
-    let standing = match readiness.standing() {
+    let standing = match readiness.deployment_status() {
         DeploymentStatus::Converging => v1::ReadinessState::Converging,
         DeploymentStatus::Healthy => v1::ReadinessState::Healthy,
         DeploymentStatus::Failed => v1::ReadinessState::Failed,
@@ -176,9 +176,13 @@ fn complaint_of<'a>(state: &ClusterState, instance: &'a Instance) -> Option<&'a 
         return Some("its node is down");
     }
     let text = match observed.progress.phase {
-        Phase::Pending => &instance.explanation,
-        Phase::Ready if !instance.is_ready() => &observed.message,
-        Phase::Running | Phase::Ready | Phase::Draining | Phase::Stopping | Phase::Stopped => return None,
+        InstancePhase::Pending => &instance.explanation,
+        InstancePhase::Ready if !instance.is_ready() => &observed.message,
+        InstancePhase::Running
+        | InstancePhase::Ready
+        | InstancePhase::Draining
+        | InstancePhase::Stopping
+        | InstancePhase::Stopped => return None,
         _ if observed.message.is_empty() => &instance.explanation,
         _ => &observed.message,
     };
@@ -221,7 +225,9 @@ pub fn instance(state: &ClusterState, instance: &Instance) -> v1::Instance {
 /// phase, because they do not receive the stop request until then.
 fn is_draining(instance: &Instance) -> bool {
     let is_asked_for = instance.has_ports() && !instance.lost;
-    instance.desired > Desired::Run && instance.observed.progress.phase == Phase::Ready && is_asked_for
+    instance.desired > DesiredState::Run
+        && instance.observed.progress.phase == InstancePhase::Ready
+        && is_asked_for
 }
 
 fn endpoints(state: &ClusterState, instance: &Instance) -> Vec<v1::Endpoint> {
@@ -279,8 +285,8 @@ pub fn event(event: &Event) -> v1::Event {
         revision: event.revision.0,
         at: Some(timestamp_to_wire(event.at)),
         severity: match event.severity {
-            Severity::Info => v1::Severity::Info.into(),
-            Severity::Warning => v1::Severity::Warning.into(),
+            EventSeverity::Info => v1::Severity::Info.into(),
+            EventSeverity::Warning => v1::Severity::Warning.into(),
         },
         reason: event.reason.to_string(),
         subject: Some(subject(&event.subject)),
@@ -289,14 +295,14 @@ pub fn event(event: &Event) -> v1::Event {
     }
 }
 
-fn subject(subject: &Subject) -> v1::Subject {
+fn subject(subject: &EventSubject) -> v1::Subject {
     let (kind, id, name, service_id) = match subject {
-        Subject::Cluster => ("cluster", String::new(), String::new(), String::new()),
-        Subject::Service { id, name } => ("service", id.to_string(), name.clone(), String::new()),
-        Subject::Instance { id, service, name } => {
+        EventSubject::Cluster => ("cluster", String::new(), String::new(), String::new()),
+        EventSubject::Service { id, name } => ("service", id.to_string(), name.clone(), String::new()),
+        EventSubject::Instance { id, service, name } => {
             ("instance", id.to_string(), name.clone(), service.to_string())
         }
-        Subject::Node { id, name } => ("node", id.to_string(), name.clone(), String::new()),
+        EventSubject::Node { id, name } => ("node", id.to_string(), name.clone(), String::new()),
     };
     v1::Subject { kind: kind.to_owned(), id, name, service_id }
 }
@@ -305,10 +311,10 @@ fn subject(subject: &Subject) -> v1::Subject {
 #[must_use]
 pub fn is_about(event: &Event, reference: &str) -> bool {
     match &event.subject {
-        Subject::Cluster => reference == "cluster",
-        Subject::Service { id, name } => name == reference || id.to_string() == reference,
-        Subject::Node { id, name } => name == reference || id.to_string() == reference,
-        Subject::Instance { id, service, name } => {
+        EventSubject::Cluster => reference == "cluster",
+        EventSubject::Service { id, name } => name == reference || id.to_string() == reference,
+        EventSubject::Node { id, name } => name == reference || id.to_string() == reference,
+        EventSubject::Instance { id, service, name } => {
             let of_service = name.rsplit_once('.').is_some_and(|(service, _)| service == reference);
             name == reference || of_service || id.to_string() == reference || service.to_string() == reference
         }
@@ -334,7 +340,7 @@ pub fn member(member: &Member, leader: Option<&str>) -> v1::Member {
 }
 
 #[must_use]
-pub fn transition(state: &ClusterState, instance: &Instance, step: &Transition) -> v1::InstanceEvent {
+pub fn transition(state: &ClusterState, instance: &Instance, step: &InstanceTransition) -> v1::InstanceEvent {
     v1::InstanceEvent {
         at: Some(timestamp_to_wire(step.at)),
         revision: step.revision.0,
@@ -344,9 +350,9 @@ pub fn transition(state: &ClusterState, instance: &Instance, step: &Transition) 
         ready: step.ready,
         cause: step.cause.to_string(),
         actor: match (step.author, instance.node) {
-            (Author::User, _) => "user".to_owned(),
-            (Author::Agent, Some(node)) => format!("node {}", state.node_name(node)),
-            (Author::Agent, None) | (Author::Masters, _) => "masters".to_owned(),
+            (TransitionAuthor::User, _) => "user".to_owned(),
+            (TransitionAuthor::Agent, Some(node)) => format!("node {}", state.node_name(node)),
+            (TransitionAuthor::Agent, None) | (TransitionAuthor::Masters, _) => "masters".to_owned(),
         },
     }
 }

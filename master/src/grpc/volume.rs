@@ -33,8 +33,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{
-    Answer, Api,
-    forward_to_leader::{Answerer, end_of_answer},
+    Api, RpcResult,
+    forward_to_leader::{ServedBy, forwarded_stream_error},
     read,
 };
 use crate::{
@@ -47,13 +47,13 @@ use crate::{
 /// Progress reports buffered for the caller. Further reports are dropped while the queue is full.
 const QUEUE: usize = 4;
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type VolumeResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Forwards the call to the leader, unless this master is the leader.
 macro_rules! ask {
     ($api:expr, $ask:ident, $request:expr, $method:ident) => {
         $api.forwarder
-            .$ask(&$request, |leader, request| async move {
+            .$forward_unless_leader(&$request, |leader, request| async move {
                 let client = VolumeServiceClient::new(leader);
                 client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await
             })
@@ -63,17 +63,17 @@ macro_rules! ask {
 
 #[tonic::async_trait]
 impl VolumeService for Api {
-    type CopyVolumeStream = Answers<v1::CopyVolumeResponse>;
-    type CreateVolumeBackupStream = Answers<v1::CreateVolumeBackupResponse>;
-    type RestoreVolumeBackupStream = Answers<v1::RestoreVolumeBackupResponse>;
+    type CopyVolumeStream = VolumeResponseStream<v1::CopyVolumeResponse>;
+    type CreateVolumeBackupStream = VolumeResponseStream<v1::CreateVolumeBackupResponse>;
+    type RestoreVolumeBackupStream = VolumeResponseStream<v1::RestoreVolumeBackupResponse>;
 
     async fn list_volumes(
         &self,
         request: Request<v1::ListVolumesRequest>,
-    ) -> Answer<v1::ListVolumesResponse> {
-        let leader = match ask!(self, ask, request, list_volumes) {
-            Answerer::There(answer) => return Ok(answer),
-            Answerer::Here(leader) => leader,
+    ) -> RpcResult<v1::ListVolumesResponse> {
+        let leader = match ask!(self, forward_unless_leader, request, list_volumes) {
+            ServedBy::There(answer) => return Ok(answer),
+            ServedBy::Here(leader) => leader,
         };
         let state = self.present_state().await?;
         let asked = state.nodes().map(|node| {
@@ -94,41 +94,47 @@ impl VolumeService for Api {
     async fn remove_volume(
         &self,
         request: Request<v1::RemoveVolumeRequest>,
-    ) -> Answer<v1::RemoveVolumeResponse> {
-        let leader = match ask!(self, ask, request, remove_volume) {
-            Answerer::There(answer) => return Ok(answer),
-            Answerer::Here(leader) => leader,
+    ) -> RpcResult<v1::RemoveVolumeResponse> {
+        let leader = match ask!(self, forward_unless_leader, request, remove_volume) {
+            ServedBy::There(answer) => return Ok(answer),
+            ServedBy::Here(leader) => leader,
         };
         let v1::RemoveVolumeRequest { node, name } = request.into_inner();
         required(&[("node", &node), ("name", &name)])?;
         let state = self.present_state().await?;
         let node = read::node(&state, &node).map_err(CallError::from)?;
-        current_call::changes(|| format!("volume {name} on {}", node.description.name));
+        current_call::record_changed_object(|| format!("volume {name} on {}", node.description.name));
         leader.volumes.remove(node.id, name).await.map_err(CallError::from)?;
         Ok(Response::new(v1::RemoveVolumeResponse {}))
     }
 
-    async fn copy_volume(&self, request: Request<v1::CopyVolumeRequest>) -> Answer<Self::CopyVolumeStream> {
-        let answers: Self::CopyVolumeStream = match ask!(self, ask_apart, request, copy_volume) {
-            Answerer::There(answer) => Box::pin(answer.into_inner().map(|one| one.map_err(end_of_answer))),
-            Answerer::Here(leader) => {
-                let state = self.present_state().await?;
-                Box::pin(copy::copy(&leader, &state, request.into_inner()).await?)
-            }
-        };
+    async fn copy_volume(
+        &self,
+        request: Request<v1::CopyVolumeRequest>,
+    ) -> RpcResult<Self::CopyVolumeStream> {
+        let answers: Self::CopyVolumeStream =
+            match ask!(self, forward_on_new_connection, request, copy_volume) {
+                ServedBy::There(answer) => {
+                    Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
+                }
+                ServedBy::Here(leader) => {
+                    let state = self.present_state().await?;
+                    Box::pin(copy::copy(&leader, &state, request.into_inner()).await?)
+                }
+            };
         Ok(Response::new(answers))
     }
 
     async fn create_volume_backup(
         &self,
         request: Request<v1::CreateVolumeBackupRequest>,
-    ) -> Answer<Self::CreateVolumeBackupStream> {
+    ) -> RpcResult<Self::CreateVolumeBackupStream> {
         let answers: Self::CreateVolumeBackupStream =
-            match ask!(self, ask_apart, request, create_volume_backup) {
-                Answerer::There(answer) => {
-                    Box::pin(answer.into_inner().map(|one| one.map_err(end_of_answer)))
+            match ask!(self, forward_on_new_connection, request, create_volume_backup) {
+                ServedBy::There(answer) => {
+                    Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
                 }
-                Answerer::Here(leader) => {
+                ServedBy::Here(leader) => {
                     let target = request.into_inner().target;
                     required(&[("target", &target)])?;
                     let state = self.present_state().await?;
@@ -141,10 +147,10 @@ impl VolumeService for Api {
     async fn list_volume_backups(
         &self,
         request: Request<v1::ListVolumeBackupsRequest>,
-    ) -> Answer<v1::ListVolumeBackupsResponse> {
-        let leader = match ask!(self, ask, request, list_volume_backups) {
-            Answerer::There(answer) => return Ok(answer),
-            Answerer::Here(leader) => leader,
+    ) -> RpcResult<v1::ListVolumeBackupsResponse> {
+        let leader = match ask!(self, forward_unless_leader, request, list_volume_backups) {
+            ServedBy::There(answer) => return Ok(answer),
+            ServedBy::Here(leader) => leader,
         };
         let state = self.present_state().await?;
         let target = request.into_inner().target;
@@ -165,13 +171,13 @@ impl VolumeService for Api {
     async fn restore_volume_backup(
         &self,
         request: Request<v1::RestoreVolumeBackupRequest>,
-    ) -> Answer<Self::RestoreVolumeBackupStream> {
+    ) -> RpcResult<Self::RestoreVolumeBackupStream> {
         let answers: Self::RestoreVolumeBackupStream =
-            match ask!(self, ask_apart, request, restore_volume_backup) {
-                Answerer::There(answer) => {
-                    Box::pin(answer.into_inner().map(|one| one.map_err(end_of_answer)))
+            match ask!(self, forward_on_new_connection, request, restore_volume_backup) {
+                ServedBy::There(answer) => {
+                    Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
                 }
-                Answerer::Here(leader) => {
+                ServedBy::Here(leader) => {
                     let request = request.into_inner();
                     required(&[("replica", &request.replica)])?;
                     let state = self.present_state().await?;
@@ -184,16 +190,16 @@ impl VolumeService for Api {
     async fn release_volumes(
         &self,
         request: Request<v1::ReleaseVolumesRequest>,
-    ) -> Answer<v1::ReleaseVolumesResponse> {
-        let leader = match ask!(self, ask, request, release_volumes) {
-            Answerer::There(answer) => return Ok(answer),
-            Answerer::Here(leader) => leader,
+    ) -> RpcResult<v1::ReleaseVolumesResponse> {
+        let leader = match ask!(self, forward_unless_leader, request, release_volumes) {
+            ServedBy::There(answer) => return Ok(answer),
+            ServedBy::Here(leader) => leader,
         };
         let name = request.into_inner().replica;
         required(&[("replica", &name)])?;
         let state = self.present_state().await?;
         let replica = replica(&state, &name)?;
-        permit(&state, [&replica])?;
+        authorize_replicas(&state, [&replica])?;
         let has_failed = |known: &ReplicaBackups| match known.stopped_for {
             Some(StopCause::Restore { .. }) => true,
             Some(StopCause::Backup) => false,
@@ -282,12 +288,12 @@ fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica>, CallErro
 }
 
 /// Requires the exec permission, because backups and restores run commands in containers and replace data.
-fn permit<'a>(
+fn authorize_replicas<'a>(
     state: &ClusterState,
     replicas: impl IntoIterator<Item = &'a Replica>,
 ) -> Result<(), CallError> {
     for replica in replicas {
-        current_call::changes(|| replica.name.clone());
+        current_call::record_changed_object(|| replica.name.clone());
         authorization::authorize_exec(&current_call::caller(), state, replica.service.id)?;
     }
     Ok(())
@@ -299,7 +305,7 @@ fn back_up(
     state: &ClusterState,
     replicas: Vec<Replica>,
 ) -> Result<ReceiverStream<Result<v1::CreateVolumeBackupResponse, Status>>, CallError> {
-    permit(state, &replicas)?;
+    authorize_replicas(state, &replicas)?;
     leader.volumes.check()?;
     let node = |replica: &Replica| replica.node(state).map(|node| state.node_name(node)).unwrap_or_default();
     let work = replicas.into_iter().map(|replica| (node(&replica), replica));
@@ -348,7 +354,7 @@ async fn restore(
     request: v1::RestoreVolumeBackupRequest,
 ) -> Result<ReceiverStream<Result<v1::RestoreVolumeBackupResponse, Status>>, CallError> {
     let replica = replica(state, &request.replica)?;
-    permit(state, [&replica])?;
+    authorize_replicas(state, [&replica])?;
     let node = match request.node.as_str() {
         "" => replica.node(state).and_then(|node| state.node(node)).cloned(),
         name => Some(read::node(state, name)?),

@@ -13,7 +13,9 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use skein_common::Revision;
-use skein_master_consensus::store::{ChangeBatch, Compacted, Feed, FeedEnd, Leadership, Store, leaderless};
+use skein_master_consensus::store::{
+    ChangeBatch, ChangeFeed, Compacted, FeedEnd, Leadership, Store, leaderless,
+};
 use skein_master_state::ClusterState;
 use skein_proto::v1::ChangeType;
 use tokio::{
@@ -24,7 +26,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use self::message::WatchMessage;
 use crate::{
-    outbox::{Delivery, NotQueued, Outbox, outbox},
+    outbox::{NotQueued, Outbox, OutboxStream, outbox},
     status::CallError,
 };
 
@@ -39,14 +41,14 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(30);
 /// After this long without a leader, a master counts as partitioned: it may be missing changes.
 const LEADERLESS_FOR: Duration = Duration::from_secs(10);
 
-pub type Snapshot<'a, M> = Box<dyn Iterator<Item = <M as WatchMessage>::Object> + Send + 'a>;
+pub type SnapshotObjects<'a, M> = Box<dyn Iterator<Item = <M as WatchMessage>::Object> + Send + 'a>;
 
 /// The objects that a watch covers.
 pub trait Topic: Send + Sync + 'static {
     type Message: WatchMessage;
 
     /// All existing objects.
-    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> Snapshot<'a, Self::Message>;
+    fn snapshot<'a>(&'a self, state: &'a ClusterState) -> SnapshotObjects<'a, Self::Message>;
     /// The relevant changes of a batch. `state` is at least as new as the batch.
     fn changes(
         &self,
@@ -57,7 +59,7 @@ pub trait Topic: Send + Sync + 'static {
 
 /// Starts watches, and limits their number.
 #[derive(Debug, Clone)]
-pub struct Watches {
+pub struct WatchSpawner {
     store: Store,
     permits: Arc<Semaphore>,
     limit: usize,
@@ -78,7 +80,7 @@ struct Watch<T: Topic> {
     told_at: Instant,
 }
 
-impl Watches {
+impl WatchSpawner {
     /// At most `limit` watches run concurrently. A watcher may keep its queue full for `patience`.
     #[must_use]
     pub fn new(
@@ -92,7 +94,7 @@ impl Watches {
     }
 
     /// Starts with a snapshot if `after` is 0, otherwise right after that revision.
-    pub async fn start<T: Topic>(&self, after: u64, topic: T) -> Result<Delivery<T::Message>, CallError> {
+    pub async fn start<T: Topic>(&self, after: u64, topic: T) -> Result<OutboxStream<T::Message>, CallError> {
         let permit = self.permits.clone().try_acquire_owned();
         let permit = permit.map_err(|_| CallError::TooMany { what: "watches", limit: self.limit })?;
         let after = Revision(after);
@@ -118,7 +120,7 @@ impl Watches {
     }
 
     /// Resumes after a revision. If this master does not have it yet, a linearizable read checks that it exists.
-    async fn resume(&self, after: Revision) -> Result<Feed, CallError> {
+    async fn resume(&self, after: Revision) -> Result<ChangeFeed, CallError> {
         if after > self.store.snapshot().revision() {
             let newest = self.store.linearize().await?;
             if after > newest {
@@ -133,13 +135,13 @@ impl<T: Topic> Watch<T> {
     async fn run(
         mut self,
         state: Option<Arc<ClusterState>>,
-        feed: Feed,
+        feed: ChangeFeed,
         stop: CancellationToken,
         _permit: OwnedSemaphorePermit,
     ) {
         let leadership = self.leadership.clone();
         let end = tokio::select! {
-            end = self.tell(state, feed) => end,
+            end = self.stream_to_watcher(state, feed) => end,
             () = leaderless(leadership, LEADERLESS_FOR) => Some(CallError::NoLeader),
             () = stop.cancelled() => Some(CallError::Stopping),
         };
@@ -149,9 +151,13 @@ impl<T: Topic> Watch<T> {
     }
 
     /// Runs until the watcher disconnects (`None`), or returns the error that closes the watch.
-    async fn tell(&mut self, state: Option<Arc<ClusterState>>, mut feed: Feed) -> Option<CallError> {
+    async fn stream_to_watcher(
+        &mut self,
+        state: Option<Arc<ClusterState>>,
+        mut feed: ChangeFeed,
+    ) -> Option<CallError> {
         let told = match state {
-            Some(state) => self.tell_snapshot(&state).await,
+            Some(state) => self.send_snapshot(&state).await,
             None => Ok(()),
         };
         match told {
@@ -159,7 +165,7 @@ impl<T: Topic> Watch<T> {
             Err(NotQueued::Gone) => return None,
             Err(NotQueued::Slow) => return Some(CallError::SlowConsumer { resume: self.told }),
         }
-        match self.tell_changes(&mut feed).await {
+        match self.send_changes(&mut feed).await {
             Ok(FeedEnd::Closed) => Some(CallError::Stopping),
             // The watcher must start over with a snapshot.
             Ok(FeedEnd::Replaced) => {
@@ -172,7 +178,7 @@ impl<T: Topic> Watch<T> {
         }
     }
 
-    async fn tell_snapshot(&mut self, state: &ClusterState) -> Result<(), NotQueued> {
+    async fn send_snapshot(&mut self, state: &ClusterState) -> Result<(), NotQueued> {
         for object in self.topic.snapshot(state) {
             self.outbox.send(T::Message::snapshot(object), self.patience).await?;
         }
@@ -180,7 +186,7 @@ impl<T: Topic> Watch<T> {
         self.send(revision, T::Message::synced(revision)).await
     }
 
-    async fn tell_changes(&mut self, feed: &mut Feed) -> Result<FeedEnd, NotQueued> {
+    async fn send_changes(&mut self, feed: &mut ChangeFeed) -> Result<FeedEnd, NotQueued> {
         let mut bookmarks = interval(BOOKMARK_EVERY);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -188,7 +194,7 @@ impl<T: Topic> Watch<T> {
                 biased;
                 () = self.outbox.gone() => return Err(NotQueued::Gone),
                 batches = feed.next() => match batches {
-                    Ok(batches) => self.tell_batches(&batches).await?,
+                    Ok(batches) => self.send_batches(&batches).await?,
                     Err(end) => return Ok(end),
                 },
                 _ = bookmarks.tick() => self.bookmark(feed.position(), 1).await?,
@@ -198,7 +204,7 @@ impl<T: Topic> Watch<T> {
         }
     }
 
-    async fn tell_batches(&mut self, batches: &[Arc<ChangeBatch>]) -> Result<(), NotQueued> {
+    async fn send_batches(&mut self, batches: &[Arc<ChangeBatch>]) -> Result<(), NotQueued> {
         let state = self.state.load_full();
         for batch in batches {
             let changes = self.topic.changes(&state, batch);
@@ -242,7 +248,7 @@ mod tests {
     use super::*;
 
     /// A topic without changes, which sends only its bookmarks.
-    struct Quiet;
+    struct IdleTopic;
 
     impl WatchMessage for Revision {
         type Object = ();
@@ -265,10 +271,10 @@ mod tests {
         }
     }
 
-    impl Topic for Quiet {
+    impl Topic for IdleTopic {
         type Message = Revision;
 
-        fn snapshot<'a>(&'a self, _state: &'a ClusterState) -> Snapshot<'a, Revision> {
+        fn snapshot<'a>(&'a self, _state: &'a ClusterState) -> SnapshotObjects<'a, Revision> {
             Box::new(iter::empty())
         }
 
@@ -278,7 +284,7 @@ mod tests {
     }
 
     struct Reader {
-        delivery: Delivery<Revision>,
+        delivery: OutboxStream<Revision>,
         leadership: watch::Sender<Leadership>,
         _applied: watch::Sender<Revision>,
     }
@@ -293,7 +299,7 @@ mod tests {
         let watch = Watch {
             state: Arc::default(),
             leadership,
-            topic: Quiet,
+            topic: IdleTopic,
             outbox,
             patience: Duration::from_secs(1),
             told: Revision(7),
@@ -305,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_quiet_watch_is_heard_of_every_half_minute() {
+    async fn an_idle_watch_sends_a_bookmark_every_30_seconds() {
         let mut reader = quiet().await;
         let began = Instant::now();
         for round in 1..=3 {
@@ -315,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_watch_ends_when_its_master_is_cut_off() {
+    async fn a_watch_closes_when_its_master_has_no_leader() {
         let mut reader = quiet().await;
         let began = Instant::now();
         reader.leadership.send_replace(Leadership::default());

@@ -16,7 +16,7 @@ use skein_common::{
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
-    ClusterState, Command, CommandKind, Outcome, Rejection, authorization,
+    ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
     command::{Actor, RequestKey},
     state::RecordedRequest,
 };
@@ -38,11 +38,11 @@ const VISIBLE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Collects all violations of a request.
 #[derive(Debug, Default)]
-pub struct Checks {
+pub struct RequestValidator {
     found: Violations,
 }
 
-impl Checks {
+impl RequestValidator {
     /// Returns the spec if it is present and valid.
     pub fn spec(&mut self, wire: Option<v1::ServiceSpec>) -> Option<Arc<ServiceSpec>> {
         let Some(wire) = wire else {
@@ -107,14 +107,14 @@ impl Checks {
         request_id: String,
         validate_only: bool,
         body: &impl Serialize,
-    ) -> Result<Write, Violations> {
+    ) -> Result<WriteOptions, Violations> {
         if request_id.len() > MAX_REQUEST_ID {
             let length = request_id.len();
             self.found.add("request_id", format!("has {length} bytes; the limit is {MAX_REQUEST_ID}"));
         }
         let request =
             (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });
-        self.found.into_result(Write { request, validate_only })
+        self.found.into_result(WriteOptions { request, validate_only })
     }
 }
 
@@ -125,22 +125,22 @@ fn fingerprint(body: &impl Serialize) -> u64 {
 
 /// The options of a write.
 #[derive(Debug, Clone)]
-pub struct Write {
+pub struct WriteOptions {
     pub request: Option<RequestKey>,
     pub validate_only: bool,
 }
 
 /// The result of a write, or the predicted result of a validation.
 #[derive(Debug, Clone)]
-pub struct Written {
-    pub outcome: Outcome,
+pub struct WriteResult {
+    pub outcome: CommandOutcome,
     /// A state that contains the write. After a retry, the object is as the original write left it.
     pub state: Arc<ClusterState>,
     /// The revision of the command itself, or of the original command if the request is a retry.
     pub revision: Revision,
 }
 
-impl Write {
+impl WriteOptions {
     /// The same write, for a call that needs an additional command. A retry goes through the same turns, so each turn
     /// has its own request id. The id's separator is a control character that users do not type.
     #[must_use]
@@ -163,19 +163,19 @@ impl Write {
 
     /// The outcome of the original request with this ID, if it is still retained.
     #[must_use]
-    pub fn answered(&self, state: &ClusterState) -> Option<Outcome> {
+    pub fn original_outcome(&self, state: &ClusterState) -> Option<CommandOutcome> {
         self.first(state).map(|(_, outcome, _)| outcome)
     }
 
     /// The response to the original request with this id, if it is still retained.
     #[must_use]
-    pub fn repeated(&self, state: Arc<ClusterState>) -> Option<Written> {
+    pub fn original_result(&self, state: Arc<ClusterState>) -> Option<WriteResult> {
         let (attempt, outcome, revision) = self.first(&state)?;
         Some(attempt.written(outcome, state, revision))
     }
 
     /// The attempt that was accepted.
-    fn first(&self, state: &ClusterState) -> Option<(Self, Outcome, Revision)> {
+    fn first(&self, state: &ClusterState) -> Option<(Self, CommandOutcome, Revision)> {
         let turns = (0..=MAX_TURNS).map(|turn| self.turn(turn));
         let mut attempts =
             turns.flat_map(|turn| (0..=MAX_RENEWALS).map(move |renewal| turn.renewal(renewal)));
@@ -196,16 +196,16 @@ impl Write {
         &self,
         store: &Store,
         look: impl Fn(&ClusterState) -> Result<Id, Rejection>,
-        written: impl FnOnce(Outcome) -> Option<Id>,
+        written: impl FnOnce(CommandOutcome) -> Option<Id>,
     ) -> Result<Id, CallError> {
         let found = read::find(store, look).await;
-        found.or_else(|error| self.answered(&store.snapshot()).and_then(written).ok_or(error))
+        found.or_else(|error| self.original_outcome(&store.snapshot()).and_then(written).ok_or(error))
     }
 
-    /// [`Write::target`] for a write to a service.
+    /// [`WriteOptions::target`] for a write to a service.
     pub async fn service_id(&self, store: &Store, reference: &str) -> Result<ServiceId, CallError> {
         let look = |state: &ClusterState| read::service(state, reference).map(|service| service.id);
-        let written = |outcome| if let Outcome::Service(id) = outcome { Some(id) } else { None };
+        let written = |outcome| if let CommandOutcome::Service(id) = outcome { Some(id) } else { None };
         self.target(store, look, written).await
     }
 
@@ -214,14 +214,14 @@ impl Write {
         &'a self,
         store: &'a Store,
         kind: CommandKind,
-    ) -> BoxFuture<'a, Result<Written, CallError>> {
+    ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
         Box::pin(async move {
             let state = store.snapshot();
-            current_call::changes(|| authorization::object(&state, &kind));
+            current_call::record_changed_object(|| authorization::object(&state, &kind));
             authorization::authorize(&current_call::caller(), &state, &kind)?;
             drop(state);
             if self.validate_only {
-                return Box::pin(self.rehearse(store, kind)).await;
+                return Box::pin(self.apply_to_copy(store, kind)).await;
             }
             let mut renewal = 0;
             loop {
@@ -247,27 +247,28 @@ impl Write {
         Command { request: self.request.clone(), ..Command::by(actor(&current_call::caller()), kind) }
     }
 
-    async fn rehearse(&self, store: &Store, kind: CommandKind) -> Result<Written, CallError> {
+    async fn apply_to_copy(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
         kind.check()?;
         store.linearize().await?;
-        let command = store.fit_to_all(Command { at: store.now(), ..self.command(store, kind) }).await?;
+        let command =
+            store.adapt_to_cluster_level(Command { at: store.now(), ..self.command(store, kind) }).await?;
         let mut state = ClusterState::clone(&store.snapshot());
         let revision = Revision(state.revision().0 + 1);
         let outcome = state.apply(revision, &command).outcome?;
         Ok(self.written(outcome, Arc::new(state), revision))
     }
 
-    async fn commit(&self, store: &Store, kind: CommandKind) -> Result<Written, CallError> {
+    async fn commit(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
         let committed = store.propose(self.command(store, kind)).await?;
         let outcome = committed.outcome?;
         wait_applied(store, committed.revision).await?;
         Ok(self.written(outcome, store.as_left_by(committed.revision), committed.revision))
     }
 
-    fn written(&self, outcome: Outcome, state: Arc<ClusterState>, revision: Revision) -> Written {
+    fn written(&self, outcome: CommandOutcome, state: Arc<ClusterState>, revision: Revision) -> WriteResult {
         let revision = self.recorded(&state).map_or(revision, |recorded| recorded.revision);
         let as_written = self.request.as_ref().and_then(|request| state.as_written(&request.id));
-        Written { outcome, state: as_written.map_or(state, Arc::new), revision }
+        WriteResult { outcome, state: as_written.map_or(state, Arc::new), revision }
     }
 }
 
@@ -296,8 +297,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_complaints_come_at_once() {
-        let mut checks = Checks::default();
+    fn all_request_violations_are_reported_together() {
+        let mut checks = RequestValidator::default();
         checks.spec(None);
         checks.reference("service", String::new());
         checks.etag("tag");
@@ -308,9 +309,9 @@ mod tests {
     }
 
     #[test]
-    fn bodies_are_told_apart() {
+    fn different_request_bodies_have_different_fingerprints() {
         let of = |body: &(&str, u32)| {
-            let write = Checks::default().write("r".to_owned(), false, body).unwrap();
+            let write = RequestValidator::default().write("r".to_owned(), false, body).unwrap();
             write.request.unwrap().fingerprint
         };
         assert_eq!(of(&("scale", 3)), of(&("scale", 3)));
@@ -319,8 +320,8 @@ mod tests {
     }
 
     #[test]
-    fn each_proposal_is_remembered_apart() {
-        let write = Checks::default().write("r".to_owned(), false, &1).unwrap();
+    fn each_proposal_attempt_has_its_own_request_id() {
+        let write = RequestValidator::default().write("r".to_owned(), false, &1).unwrap();
         assert_eq!(write.turn(0).request.unwrap().id, "r");
         assert_eq!(write.turn(1).request.unwrap().id, "r\u{1f}1");
         assert_eq!(write.renewal(0).request.unwrap().id, "r");

@@ -31,10 +31,10 @@ fn is_whole(asked: &[u8]) -> bool {
     body.len() >= length.map_or(0, |length| length.parse().unwrap())
 }
 
-async fn fetched(answer: &'static str) -> Result<Answer, HttpError> {
+async fn fetched(answer: &'static str) -> Result<HttpReply, HttpError> {
     let (url, served) = server(answer).await;
-    let bounds = Bounds { body_bytes: 64, ..Bounds::default() };
-    let fetched = send(Call::get(url).with_bounds(bounds)).await;
+    let bounds = HttpLimits { body_bytes: 64, ..HttpLimits::default() };
+    let fetched = send(HttpCall::get(url).with_bounds(bounds)).await;
     served.await.unwrap();
     fetched
 }
@@ -42,9 +42,9 @@ async fn fetched(answer: &'static str) -> Result<Answer, HttpError> {
 #[tokio::test]
 async fn a_post_carries_its_body_and_headers() {
     let (url, served) = server("HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 2\r\n\r\nok").await;
-    let call = Call::post(format!("{url}/a?b=c"), "application/json", "{}");
+    let call = HttpCall::post(format!("{url}/a?b=c"), "application/json", "{}");
     let answer = send(call.with_header("Authorization", "Bearer t")).await.unwrap();
-    assert_eq!(answer, Answer { status: 200, content_type: "a/b".to_owned(), body: "ok".into() });
+    assert_eq!(answer, HttpReply { status: 200, content_type: "a/b".to_owned(), body: "ok".into() });
     let asked = served.await.unwrap();
     assert!(asked.starts_with("POST /a?b=c HTTP/1.1\r\n"), "{asked}");
     let host = format!("host: {}", url.trim_start_matches("http://"));
@@ -57,7 +57,7 @@ async fn a_post_carries_its_body_and_headers() {
 }
 
 #[tokio::test]
-async fn whatever_a_server_says_ends_in_an_answer_or_a_clear_error() {
+async fn any_server_output_yields_a_response_or_a_clear_error() {
     for (answer, expected) in [
         ("HTTP/1.1 204 No Content\r\n\r\n", Ok("")),
         ("HTTP/1.0 200 OK\r\n\r\nuntil it ends", Ok("until it ends")),
@@ -85,21 +85,21 @@ async fn whatever_a_server_says_ends_in_an_answer_or_a_clear_error() {
 }
 
 #[tokio::test]
-async fn a_server_that_says_nothing_is_given_up() {
+async fn a_request_to_an_unresponsive_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let within = Duration::from_millis(50);
-    let call = Call::get(format!("http://{}", listener.local_addr().unwrap()));
-    let error = send(call.with_bounds(Bounds { within, ..Bounds::default() })).await.unwrap_err();
+    let call = HttpCall::get(format!("http://{}", listener.local_addr().unwrap()));
+    let error = send(call.with_bounds(HttpLimits { within, ..HttpLimits::default() })).await.unwrap_err();
     assert!(matches!(error, HttpError::Late { within: waited } if waited == within));
-    assert!(error.may_pass());
+    assert!(error.is_retryable());
 }
 
 #[tokio::test]
-async fn nobody_there_is_told_as_such() {
+async fn connection_and_tls_failures_are_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
-    let error = send(Call::get(format!("http://{address}"))).await.unwrap_err();
+    let error = send(HttpCall::get(format!("http://{address}"))).await.unwrap_err();
     assert_eq!(error.to_string(), format!("cannot connect to {address}"));
     let plain = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}", plain.local_addr().unwrap());
@@ -107,12 +107,12 @@ async fn nobody_there_is_told_as_such() {
         let (mut stream, _) = plain.accept().await.unwrap();
         stream.write_all(b"220 mail.example ESMTP\r\n").await.unwrap();
     });
-    let error = send(Call::get(url)).await.unwrap_err();
+    let error = send(HttpCall::get(url)).await.unwrap_err();
     assert!(matches!(error, HttpError::Tls { .. } | HttpError::NoRoots), "{error}");
 }
 
 #[test]
-fn urls_are_checked_before_anybody_is_asked() {
+fn urls_are_validated_without_connecting() {
     for (url, wrong) in [
         ("http://a", None),
         ("https://a.b:8443/c?d=e", None),
@@ -126,7 +126,7 @@ fn urls_are_checked_before_anybody_is_asked() {
         ("http:///a", Some("invalid format")),
         ("", Some("is missing")),
     ] {
-        let found = wrong_url(url);
+        let found = url_problem(url);
         match wrong {
             None => assert_eq!(found, None, "{url}"),
             Some(wrong) => {

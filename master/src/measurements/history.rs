@@ -16,7 +16,7 @@ use skein_master_metrics::{
     instance_counters::InstanceCounters,
     series::{Sample, SeriesStore},
 };
-use skein_shell::clock::Beginning;
+use skein_os::clock::ClockAnchor;
 use tokio::sync::watch;
 
 /// The longest range that a query may cover.
@@ -30,7 +30,7 @@ pub struct MetricHistory {
     store: Mutex<SeriesStore>,
     tally: Mutex<InstanceCounters>,
     /// When the history started, and the size of the clock jump that restarted it, if any.
-    began: Mutex<(Beginning, Duration)>,
+    began: Mutex<(ClockAnchor, Duration)>,
     past: Mutex<Backfill>,
     /// Time of the first recording.
     first: OnceLock<Timestamp>,
@@ -44,7 +44,7 @@ impl Default for MetricHistory {
         Self {
             store: Mutex::default(),
             tally: Mutex::default(),
-            began: Mutex::new((Beginning::now(), Duration::ZERO)),
+            began: Mutex::new((ClockAnchor::now(), Duration::ZERO)),
             past: Mutex::default(),
             first: OnceLock::new(),
             planner: Meter::default(),
@@ -65,7 +65,7 @@ impl MetricHistory {
         self.recorded.subscribe()
     }
 
-    fn began(&self) -> MutexGuard<'_, (Beginning, Duration)> {
+    fn began(&self) -> MutexGuard<'_, (ClockAnchor, Duration)> {
         self.began.lock()
     }
 
@@ -82,20 +82,20 @@ impl MetricHistory {
     }
 
     /// Resets the history if the wall clock has jumped, because timestamps across the jump are not comparable.
-    fn look_at_clock(&self) {
+    fn reset_on_clock_jump(&self) {
         let mut began = self.began();
         if let Some(by) = began.0.clock_set() {
-            *began = (Beginning::now(), by);
+            *began = (ClockAnchor::now(), by);
             *self.lock() = SeriesStore::default();
         }
     }
 
     /// Records the cluster's current samples.
     pub fn record(&self, store: &Store, sample: impl FnOnce(Timestamp) -> Vec<Sample>) {
-        self.look_at_clock();
+        self.reset_on_clock_jump();
         // Use the cluster's time, because alerts compare samples with times in the state.
         let now = store.now();
-        self.tally.lock().look(&store.snapshot());
+        self.tally.lock().update_from_state(&store.snapshot());
         let samples = sample(now);
         // Do not backfill at the first recording: some agents have not connected yet, and a sum over the others would
         // remain in the history as an incorrect value.
@@ -113,7 +113,7 @@ impl MetricHistory {
     }
 
     /// Stores what a node measured before this master became the leader.
-    pub fn remember(&self, node: NodeId, host: HostUsage, instances: Vec<InstanceUsage>) {
+    pub fn add_backfill(&self, node: NodeId, host: HostUsage, instances: Vec<InstanceUsage>) {
         self.past().take(node, host, instances);
     }
 

@@ -26,7 +26,7 @@ use skein_common::{
     Timestamp,
     alert::{EmailSecurity, EmailTarget},
 };
-use skein_master_metrics::alerting::Notice;
+use skein_master_metrics::alerting::DueNotification;
 
 use super::payload;
 
@@ -44,14 +44,18 @@ pub enum EmailError {
     Send { host: String, source: lettre::transport::smtp::Error },
 }
 
-pub(super) async fn send(target: &EmailTarget, notice: &Notice, now: Timestamp) -> Result<(), EmailError> {
+pub(super) async fn send(
+    target: &EmailTarget,
+    notice: &DueNotification,
+    now: Timestamp,
+) -> Result<(), EmailError> {
     let message = message(target, notice, now)?;
     let failed = |source| EmailError::Send { host: target.host.clone(), source };
     let transport = transport(target).await?;
     transport.send(message).await.map(drop).map_err(failed)
 }
 
-fn message(target: &EmailTarget, notice: &Notice, now: Timestamp) -> Result<Message, EmailError> {
+fn message(target: &EmailTarget, notice: &DueNotification, now: Timestamp) -> Result<Message, EmailError> {
     let from = mailbox(&target.from)?;
     let id = format!("<{}@{}>", payload::id(notice, now), from.email.domain());
     let mut message = Message::builder()

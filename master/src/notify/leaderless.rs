@@ -10,14 +10,14 @@ use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use skein_common::{
     Timestamp,
-    alert::{ALERT_NAME, Alert, AlertPhase, GroupKey, LabelSet, Receiver, ReceiverKind, SEVERITY},
+    alert::{ALERT_NAME, Alert, AlertPhase, AlertReceiverSpec, GroupKey, LabelSet, ReceiverKind, SEVERITY},
 };
 use skein_master_consensus::store::Store;
 use skein_master_metrics::alerting::{
-    ALERTMANAGER_REPEAT, NO_LEADER, Notice, NoticeAlert, is_silenced, receivers_of,
+    ALERTMANAGER_REPEAT, DueNotification, NO_LEADER, NotificationAlert, is_silenced, receivers_of,
 };
-use skein_master_state::alerts::Alerts;
-use skein_shell::clock;
+use skein_master_state::alerts::AlertingState;
+use skein_os::clock;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -45,12 +45,12 @@ async fn watch(store: Store, notifier: Notifier) {
     loop {
         ticks.tick().await;
         let has_leader = store.leadership().borrow().leader_id.is_some();
-        let now = Moment { instant: Instant::now(), time: clock::now() };
+        let now = ClockReading { instant: Instant::now(), time: clock::now() };
         outage = Outage::after(outage, has_leader, now);
         let Some(outage) = &mut outage else { continue };
         let notices = outage.notices(store.snapshot().alerts(), &store.status().name, now);
         // Notify all receivers concurrently, so that a slow one does not delay the others.
-        let told = join_all(notices.iter().map(|notice| notifier.tell(notice, now.time))).await;
+        let told = join_all(notices.iter().map(|notice| notifier.send_notification(notice, now.time))).await;
         for (notice, result) in notices.iter().zip(told) {
             match result {
                 Ok(()) => outage.note(notice, now),
@@ -65,7 +65,7 @@ async fn watch(store: Store, notifier: Notifier) {
 
 /// A point in time on both the monotonic clock, for durations, and the wall clock, for display.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct ClockReading {
     instant: Instant,
     time: Timestamp,
 }
@@ -73,14 +73,14 @@ struct Moment {
 /// A period without a leader. It is retained until every notified receiver has received the resolution.
 #[derive(Debug)]
 struct Outage {
-    since: Moment,
-    ended: Option<Moment>,
+    since: ClockReading,
+    ended: Option<ClockReading>,
     /// Receivers that were sent the alert but not its resolution, with the time of their last notification.
     told: BTreeMap<String, Instant>,
 }
 
 impl Outage {
-    fn after(before: Option<Self>, has_leader: bool, now: Moment) -> Option<Self> {
+    fn after(before: Option<Self>, has_leader: bool, now: ClockReading) -> Option<Self> {
         match before {
             None => (!has_leader).then(|| Self { since: now, ended: None, told: BTreeMap::new() }),
             Some(mut outage) if has_leader => {
@@ -95,7 +95,7 @@ impl Outage {
     }
 
     /// The notifications that are due now, according to the routes.
-    fn notices(&self, alerts: &Alerts, master: &str, now: Moment) -> Vec<Notice> {
+    fn notices(&self, alerts: &AlertingState, master: &str, now: ClockReading) -> Vec<DueNotification> {
         if self.ended.is_none() && now.instant - self.since.instant < TOLD_AFTER {
             return Vec::new();
         }
@@ -103,7 +103,7 @@ impl Outage {
         let is_off = config.disabled.iter().any(|name| name == "*" || name == NO_LEADER);
         let is_quiet = is_off || is_silenced(alerts, &alert.labels, now.time);
         let names = receivers_of(config, &alert.labels);
-        let is_due = |receiver: &&Receiver| match self.told.get(&receiver.name) {
+        let is_due = |receiver: &&AlertReceiverSpec| match self.told.get(&receiver.name) {
             None => self.ended.is_none() && !is_quiet && names.contains(&receiver.name),
             // The resolution is sent even if the alert has since been silenced.
             Some(_) if self.ended.is_some() => true,
@@ -116,7 +116,7 @@ impl Outage {
     }
 
     /// Records that a notification was delivered.
-    fn note(&mut self, notice: &Notice, now: Moment) {
+    fn note(&mut self, notice: &DueNotification, now: ClockReading) {
         let name = &notice.receiver.name;
         match self.ended {
             None => drop(self.told.insert(name.clone(), now.instant)),
@@ -124,7 +124,7 @@ impl Outage {
         }
     }
 
-    fn alert(&self, master: &str, alerts: &Alerts) -> Alert {
+    fn alert(&self, master: &str, alerts: &AlertingState) -> Alert {
         let mut labels: LabelSet = alerts.config().labels.clone();
         labels.extend(
             [(ALERT_NAME, NO_LEADER), (SEVERITY, "critical"), ("master", master)]
@@ -149,10 +149,10 @@ impl Outage {
 
 /// Builds a notification. If the receiver does not want resolved alerts, the resolution is an empty notice, which sends
 /// nothing.
-fn notice(receiver: &Receiver, alert: &Alert) -> Notice {
+fn notice(receiver: &AlertReceiverSpec, alert: &Alert) -> DueNotification {
     let is_firing = alert.phase == AlertPhase::Firing;
     let alerts = (is_firing || receiver.send_resolved)
-        .then(|| NoticeAlert { alert: Arc::new(alert.clone()), is_firing })
+        .then(|| NotificationAlert { alert: Arc::new(alert.clone()), is_firing })
         .into_iter()
         .collect();
     let group = GroupKey {
@@ -160,7 +160,7 @@ fn notice(receiver: &Receiver, alert: &Alert) -> Notice {
         receiver: receiver.name.clone(),
         labels: alert.labels.clone(),
     };
-    Notice::unlogged(group, receiver.clone(), alerts)
+    DueNotification::unlogged(group, receiver.clone(), alerts)
 }
 
 #[cfg(test)]

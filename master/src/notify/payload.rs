@@ -7,14 +7,14 @@ use skein_common::{
     Timestamp,
     alert::{LabelSet, NotifiedState},
 };
-use skein_master_metrics::alerting::{ALERTMANAGER_FORGETS, Notice, NoticeAlert};
+use skein_master_metrics::alerting::{ALERTMANAGER_FORGETS, DueNotification, NotificationAlert};
 
 /// Go's zero time, used as the end time of an alert that is still firing.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Webhook<'a> {
+struct WebhookPayload<'a> {
     version: &'static str,
     group_key: String,
     truncated_alerts: u64,
@@ -55,11 +55,11 @@ const fn status(is_firing: bool) -> &'static str {
 }
 
 /// `firing` if any alert of the notice still fires.
-pub(super) fn status_of(notice: &Notice) -> &'static str {
+pub(super) fn status_of(notice: &DueNotification) -> &'static str {
     status(notice.alerts.iter().any(|one| one.is_firing))
 }
 
-pub(super) fn webhook(notice: &Notice) -> Result<Vec<u8>, serde_json::Error> {
+pub(super) fn webhook(notice: &DueNotification) -> Result<Vec<u8>, serde_json::Error> {
     let alerts = notice.alerts.iter().map(|one| WebhookAlert {
         status: status(one.is_firing),
         labels: &one.alert.labels,
@@ -69,7 +69,7 @@ pub(super) fn webhook(notice: &Notice) -> Result<Vec<u8>, serde_json::Error> {
         generator_url: "",
         fingerprint: fingerprint(&one.alert.labels),
     });
-    serde_json::to_vec(&Webhook {
+    serde_json::to_vec(&WebhookPayload {
         version: "4",
         group_key: notice.group.to_string(),
         truncated_alerts: 0,
@@ -85,7 +85,7 @@ pub(super) fn webhook(notice: &Notice) -> Result<Vec<u8>, serde_json::Error> {
 
 /// The input of Alertmanager's API. A firing alert gets an end time in the near future, at which Alertmanager resolves
 /// it unless it is sent again.
-pub(super) fn alertmanager(notice: &Notice, now: Timestamp) -> Result<Vec<u8>, serde_json::Error> {
+pub(super) fn alertmanager(notice: &DueNotification, now: Timestamp) -> Result<Vec<u8>, serde_json::Error> {
     let alerts = notice.alerts.iter().map(|one| PushedAlert {
         labels: &one.alert.labels,
         annotations: &one.alert.annotations,
@@ -95,12 +95,12 @@ pub(super) fn alertmanager(notice: &Notice, now: Timestamp) -> Result<Vec<u8>, s
     serde_json::to_vec(&alerts.collect::<Vec<_>>())
 }
 
-fn began(one: &NoticeAlert) -> Timestamp {
+fn began(one: &NotificationAlert) -> Timestamp {
     one.alert.fired_at.unwrap_or(one.alert.since)
 }
 
 /// Alertmanager rejects an alert that ends before it starts.
-fn ended(one: &NoticeAlert) -> Timestamp {
+fn ended(one: &NotificationAlert) -> Timestamp {
     let began = began(one);
     one.alert.resolved_at.unwrap_or(began).max(began + Duration::from_millis(1))
 }
@@ -129,7 +129,7 @@ fn hash<'a>(words: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Identifies the content of a notice. A retry has the same id, so that a receiver can drop duplicates.
-pub(super) fn id(notice: &Notice, now: Timestamp) -> String {
+pub(super) fn id(notice: &DueNotification, now: Timestamp) -> String {
     let is_logged = notice.after != NotifiedState::default();
     let since = if is_logged { notice.before.at } else { now };
     let mut words = vec![notice.group.to_string(), since.to_string()];
@@ -144,7 +144,7 @@ pub(super) fn id(notice: &Notice, now: Timestamp) -> String {
 }
 
 /// The subject line, such as `[FIRING:2] NodeDown`.
-pub(super) fn subject(notice: &Notice) -> String {
+pub(super) fn subject(notice: &DueNotification) -> String {
     let firing = notice.alerts.iter().filter(|one| one.is_firing).count();
     let common = common(notice.alerts.iter().map(|one| &one.alert.labels));
     let name = common.get(skein_common::alert::ALERT_NAME).map_or("alerts", String::as_str);
@@ -154,7 +154,7 @@ pub(super) fn subject(notice: &Notice) -> String {
 }
 
 /// A plain-text body with one paragraph per alert.
-pub(super) fn text(notice: &Notice) -> String {
+pub(super) fn text(notice: &DueNotification) -> String {
     let mut text = String::new();
     for one in &notice.alerts {
         let get = |set: &LabelSet, name: &str| set.get(name).cloned().unwrap_or_default();

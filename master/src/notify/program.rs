@@ -45,7 +45,7 @@ pub(super) async fn run(
 ) -> Result<(), ProgramError> {
     let program = allowed(folder, command)?;
     let words = command.to_vec();
-    blocking::run(move || watch(&program, &words, &input, within)).await
+    blocking::run(move || run_process(&program, &words, &input, within)).await
 }
 
 /// Resolves the executable's path, following symlinks, and checks that it is in the allowed directory.
@@ -63,7 +63,12 @@ fn allowed(folder: Option<&Path>, command: &[String]) -> Result<PathBuf, Program
     }
 }
 
-fn watch(program: &Path, command: &[String], input: &[u8], within: Duration) -> Result<(), ProgramError> {
+fn run_process(
+    program: &Path,
+    command: &[String],
+    input: &[u8],
+    within: Duration,
+) -> Result<(), ProgramError> {
     let name = program.display().to_string();
     let failed = |source| ProgramError::Start { program: name.clone(), source };
     let mut child = Command::new(program)
@@ -88,7 +93,7 @@ fn watch(program: &Path, command: &[String], input: &[u8], within: Duration) -> 
             }
             String::from_utf8_lossy(&said).lines().next().unwrap_or_default().trim().to_owned()
         });
-        let status = ended(&mut child, until);
+        let status = wait_or_kill(&mut child, until);
         let said = said.join().unwrap_or_default();
         match status.map_err(failed)? {
             None => Err(ProgramError::Late { program: name.clone(), within }),
@@ -102,7 +107,7 @@ fn watch(program: &Path, command: &[String], input: &[u8], within: Duration) -> 
 
 /// Waits for the process to exit; returns `None` if it timed out and was killed. Either way, no process in its group
 /// still holds the pipes.
-fn ended(child: &mut Child, until: Instant) -> std::io::Result<Option<std::process::ExitStatus>> {
+fn wait_or_kill(child: &mut Child, until: Instant) -> std::io::Result<Option<std::process::ExitStatus>> {
     let status = loop {
         match child.try_wait()? {
             Some(status) => break Some(status),

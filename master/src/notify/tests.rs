@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, os::unix::fs::PermissionsExt as _, sync::Arc, time::Duration};
 
 use skein_common::alert::{Alert, AlertPhase, EmailSecurity, EmailTarget, GroupKey, LabelSet, NotifiedState};
-use skein_master_metrics::alerting::NoticeAlert;
+use skein_master_metrics::alerting::NotificationAlert;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
@@ -17,7 +17,7 @@ fn set(labels: &[(&str, &str)]) -> LabelSet {
     labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-fn alert(node: &str, is_firing: bool) -> NoticeAlert {
+fn alert(node: &str, is_firing: bool) -> NotificationAlert {
     let alert = Alert {
         labels: set(&[("alertname", "NodeDown"), ("node", node), ("severity", "critical")]),
         annotations: set(&[("summary", &format!("Node {node} is down"))]),
@@ -28,11 +28,11 @@ fn alert(node: &str, is_firing: bool) -> NoticeAlert {
         resolved_at: (!is_firing).then_some(NOW),
         quiet_since: None,
     };
-    NoticeAlert { alert: Arc::new(alert), is_firing }
+    NotificationAlert { alert: Arc::new(alert), is_firing }
 }
 
-fn notice(kind: ReceiverKind) -> Notice {
-    let receiver = Receiver {
+fn notice(kind: ReceiverKind) -> DueNotification {
+    let receiver = AlertReceiverSpec {
         name: "team".to_owned(),
         kind,
         send_resolved: true,
@@ -40,7 +40,7 @@ fn notice(kind: ReceiverKind) -> Notice {
     };
     let labels = set(&[("alertname", "NodeDown")]);
     let group = GroupKey { route: "{}".to_owned(), receiver: "team".to_owned(), labels };
-    Notice::unlogged(group, receiver, vec![alert("n1", true), alert("n2", false)])
+    DueNotification::unlogged(group, receiver, vec![alert("n1", true), alert("n2", false)])
 }
 
 #[test]
@@ -98,14 +98,16 @@ fn program(folder: &std::path::Path, script: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn programs_are_told_and_bounded() {
+async fn exec_receivers_get_the_payload_and_are_restricted() {
     let folder = tempfile::tempdir().unwrap();
     let notifier = Notifier { programs: Some(folder.path().to_owned()) };
     let tell_within = async |timeout: Duration, command: Vec<String>| {
         let mut notice = notice(ReceiverKind::Exec { command });
         Arc::make_mut(&mut notice.receiver).timeout = Some(timeout);
-        let told = notifier.tell(&notice, NOW).await;
-        told.map_err(|error| format!("{} (perhaps taken: {})", chain(&error), error.may_be_taken()))
+        let told = notifier.send_notification(&notice, NOW).await;
+        told.map_err(|error| {
+            format!("{} (perhaps taken: {})", chain(&error), error.may_have_been_delivered())
+        })
     };
     let tell = async |command: Vec<String>| tell_within(Duration::from_secs(20), command).await;
     assert_eq!(tell(program(folder.path(), "cat > \"$1\"")).await, Ok(()));
@@ -122,23 +124,23 @@ async fn programs_are_told_and_bounded() {
     let nowhere = tell(vec![folder.path().join("none").display().to_string()]).await.unwrap_err();
     assert!(nowhere.contains("cannot be run"), "{nowhere}");
     let away = notice(ReceiverKind::Exec { command: vec!["/bin/true".to_owned()] });
-    let refused = Notifier::default().tell(&away, NOW).await.unwrap_err();
+    let refused = Notifier::default().send_notification(&away, NOW).await.unwrap_err();
     assert!(refused.to_string().contains("--alert-programs"), "{refused}");
 }
 
 #[test]
-fn another_try_has_the_same_id_and_another_notice_another() {
+fn a_notification_id_is_unique_and_stable_across_retries() {
     let first = notice(ReceiverKind::Exec { command: Vec::new() });
     let (before, after) = (
         NotifiedState { at: NOW, ..NotifiedState::default() },
         NotifiedState { at: NOW + Duration::from_mins(1), ..NotifiedState::default() },
     );
-    let logged = Notice { before, after, ..first.clone() };
+    let logged = DueNotification { before, after, ..first.clone() };
     let later = NOW + Duration::from_secs(9);
     assert_eq!(payload::id(&logged, NOW), payload::id(&logged, later));
     let mut over = logged.clone();
     over.alerts[0] = alert("n1", false);
-    let repeated = Notice { before: logged.after.clone(), ..logged.clone() };
+    let repeated = DueNotification { before: logged.after.clone(), ..logged.clone() };
     for other in [over, repeated] {
         assert_ne!(payload::id(&logged, NOW), payload::id(&other, NOW));
     }
@@ -186,7 +188,7 @@ async fn mail_server(listener: TcpListener) -> String {
 }
 
 #[tokio::test]
-async fn mail_is_sent_and_passwords_are_not_without_tls() {
+async fn email_is_delivered_unless_required_starttls_is_missing() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let served = tokio::spawn(mail_server(listener));
@@ -198,7 +200,7 @@ async fn mail_is_sent_and_passwords_are_not_without_tls() {
         to: vec!["a@example.org".to_owned(), "b@example.org".to_owned()],
         ..EmailTarget::default()
     };
-    Notifier::default().tell(&notice(ReceiverKind::Email(target.clone())), NOW).await.unwrap();
+    Notifier::default().send_notification(&notice(ReceiverKind::Email(target.clone())), NOW).await.unwrap();
     let said = served.await.unwrap();
     for part in [
         "MAIL FROM:<skein@example.org>",
@@ -227,13 +229,14 @@ async fn mail_is_sent_and_passwords_are_not_without_tls() {
         ..target
     };
     let served = tokio::spawn(mail_server(listener));
-    let refused = Notifier::default().tell(&notice(ReceiverKind::Email(target)), NOW).await.unwrap_err();
+    let refused =
+        Notifier::default().send_notification(&notice(ReceiverKind::Email(target)), NOW).await.unwrap_err();
     assert!(refused.to_string().contains("did not accept the message"), "{refused}");
     assert!(!served.await.unwrap().contains("NodeDown"));
 }
 
 #[tokio::test]
-async fn one_alertmanager_of_several_is_enough() {
+async fn delivery_succeeds_if_any_alertmanager_accepts() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let there = format!("http://{}/", listener.local_addr().unwrap());
     let served = tokio::spawn(async move {
@@ -250,13 +253,13 @@ async fn one_alertmanager_of_several_is_enough() {
     let urls = vec![format!("http://{gone}?secret=1"), there];
     let headers = BTreeMap::from([("Authorization".to_owned(), "Bearer t".to_owned())]);
     let kind = ReceiverKind::Alertmanager { urls: urls.clone(), headers };
-    Notifier::default().tell(&notice(kind), NOW).await.unwrap();
+    Notifier::default().send_notification(&notice(kind), NOW).await.unwrap();
     let asked = served.await.unwrap();
     assert!(asked.starts_with("POST /api/v2/alerts HTTP/1.1\r\n"), "{asked}");
     assert!(asked.contains("authorization: Bearer t\r\n"), "{asked}");
     let kind = ReceiverKind::Alertmanager { urls: urls[..1].to_vec(), headers: BTreeMap::new() };
-    let error = Notifier::default().tell(&notice(kind), NOW).await.unwrap_err();
+    let error = Notifier::default().send_notification(&notice(kind), NOW).await.unwrap_err();
     let refused = chain(&error);
     assert!(refused.contains("cannot connect to") && !refused.contains("secret"), "{refused}");
-    assert!(!error.may_be_taken(), "{refused}");
+    assert!(!error.may_have_been_delivered(), "{refused}");
 }

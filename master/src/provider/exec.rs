@@ -19,8 +19,8 @@ use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::{Deserialize, Serialize};
 use skein_common::pool::{ExecProvider, PoolNode, PoolSpec};
-use skein_master_planner::node_pools::{Call, Failures, Listing, Machine, MachineState};
-use skein_shell::settings::with_causes;
+use skein_master_planner::node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing};
+use skein_os::settings::with_causes;
 use tokio::time::{Instant, sleep};
 
 use super::{MAX_MACHINES, Provider, ProviderContext, ProviderError, check_word, cut};
@@ -33,7 +33,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 const MOST_AT_ONCE: usize = 8;
 
 #[derive(Debug)]
-pub struct Exec {
+pub struct ExecutableProvider {
     spec: Arc<PoolSpec>,
     commands: ExecProvider,
     context: ProviderContext,
@@ -41,7 +41,7 @@ pub struct Exec {
 
 /// The JSON input of a provider executable.
 #[derive(Debug, Serialize)]
-struct Request<'a> {
+struct ProviderInput<'a> {
     action: &'static str,
     pool: &'a str,
     /// For create and delete: the name that the node's agent must have.
@@ -52,11 +52,11 @@ struct Request<'a> {
     id: Option<&'a str>,
     /// For create.
     #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<Wanted<'a>>,
+    node: Option<RequestedNode<'a>>,
 }
 
 #[derive(Debug, Serialize)]
-struct Wanted<'a> {
+struct RequestedNode<'a> {
     cpu_millis: u64,
     memory_bytes: u64,
     labels: &'a std::collections::BTreeMap<String, String>,
@@ -91,7 +91,7 @@ enum State {
     Failed,
 }
 
-impl Exec {
+impl ExecutableProvider {
     #[must_use]
     pub fn new(spec: &PoolSpec, commands: &ExecProvider, context: &ProviderContext) -> Self {
         let (commands, context) = (commands.clone(), context.clone());
@@ -99,7 +99,7 @@ impl Exec {
     }
 
     /// Runs an executable to completion, and returns its output.
-    async fn run(&self, command: &[String], request: &Request<'_>) -> Result<String, ProviderError> {
+    async fn run(&self, command: &[String], request: &ProviderInput<'_>) -> Result<String, ProviderError> {
         let folder = self.context.folder.as_ref().ok_or(ProviderError::NoFolder)?;
         let program = command.first().map(String::as_str).unwrap_or_default();
         let input = serde_json::to_vec(request).unwrap_or_default();
@@ -120,7 +120,7 @@ impl Exec {
             started.env(name, value.unwrap_or_default());
         }
         let path = folder.join(program);
-        let running = Running::start(&path, started, &input)
+        let running = ProviderProcess::start(&path, started, &input)
             .map_err(|source| ProviderError::Start { program: path.clone(), source })?;
         let within = self.spec.pace.call_timeout();
         // Spawn a separate task, so that the process is reaped even if the caller is canceled first.
@@ -134,7 +134,7 @@ impl Exec {
             let model = if one.model.is_empty() { String::new() } else { format!(":{}", one.model) };
             format!("{}={}{model}", one.name, one.count)
         };
-        let wanted = Wanted {
+        let wanted = RequestedNode {
             cpu_millis: template.capacity.cpu_millis,
             memory_bytes: template.capacity.memory_bytes,
             labels: &template.labels,
@@ -142,31 +142,33 @@ impl Exec {
             masters: &self.context.masters,
         };
         let name = Some(node.name.as_str());
-        let request = Request { action: "create", pool: &self.spec.name, name, id: None, node: Some(wanted) };
+        let request =
+            ProviderInput { action: "create", pool: &self.spec.name, name, id: None, node: Some(wanted) };
         self.run(&self.commands.create, &request).await.map(drop)
     }
 
     async fn delete_one(&self, node: &PoolNode) -> Result<(), ProviderError> {
         let (name, id) = (Some(node.name.as_str()), node.provider_id.as_deref());
-        let request = Request { action: "delete", pool: &self.spec.name, name, id, node: None };
+        let request = ProviderInput { action: "delete", pool: &self.spec.name, name, id, node: None };
         self.run(&self.commands.delete, &request).await.map(drop)
     }
 }
 
 #[tonic::async_trait]
-impl Provider for Exec {
-    async fn list(&self) -> Result<Listing, ProviderError> {
-        let request = Request { action: "list", pool: &self.spec.name, name: None, id: None, node: None };
+impl Provider for ExecutableProvider {
+    async fn list(&self) -> Result<ProviderListing, ProviderError> {
+        let request =
+            ProviderInput { action: "list", pool: &self.spec.name, name: None, id: None, node: None };
         let text = self.run(&self.commands.list, &request).await?;
         let machines = read(&text).map_err(|reason| {
             let who = self.commands.list.first().cloned().unwrap_or_default();
             ProviderError::Garbage { who, reason }
         })?;
-        Ok(Listing { machines, ..Listing::default() })
+        Ok(ProviderListing { machines, ..ProviderListing::default() })
     }
 
-    async fn create(&self, call: &Call) -> Failures {
-        let (mut failures, mut parts) = (Failures::new(), call.nodes.chunks(MOST_AT_ONCE));
+    async fn create(&self, call: &ProviderCall) -> NodeFailures {
+        let (mut failures, mut parts) = (NodeFailures::new(), call.nodes.chunks(MOST_AT_ONCE));
         while let Some(part) = parts.next() {
             let failed = failed(part, join_all(part.iter().map(|node| self.create_one(node))).await);
             // If no node of this batch could be created, the others are not tried, because each may take the full
@@ -179,8 +181,8 @@ impl Provider for Exec {
         failures
     }
 
-    async fn delete(&self, call: &Call) -> Failures {
-        let mut failures = Failures::new();
+    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+        let mut failures = NodeFailures::new();
         for part in call.nodes.chunks(MOST_AT_ONCE) {
             failures.extend(failed(part, join_all(part.iter().map(|node| self.delete_one(node))).await));
         }
@@ -188,7 +190,7 @@ impl Provider for Exec {
     }
 }
 
-fn failed(nodes: &[PoolNode], results: Vec<Result<(), ProviderError>>) -> Failures {
+fn failed(nodes: &[PoolNode], results: Vec<Result<(), ProviderError>>) -> NodeFailures {
     let pairs = nodes.iter().zip(results);
     pairs.filter_map(|(node, result)| Some((node.name.clone(), with_causes(&result.err()?)))).collect()
 }
@@ -222,14 +224,14 @@ fn read(text: &str) -> Result<Vec<Machine>, String> {
 /// A running process and its output files. Files are used instead of pipes, because a background process that it leaves
 /// behind would keep a pipe open.
 #[derive(Debug)]
-struct Running {
+struct ProviderProcess {
     program: String,
     child: Child,
     out: File,
     err: File,
 }
 
-impl Running {
+impl ProviderProcess {
     fn start(program: &Path, mut command: Command, input: &[u8]) -> io::Result<Self> {
         let (mut given, out, err) = (unnamed_file()?, unnamed_file()?, unnamed_file()?);
         given.write_all(input)?;

@@ -20,14 +20,14 @@ use skein_common::{
     placement::GenericResource,
     pool::{ExternalGrpcProvider, NodeTemplate, PoolPace, PoolSpec},
 };
-use skein_master_planner::node_pools::{Call, Failures, Listing, Machine, MachineState};
+use skein_master_planner::node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing};
+use skein_os::settings::with_causes;
 use skein_proto::{
     convert::duration_to_wire,
     externalgrpc::{
         self as wire, cloud_provider_client::CloudProviderClient, instance_status::InstanceState,
     },
 };
-use skein_shell::settings::with_causes;
 use tokio::time::timeout;
 use tonic::{
     Code, Response, Status,
@@ -73,7 +73,7 @@ impl ExternalGrpc {
         self.group.clone()
     }
 
-    fn garbage(&self, reason: impl Into<String>) -> ProviderError {
+    fn invalid_response(&self, reason: impl Into<String>) -> ProviderError {
         ProviderError::Garbage { who: self.address.clone(), reason: reason.into() }
     }
 
@@ -118,7 +118,7 @@ impl ExternalGrpc {
         if groups.iter().any(|group| group.id == self.group) {
             return Ok(());
         }
-        let known: Vec<String> = groups.iter().take(10).map(|group| cut(&group.id)).collect();
+        let known: Vec<String> = groups.iter().delete_machines(10).map(|group| cut(&group.id)).collect();
         Err(ProviderError::Refused(format!(
             "{} has no node group {:?}; it has {}",
             self.address,
@@ -132,15 +132,18 @@ impl ExternalGrpc {
         let request = wire::NodeGroupNodesRequest { id: self.id() };
         let instances = self.call("NodeGroupNodes", client.node_group_nodes(request)).await?.instances;
         if instances.len() > MAX_MACHINES {
-            return Err(
-                self.garbage(format!("{} instances exceed the limit of {MAX_MACHINES}", instances.len()))
-            );
+            return Err(self.invalid_response(format!(
+                "{} instances exceed the limit of {MAX_MACHINES}",
+                instances.len()
+            )));
         }
         let mut machines: Vec<Machine> = Vec::with_capacity(instances.len());
         for instance in instances {
-            check_word("the id", &instance.id).map_err(|reason| self.garbage(reason))?;
+            check_word("the id", &instance.id).map_err(|reason| self.invalid_response(reason))?;
             if machines.iter().any(|known| known.provider_id == instance.id) {
-                return Err(self.garbage(format!("the instance {:?} is listed twice", cut(&instance.id))));
+                return Err(
+                    self.invalid_response(format!("the instance {:?} is listed twice", cut(&instance.id)))
+                );
             }
             let state = state(&instance.status.unwrap_or_default());
             machines.push(Machine { provider_id: instance.id, name: String::new(), state });
@@ -153,7 +156,7 @@ impl ExternalGrpc {
         let request = wire::NodeGroupTargetSizeRequest { id: self.id() };
         let target =
             self.call("NodeGroupTargetSize", client.node_group_target_size(request)).await?.target_size;
-        if target < 0 { Err(self.garbage(format!("a target size of {target}"))) } else { Ok(target) }
+        if target < 0 { Err(self.invalid_response(format!("a target size of {target}"))) } else { Ok(target) }
     }
 
     /// Sets the group's target size. It is never set below the number of existing machines.
@@ -175,7 +178,7 @@ impl ExternalGrpc {
     }
 
     /// Deletes machines by their ids. For those that never got an id, the target size is reduced instead.
-    async fn take(&self, call: &Call) -> Result<(), ProviderError> {
+    async fn delete_machines(&self, call: &ProviderCall) -> Result<(), ProviderError> {
         let named = call.nodes.iter().filter_map(|node| {
             let provider_id = node.provider_id.clone()?;
             let (labels, annotations) = Default::default();
@@ -204,9 +207,9 @@ impl ExternalGrpc {
             answer.node_info
         } else {
             let read = wire::KubernetesNode::decode(answer.node_bytes.as_slice());
-            Some(read.map_err(|error| self.garbage(format!("its template: {error}")))?)
+            Some(read.map_err(|error| self.invalid_response(format!("its template: {error}")))?)
         };
-        node.map(|node| template(&node)).transpose().map_err(|reason| self.garbage(reason))
+        node.map(|node| template(&node)).transpose().map_err(|reason| self.invalid_response(reason))
     }
 
     async fn options(&self) -> Result<wire::NodeGroupAutoscalingOptions, ProviderError> {
@@ -225,33 +228,39 @@ impl ExternalGrpc {
 
 #[tonic::async_trait]
 impl Provider for ExternalGrpc {
-    async fn list(&self) -> Result<Listing, ProviderError> {
+    async fn list(&self) -> Result<ProviderListing, ProviderError> {
         let mut client = self.client()?;
         // A server without a cache has nothing to refresh.
         self.call_optional("Refresh", client.refresh(wire::RefreshRequest {}), is_unsupported).await?;
         self.check_group().await?;
         let options = self.options().await?;
-        Ok(Listing {
+        Ok(ProviderListing {
             machines: self.machines().await?,
             template: self.template().await?,
-            quiet: told(options.scale_down_unneeded_duration, options.scale_down_unneeded_time),
-            provision_timeout: told(options.max_node_provision_duration, options.max_node_provision_time),
-            ..Listing::default()
+            quiet: duration_from_either(
+                options.scale_down_unneeded_duration,
+                options.scale_down_unneeded_time,
+            ),
+            provision_timeout: duration_from_either(
+                options.max_node_provision_duration,
+                options.max_node_provision_time,
+            ),
+            ..ProviderListing::default()
         })
     }
 
     /// All nodes are requested as one number, so the call succeeds or fails for all of them. The list shows later which
     /// of them could not be created.
-    async fn create(&self, call: &Call) -> Failures {
+    async fn create(&self, call: &ProviderCall) -> NodeFailures {
         all(call, self.resize(call.wanted).await)
     }
 
-    async fn delete(&self, call: &Call) -> Failures {
-        all(call, self.take(call).await)
+    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+        all(call, self.delete_machines(call).await)
     }
 }
 
-fn all(call: &Call, result: Result<(), ProviderError>) -> Failures {
+fn all(call: &ProviderCall, result: Result<(), ProviderError>) -> NodeFailures {
     result.err().map(|error| call.failed(&with_causes(&error))).unwrap_or_default()
 }
 
@@ -285,7 +294,10 @@ fn state(status: &wire::InstanceStatus) -> MachineState {
 }
 
 /// Reads a duration from either of its two fields. Missing, zero and invalid durations count as none.
-fn told(newer: Option<prost_types::Duration>, older: Option<wire::KubernetesDuration>) -> Option<Duration> {
+fn duration_from_either(
+    newer: Option<prost_types::Duration>,
+    older: Option<wire::KubernetesDuration>,
+) -> Option<Duration> {
     let newer = newer.and_then(|duration| Duration::try_from(duration).ok());
     let older = older.and_then(|older| u64::try_from(older.duration).ok()).map(Duration::from_nanos);
     let said = [newer, older].into_iter().flatten();

@@ -2,24 +2,24 @@
 //!
 //! Invariant: this provider never creates or deletes machines, and the planner never requests that it do so.
 
-use skein_master_planner::node_pools::{Call, Failures, Listing};
+use skein_master_planner::node_pools::{NodeFailures, ProviderCall, ProviderListing};
 
 use super::{Provider, ProviderError};
 
 #[derive(Debug)]
-pub struct Static;
+pub struct StaticPoolProvider;
 
 #[tonic::async_trait]
-impl Provider for Static {
-    async fn list(&self) -> Result<Listing, ProviderError> {
-        Ok(Listing::default())
+impl Provider for StaticPoolProvider {
+    async fn list(&self) -> Result<ProviderListing, ProviderError> {
+        Ok(ProviderListing::default())
     }
 
-    async fn create(&self, call: &Call) -> Failures {
+    async fn create(&self, call: &ProviderCall) -> NodeFailures {
         call.failed("a static pool cannot create nodes; add them manually")
     }
 
-    async fn delete(&self, call: &Call) -> Failures {
+    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
         call.failed("a static pool cannot delete nodes; remove them manually")
     }
 }

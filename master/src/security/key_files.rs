@@ -13,11 +13,11 @@ use std::{
 };
 
 use skein_common::access::Digest;
+use skein_os::durable_file;
 use skein_security::{
     ClusterKey, TokenText,
     cluster_key::{ClusterKeyError, LockedKey},
 };
-use skein_shell::durable_file;
 
 use super::key_ring::KeyRing;
 
@@ -121,7 +121,7 @@ fn is_kept(path: &Path, key: &ClusterKey, unlock: Option<&TokenText>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skein_security::Purpose;
+    use skein_security::TokenPurpose;
 
     use super::*;
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn files_follow_the_keys_and_the_lock() {
+    fn key_files_track_rotation_and_locking() {
         let folder = tempfile::tempdir().unwrap();
         let files = KeyFiles { data_dir: folder.path().to_owned(), given: None };
         let first = ClusterKey::generate();
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(texts(folder.path()), [(KEY_FILE.to_owned(), second.to_text())]);
 
         let ring = ring.with_next(second.successor()).unwrap();
-        let unlock = TokenText::generate(Purpose::Unlock, second.pin());
+        let unlock = TokenText::generate(TokenPurpose::Unlock, second.pin());
         files.write(&ring, Some(&unlock)).unwrap();
         let locked = texts(folder.path());
         assert_eq!(locked.len(), 2);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_the_operator_is_never_written() {
+    fn the_operator_key_file_is_never_modified() {
         let folder = tempfile::tempdir().unwrap();
         let (data_dir, given) = (folder.path().join("data"), folder.path().join("given.key"));
         fs::create_dir(&data_dir).unwrap();

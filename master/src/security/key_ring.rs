@@ -10,7 +10,7 @@ use std::sync::Arc;
 use skein_common::access::Digest;
 use skein_security::{
     ClusterKey, sealing,
-    tls::{Masters, TlsClient, masters_name},
+    tls::{MasterPeerTls, TlsClient, masters_name},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone)]
 pub struct HeldKey {
     pub key: Arc<ClusterKey>,
-    pub masters: Masters,
+    pub masters: MasterPeerTls,
     /// Cancelled when the key is no longer accepted.
     pub replaced: CancellationToken,
 }
@@ -33,7 +33,7 @@ pub struct KeyRing {
 
 impl HeldKey {
     fn new(key: ClusterKey) -> Result<Self, rustls::Error> {
-        let masters = Masters::new(&key)?;
+        let masters = MasterPeerTls::new(&key)?;
         Ok(Self { key: Arc::new(key), masters, replaced: CancellationToken::new() })
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_decides_which_of_several_keys_comes_next() {
+    fn rotation_keeps_only_the_chosen_key_and_its_successors() {
         let first = ClusterKey::generate();
         let (second, rival) = (first.successor(), first.successor());
         let third = second.successor();

@@ -20,7 +20,7 @@ use skein_common::access::{Caller, Digest, Role};
 use skein_master_consensus::store::Store;
 use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
-use skein_security::{Purpose, TokenText};
+use skein_security::{TokenPurpose, TokenText};
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,
@@ -32,9 +32,9 @@ use tonic::{
     codegen::http::{HeaderMap, Request, Response},
 };
 
-use super::{audit::Audit, joining, routes::Handler};
+use super::{audit::AuditLog, joining, routes::Handler};
 use crate::{
-    current_call::{self, Call},
+    current_call::{self, CallContext},
     grpc::forward_to_leader,
     listener::{Peer, PeerKind},
     security::Security,
@@ -58,7 +58,7 @@ pub(super) struct AccessCheck {
     store: Store,
     security: Security,
     access: watch::Receiver<Arc<AccessState>>,
-    audit: Audit,
+    audit: AuditLog,
     lookups: Semaphore,
 }
 
@@ -136,20 +136,20 @@ impl AccessCheck {
         store: Store,
         security: Security,
         access: watch::Receiver<Arc<AccessState>>,
-        audit: Audit,
+        audit: AuditLog,
     ) -> Self {
         Self { store, security, access, audit, lookups: Semaphore::new(LOOKUPS) }
     }
 
-    pub(super) fn before(self, services: Handler) -> Handler {
+    pub(super) fn wrap_handler(self, services: Handler) -> Handler {
         let check = Arc::new(self);
         Handler::new(move |request| {
             let (check, services) = (check.clone(), services.clone());
-            Box::pin(async move { Ok(check.pass(request, &services).await) })
+            Box::pin(async move { Ok(check.authorize_and_handle(request, &services).await) })
         })
     }
 
-    async fn pass(&self, request: Request<Body>, services: &Handler) -> Response<Body> {
+    async fn authorize_and_handle(&self, request: Request<Body>, services: &Handler) -> Response<Body> {
         let method = Method::at(request.uri().path());
         let peer = request.extensions().get::<Peer>().cloned();
         let needed = method.map_or(Access::Public, |method| method.access);
@@ -157,14 +157,15 @@ impl AccessCheck {
         let (caller, credentials) = match admitted {
             Ok(admitted) => admitted,
             Err(error) => {
-                self.audit.refused(method, peer.as_ref(), &error);
+                self.audit.log_denied(method, peer.as_ref(), &error);
                 return Status::from(CallError::from(error)).into_http();
             }
         };
-        let call = Call::new(caller);
-        let Ok(response) = current_call::answer(call.clone(), services.answer(request)).await;
+        let call = CallContext::new(caller);
+        let Ok(response) =
+            current_call::run_in_call_context(call.clone(), services.handle_request(request)).await;
         let Some(method) = method else { return response };
-        self.audit.answered(method, peer.as_ref(), &call, response.headers());
+        self.audit.log_handled(method, peer.as_ref(), &call, response.headers());
         match credentials {
             Some(credentials) if method.is_stream => {
                 self.until_revoked(credentials, call.caller.clone(), response)
@@ -246,7 +247,7 @@ impl AccessCheck {
         let look = |access: &AccessState| access.user_of(token, self.store.now()).cloned();
         let user = match look(self.store.snapshot().access()) {
             // Query the leader only for a well-formed API token.
-            None if text.parse::<TokenText>().is_ok_and(|text| text.purpose == Purpose::Api) => {
+            None if text.parse::<TokenText>().is_ok_and(|text| text.purpose == TokenPurpose::Api) => {
                 self.find_in_newest(look).await
             }
             known => known,

@@ -20,11 +20,11 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use serde::Serialize;
 use skein_common::{Timestamp, access::Caller};
+use skein_os::clock;
 use skein_proto::{Method, v1::Access};
-use skein_shell::clock;
 use tonic::{Code, codegen::http::HeaderMap};
 
-use crate::{current_call::Call, listener::Peer, status::AccessError};
+use crate::{current_call::CallContext, listener::Peer, status::AccessError};
 
 const LOG: &str = "audit.jsonl";
 const STRANGERS: &str = "audit-strangers.jsonl";
@@ -38,31 +38,31 @@ const GATHER: Duration = Duration::from_millis(50);
 
 /// Writes the audit log. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Audit(Option<Arc<Files>>);
+pub struct AuditLog(Option<Arc<AuditWriters>>);
 
 #[derive(Debug)]
-struct Files {
-    known: Writer,
+struct AuditWriters {
+    known: AuditFileWriter,
     /// Denied calls from unauthenticated clients. They have their own file so that they cannot displace users' lines.
-    strangers: Writer,
+    strangers: AuditFileWriter,
 }
 
 #[derive(Debug)]
-struct Writer {
-    waiting: Arc<Waiting>,
+struct AuditFileWriter {
+    waiting: Arc<AuditQueue>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The queue of lines waiting to be written.
 #[derive(Debug, Default)]
-struct Waiting {
-    lines: Mutex<Lines>,
+struct AuditQueue {
+    lines: Mutex<AuditBuffer>,
     /// Notified on the first line of a batch, and on shutdown.
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Lines {
+struct AuditBuffer {
     records: Vec<Record>,
     /// Their approximate size in memory.
     bytes: usize,
@@ -79,11 +79,11 @@ struct Record {
     method: Option<Method>,
     address: Option<IpAddr>,
     object: String,
-    ending: Ending,
+    ending: AuditOutcome,
 }
 
 #[derive(Debug)]
-enum Ending {
+enum AuditOutcome {
     Answered(Caller, Code),
     /// The caller's name, if it is known, and the reason.
     Refused(Option<String>, &'static str),
@@ -91,7 +91,7 @@ enum Ending {
 
 /// One line of the log. The field names are a public interface, because other tools parse them.
 #[derive(Debug, Serialize)]
-struct Line {
+struct AuditLine {
     time: String,
     user: String,
     address: Option<IpAddr>,
@@ -101,18 +101,19 @@ struct Line {
     result: String,
 }
 
-impl Audit {
+impl AuditLog {
     /// Writes to two files in this directory, which are created if they do not exist.
     ///
     /// # Errors
     /// A file cannot be opened.
     pub fn open(folder: &Path) -> io::Result<Self> {
-        let (known, strangers) = (Writer::open(&folder.join(LOG))?, Writer::open(&folder.join(STRANGERS))?);
-        Ok(Self(Some(Arc::new(Files { known, strangers }))))
+        let (known, strangers) =
+            (AuditFileWriter::open(&folder.join(LOG))?, AuditFileWriter::open(&folder.join(STRANGERS))?);
+        Ok(Self(Some(Arc::new(AuditWriters { known, strangers }))))
     }
 
     /// Logs a call that reached a handler. Read-only calls are skipped.
-    pub fn answered(&self, method: Method, peer: Option<&Peer>, call: &Call, headers: &HeaderMap) {
+    pub fn log_handled(&self, method: Method, peer: Option<&Peer>, call: &CallContext, headers: &HeaderMap) {
         let Some(files) = &self.0 else { return };
         // An error without a response body is sent in the headers.
         let code = headers.get("grpc-status").map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()));
@@ -126,24 +127,24 @@ impl Audit {
         if is_change {
             let is_stranger = call.caller == Caller::Unknown && code != Code::Ok;
             let writer = if is_stranger { &files.strangers } else { &files.known };
-            writer.add(Some(method), peer, object, Ending::Answered(call.caller.clone(), code));
+            writer.add(Some(method), peer, object, AuditOutcome::Answered(call.caller.clone(), code));
         }
     }
 
     /// Logs a call that was denied before it reached a handler.
-    pub fn refused(&self, method: Option<Method>, peer: Option<&Peer>, error: &AccessError) {
+    pub fn log_denied(&self, method: Option<Method>, peer: Option<&Peer>, error: &AccessError) {
         let Some(files) = &self.0 else { return };
         let caller = error.caller();
         let writer = if caller.is_some() { &files.known } else { &files.strangers };
-        writer.add(method, peer, String::new(), Ending::Refused(caller, error.reason()));
+        writer.add(method, peer, String::new(), AuditOutcome::Refused(caller, error.reason()));
     }
 }
 
-impl From<Record> for Line {
+impl From<Record> for AuditLine {
     fn from(Record { time, method, address, object, ending }: Record) -> Self {
         let (user, result) = match ending {
-            Ending::Answered(caller, code) => (caller.to_string(), format!("{code:?}")),
-            Ending::Refused(caller, reason) => {
+            AuditOutcome::Answered(caller, code) => (caller.to_string(), format!("{code:?}")),
+            AuditOutcome::Refused(caller, reason) => {
                 (caller.unwrap_or_else(|| Caller::Unknown.to_string()), reason.to_owned())
             }
         };
@@ -153,22 +154,22 @@ impl From<Record> for Line {
     }
 }
 
-impl Writer {
+impl AuditFileWriter {
     fn open(path: &Path) -> io::Result<Self> {
-        let (file, path, waiting) = (open(path)?, path.to_owned(), Arc::new(Waiting::default()));
+        let (file, path, waiting) = (open(path)?, path.to_owned(), Arc::new(AuditQueue::default()));
         let lines = waiting.clone();
         let thread = thread::Builder::new().name("audit".to_owned());
         let thread = thread.spawn(move || write(&path, file, &lines))?;
         Ok(Self { waiting, thread: Some(thread) })
     }
 
-    fn add(&self, method: Option<Method>, peer: Option<&Peer>, object: String, ending: Ending) {
+    fn add(&self, method: Option<Method>, peer: Option<&Peer>, object: String, ending: AuditOutcome) {
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip());
         self.waiting.add(Record { time: clock::now(), method, address, object, ending });
     }
 }
 
-impl Drop for Writer {
+impl Drop for AuditFileWriter {
     fn drop(&mut self) {
         self.waiting.lines.lock().has_ended = true;
         self.waiting.changed.notify_one();
@@ -177,7 +178,7 @@ impl Drop for Writer {
     }
 }
 
-impl Waiting {
+impl AuditQueue {
     fn add(&self, record: Record) {
         let mut lines = self.lines.lock();
         if lines.bytes >= MAX_WAITING {
@@ -212,17 +213,17 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Writes lines until the master stops.
-fn write(path: &Path, mut file: File, waiting: &Waiting) {
+fn write(path: &Path, mut file: File, waiting: &AuditQueue) {
     let (mut records, mut text, mut is_failing) = (Vec::new(), Vec::new(), false);
     while waiting.take(&mut records) {
         text.clear();
         for record in records.drain(..) {
             // Serializing strings to memory cannot fail.
-            if serde_json::to_writer(&mut text, &Line::from(record)).is_ok() {
+            if serde_json::to_writer(&mut text, &AuditLine::from(record)).is_ok() {
                 text.push(b'\n');
             }
         }
-        let written = keep_small(path, &mut file).and_then(|()| file.write_all(&text));
+        let written = rotate_if_full(path, &mut file).and_then(|()| file.write_all(&text));
         if let Err(error) = written.as_ref().map_err(|error| error as &dyn std::error::Error)
             && !is_failing
         {
@@ -232,7 +233,7 @@ fn write(path: &Path, mut file: File, waiting: &Waiting) {
     }
 }
 
-fn keep_small(path: &Path, file: &mut File) -> io::Result<()> {
+fn rotate_if_full(path: &Path, file: &mut File) -> io::Result<()> {
     if file.metadata()?.len() < MAX_BYTES {
         return Ok(());
     }
@@ -248,32 +249,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_written_reads_are_not_and_strangers_have_their_own_file() {
+    fn reads_are_skipped_and_unauthenticated_calls_are_logged_separately() {
         let folder = tempfile::tempdir().unwrap();
-        let audit = Audit::open(folder.path()).unwrap();
-        let call = Call::new(Caller::Root);
+        let audit = AuditLog::open(folder.path()).unwrap();
+        let call = CallContext::new(Caller::Root);
         let denied = AccessError::Role { caller: "anna".to_owned(), needed: Access::Operator };
-        audit.answered(
+        audit.log_handled(
             Method::at("/skein.v1.NodeService/ListNodes").unwrap(),
             None,
             &call,
             &HeaderMap::new(),
         );
-        audit.answered(
+        audit.log_handled(
             Method::at("/skein.v1.NodeService/UpdateNode").unwrap(),
             None,
             &call,
             &HeaderMap::new(),
         );
-        audit.answered(
+        audit.log_handled(
             Method::at("/skein.v1.AccessService/GetAuthority").unwrap(),
             None,
             &call,
             &HeaderMap::new(),
         );
-        audit.refused(Method::at("/skein.v1.NodeService/UpdateNode"), None, &denied);
-        audit.refused(Method::at("/skein.v1.NodeService/ListNodes"), None, &AccessError::NoToken);
-        audit.refused(Method::at("/invented"), None, &AccessError::NoToken);
+        audit.log_denied(Method::at("/skein.v1.NodeService/UpdateNode"), None, &denied);
+        audit.log_denied(Method::at("/skein.v1.NodeService/ListNodes"), None, &AccessError::NoToken);
+        audit.log_denied(Method::at("/invented"), None, &AccessError::NoToken);
         let lines = |name: &str, expected: usize| {
             loop {
                 let text = fs::read_to_string(folder.path().join(name)).unwrap();

@@ -15,7 +15,7 @@ use skein_proto::v1::{
     self, cluster_service_client::ClusterServiceClient, join_service_client::JoinServiceClient,
 };
 use skein_security::{
-    ClusterKey, TokenText, Trust,
+    ClusterKey, ConnectionTrust, TokenText,
     cluster_key::{ClusterKeyError, LockedKey},
 };
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,7 @@ use tonic::{Code, transport::Endpoint};
 
 use super::{MasterConfig, StartError};
 use crate::{
-    grpc::forward_to_leader::hand_on,
+    grpc::forward_to_leader::forwarded_request,
     security::{KEY_FILE, KeyFiles, MASTERS_FILE, TLS_ONLY_FILE},
 };
 
@@ -48,7 +48,7 @@ pub struct KeySource {
 
 /// How a new master reaches the cluster that it joins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Join {
+pub struct MasterJoinTarget {
     pub token: TokenText,
     /// The API address (`host:port`) of at least one master.
     pub addresses: Vec<String>,
@@ -90,7 +90,7 @@ pub(super) async fn cluster_key(
         return Err(JoinError::KeyLost { path: own }.into());
     }
     if let Some(join) = config.join.as_ref().filter(|_| !has_data) {
-        let answer = ask(join, &config.name).await?;
+        let answer = request_cluster_key(join, &config.name).await?;
         let key = ClusterKey::parse(&answer.cluster_key).ok_or(JoinError::Malformed)?;
         let text = answer.cluster_addresses.join("\n");
         let masters = config.data_dir.join(MASTERS_FILE);
@@ -160,12 +160,15 @@ fn joined(data_dir: &Path) -> Vec<String> {
 }
 
 /// Requests the cluster key from each master in turn until one responds.
-async fn ask(join: &Join, name: &str) -> Result<v1::JoinMasterResponse, StartError> {
+async fn request_cluster_key(
+    join: &MasterJoinTarget,
+    name: &str,
+) -> Result<v1::JoinMasterResponse, StartError> {
     let pin = join
         .token
         .pin
         .ok_or_else(|| JoinError::Refused { reason: "it is not a join token for masters".to_owned() })?;
-    let trust = Trust::cluster(pin)?;
+    let trust = ConnectionTrust::cluster(pin)?;
     let until = Instant::now() + ANSWER_WITHIN;
     loop {
         let mut reason = String::new();
@@ -199,7 +202,7 @@ fn endpoint(address: &str) -> Option<Endpoint> {
 }
 
 /// Requests that the other masters add this one, and retries until they have.
-pub(super) async fn take_part(me: MemberNode, others: Vec<String>, trust: Trust) {
+pub(super) async fn request_membership(me: MemberNode, others: Vec<String>, trust: ConnectionTrust) {
     let mut said = String::new();
     loop {
         for endpoint in others.iter().filter_map(|address| endpoint(address)) {
@@ -209,8 +212,9 @@ pub(super) async fn take_part(me: MemberNode, others: Vec<String>, trust: Trust)
                 cluster_address: me.cluster_address.clone(),
             };
             // Masters trust the caller that another master forwards, so this call has admin rights.
-            let added =
-                ClusterServiceClient::new(trust.connect_lazy(&endpoint)).add_master(hand_on(request)).await;
+            let added = ClusterServiceClient::new(trust.connect_lazy(&endpoint))
+                .add_master(forwarded_request(request))
+                .await;
             match added {
                 Ok(_) => {
                     tracing::info!("this master has joined the cluster");
@@ -260,7 +264,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_is_made_once_and_only_without_data() {
+    async fn a_cluster_key_is_generated_once_and_only_without_data() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = MasterConfig::new("m1", folder.path().join("data"));
         assert_eq!(cluster_key(&config).await.unwrap(), (None, Vec::new()));

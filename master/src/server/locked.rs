@@ -7,6 +7,7 @@
 
 use std::fs;
 
+use skein_os::systemd;
 use skein_proto::v1::{
     self,
     cluster_key_service_server::{ClusterKeyService, ClusterKeyServiceServer},
@@ -15,7 +16,6 @@ use skein_security::{
     TokenText,
     cluster_key::{ClusterKeyError, LockedKey},
 };
-use skein_shell::systemd;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -41,10 +41,11 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     let (found, mut unlock) = watch::channel(None);
     let stop = CancellationToken::new();
     let incoming = listener::accept_local(own_socket(socket)?);
-    let keys =
-        Routes::default().with(ClusterKeyServiceServer::new(Locked { key: locked, found })).into_handler();
+    let keys = Routes::default()
+        .with(ClusterKeyServiceServer::new(UnlockService { key: locked, found }))
+        .into_handler();
     let only_unlock = Handler::new(move |request| match request.uri().path() {
-        UNLOCK => keys.answer(request),
+        UNLOCK => keys.handle_request(request),
         _ => refuse(CallError::MasterLocked.into()),
     });
     let served = serve(incoming, only_unlock, API_FRAME_BYTES, stop.clone());
@@ -63,13 +64,13 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
 }
 
 /// Serves only the call that unlocks the master.
-struct Locked {
+struct UnlockService {
     key: LockedKey,
     found: watch::Sender<Option<TokenText>>,
 }
 
 #[tonic::async_trait]
-impl ClusterKeyService for Locked {
+impl ClusterKeyService for UnlockService {
     async fn unlock_master(
         &self,
         request: Request<v1::UnlockMasterRequest>,

@@ -26,13 +26,13 @@ use tonic::body::Body;
 use super::{
     StartError,
     access_check::{self, AccessCheck},
-    audit::Audit,
-    routes::{Answer, Handler, Routes},
+    audit::AuditLog,
+    routes::{Handler, HandlerFuture, Routes},
     status_codes,
 };
 use crate::{
-    coalescing_stream::Gathered,
-    listener::{self, Incoming, Link, Peer, Port},
+    coalescing_stream::WriteCoalescingStream,
+    listener::{self, AcceptedConnection, Incoming, Peer, PortKind},
     security::Security,
 };
 
@@ -59,21 +59,21 @@ const CLUSTER_FRAME_BYTES: u32 = 64 * 1024;
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// The services, dependencies and shutdown signal that all ports share.
-pub(super) struct Serving {
+pub(super) struct ServerContext {
     pub(super) routes: Routes,
     pub(super) store: Store,
     pub(super) security: Security,
-    pub(super) audit: Audit,
+    pub(super) audit: AuditLog,
     pub(super) tracker: TaskTracker,
     pub(super) stop: CancellationToken,
 }
 
 /// The access state that all access checks watch.
-pub(super) struct Access(watch::Receiver<Arc<AccessState>>);
+pub(super) struct AccessStateWatch(watch::Receiver<Arc<AccessState>>);
 
-impl Serving {
+impl ServerContext {
     /// Starts the tasks that follow the cluster's access state.
-    pub(super) fn follow_access(&self, data_dir: &Path) -> Access {
+    pub(super) fn follow_access(&self, data_dir: &Path) -> AccessStateWatch {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
         self.tracker.spawn(access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed());
         let ending = access_check::end_plain_text(
@@ -86,23 +86,23 @@ impl Serving {
         self.tracker.spawn(
             access_check::follow_key(self.security.clone(), access.clone(), self.stop.clone()).boxed(),
         );
-        Access(access)
+        AccessStateWatch(access)
     }
 
-    fn checked(&self, access: &Access, routes: Routes) -> Handler {
+    fn checked(&self, access: &AccessStateWatch, routes: Routes) -> Handler {
         let (store, security) = (self.store.clone(), self.security.clone());
         let check = AccessCheck::new(store, security, access.0.clone(), self.audit.clone());
-        check.before(status_codes::corrected(routes.into_handler()))
+        check.wrap_handler(status_codes::corrected(routes.into_handler()))
     }
 
     /// Serves agents, users and API clients.
-    pub(super) fn open_api(&self, access: &Access, listener: TcpListener) -> JoinHandle<()> {
-        let incoming = listener::accept(listener, Port::Api, self.security.clone());
+    pub(super) fn open_api(&self, access: &AccessStateWatch, listener: TcpListener) -> JoinHandle<()> {
+        let incoming = listener::accept(listener, PortKind::Api, self.security.clone());
         serve(incoming, self.checked(access, self.routes.clone()), API_FRAME_BYTES, self.stop.clone())
     }
 
     /// Serves root on this machine.
-    pub(super) fn open_socket(&self, access: &Access, path: &Path) -> Result<(), StartError> {
+    pub(super) fn open_socket(&self, access: &AccessStateWatch, path: &Path) -> Result<(), StartError> {
         let incoming = listener::accept_local(own_socket(path)?);
         let service = self.checked(access, self.routes.clone());
         let served = serve(incoming, service, API_FRAME_BYTES, self.stop.clone());
@@ -122,14 +122,14 @@ impl Serving {
     /// Serves the other masters.
     pub(super) fn open_cluster(
         &self,
-        access: &Access,
+        access: &AccessStateWatch,
         listener: TcpListener,
         stop: CancellationToken,
     ) -> JoinHandle<()> {
         if !self.security.has_key() {
             return serve_raft(self.store.clone(), listener, stop);
         }
-        let incoming = listener::accept(listener, Port::Cluster, self.security.clone());
+        let incoming = listener::accept(listener, PortKind::Cluster, self.security.clone());
         // Masters forward their users' calls over this port, where the forwarded identity is trusted.
         let routes = self.routes.clone().with(RaftServer::service(self.store.clone()));
         serve(incoming, self.checked(access, routes), CLUSTER_FRAME_BYTES, stop)
@@ -139,7 +139,7 @@ impl Serving {
 /// Serves the cluster port of a master without a cluster key: only Raft, in plaintext. After `stop`, the task finishes
 /// once the open calls have completed.
 pub fn serve_raft(store: Store, listener: TcpListener, stop: CancellationToken) -> JoinHandle<()> {
-    let incoming = listener::accept(listener, Port::Cluster, Security::default());
+    let incoming = listener::accept(listener, PortKind::Cluster, Security::default());
     let routes = Routes::default().with(RaftServer::service(store));
     serve(incoming, status_codes::corrected(routes.into_handler()), CLUSTER_FRAME_BYTES, stop)
 }
@@ -194,31 +194,31 @@ pub(super) fn serve(
 }
 
 /// Attaches the connection's `Peer` to each of its requests.
-struct CallsOfPeer {
+struct PeerTaggingService {
     peer: Peer,
     service: Handler,
 }
 
-impl Service<Request<body::Incoming>> for CallsOfPeer {
+impl Service<Request<body::Incoming>> for PeerTaggingService {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = HandlerFuture;
 
-    fn call(&self, mut request: Request<body::Incoming>) -> Answer {
+    fn call(&self, mut request: Request<body::Incoming>) -> HandlerFuture {
         request.extensions_mut().insert(self.peer.clone());
-        self.service.answer(request.map(Body::new))
+        self.service.handle_request(request.map(Body::new))
     }
 }
 
 /// After `stop`, accepts no new calls and completes the calls in flight.
 async fn serve_connection(
     http: http2::Builder<TokioExecutor>,
-    link: Link,
+    link: AcceptedConnection,
     service: Handler,
     stop: CancellationToken,
 ) {
-    let service = CallsOfPeer { peer: link.peer().clone(), service };
-    let mut connection = pin!(http.serve_connection(TokioIo::new(Gathered::new(link)), service));
+    let service = PeerTaggingService { peer: link.peer().clone(), service };
+    let mut connection = pin!(http.serve_connection(TokioIo::new(WriteCoalescingStream::new(link)), service));
     let ended = match stop.run_until_cancelled(connection.as_mut()).await {
         Some(ended) => ended,
         None => {

@@ -22,23 +22,23 @@ use tonic::{
     server::NamedService,
 };
 
-pub(super) type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub(super) type HandlerFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// Handles any number of calls concurrently. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Handler(Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>);
+pub(super) struct Handler(Arc<dyn Fn(Request<Body>) -> HandlerFuture + Send + Sync>);
 
 impl Handler {
-    pub(super) fn new(answer: impl Fn(Request<Body>) -> Answer + Send + Sync + 'static) -> Self {
+    pub(super) fn new(answer: impl Fn(Request<Body>) -> HandlerFuture + Send + Sync + 'static) -> Self {
         Self(Arc::new(answer))
     }
 
-    pub(super) fn answer(&self, request: Request<Body>) -> Answer {
+    pub(super) fn handle_request(&self, request: Request<Body>) -> HandlerFuture {
         (self.0)(request)
     }
 }
 
-pub(super) fn refuse(status: Status) -> Answer {
+pub(super) fn refuse(status: Status) -> HandlerFuture {
     Box::pin(ready(Ok(status.into_http())))
 }
 
@@ -50,7 +50,7 @@ impl Routes {
     /// Adds a tonic-generated server. These are always ready, so `poll_ready` is not called.
     pub(super) fn with<S>(mut self, server: S) -> Self
     where
-        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Future = HandlerFuture> + NamedService + Clone + Send + Sync + 'static,
     {
         self.0.insert(S::NAME, Handler::new(move |request| server.clone().call(request)));
         self
@@ -59,7 +59,7 @@ impl Routes {
     /// Adds a server that is built on its first call. If the build fails, all its calls fail.
     pub(super) fn with_lazy<S>(mut self, build: fn() -> Result<S, Box<dyn Error + Send + Sync>>) -> Self
     where
-        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Future = HandlerFuture> + NamedService + Clone + Send + Sync + 'static,
     {
         let server = LazyLock::new(build);
         let handler = Handler::new(move |request| match &*server {
@@ -74,7 +74,7 @@ impl Routes {
         Handler::new(move |request| {
             let name = request.uri().path().split('/').nth(1).unwrap_or_default();
             match self.0.get(name) {
-                Some(service) => service.answer(request),
+                Some(service) => service.handle_request(request),
                 None => refuse(Status::unimplemented("this service is not available on this port")),
             }
         })
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_lazy_server_is_built_once_at_its_first_call_and_its_failure_is_the_answer() {
+    async fn a_lazy_server_is_built_once_and_its_build_error_is_returned() {
         static BUILDS: AtomicUsize = AtomicUsize::new(0);
         let routes = Routes::default().with_lazy::<HealthServer<HealthService>>(|| {
             BUILDS.fetch_add(1, Ordering::Relaxed);
@@ -101,7 +101,8 @@ mod tests {
         assert_eq!(BUILDS.load(Ordering::Relaxed), 0);
         for _ in 0..2 {
             let request = Request::post("/grpc.health.v1.Health/Check").body(Body::empty()).unwrap();
-            let status = Status::from_header_map(handler.answer(request).await.unwrap().headers()).unwrap();
+            let status =
+                Status::from_header_map(handler.handle_request(request).await.unwrap().headers()).unwrap();
             assert_eq!(status.code(), Code::Internal);
             assert_eq!(status.message(), "grpc.health.v1.Health cannot be served: no description");
         }

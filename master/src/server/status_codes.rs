@@ -24,7 +24,7 @@ const CODES_OF_SIZE: [&str; 2] = ["11", "8"];
 pub(super) fn corrected(services: Handler) -> Handler {
     Handler::new(move |request| {
         let deadline = timeout(request.headers()).map(|timeout| Instant::now() + timeout);
-        let answer = services.answer(request);
+        let answer = services.handle_request(request);
         Box::pin(async move {
             let answer = match deadline {
                 Some(deadline) => timeout_at(deadline, answer).await.ok(),
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_grpc_defines_them() {
+    fn the_grpc_timeout_header_is_parsed() {
         for (text, expected) in [
             ("50m", Some(Duration::from_millis(50))),
             ("1S", Some(Duration::from_secs(1))),
@@ -88,11 +88,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_ends_at_its_deadline() {
+    async fn a_call_is_canceled_at_its_deadline() {
         let silent = corrected(Handler::new(|_| Box::pin(std::future::pending())));
         let request = hyper::Request::builder().header(TIMEOUT, "3S").body(Body::empty()).unwrap();
         let began = Instant::now();
-        let Ok(answer) = silent.answer(request).await;
+        let Ok(answer) = silent.handle_request(request).await;
         assert_eq!(began.elapsed(), Duration::from_secs(3));
         assert_eq!(Status::from_header_map(answer.headers()).unwrap().code(), tonic::Code::DeadlineExceeded);
     }

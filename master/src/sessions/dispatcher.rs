@@ -8,18 +8,18 @@ use std::sync::Arc;
 use skein_common::{InstanceId, NodeId, Revision, Timestamp};
 use skein_master_consensus::store::{ChangeBatch, FeedEnd, Store};
 use skein_master_state::{
-    ClusterState, assignment_sync::concerned, drain, endpoints::touched, state::Change,
+    ClusterState, assignment_sync::affected_instances, drain, endpoints::touched, state::StateChange,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Dispatch;
+use super::DispatchState;
 
 /// The leader's dispatcher.
 #[derive(Debug)]
 pub struct Dispatcher {
     store: Store,
-    shared: Dispatch,
+    shared: DispatchState,
     /// The latest endpoint book entry that sessions were notified of.
     number: u64,
     /// Every new session starts from a state that contains all changes up to this revision.
@@ -33,11 +33,11 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Must be created before any session is admitted.
     #[must_use]
-    pub fn new(store: Store, shared: Dispatch) -> Self {
+    pub fn new(store: Store, shared: DispatchState) -> Self {
         let recovers = store.snapshot().recovery().is_some();
         let from = Revision::default();
         let mut dispatcher = Self { store, shared, number: 0, from, wake_at: None, recovers };
-        dispatcher.look_at_everything();
+        dispatcher.resync_all();
         dispatcher
     }
 
@@ -46,8 +46,8 @@ impl Dispatcher {
         loop {
             let Ok(mut feed) = self.store.feed(self.from) else {
                 // The feed no longer has these changes, so every session checks everything.
-                self.look_at_everything();
-                self.shared.registry.tell_everything();
+                self.resync_all();
+                self.shared.registry.resync_all_sessions();
                 continue;
             };
             loop {
@@ -55,7 +55,7 @@ impl Dispatcher {
                 let batches = tokio::select! {
                     () = stop.cancelled() => return,
                     batches = feed.next() => batches,
-                    () = self.shared.drains.said() => {
+                    () = self.shared.drains.wait_for_report() => {
                         self.release();
                         continue;
                     }
@@ -88,54 +88,56 @@ impl Dispatcher {
         let number = self.shared.endpoints.lock().write(&state, &touched(&state, changes()));
         for change in changes() {
             match change {
-                Change::Instance { instance, deleted: true } => self.shared.drains.lock().forget(instance.id),
-                Change::Instance { instance, .. } => self.look(&state, instance.id, number),
+                StateChange::Instance { instance, deleted: true } => {
+                    self.shared.drains.lock().forget(instance.id)
+                }
+                StateChange::Instance { instance, .. } => self.track_drain(&state, instance.id, number),
                 // The node's labels may have changed, and they determine which instances are near it.
-                Change::Node { node, deleted: false } => self.shared.registry.tell_endpoints_to(node.id),
+                StateChange::Node { node, deleted: false } => self.shared.registry.notify_balancer(node.id),
                 _ => {}
             }
         }
         if std::mem::replace(&mut self.number, number) != number {
-            self.shared.registry.tell_endpoints();
+            self.shared.registry.notify_all_balancers();
         }
-        self.shared.registry.tell(&concerned(changes()));
+        self.shared.registry.notify_changed(&affected_instances(changes()));
         if changes().any(|change| self.concerns_monitoring(change)) {
-            self.measure(&state);
+            self.update_monitoring(&state);
         }
         if self.recovers && state.recovery().is_none() {
             self.recovers = false;
-            self.shared.registry.tell_everything();
+            self.shared.registry.resync_all_sessions();
         }
         removed(batches).for_each(|node| self.shared.registry.wake(node));
         self.release();
     }
 
-    fn look_at_everything(&mut self) {
+    fn resync_all(&mut self) {
         let state = self.store.snapshot();
         self.from = state.revision();
         let number = self.shared.endpoints.lock().write_all(&state);
         self.number = number;
         for instance in state.instances() {
-            self.look(&state, instance.id, number);
+            self.track_drain(&state, instance.id, number);
         }
-        self.measure(&state);
+        self.update_monitoring(&state);
         self.release();
     }
 
     /// Filters changes, because scanning all services after every service change would cost more than the change.
-    fn concerns_monitoring(&self, change: &Change) -> bool {
+    fn concerns_monitoring(&self, change: &StateChange) -> bool {
         match change {
-            Change::Service { service, deleted } => {
+            StateChange::Service { service, deleted } => {
                 let interval = service.spec.monitoring_interval.filter(|_| !deleted);
                 self.shared.monitoring.borrow().services.get(&service.id).copied() != interval
             }
-            Change::Settings(_) => true,
-            Change::Instance { .. } | Change::Node { .. } | Change::Event(_) => false,
+            StateChange::Settings(_) => true,
+            StateChange::Instance { .. } | StateChange::Node { .. } | StateChange::Event(_) => false,
         }
     }
 
     /// Updates the sampling intervals, and notifies sessions if they changed.
-    fn measure(&self, state: &ClusterState) {
+    fn update_monitoring(&self, state: &ClusterState) {
         let monitoring = state.monitoring();
         self.shared.monitoring.send_if_modified(|known| {
             let differs = **known != monitoring;
@@ -146,9 +148,14 @@ impl Dispatcher {
         });
     }
 
-    fn look(&self, state: &ClusterState, instance: InstanceId, number: u64) {
+    fn track_drain(&self, state: &ClusterState, instance: InstanceId, number: u64) {
         let Some(instance) = state.instance(instance) else { return };
-        self.shared.drains.lock().look(instance, number, drain::limit(state, instance), self.store.now());
+        self.shared.drains.lock().track_instance(
+            instance,
+            number,
+            drain::limit(state, instance),
+            self.store.now(),
+        );
     }
 
     /// Lets agents stop instances that no balancer uses any more.
@@ -162,14 +169,14 @@ impl Dispatcher {
         self.wake_at = released.next;
         let instances = released.instances.iter().filter_map(|id| state.instance(*id));
         let told: Vec<_> = instances.filter_map(|instance| Some((instance.node?, instance.id))).collect();
-        self.shared.registry.tell(&told);
+        self.shared.registry.notify_changed(&told);
     }
 }
 
 /// Nodes that were removed. Their sessions find out when they check the state.
 fn removed(batches: &[Arc<ChangeBatch>]) -> impl Iterator<Item = NodeId> {
     batches.iter().flat_map(|batch| &batch.changes).filter_map(|change| match change {
-        Change::Node { node, deleted: true } => Some(node.id),
+        StateChange::Node { node, deleted: true } => Some(node.id),
         _ => None,
     })
 }

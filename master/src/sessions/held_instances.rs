@@ -15,14 +15,14 @@ use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     InstanceId, NodeId,
     assignment::Assignment,
-    instance::{InstanceReport, News},
+    instance::{InstanceReport, ReportedStatus},
 };
 use skein_master_state::recovery::HeldInstance;
 
 /// Timeout for an agent's assignments. Agents send them immediately, but earlier versions never do.
 const ASSIGNMENTS_WITHIN: Duration = Duration::from_secs(5);
 
-type Held = BTreeMap<InstanceId, HeldInstance>;
+type HeldInstanceMap = BTreeMap<InstanceId, HeldInstance>;
 
 /// The instances that the agents have, by node.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub struct HeldInstances(Mutex<BTreeMap<NodeId, HeldByNode>>);
 
 #[derive(Debug)]
 struct HeldByNode {
-    held: Held,
+    held: HeldInstanceMap,
     /// When the session started.
     since: Instant,
     /// The agent has sent its current assignments.
@@ -44,7 +44,7 @@ impl HeldInstances {
 
     /// Records the start of a session. `reports` covers all of the agent's instances.
     pub fn begin(&self, node: NodeId, reports: &[InstanceReport]) {
-        let mut held = Held::new();
+        let mut held = HeldInstanceMap::new();
         update(&mut held, node, reports);
         self.lock().insert(node, HeldByNode { held, since: Instant::now(), is_complete: false });
     }
@@ -71,8 +71,10 @@ impl HeldInstances {
     /// Removes the node's entry after the recovery has finished, and returns its last reports.
     pub fn end(&self, node: NodeId) -> Vec<InstanceReport> {
         let held = self.lock().remove(&node).map(|known| known.held).unwrap_or_default();
-        let report =
-            |one: HeldInstance| InstanceReport { instance: one.id, news: News::Observed(one.observed) };
+        let report = |one: HeldInstance| InstanceReport {
+            instance: one.id,
+            news: ReportedStatus::Observed(one.observed),
+        };
         held.into_values().map(report).collect()
     }
 
@@ -93,15 +95,15 @@ impl HeldInstances {
     }
 }
 
-fn update(held: &mut Held, node: NodeId, reports: &[InstanceReport]) {
+fn update(held: &mut HeldInstanceMap, node: NodeId, reports: &[InstanceReport]) {
     for InstanceReport { instance: id, news } in reports {
         match news {
-            News::Observed(observed) => {
+            ReportedStatus::Observed(observed) => {
                 let assignment = held.remove(id).and_then(|known| known.assignment);
                 let observed = observed.clone();
                 held.insert(*id, HeldInstance { node, id: *id, observed, assignment });
             }
-            News::Gone => _ = held.remove(id),
+            ReportedStatus::Gone => _ = held.remove(id),
         }
     }
 }
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_complete_when_it_has_sent_its_assignments_or_never_will() {
+    fn a_node_is_complete_after_its_assignments_or_a_timeout() {
         let (holdings, new, old) = (HeldInstances::default(), NodeId::from_random(1), NodeId::from_random(2));
         holdings.begin(new, &[]);
         holdings.begin(old, &[]);

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_names_both_versions_and_what_to_upgrade() {
+    fn a_protocol_mismatch_reports_both_versions_and_what_to_upgrade() {
         let ours = ProtocolRange { oldest: 3, newest: 5 };
         let master = env!("CARGO_PKG_VERSION");
         for (oldest, newest, expected) in [

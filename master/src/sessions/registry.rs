@@ -28,7 +28,7 @@ const MAX_VOLUME_TASKS: usize = 16;
 
 /// All sessions of one leader.
 #[derive(Debug, Default)]
-pub struct Registry(Mutex<HashMap<NodeId, Arc<Mailbox>>>);
+pub struct SessionRegistry(Mutex<HashMap<NodeId, Arc<Mailbox>>>);
 
 /// The handle through which other tasks notify one session.
 #[derive(Debug)]
@@ -149,7 +149,7 @@ impl Mailbox {
     }
 }
 
-impl Registry {
+impl SessionRegistry {
     /// Nodes that have a session.
     #[must_use]
     pub fn nodes(&self) -> BTreeSet<NodeId> {
@@ -194,7 +194,7 @@ impl Registry {
     }
 
     /// Notifies sessions of their changed instances.
-    pub fn tell(&self, changed: &[(NodeId, InstanceId)]) {
+    pub fn notify_changed(&self, changed: &[(NodeId, InstanceId)]) {
         if changed.is_empty() {
             return;
         }
@@ -214,21 +214,21 @@ impl Registry {
     }
 
     /// Notifies the sessions of all balancers that the endpoints have changed.
-    pub fn tell_endpoints(&self) {
+    pub fn notify_all_balancers(&self) {
         for mailbox in self.lock().values().filter(|mailbox| mailbox.balances) {
             mailbox.put(|inbox| inbox.endpoints = true);
         }
     }
 
     /// Notifies the session of one balancer that its endpoints may have changed.
-    pub fn tell_endpoints_to(&self, node: NodeId) {
+    pub fn notify_balancer(&self, node: NodeId) {
         if let Some(mailbox) = self.of(node).filter(|mailbox| mailbox.balances) {
             mailbox.put(|inbox| inbox.endpoints = true);
         }
     }
 
     /// Makes all sessions check everything.
-    pub fn tell_everything(&self) {
+    pub fn resync_all_sessions(&self) {
         self.lock().values().for_each(|mailbox| mailbox.everything());
     }
 
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn the_newest_stream_of_the_highest_incarnation_wins() {
-        let registry = Registry::default();
+        let registry = SessionRegistry::default();
         let (first, same, newer, older) = (mailbox(1, 5), mailbox(1, 5), mailbox(1, 6), mailbox(1, 5));
         registry.enter(first.clone()).unwrap();
         registry.enter(same.clone()).unwrap();
@@ -269,12 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn a_full_inbox_means_everything() {
-        let registry = Registry::default();
+    fn inbox_overflow_triggers_a_full_resync() {
+        let registry = SessionRegistry::default();
         let mailbox = mailbox(1, 1);
         registry.enter(mailbox.clone()).unwrap();
         for number in 0..=MAX_CHANGED as u64 {
-            registry.tell(&[(mailbox.node, InstanceId::from_random(number))]);
+            registry.notify_changed(&[(mailbox.node, InstanceId::from_random(number))]);
         }
         let inbox = mailbox.take();
         assert!(inbox.everything);

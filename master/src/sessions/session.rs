@@ -13,17 +13,17 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, SessionId,
     assignment::{Assignment, AssignmentUpdate},
-    instance::{Desired, InstanceReport, News},
+    instance::{DesiredState, InstanceReport, ReportedStatus},
     load::LoadReport,
-    monitoring::Monitoring,
+    monitoring::SamplingSettings,
     node::Liveness,
     usage::{HostUsage, InstanceUsage},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
     assignment_sync::SentAssignments,
-    command::{Actor, Report},
-    endpoints::ToldEndpoints,
+    command::{Actor, AgentInstanceReport},
+    endpoints::SentEndpoints,
 };
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
@@ -36,11 +36,11 @@ use tokio::{
 };
 use tonic::Streaming;
 
-use super::{Dispatch, SessionContext, masters, protocol, redirect, registry::Mailbox, succession};
+use super::{DispatchState, SessionContext, masters, protocol, redirect, registry::Mailbox, succession};
 use crate::{
-    join_tokens::JoinTokens,
     measurements::Measurements,
     outbox::{NotQueued, Outbox},
+    pool_join_tokens::PoolJoinTokens,
     status::{AccessError, CallError, SessionError, end_of_stream},
 };
 
@@ -53,23 +53,23 @@ const PER_AGENT: Duration = Duration::from_millis(10);
 /// Maximum length of a string in a report, because reports are written to the Raft log.
 const MAX_TEXT_BYTES: usize = 4096;
 
-type Inbound = Streaming<v1::SessionRequest>;
+type SessionRequestStream = Streaming<v1::SessionRequest>;
 
 /// Why a session is closed.
 #[derive(Debug)]
-pub enum End {
+pub enum SessionCloseReason {
     /// The agent is gone, so no error can be sent.
     Gone,
     Failed(CallError),
 }
 
-impl<E: Into<CallError>> From<E> for End {
+impl<E: Into<CallError>> From<E> for SessionCloseReason {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl End {
+impl SessionCloseReason {
     fn not_queued(why: NotQueued) -> Self {
         match why {
             NotQueued::Gone => Self::Gone,
@@ -82,13 +82,13 @@ impl End {
 struct Session<'a> {
     context: Arc<SessionContext>,
     outbox: &'a Outbox<v1::SessionResponse>,
-    entry: Entry,
+    entry: SessionRegistration,
     told: SentAssignments,
-    told_endpoints: ToldEndpoints,
+    told_endpoints: SentEndpoints,
     /// The agent can reassemble a set of assignments that is sent in several parts.
     joins_parts: bool,
     /// The sampling intervals.
-    monitoring: watch::Receiver<Arc<Monitoring>>,
+    monitoring: watch::Receiver<Arc<SamplingSettings>>,
     /// The entry of the endpoint book that the agent's balancer uses.
     heard_number: u64,
     interval: Duration,
@@ -102,13 +102,13 @@ struct Session<'a> {
 }
 
 /// The session's registration, which is removed on drop however the session closes.
-struct Entry {
-    dispatch: Dispatch,
+struct SessionRegistration {
+    dispatch: DispatchState,
     measurements: Measurements,
     mailbox: Arc<Mailbox>,
 }
 
-impl Drop for Entry {
+impl Drop for SessionRegistration {
     fn drop(&mut self) {
         if self.dispatch.registry.leave(&self.mailbox) {
             self.dispatch.drains.lost(self.mailbox.node);
@@ -121,25 +121,30 @@ impl Drop for Entry {
 pub async fn serve(
     context: Arc<SessionContext>,
     outbox: &Outbox<v1::SessionResponse>,
-    mut inbound: Inbound,
+    mut inbound: SessionRequestStream,
     node: Option<NodeId>,
-) -> Result<(), End> {
-    let hello = greet(&context, &mut inbound).await?;
+) -> Result<(), SessionCloseReason> {
+    let hello = receive_hello(&context, &mut inbound).await?;
     if let Some(node) = node.filter(|node| *node != hello.node_id) {
         return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
     }
     register(&context, &hello).await?;
     let mut session = Session::enter(context, outbox, &hello)?;
     session.open(hello).await?;
-    session.attend(&mut inbound).await
+    session.run_message_loop(&mut inbound).await
 }
 
 /// Waits for the Hello, and checks that the agent may connect.
-async fn greet(context: &SessionContext, inbound: &mut Inbound) -> Result<Hello, End> {
+async fn receive_hello(
+    context: &SessionContext,
+    inbound: &mut SessionRequestStream,
+) -> Result<Hello, SessionCloseReason> {
     let late = |_| SessionError::NoHello { within: HELLO_WITHIN };
     let first = timeout(HELLO_WITHIN, inbound.message()).await.map_err(late)?;
-    let first = first.map_err(|status| end_of_stream(status).map_or(End::Gone, End::Failed))?;
-    let Some(session_request::Message::Hello(wire)) = first.ok_or(End::Gone)?.message else {
+    let first = first.map_err(|status| {
+        end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)
+    })?;
+    let Some(session_request::Message::Hello(wire)) = first.ok_or(SessionCloseReason::Gone)?.message else {
         return Err(SessionError::NoHello { within: HELLO_WITHIN }.into());
     };
     let mut hello = Hello::try_from(wire)?;
@@ -196,11 +201,11 @@ impl<'a> Session<'a> {
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
             told: SentAssignments::new(node, term),
-            told_endpoints: ToldEndpoints::new(term),
+            told_endpoints: SentEndpoints::new(term),
             joins_parts: hello.joins_parts,
             monitoring: context.dispatch.monitoring.subscribe(),
             heard_number: 0,
-            entry: Entry {
+            entry: SessionRegistration {
                 dispatch: context.dispatch.clone(),
                 measurements: context.receivers.measurements.clone(),
                 mailbox,
@@ -215,7 +220,7 @@ impl<'a> Session<'a> {
     }
 
     /// Sends the Welcome and all assignments, and handles the reports in the Hello.
-    async fn open(&mut self, hello: Hello) -> Result<(), End> {
+    async fn open(&mut self, hello: Hello) -> Result<(), SessionCloseReason> {
         self.context.receivers.heard.mark(hello.node_id);
         if self.recovers {
             self.context.dispatch.holdings.begin(hello.node_id, &hello.instances);
@@ -234,7 +239,7 @@ impl<'a> Session<'a> {
             protocol: ProtocolRange::OURS.common(hello.protocols).unwrap_or_default(),
         }))
         .await?;
-        self.tell_everything().await?;
+        self.send_full_state().await?;
         let gone = self.removed_and_not_held(&hello.instances);
         self.report(hello.instances.into_iter().chain(gone)).await
     }
@@ -246,7 +251,7 @@ impl<'a> Session<'a> {
         if !(hello.takes_token && security.accepts_plain()) {
             return String::new();
         }
-        let tokens = JoinTokens::new(store.clone(), security.clone());
+        let tokens = PoolJoinTokens::new(store.clone(), security.clone());
         let note = "a node of a cluster that is being secured";
         // Without a token the agent continues unchanged, and receives one in its next session.
         let token = tokens.for_node(&hello.description.name, note).await;
@@ -274,12 +279,15 @@ impl<'a> Session<'a> {
         let state = self.context.store.snapshot();
         let gone = state
             .instances_on(self.entry.mailbox.node)
-            .filter(|instance| instance.desired == Desired::Remove && !held.contains(&instance.id))
-            .map(|instance| InstanceReport { instance: instance.id, news: News::Gone });
+            .filter(|instance| instance.desired == DesiredState::Remove && !held.contains(&instance.id))
+            .map(|instance| InstanceReport { instance: instance.id, news: ReportedStatus::Gone });
         gone.collect()
     }
 
-    async fn attend(&mut self, inbound: &mut Inbound) -> Result<(), End> {
+    async fn run_message_loop(
+        &mut self,
+        inbound: &mut SessionRequestStream,
+    ) -> Result<(), SessionCloseReason> {
         let patience = self.interval * MISSED;
         let silence = sleep_until((self.last_heard + patience).into());
         let key_replaced = self.key_replaced();
@@ -288,8 +296,8 @@ impl<'a> Session<'a> {
             tokio::select! {
                 message = inbound.message() => match message {
                     Ok(Some(message)) => self.receive(message).await?,
-                    Ok(None) => return Err(End::Gone),
-                    Err(status) => return Err(end_of_stream(status).map_or(End::Gone, End::Failed)),
+                    Ok(None) => return Err(SessionCloseReason::Gone),
+                    Err(status) => return Err(end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)),
                 },
                 () = self.entry.mailbox.woken() => self.empty_inbox().await?,
                 Ok(()) = self.monitoring.changed() => {
@@ -323,7 +331,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn receive(&mut self, wire: v1::SessionRequest) -> Result<(), End> {
+    async fn receive(&mut self, wire: v1::SessionRequest) -> Result<(), SessionCloseReason> {
         self.last_heard = Instant::now();
         let message = wire.message.ok_or(SessionError::Empty)?;
         if let session_request::Message::Heartbeat(heartbeat) = &message {
@@ -336,7 +344,7 @@ impl<'a> Session<'a> {
         }
         match message {
             session_request::Message::Hello(_) => Err(SessionError::SecondHello.into()),
-            session_request::Message::Heartbeat(heartbeat) => self.beat(heartbeat).await,
+            session_request::Message::Heartbeat(heartbeat) => self.handle_heartbeat(heartbeat).await,
             session_request::Message::Report(report) => {
                 let reports = report.instances.into_iter().map(InstanceReport::try_from);
                 let reports = reports.collect::<Result<Vec<_>, InvalidMessage>>()?;
@@ -345,7 +353,7 @@ impl<'a> Session<'a> {
                 }
                 self.report(reports).await
             }
-            session_request::Message::History(history) => self.remember(history),
+            session_request::Message::History(history) => self.store_usage_history(history),
             session_request::Message::Assigned(part) => {
                 let Some(whole) = self.assigned.take(part) else { return Ok(()) };
                 let assignments = whole.assignments.into_iter().map(Assignment::try_from);
@@ -359,22 +367,22 @@ impl<'a> Session<'a> {
                 }
                 let busy = applied.busy_instance_ids.iter().map(|id| instance_id(id));
                 let busy = busy.collect::<Result<BTreeSet<_>, InvalidMessage>>()?;
-                if let Some(number) = self.told_endpoints.heard(applied.generation) {
+                if let Some(number) = self.told_endpoints.record_confirmation(applied.generation) {
                     self.heard_number = number;
                 }
                 let node = self.entry.mailbox.node;
-                self.context.dispatch.drains.heard(node, self.heard_number, busy);
+                self.context.dispatch.drains.record_balancer_report(node, self.heard_number, busy);
                 Ok(())
             }
             session_request::Message::Resync(resync) => {
                 let node = self.entry.mailbox.node;
                 tracing::info!(%node, reason = resync.reason, "the agent missed a message; resyncing");
-                self.tell_everything().await
+                self.send_full_state().await
             }
         }
     }
 
-    async fn beat(&mut self, wire: v1::Heartbeat) -> Result<(), End> {
+    async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> Result<(), SessionCloseReason> {
         let host = wire.host.map(HostUsage::try_from).transpose()?;
         let instances = wire.instances.into_iter().map(InstanceUsage::try_from);
         let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;
@@ -382,18 +390,22 @@ impl<'a> Session<'a> {
         if let Some(load) = wire.load.map(LoadReport::try_from).transpose()? {
             let node = self.entry.mailbox.node;
             let report = self.context.receivers.measurements.load.record(node, load);
-            self.context.receivers.autoscaler.heard(node, &report, &self.context.store.snapshot());
+            self.context.receivers.autoscaler.record_load_report(
+                node,
+                &report,
+                &self.context.store.snapshot(),
+            );
         }
         self.send(Message::Heartbeat(v1::HeartbeatAnswer { term: self.context.term })).await
     }
 
     /// Stores what the agent measured before this master became the leader.
-    fn remember(&self, wire: v1::UsageHistory) -> Result<(), End> {
+    fn store_usage_history(&self, wire: v1::UsageHistory) -> Result<(), SessionCloseReason> {
         for moment in wire.moments {
             let host = moment.host.ok_or(InvalidMessage::Missing { field: "moments.host" })?;
             let instances = moment.instances.into_iter().map(InstanceUsage::try_from);
             let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;
-            self.context.receivers.measurements.history.remember(
+            self.context.receivers.measurements.history.add_backfill(
                 self.entry.mailbox.node,
                 host.try_into()?,
                 instances,
@@ -402,11 +414,18 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    async fn report(&self, reports: impl IntoIterator<Item = InstanceReport>) -> Result<(), End> {
+    async fn report(
+        &self,
+        reports: impl IntoIterator<Item = InstanceReport>,
+    ) -> Result<(), SessionCloseReason> {
         let node = self.entry.mailbox.node;
         let reports: Vec<_> = reports
             .into_iter()
-            .map(|report| Report { node, instance: report.instance, news: shortened(report.news) })
+            .map(|report| AgentInstanceReport {
+                node,
+                instance: report.instance,
+                news: shortened(report.news),
+            })
             .collect();
         // Blocks while the observer is behind, which also stops reading the agent's messages.
         if self.context.receivers.observer.send(reports).await {
@@ -416,7 +435,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn empty_inbox(&mut self) -> Result<(), End> {
+    async fn empty_inbox(&mut self) -> Result<(), SessionCloseReason> {
         let inbox = self.entry.mailbox.take();
         if inbox.replaced {
             return Err(SessionError::Replaced.into());
@@ -443,7 +462,7 @@ impl<'a> Session<'a> {
             self.told.difference(&state, &self.context.dispatch.drains.lock(), inbox.changed)
         };
         if let Some(update) = update {
-            self.tell(update).await?;
+            self.send_assignments(update).await?;
         }
         let endpoints = inbox.endpoints.then(|| {
             let labels = self.labels(&state);
@@ -456,18 +475,18 @@ impl<'a> Session<'a> {
     }
 
     /// Sends the agent all assignments once the recovery is finished.
-    async fn follow_recovery(&mut self) -> Result<(), End> {
+    async fn follow_recovery(&mut self) -> Result<(), SessionCloseReason> {
         if self.context.store.snapshot().recovery().is_some() {
             return Ok(());
         }
         self.recovers = false;
-        self.tell_everything().await?;
+        self.send_full_state().await?;
         // The adopted instances were not in the state when the agent reported them, so report them again.
         let reports = self.context.dispatch.holdings.end(self.entry.mailbox.node);
         self.report(reports).await
     }
 
-    async fn tell_everything(&mut self) -> Result<(), End> {
+    async fn send_full_state(&mut self) -> Result<(), SessionCloseReason> {
         if self.recovers {
             return Ok(());
         }
@@ -476,13 +495,13 @@ impl<'a> Session<'a> {
         if state.node(self.entry.mailbox.node).is_none() {
             return Err(SessionError::NodeRemoved.into());
         }
-        let update = self.told.everything(&state, &self.context.dispatch.drains.lock());
-        self.tell(update).await?;
+        let update = self.told.full_update(&state, &self.context.dispatch.drains.lock());
+        self.send_assignments(update).await?;
         if !self.entry.mailbox.balances {
             return Ok(());
         }
         let labels = self.labels(&state);
-        let update = self.told_endpoints.everything(&self.context.dispatch.endpoints.lock(), labels);
+        let update = self.told_endpoints.full_update(&self.context.dispatch.endpoints.lock(), labels);
         self.send_in_parts((&update).into(), Message::Endpoints).await
     }
 
@@ -493,7 +512,7 @@ impl<'a> Session<'a> {
 
     /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs, which every agent
     /// supports.
-    async fn tell(&mut self, update: AssignmentUpdate) -> Result<(), End> {
+    async fn send_assignments(&mut self, update: AssignmentUpdate) -> Result<(), SessionCloseReason> {
         match Message::from(&update) {
             Message::Set(set) => self.send_in_parts(set, Message::Set).await,
             message if message.encoded_len() <= PART_BYTES => self.send(message).await,
@@ -507,7 +526,11 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn send_in_parts<M: InParts>(&self, whole: M, message: fn(M) -> Message) -> Result<(), End> {
+    async fn send_in_parts<M: InParts>(
+        &self,
+        whole: M,
+        message: fn(M) -> Message,
+    ) -> Result<(), SessionCloseReason> {
         let parts = if self.joins_parts { cut(whole) } else { vec![whole] };
         for part in parts {
             self.send_bounded(message(part)).await?;
@@ -515,7 +538,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    async fn send_bounded(&self, message: Message) -> Result<(), End> {
+    async fn send_bounded(&self, message: Message) -> Result<(), SessionCloseReason> {
         let bytes = message.encoded_len();
         if bytes >= MAX_MESSAGE_BYTES {
             return Err(SessionError::Oversized { bytes, limit: MAX_MESSAGE_BYTES }.into());
@@ -523,9 +546,9 @@ impl<'a> Session<'a> {
         self.send(message).await
     }
 
-    async fn send(&self, message: Message) -> Result<(), End> {
+    async fn send(&self, message: Message) -> Result<(), SessionCloseReason> {
         let message = v1::SessionResponse { message: Some(message) };
-        self.outbox.send(message, self.interval * MISSED).await.map_err(End::not_queued)
+        self.outbox.send(message, self.interval * MISSED).await.map_err(SessionCloseReason::not_queued)
     }
 }
 
@@ -538,8 +561,8 @@ fn instance_id(text: &str) -> Result<InstanceId, InvalidMessage> {
 }
 
 /// Truncates long strings, because the reports of many agents share one command.
-fn shortened(mut news: News) -> News {
-    if let News::Observed(observed) = &mut news {
+fn shortened(mut news: ReportedStatus) -> ReportedStatus {
+    if let ReportedStatus::Observed(observed) = &mut news {
         for text in [&mut observed.message, &mut observed.container_id] {
             text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
         }

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_follows_on_one_that_is_down_and_left_its_containers() {
+    fn a_node_replaces_a_down_node_with_the_same_name_and_engine() {
         let mut cluster = Cluster::new(2);
         let (ours, n1, n2) = (ClusterId::from_random(1), cluster.node("n1"), cluster.node("n2"));
         let new = NodeId::from_random(99);

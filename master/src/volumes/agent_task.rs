@@ -13,7 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::VolumeError;
 use crate::{
-    agent_streams::{AgentStreams, NotOpened},
+    agent_streams::{AgentStreams, StreamOpenError},
     sessions::registry::Mailbox,
     status::CallError,
 };
@@ -23,7 +23,7 @@ const SAID_WITHIN: Duration = Duration::from_secs(5);
 /// An agent that sends nothing for this long is considered lost.
 const SILENT: Duration = Duration::from_secs(60);
 
-type Order = Result<v1::ServeVolumeTaskResponse, Status>;
+type VolumeTaskMessage = Result<v1::ServeVolumeTaskResponse, Status>;
 /// A callback that receives a task's progress.
 pub type OnProgress<'a> = &'a (dyn Fn(v1::VolumeProgress) + Send + Sync);
 
@@ -31,7 +31,7 @@ pub type OnProgress<'a> = &'a (dyn Fn(v1::VolumeProgress) + Send + Sync);
 #[derive(Debug)]
 pub struct AgentTask {
     said: Streaming<v1::ServeVolumeTaskRequest>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<VolumeTaskMessage>,
 }
 
 /// The volume tasks that the leader assigns to agents.
@@ -42,7 +42,7 @@ impl VolumeStreams {
     pub async fn receive(
         &self,
         mut said: Streaming<v1::ServeVolumeTaskRequest>,
-    ) -> Result<ReceiverStream<Order>, CallError> {
+    ) -> Result<ReceiverStream<VolumeTaskMessage>, CallError> {
         let first = timeout(SAID_WITHIN, said.message()).await;
         let id = first.ok().and_then(Result::ok).flatten().map(|first| first.stream_id).unwrap_or_default();
         let (orders, stream) = mpsc::channel(1);
@@ -59,7 +59,7 @@ impl VolumeStreams {
             Some(true) => Ok(()),
             Some(false) => Err(VolumeError::OldAgent { node: name.to_owned() }),
             None => {
-                let why = NotOpened::NotConnected.to_string();
+                let why = StreamOpenError::NotConnected.to_string();
                 Err(VolumeError::Unreachable { node: name.to_owned(), why })
             }
         }
@@ -87,7 +87,7 @@ impl VolumeStreams {
         task: v1::VolumeTask,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
-        let unreachable = |why: NotOpened| {
+        let unreachable = |why: StreamOpenError| {
             let (node, why) = (name.to_owned(), why.to_string());
             VolumeError::Unreachable { node, why }
         };

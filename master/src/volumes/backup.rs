@@ -25,7 +25,7 @@ impl LeaderVolumes {
         replica: &Replica,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeBackup, VolumeError> {
-        let _turn = self.turn(replica, replica.node(&self.store.snapshot()))?;
+        let _turn = self.lock_replica(replica, replica.node(&self.store.snapshot()))?;
         let at = self.store.now();
         let done = self.try_back_up(replica, on_progress).await;
         let change = match &done {

@@ -10,7 +10,8 @@ use skein_common::NodeId;
 use skein_proto::v1::{self, volume_task::Task};
 
 use super::{
-    LeaderVolumes, OnProgress, Replica, Turn, VolumeError, backup::new_backup, repository::repository,
+    LeaderVolumes, OnProgress, Replica, ReplicaVolumeGuard, VolumeError, backup::new_backup,
+    repository::repository,
 };
 
 /// The source and destination of a volume copy.
@@ -85,14 +86,14 @@ impl LeaderVolumes {
     }
 
     /// Locks the replicas that use the volume, so that they are not restored while it is being read.
-    fn turns(&self, order: &CopyOrder) -> Result<Vec<Turn<'_>>, VolumeError> {
+    fn turns(&self, order: &CopyOrder) -> Result<Vec<ReplicaVolumeGuard<'_>>, VolumeError> {
         let state = self.store.snapshot();
         let users = state.volume_users(order.from).remove(&order.volume).unwrap_or_default();
         let replicas = users.into_iter().filter_map(|(service, slot)| {
             let service = state.service(service)?;
             Some(Replica::new(&state, service, slot))
         });
-        replicas.map(|replica| self.turn(&replica, Some(order.from))).collect()
+        replicas.map(|replica| self.lock_replica(&replica, Some(order.from))).collect()
     }
 
     async fn delete_copy(&self, order: &CopyOrder, backup_id: &str) -> Result<(), VolumeError> {

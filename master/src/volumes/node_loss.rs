@@ -14,7 +14,7 @@ use super::{LeaderVolumes, Replica, RestoreOrder, VolumeError, shortened};
 impl LeaderVolumes {
     /// Moves the replica, or records why it waits for its node.
     pub async fn leave_lost_node(&self, replica: &Replica, lost: &LostReplica) -> Result<(), VolumeError> {
-        let _turn = self.turn(replica, lost.target.clone().ok())?;
+        let _turn = self.lock_replica(replica, lost.target.clone().ok())?;
         let node = match &lost.target {
             Ok(node) => *node,
             Err(reason) => {
@@ -25,7 +25,7 @@ impl LeaderVolumes {
         let before = self.store.snapshot().backups_of(service, slot).failed_restore;
         let moved = async {
             let order = self.order(replica, lost, node).await?;
-            self.carry_out(&order, &|_| {}).await.map(drop)
+            self.restore_locked(&order, &|_| {}).await.map(drop)
         };
         let moved = moved.await;
         let state = self.store.snapshot();
@@ -57,7 +57,7 @@ impl LeaderVolumes {
         let created = newest.created_at.and_then(|at| timestamp_from_wire("created_at", at).ok());
         let created = created.unwrap_or_default();
         let policy = replica.service.spec.backup.as_deref();
-        if !policy.is_some_and(|policy| policy.replaces_data_of(lost.since, created)) {
+        if !policy.is_some_and(|policy| policy.allows_restore_from(lost.since, created)) {
             return Err(VolumeError::TooOld { name: name() });
         }
         let (backup, volumes) = (newest.id, newest.volumes);

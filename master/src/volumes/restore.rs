@@ -43,12 +43,12 @@ impl LeaderVolumes {
         order: &RestoreOrder,
         on_progress: OnProgress<'_>,
     ) -> Result<Vec<String>, VolumeError> {
-        let _turn = self.turn(&order.replica, Some(order.node))?;
-        self.carry_out(order, on_progress).await
+        let _turn = self.lock_replica(&order.replica, Some(order.node))?;
+        self.restore_locked(order, on_progress).await
     }
 
     /// Like `restore`, for a caller that already holds the replica's `Turn`.
-    pub(super) async fn carry_out(
+    pub(super) async fn restore_locked(
         &self,
         order: &RestoreOrder,
         on_progress: OnProgress<'_>,
@@ -64,7 +64,7 @@ impl LeaderVolumes {
 
     /// Resumes a restore that a previous leader started.
     pub async fn resume(&self, order: &RestoreOrder) -> Result<(), VolumeError> {
-        let _turn = self.turn(&order.replica, Some(order.node))?;
+        let _turn = self.lock_replica(&order.replica, Some(order.node))?;
         let (service, slot) = order.replica.key();
         if self.store.snapshot().stopped_for(service, slot) != Some(&cause(order)) {
             return Ok(());
@@ -138,7 +138,7 @@ impl LeaderVolumes {
 
     /// Loads the backup into a replica that moved without its data and has since become ready.
     pub async fn read_backup(&self, replica: &Replica) -> Result<(), VolumeError> {
-        let _turn = self.turn(replica, replica.node(&self.store.snapshot()))?;
+        let _turn = self.lock_replica(replica, replica.node(&self.store.snapshot()))?;
         let (service, slot) = replica.key();
         let Some(backup) = self.store.snapshot().backups_of(service, slot).unread else { return Ok(()) };
         let _shared = self.repository.read().await;
@@ -189,7 +189,7 @@ impl LeaderVolumes {
         replica: &Replica,
         is_known: impl Fn(&ReplicaBackups) -> bool + Send,
     ) -> Result<(), VolumeError> {
-        let _turn = self.turn(replica, None)?;
+        let _turn = self.lock_replica(replica, None)?;
         let (service, slot) = replica.key();
         if !is_known(&self.store.snapshot().backups_of(service, slot)) {
             return Ok(());

@@ -22,7 +22,7 @@ use skein_master_state::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    term_tasks::TermTasks,
+    term_task_group::TermTaskGroup,
     volumes::{LeaderVolumes, Replica, RestoreOrder, VolumeError},
 };
 
@@ -34,14 +34,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Replicas with a volume task in progress, each with the node that runs it.
-type Busy = BTreeMap<(ServiceId, Slot), Option<NodeId>>;
+type BusyReplicas = BTreeMap<(ServiceId, Slot), Option<NodeId>>;
 
 /// Runs until this master loses leadership.
-pub async fn run(store: Store, volumes: Arc<LeaderVolumes>, tasks: TermTasks) {
+pub async fn run(store: Store, volumes: Arc<LeaderVolumes>, tasks: TermTaskGroup) {
     let looking = async {
         let mut changed = store.changed();
         loop {
-            look(&store, &volumes, &tasks);
+            start_due_work(&store, &volumes, &tasks);
             sleep(PAUSE).await;
             let _unchanged = timeout(LOOK_EVERY, changed.changed()).await;
         }
@@ -53,7 +53,7 @@ pub async fn run(store: Store, volumes: Arc<LeaderVolumes>, tasks: TermTasks) {
 }
 
 /// Starts all work that is due.
-fn look(store: &Store, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
+fn start_due_work(store: &Store, volumes: &Arc<LeaderVolumes>, tasks: &TermTaskGroup) {
     // Read this before the state, so that a restore that has just finished is not seen as interrupted.
     let busy = volumes.busy();
     let state = store.snapshot();
@@ -67,10 +67,10 @@ fn look(store: &Store, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
 fn leave_lost_nodes(
     state: &ClusterState,
     store: &Store,
-    busy: &Busy,
+    busy: &BusyReplicas,
     nodes: &mut BTreeSet<NodeId>,
     volumes: &Arc<LeaderVolumes>,
-    tasks: &TermTasks,
+    tasks: &TermTaskGroup,
 ) {
     for lost in lost_replicas(state, store.now()) {
         let Some(service) = state.service(lost.service) else { continue };
@@ -86,7 +86,7 @@ fn leave_lost_nodes(
         let (volumes, replica) = (volumes.clone(), Replica::new(state, service, lost.slot));
         tasks.spawn_until_end(async move {
             if let Err(error) = volumes.leave_lost_node(&replica, &lost).await {
-                tell(&replica, &error, "restore");
+                log_task_failure(&replica, &error, "restore");
             }
         });
     }
@@ -98,7 +98,7 @@ fn begin_due(
     store: &Store,
     mut nodes: BTreeSet<NodeId>,
     volumes: &Arc<LeaderVolumes>,
-    tasks: &TermTasks,
+    tasks: &TermTaskGroup,
 ) {
     for due in due(state, store.now()) {
         let Some(service) = state.service(due.service) else { continue };
@@ -114,7 +114,7 @@ fn begin_due(
                     let (replica, node, bytes) = (&replica.name, backup.node, backup.size_bytes);
                     tracing::info!(replica, node, bytes, "volumes backed up");
                 }
-                Err(error) => return tell(&replica, &error, "backup"),
+                Err(error) => return log_task_failure(&replica, &error, "backup"),
             }
             volumes.prune(&replica).await;
         });
@@ -122,7 +122,12 @@ fn begin_due(
 }
 
 /// Releases replicas that were stopped for a backup, and resumes unfinished restores.
-fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>, tasks: &TermTasks) {
+fn continue_work(
+    state: &ClusterState,
+    busy: &BusyReplicas,
+    volumes: &Arc<LeaderVolumes>,
+    tasks: &TermTaskGroup,
+) {
     for (service, slot, cause) in state.stopped_slots() {
         if busy.contains_key(&(service, slot)) {
             continue;
@@ -133,7 +138,7 @@ fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>
             StopCause::Backup => tasks.spawn_until_end(async move {
                 let is_stopped = |known: &ReplicaBackups| known.stopped_for == Some(StopCause::Backup);
                 if let Err(error) = volumes.release(&replica, is_stopped).await {
-                    tell(&replica, &error, "release");
+                    log_task_failure(&replica, &error, "release");
                 }
             }),
             StopCause::Restore { backup, volumes: names, node, lost, problem }
@@ -142,7 +147,7 @@ fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>
                 let order = RestoreOrder { replica, backup, volumes: names, node, lost };
                 tasks.spawn_until_end(async move {
                     if let Err(error) = volumes.resume(&order).await {
-                        tell(&order.replica, &error, "restore");
+                        log_task_failure(&order.replica, &error, "restore");
                     }
                 });
             }
@@ -156,14 +161,14 @@ fn continue_work(state: &ClusterState, busy: &Busy, volumes: &Arc<LeaderVolumes>
         if replica.is_ready(state) {
             tasks.spawn_until_end(async move {
                 if let Err(error) = volumes.read_backup(&replica).await {
-                    tell(&replica, &error, "restore");
+                    log_task_failure(&replica, &error, "restore");
                 }
             });
         }
     }
 }
 
-fn tell(replica: &Replica, error: &VolumeError, task: &'static str) {
+fn log_task_failure(replica: &Replica, error: &VolumeError, task: &'static str) {
     // Another task is using these volumes, or the next leader will continue.
     if !matches!(error, VolumeError::Busy { .. } | VolumeError::Stopping) {
         let (replica, error) = (&replica.name, error as &dyn std::error::Error);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     ConfigId, NodeId, Timestamp,
     access::{Digest, User},
-    config::Content,
+    config::ConfigBytes,
 };
 
 /// Maximum size of a secret. Swarm has the same limit.
@@ -35,7 +35,7 @@ pub struct AccessState {
     pub cluster_key: Option<Digest>,
     /// The unlock key of the masters, encrypted with the cluster key; `None` = their key files are in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unlock_key: Option<Content>,
+    pub unlock_key: Option<ConfigBytes>,
 }
 
 /// What a token authorizes.
@@ -109,7 +109,7 @@ pub struct SecretVersion {
     pub number: u64,
     pub set_at: Timestamp,
     /// Encrypted with the cluster key.
-    pub sealed: Content,
+    pub sealed: ConfigBytes,
     /// A keyed hash of the content, used to detect whether a new version differs.
     pub fingerprint: Digest,
 }
@@ -118,7 +118,7 @@ pub struct SecretVersion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedVersion {
     pub id: ConfigId,
-    pub sealed: Content,
+    pub sealed: ConfigBytes,
     pub fingerprint: Digest,
 }
 
@@ -162,7 +162,7 @@ pub enum AccessCommand {
         id: ConfigId,
         name: String,
         labels: BTreeMap<String, String>,
-        sealed: Content,
+        sealed: ConfigBytes,
         fingerprint: Digest,
         create_only: bool,
         /// [`AccessState::cluster_key`] when the content was encrypted.
@@ -179,17 +179,17 @@ pub enum AccessCommand {
     ReplaceClusterKey {
         /// The previous [`AccessState::cluster_key`] and [`AccessState::unlock_key`].
         former: Option<Digest>,
-        former_unlock_key: Option<Content>,
+        former_unlock_key: Option<ConfigBytes>,
         new: Digest,
         /// Versions of secrets, encrypted with the new key.
         secrets: Vec<SealedVersion>,
-        unlock_key: Option<Content>,
+        unlock_key: Option<ConfigBytes>,
     },
     /// Locks the masters' key files, or permanently unlocks them.
     SetUnlockKey {
         /// [`AccessState::cluster_key`] when the unlock key was encrypted.
         cluster_key: Option<Digest>,
-        unlock_key: Option<Content>,
+        unlock_key: Option<ConfigBytes>,
     },
 }
 

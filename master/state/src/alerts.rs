@@ -22,7 +22,7 @@ pub const MAX_SILENCES: usize = 1_000;
 /// The replicated state of alerting.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Alerts {
+pub struct AlertingState {
     pub(crate) config: Arc<AlertConfig>,
     /// Revision of the last change of the configuration; 0 = never changed.
     pub(crate) modified_revision: Revision,
@@ -32,7 +32,7 @@ pub struct Alerts {
     pub(crate) told: OrdMap<GroupKey, Arc<NotifiedState>>,
 }
 
-impl Alerts {
+impl AlertingState {
     #[must_use]
     pub const fn config(&self) -> &Arc<AlertConfig> {
         &self.config
@@ -74,12 +74,12 @@ impl Alerts {
 
     /// What has been sent to this group's receiver.
     #[must_use]
-    pub fn told_of(&self, group: &GroupKey) -> Option<&Arc<NotifiedState>> {
+    pub fn notified_state(&self, group: &GroupKey) -> Option<&Arc<NotifiedState>> {
         self.told.get(group)
     }
 
     /// What has been sent to each receiver.
-    pub fn told(&self) -> impl Iterator<Item = (&GroupKey, &Arc<NotifiedState>)> {
+    pub fn notification_log(&self) -> impl Iterator<Item = (&GroupKey, &Arc<NotifiedState>)> {
         self.told.iter()
     }
 }
@@ -109,7 +109,7 @@ pub enum AlertChange {
 
 /// A group's new entry in the notification log ([`NotifiedState`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct NotificationLogEntry {
     pub group: GroupKey,
     pub firing: Vec<LabelSet>,
     #[serde(default)]
@@ -122,7 +122,7 @@ pub struct Sent {
 #[serde(default)]
 pub struct AlertPass {
     pub steps: Vec<AlertStep>,
-    pub sent: Vec<Sent>,
+    pub sent: Vec<NotificationLogEntry>,
     /// Groups that are resolved or whose route no longer exists.
     pub drop_groups: Vec<GroupKey>,
     /// Silences that expired long ago.

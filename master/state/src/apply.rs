@@ -17,6 +17,7 @@ mod autoscale;
 mod cluster;
 mod config;
 mod devices;
+mod idempotent_requests;
 mod job;
 mod liveness;
 mod node;
@@ -26,7 +27,6 @@ mod pool;
 pub mod progress;
 mod rebalance;
 mod recovery;
-mod repeated_requests;
 mod rollout;
 mod routes;
 mod scheduled_jobs;
@@ -37,48 +37,48 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    event::{Event, Severity, Subject},
-    instance::{Author, Instance, Transition},
+    event::{Event, EventSeverity, EventSubject},
+    instance::{Instance, InstanceTransition, TransitionAuthor},
     node::Node,
 };
 
 use crate::{
-    command::{Actor, Command, CommandKind, ObjectKind, Outcome, Precondition, Rejection},
-    state::{Applied, Change, ClusterState, Service, Settings},
+    command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
+    state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
 };
 
 /// Maximum number of events. The oldest are removed first.
 pub const MAX_EVENTS: usize = 10_000;
 
-type Answer = Result<Outcome, Rejection>;
+type ApplyCommandResult = Result<CommandOutcome, Rejection>;
 
 /// A command that is being applied: the state, and the changes so far.
-struct Step<'a> {
+struct ApplyContext<'a> {
     state: &'a mut ClusterState,
     actor: &'a Actor,
-    changes: Vec<Change>,
+    changes: Vec<StateChange>,
 }
 
 impl ClusterState {
     /// Applies the log entry at `revision`. Every command results in an outcome or a [`Rejection`], which is the same
     /// on every master.
-    pub fn apply(&mut self, revision: Revision, command: &Command) -> Applied {
+    pub fn apply(&mut self, revision: Revision, command: &Command) -> AppliedCommand {
         self.revision = revision;
         self.time = self.time.max(command.at);
-        repeated_requests::evict(self);
-        if let Some(outcome) = repeated_requests::answered(self, command.request.as_ref()) {
-            return Applied { outcome, changes: Vec::new() };
+        idempotent_requests::evict(self);
+        if let Some(outcome) = idempotent_requests::recorded_response(self, command.request.as_ref()) {
+            return AppliedCommand { outcome, changes: Vec::new() };
         }
-        let mut step = Step { state: self, actor: &command.actor, changes: Vec::new() };
+        let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
         let outcome = step.dispatch(&command.kind);
         let changes = last_of_each(step.changes);
-        repeated_requests::record(self, command, &outcome);
-        Applied { outcome, changes }
+        idempotent_requests::record(self, command, &outcome);
+        AppliedCommand { outcome, changes }
     }
 }
 
-impl Step<'_> {
-    fn dispatch(&mut self, kind: &CommandKind) -> Answer {
+impl ApplyContext<'_> {
+    fn dispatch(&mut self, kind: &CommandKind) -> ApplyCommandResult {
         match kind {
             CommandKind::FormCluster { id, level } => cluster::form(self, *id, *level),
             CommandKind::RaiseLevel { level } => cluster::raise_level(self, *level),
@@ -136,12 +136,12 @@ impl Step<'_> {
         service.address = self.state.address_for(&service);
         let service = Arc::new(service);
         self.state.put_service(service.clone());
-        self.changes.push(Change::Service { service, deleted: false });
+        self.changes.push(StateChange::Service { service, deleted: false });
     }
 
     fn drop_service(&mut self, id: ServiceId) {
         let dropped = self.state.drop_service(id);
-        self.changes.extend(dropped.map(|service| Change::Service { service, deleted: true }));
+        self.changes.extend(dropped.map(|service| StateChange::Service { service, deleted: true }));
     }
 
     fn put_node(&mut self, mut node: Node) {
@@ -151,12 +151,12 @@ impl Step<'_> {
         }
         let node = Arc::new(node);
         self.state.put_node(node.clone());
-        self.changes.push(Change::Node { node, deleted: false });
+        self.changes.push(StateChange::Node { node, deleted: false });
     }
 
     fn drop_node(&mut self, id: NodeId) {
         let dropped = self.state.drop_node(id);
-        self.changes.extend(dropped.map(|node| Change::Node { node, deleted: true }));
+        self.changes.extend(dropped.map(|node| StateChange::Node { node, deleted: true }));
     }
 
     fn put_instance(&mut self, mut instance: Instance) {
@@ -164,7 +164,7 @@ impl Step<'_> {
         self.note_transition(&mut instance);
         let instance = Arc::new(instance);
         self.state.put_instance(instance.clone());
-        self.changes.push(Change::Instance { instance, deleted: false });
+        self.changes.push(StateChange::Instance { instance, deleted: false });
     }
 
     /// All changes of an instance pass through here, so its history is written in one place only.
@@ -182,13 +182,13 @@ impl Step<'_> {
             (false, _) => instance.observed.message.clone(),
         };
         let author = match self.actor {
-            Actor::User | Actor::Person(_) => Author::User,
-            Actor::Agent(_) => Author::Agent,
+            Actor::User | Actor::Person(_) => TransitionAuthor::User,
+            Actor::Agent(_) => TransitionAuthor::Agent,
             // The observer proposes the reports of agents.
-            Actor::Controller(name) if name == "observer" => Author::Agent,
-            Actor::Controller(_) => Author::Masters,
+            Actor::Controller(name) if name == "observer" => TransitionAuthor::Agent,
+            Actor::Controller(_) => TransitionAuthor::Masters,
         };
-        instance.history = instance.history.and(Transition {
+        instance.history = instance.history.with_transition(InstanceTransition {
             at: self.state.time,
             revision: self.state.revision,
             progress: instance.observed.progress,
@@ -201,15 +201,21 @@ impl Step<'_> {
 
     fn drop_instance(&mut self, id: InstanceId) {
         let dropped = self.state.drop_instance(id);
-        self.changes.extend(dropped.map(|instance| Change::Instance { instance, deleted: true }));
+        self.changes.extend(dropped.map(|instance| StateChange::Instance { instance, deleted: true }));
     }
 
-    fn put_settings(&mut self, settings: Settings) {
+    fn put_settings(&mut self, settings: ClusterSettings) {
         self.state.settings = Arc::new(settings);
-        self.changes.push(Change::Settings(self.state.settings.clone()));
+        self.changes.push(StateChange::Settings(self.state.settings.clone()));
     }
 
-    fn event(&mut self, severity: Severity, reason: &'static str, subject: Subject, message: String) {
+    fn event(
+        &mut self,
+        severity: EventSeverity,
+        reason: &'static str,
+        subject: EventSubject,
+        message: String,
+    ) {
         let event = Arc::new(Event {
             sequence: self.state.last_event.saturating_add(1),
             revision: self.state.revision,
@@ -221,34 +227,34 @@ impl Step<'_> {
             actor: self.actor_name(),
         });
         self.state.put_event(event.clone(), MAX_EVENTS);
-        self.changes.push(Change::Event(event));
+        self.changes.push(StateChange::Event(event));
     }
 
     fn service_event(
         &mut self,
-        severity: Severity,
+        severity: EventSeverity,
         reason: &'static str,
         service: &Service,
         message: String,
     ) {
-        let subject = Subject::Service { id: service.id, name: service.spec.name.clone() };
+        let subject = EventSubject::Service { id: service.id, name: service.spec.name.clone() };
         self.event(severity, reason, subject, message);
     }
 
-    fn node_event(&mut self, severity: Severity, reason: &'static str, node: &Node, message: String) {
-        let subject = Subject::Node { id: node.id, name: node.description.name.clone() };
+    fn node_event(&mut self, severity: EventSeverity, reason: &'static str, node: &Node, message: String) {
+        let subject = EventSubject::Node { id: node.id, name: node.description.name.clone() };
         self.event(severity, reason, subject, message);
     }
 
     fn instance_event(
         &mut self,
-        severity: Severity,
+        severity: EventSeverity,
         reason: &'static str,
         instance: &Instance,
         message: String,
     ) {
         let name = self.state.instance_name(instance);
-        let subject = Subject::Instance { id: instance.id, service: instance.service, name };
+        let subject = EventSubject::Instance { id: instance.id, service: instance.service, name };
         self.event(severity, reason, subject, message);
     }
 
@@ -283,20 +289,20 @@ enum ChangeKey {
     Settings,
 }
 
-fn key(change: &Change) -> ChangeKey {
+fn key(change: &StateChange) -> ChangeKey {
     match change {
-        Change::Service { service, .. } => ChangeKey::Service(service.id),
-        Change::Instance { instance, .. } => ChangeKey::Instance(instance.id),
-        Change::Node { node, .. } => ChangeKey::Node(node.id),
-        Change::Event(event) => ChangeKey::Event(event.sequence),
-        Change::Settings(_) => ChangeKey::Settings,
+        StateChange::Service { service, .. } => ChangeKey::Service(service.id),
+        StateChange::Instance { instance, .. } => ChangeKey::Instance(instance.id),
+        StateChange::Node { node, .. } => ChangeKey::Node(node.id),
+        StateChange::Event(event) => ChangeKey::Event(event.sequence),
+        StateChange::Settings(_) => ChangeKey::Settings,
     }
 }
 
 /// If a command changes an object more than once, only its final state is reported.
-fn last_of_each(changes: Vec<Change>) -> Vec<Change> {
+fn last_of_each(changes: Vec<StateChange>) -> Vec<StateChange> {
     // Most commands change one object and add an event.
-    if matches!(changes.as_slice(), [] | [_] | [_, Change::Event(_)]) {
+    if matches!(changes.as_slice(), [] | [_] | [_, StateChange::Event(_)]) {
         return changes;
     }
     let mut seen = BTreeSet::new();

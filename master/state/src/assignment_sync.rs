@@ -12,10 +12,10 @@ use skein_common::{
     InstanceId, NodeId,
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     batches::by_size,
-    instance::{Desired, Instance, Observed, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, ObservedState, Slot},
 };
 
-use crate::{ClusterState, drain::Drains, state::Change};
+use crate::{ClusterState, drain::ConnectionDrains, state::StateChange};
 
 /// The assignments that have been sent to one node.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct SentAssignments {
     /// Counts messages, not revisions. The state can be ahead of the change feed that triggers a message, so two
     /// messages can result from one revision. With equal numbers, the agent would ignore the second one as a duplicate.
     generation: u64,
-    desired: BTreeMap<InstanceId, Desired>,
+    desired: BTreeMap<InstanceId, DesiredState>,
 }
 
 impl SentAssignments {
@@ -35,7 +35,7 @@ impl SentAssignments {
     }
 
     /// All assignments of the node.
-    pub fn everything(&mut self, state: &ClusterState, drains: &Drains) -> AssignmentUpdate {
+    pub fn full_update(&mut self, state: &ClusterState, drains: &ConnectionDrains) -> AssignmentUpdate {
         let held = state.instances_on(self.node);
         let assignments: Vec<_> = held.filter_map(|instance| assignment(state, drains, instance)).collect();
         self.desired = assignments.iter().map(|one| (one.instance, one.desired)).collect();
@@ -51,7 +51,7 @@ impl SentAssignments {
     pub fn difference(
         &mut self,
         state: &ClusterState,
-        drains: &Drains,
+        drains: &ConnectionDrains,
         instances: impl IntoIterator<Item = InstanceId>,
     ) -> Option<AssignmentUpdate> {
         let (mut upserts, mut removals) = (Vec::new(), Vec::new());
@@ -100,7 +100,11 @@ impl SentAssignments {
     }
 
     /// The changes of all instances of the node.
-    pub fn difference_of_all(&mut self, state: &ClusterState, drains: &Drains) -> Option<AssignmentUpdate> {
+    pub fn difference_of_all(
+        &mut self,
+        state: &ClusterState,
+        drains: &ConnectionDrains,
+    ) -> Option<AssignmentUpdate> {
         let mut all: Vec<_> = self.desired.keys().copied().collect();
         all.extend(state.instances_on(self.node).map(|instance| instance.id));
         all.sort_unstable();
@@ -110,9 +114,9 @@ impl SentAssignments {
 }
 
 /// The instances whose assignments may have changed. False positives are harmless.
-pub fn concerned<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<(NodeId, InstanceId)> {
+pub fn affected_instances<'a>(changes: impl Iterator<Item = &'a StateChange>) -> Vec<(NodeId, InstanceId)> {
     let told = changes.filter_map(|change| match change {
-        Change::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
+        StateChange::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
             instance.node.map(|node| (node, instance.id))
         }
         _ => None,
@@ -123,10 +127,10 @@ pub fn concerned<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<(NodeId, 
 /// Whether the agent already knows the instance and should continue to run it. The change was then caused by the
 /// agent's own report.
 fn is_known_to_agent(instance: &Instance) -> bool {
-    instance.desired == Desired::Run && instance.observed.progress.phase > Phase::Assigned
+    instance.desired == DesiredState::Run && instance.observed.progress.phase > InstancePhase::Assigned
 }
 
-fn assignment(state: &ClusterState, drains: &Drains, instance: &Instance) -> Option<Assignment> {
+fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instance) -> Option<Assignment> {
     let spec = state.spec_of(instance)?;
     Some(Assignment {
         instance: instance.id,
@@ -150,9 +154,9 @@ fn assignment(state: &ClusterState, drains: &Drains, instance: &Instance) -> Opt
     })
 }
 
-fn known(observed: &Observed) -> ReportedFacts {
+fn known(observed: &ObservedState) -> ReportedFacts {
     ReportedFacts {
-        was_ready: observed.progress.phase == Phase::Ready,
+        was_ready: observed.progress.phase == InstancePhase::Ready,
         readiness: observed.readiness,
         restarts: observed.restarts.clone(),
     }
@@ -162,55 +166,55 @@ fn known(observed: &Observed) -> ReportedFacts {
 ///
 /// A terminated instance is sent as stopped even if it should run, because an agent that lost its checkpoint does not
 /// know that it terminated. An instance that should stop keeps running until no balancer sends it requests.
-fn effective(instance: &Instance, drains: &Drains) -> Desired {
+fn effective(instance: &Instance, drains: &ConnectionDrains) -> DesiredState {
     match instance.desired {
-        Desired::Stop | Desired::Remove if !drains.may_stop(instance) => Desired::Run,
-        Desired::Run if instance.observed.progress.phase.is_terminal() => Desired::Stop,
+        DesiredState::Stop | DesiredState::Remove if !drains.may_stop(instance) => DesiredState::Run,
+        DesiredState::Run if instance.observed.progress.phase.is_terminal() => DesiredState::Stop,
         desired => desired,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use skein_common::instance::{News, Progress};
+    use skein_common::instance::{AttemptProgress, ReportedStatus};
 
     use super::*;
     use crate::{
         CommandKind,
-        command::Report,
+        command::AgentInstanceReport,
         testing::{Cluster, replicated},
     };
 
     #[test]
-    fn what_ended_is_not_to_run_again() {
+    fn terminated_instance_is_assigned_as_stopped() {
         let mut cluster = Cluster::new(1);
         let web = cluster.create(replicated("web", 1));
         cluster.step();
         let (node, id) = (cluster.node("n1"), cluster.live(web)[0].id);
         for (phase, desired) in [
-            (Phase::Ready, Desired::Run),
+            (InstancePhase::Ready, DesiredState::Run),
             // Completed, or about to be replaced: it should run, but has terminated.
-            (Phase::Stopped, Desired::Stop),
+            (InstancePhase::Stopped, DesiredState::Stop),
         ] {
-            let observed = Observed::of(Progress { attempt: 1, phase }, cluster.now);
-            let report = Report { node, instance: id, news: News::Observed(observed) };
+            let observed = ObservedState::of(AttemptProgress { attempt: 1, phase }, cluster.now);
+            let report = AgentInstanceReport { node, instance: id, news: ReportedStatus::Observed(observed) };
             cluster.apply(CommandKind::Observe { reports: vec![report] });
-            assert_eq!(cluster.state.instance(id).unwrap().desired, Desired::Run);
-            let set = SentAssignments::new(node, 7).everything(&cluster.state, &Drains::default());
+            assert_eq!(cluster.state.instance(id).unwrap().desired, DesiredState::Run);
+            let set = SentAssignments::new(node, 7).full_update(&cluster.state, &ConnectionDrains::default());
             let AssignmentContent::Full(set) = set.content else { panic!("a whole set") };
             assert_eq!(set[0].desired, desired, "{phase}");
         }
     }
 
     #[test]
-    fn two_messages_from_one_revision_are_two_generations() {
+    fn messages_from_one_revision_get_distinct_generations() {
         let mut cluster = Cluster::new(1);
         let web = cluster.create(replicated("web", 2));
         let before = cluster.state.clone();
         cluster.step();
         let ids: Vec<_> = cluster.live(web).iter().map(|instance| instance.id).collect();
-        let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), Drains::default());
-        let mut held = told.everything(&before, &drains).generation;
+        let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), ConnectionDrains::default());
+        let mut held = told.full_update(&before, &drains).generation;
         for instance in ids.clone() {
             let update = told.difference(&cluster.state, &drains, [instance]).unwrap();
             let AssignmentContent::Delta { from, upserts, .. } = update.content else { panic!("a delta") };
@@ -219,15 +223,15 @@ mod tests {
             held = update.generation;
         }
         assert_eq!(told.difference(&cluster.state, &drains, ids), None);
-        assert!(told.everything(&cluster.state, &drains).generation > held);
+        assert!(told.full_update(&cluster.state, &drains).generation > held);
     }
 
     #[test]
-    fn a_large_difference_is_several_that_follow_on_each_other() {
+    fn large_delta_is_split_into_consecutive_messages() {
         let mut cluster = Cluster::new(1);
         cluster.create(replicated("web", 5));
-        let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), Drains::default());
-        let mut held = told.everything(&cluster.state, &drains).generation;
+        let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), ConnectionDrains::default());
+        let mut held = told.full_update(&cluster.state, &drains).generation;
         cluster.step();
         let whole = told.difference_of_all(&cluster.state, &drains).unwrap();
         let parts = told.in_parts(whole, 20, |_| 10);
@@ -239,6 +243,6 @@ mod tests {
             sizes.push(upserts.len());
         }
         assert_eq!(sizes, [2, 2, 1]);
-        assert_eq!(told.everything(&cluster.state, &drains).generation, held + 1);
+        assert_eq!(told.full_update(&cluster.state, &drains).generation, held + 1);
     }
 }

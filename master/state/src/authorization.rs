@@ -11,7 +11,7 @@ use skein_common::{
     ServiceId,
     access::{Caller, Privilege, Role, User},
     config::ConfigSpec,
-    service::{Mount, MountKind, Publish, STACK_LABEL, ServiceSpec},
+    service::{Mount, MountKind, PortPublishing, STACK_LABEL, ServiceSpec},
 };
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 
 /// Why a caller is denied. The message states the missing permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AuthorizationDenied {
     #[error(
         "{caller} does not have the {} role: an admin can grant it with skein user add {caller} --role {}",
         name(*.role), name(*.role)
@@ -73,7 +73,7 @@ const fn setting(privilege: Privilege) -> &'static str {
 }
 
 /// The permission that a command requires.
-enum Need<'a> {
+enum RequiredPermission<'a> {
     Role(Role),
     /// A service as it is, as it will be, or both.
     Service {
@@ -92,31 +92,39 @@ enum Need<'a> {
 /// Decides whether the caller may propose the command.
 ///
 /// # Errors
-/// [`Denied`] describes the permission that the caller lacks.
-pub fn authorize(caller: &Caller, state: &ClusterState, kind: &CommandKind) -> Result<(), Denied> {
+/// [`AuthorizationDenied`] describes the permission that the caller lacks.
+pub fn authorize(
+    caller: &Caller,
+    state: &ClusterState,
+    kind: &CommandKind,
+) -> Result<(), AuthorizationDenied> {
     let user = match caller {
         Caller::Anybody | Caller::Root => return Ok(()),
         Caller::User(user) => user,
-        Caller::Node(_) | Caller::Unknown => return Err(Denied::Internal),
+        Caller::Node(_) | Caller::Unknown => return Err(AuthorizationDenied::Internal),
     };
     match need(state, kind) {
-        Need::Internal => Err(Denied::Internal),
-        Need::Role(role) if user.role >= role => Ok(()),
-        Need::Role(role) => Err(Denied::Role { caller: user.name.clone(), role }),
-        Need::Stack { object, stack } => in_stack(user, object, stack.as_deref()),
-        Need::Service { id, becomes } => service(user, state, id, becomes),
+        RequiredPermission::Internal => Err(AuthorizationDenied::Internal),
+        RequiredPermission::Role(role) if user.role >= role => Ok(()),
+        RequiredPermission::Role(role) => Err(AuthorizationDenied::Role { caller: user.name.clone(), role }),
+        RequiredPermission::Stack { object, stack } => in_stack(user, object, stack.as_deref()),
+        RequiredPermission::Service { id, becomes } => service(user, state, id, becomes),
     }
 }
 
 /// Decides whether the caller may run commands in the containers of a service.
 ///
 /// # Errors
-/// [`Denied`] describes the permission that the caller lacks.
-pub fn authorize_exec(caller: &Caller, state: &ClusterState, id: ServiceId) -> Result<(), Denied> {
+/// [`AuthorizationDenied`] describes the permission that the caller lacks.
+pub fn authorize_exec(
+    caller: &Caller,
+    state: &ClusterState,
+    id: ServiceId,
+) -> Result<(), AuthorizationDenied> {
     match caller {
         Caller::Anybody | Caller::Root => Ok(()),
         Caller::User(user) => service(user, state, Some(id), None),
-        Caller::Node(_) | Caller::Unknown => Err(Denied::Internal),
+        Caller::Node(_) | Caller::Unknown => Err(AuthorizationDenied::Internal),
     }
 }
 
@@ -125,8 +133,8 @@ pub fn authorize_exec(caller: &Caller, state: &ClusterState, id: ServiceId) -> R
 pub fn object(state: &ClusterState, kind: &CommandKind) -> String {
     let node = |id| format!("node {}", state.node_name(id));
     match (need(state, kind), kind) {
-        (Need::Stack { object, .. }, _) => object,
-        (Need::Service { id, becomes }, _) => {
+        (RequiredPermission::Stack { object, .. }, _) => object,
+        (RequiredPermission::Service { id, becomes }, _) => {
             let present = id.and_then(|id| state.service(id)).map(|service| service.spec.name.as_str());
             format!("service {}", present.or(becomes.map(|spec| spec.name.as_str())).unwrap_or_default())
         }
@@ -149,22 +157,26 @@ pub fn object(state: &ClusterState, kind: &CommandKind) -> String {
     }
 }
 
-fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> Need<'a> {
+fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> RequiredPermission<'a> {
     match kind {
-        CommandKind::CreateService { id: _, spec } => Need::Service { id: None, becomes: Some(spec) },
+        CommandKind::CreateService { id: _, spec } => {
+            RequiredPermission::Service { id: None, becomes: Some(spec) }
+        }
         CommandKind::UpdateService { id, expected: _, spec } => {
-            Need::Service { id: Some(*id), becomes: Some(spec) }
+            RequiredPermission::Service { id: Some(*id), becomes: Some(spec) }
         }
         CommandKind::ScaleService { id, .. }
         | CommandKind::DeleteService { id, .. }
         | CommandKind::ControlRollout { id, .. }
         | CommandKind::RunJob { id, .. }
-        | CommandKind::ControlSchedule { id, .. } => Need::Service { id: Some(*id), becomes: None },
+        | CommandKind::ControlSchedule { id, .. } => {
+            RequiredPermission::Service { id: Some(*id), becomes: None }
+        }
         CommandKind::CreateConfig { id: _, spec } => config(spec),
         CommandKind::DeleteConfig { id } => match state.config(*id) {
             Some(known) => config(&known.spec),
             // The command is rejected anyway.
-            None => Need::Role(Role::Deployer),
+            None => RequiredPermission::Role(Role::Deployer),
         },
         CommandKind::UpdateNode { .. }
         | CommandKind::DeleteNode { .. }
@@ -177,9 +189,9 @@ fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> Need<'a> {
         | CommandKind::DeletePool { .. }
         | CommandKind::ConfigureAlerts { .. }
         | CommandKind::CreateSilence { .. }
-        | CommandKind::ExpireSilence { .. } => Need::Role(Role::Operator),
+        | CommandKind::ExpireSilence { .. } => RequiredPermission::Role(Role::Operator),
         CommandKind::Access(command) => access(state, command),
-        CommandKind::Recovery(_) => Need::Role(Role::Admin),
+        CommandKind::Recovery(_) => RequiredPermission::Role(Role::Admin),
         CommandKind::FormCluster { .. }
         | CommandKind::RaiseLevel { .. }
         | CommandKind::CompareStates { .. }
@@ -191,11 +203,11 @@ fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> Need<'a> {
         | CommandKind::RecordDemand { .. }
         | CommandKind::PoolSteps { .. }
         | CommandKind::Alerts(_)
-        | CommandKind::Volumes(_) => Need::Internal,
+        | CommandKind::Volumes(_) => RequiredPermission::Internal,
     }
 }
 
-fn access(state: &ClusterState, command: &AccessCommand) -> Need<'static> {
+fn access(state: &ClusterState, command: &AccessCommand) -> RequiredPermission<'static> {
     match command {
         AccessCommand::SetUser { .. }
         | AccessCommand::DeleteUser { .. }
@@ -203,24 +215,24 @@ fn access(state: &ClusterState, command: &AccessCommand) -> Need<'static> {
         | AccessCommand::RevokeToken { .. }
         | AccessCommand::RequireTls
         | AccessCommand::ReplaceClusterKey { .. }
-        | AccessCommand::SetUnlockKey { .. } => Need::Role(Role::Admin),
+        | AccessCommand::SetUnlockKey { .. } => RequiredPermission::Role(Role::Admin),
         AccessCommand::SetSecret { name, labels, .. } => {
             let present = state.access.secrets.get(name).map(|secret| stack_of(secret));
             let stack = present.unwrap_or_else(|| labels.get(STACK_LABEL).cloned());
             // Secrets of a stack are named STACK_NAME, as configs are. Another stack may refer to any other name.
             let stack = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
             let stays = labels.get(STACK_LABEL).is_none_or(|new| Some(new) == stack.as_ref());
-            Need::Stack { object: format!("secret {name}"), stack: stack.filter(|_| stays) }
+            RequiredPermission::Stack { object: format!("secret {name}"), stack: stack.filter(|_| stays) }
         }
         AccessCommand::DeleteSecret { name } => {
             let stack = state.access.secrets.get(name).and_then(|secret| stack_of(secret));
-            Need::Stack { object: format!("secret {name}"), stack }
+            RequiredPermission::Stack { object: format!("secret {name}"), stack }
         }
         // Masters propose these after they have checked the token or the key of the caller.
         AccessCommand::Login { .. }
         | AccessCommand::JoinNode { .. }
         | AccessCommand::RenewNodeKey { .. }
-        | AccessCommand::ConfirmNodeKey { .. } => Need::Internal,
+        | AccessCommand::ConfirmNodeKey { .. } => RequiredPermission::Internal,
     }
 }
 
@@ -228,16 +240,16 @@ fn stack_of(secret: &Secret) -> Option<String> {
     secret.labels.get(STACK_LABEL).cloned()
 }
 
-fn config(spec: &ConfigSpec) -> Need<'static> {
+fn config(spec: &ConfigSpec) -> RequiredPermission<'static> {
     let stack = spec.labels.get(STACK_LABEL).cloned();
-    Need::Stack { object: format!("config {}", spec.name), stack }
+    RequiredPermission::Stack { object: format!("config {}", spec.name), stack }
 }
 
-fn in_stack(user: &User, object: String, stack: Option<&str>) -> Result<(), Denied> {
+fn in_stack(user: &User, object: String, stack: Option<&str>) -> Result<(), AuthorizationDenied> {
     if user.deploys(stack) {
         Ok(())
     } else {
-        Err(Denied::Stack { caller: user.name.clone(), object, stack: stack.map(str::to_owned) })
+        Err(AuthorizationDenied::Stack { caller: user.name.clone(), object, stack: stack.map(str::to_owned) })
     }
 }
 
@@ -246,7 +258,7 @@ fn service(
     state: &ClusterState,
     id: Option<ServiceId>,
     becomes: Option<&ServiceSpec>,
-) -> Result<(), Denied> {
+) -> Result<(), AuthorizationDenied> {
     let present = id.and_then(|id| state.service(id)).map(|service| service.spec.as_ref());
     for spec in present.into_iter().chain(becomes) {
         let stack = Some(spec.stack()).filter(|stack| !stack.is_empty());
@@ -258,9 +270,11 @@ fn service(
     let missing = privileges(&added(present, spec)).into_iter().find(|one| !user.privileges.contains(one));
     match missing {
         None => Ok(()),
-        Some(privilege) => {
-            Err(Denied::Privilege { caller: user.name.clone(), service: spec.name.clone(), privilege })
-        }
+        Some(privilege) => Err(AuthorizationDenied::Privilege {
+            caller: user.name.clone(),
+            service: spec.name.clone(),
+            privilege,
+        }),
     }
 }
 
@@ -283,15 +297,15 @@ fn secrets(
     state: &ClusterState,
     present: Option<&ServiceSpec>,
     spec: &ServiceSpec,
-) -> Result<(), Denied> {
+) -> Result<(), AuthorizationDenied> {
     let mounts = |spec: &ServiceSpec, name: &str| {
         spec.container.configs.iter().any(|mount| mount.secret && mount.config == name)
     };
     let had = |name: &str| {
-        present.is_some_and(|old| old.names_secret(name) && (mounts(old, name) || !mounts(spec, name)))
+        present.is_some_and(|old| old.uses_secret(name) && (mounts(old, name) || !mounts(spec, name)))
     };
     let mut new =
-        state.access.secrets.values().filter(|secret| spec.names_secret(&secret.name) && !had(&secret.name));
+        state.access.secrets.values().filter(|secret| spec.uses_secret(&secret.name) && !had(&secret.name));
     new.try_for_each(|secret| in_stack(user, format!("secret {}", secret.name), stack_of(secret).as_deref()))
 }
 
@@ -311,7 +325,7 @@ pub fn privileges(spec: &ServiceSpec) -> BTreeSet<Privilege> {
         }
         MountKind::Tmpfs => false,
     };
-    let is_host = |publish: &Publish| matches!(publish, Publish::Host { .. });
+    let is_host = |publish: &PortPublishing| matches!(publish, PortPublishing::Host { .. });
     let found = [
         (Privilege::BindMounts, container.mounts.iter().any(is_foreign)),
         (Privilege::Capabilities, !container.cap_add.is_empty()),
@@ -383,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_command_is_open_to_those_who_own_its_object() {
+    fn each_command_kind_requires_its_minimum_role() {
         let mut cluster = Cluster::new(1);
         let config = |number, stack: Option<&str>| CommandKind::CreateConfig {
             id: ConfigId::from_random(number),
@@ -450,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deployer_gets_no_power_over_nodes() {
+    fn deployer_cannot_gain_privileged_node_access() {
         let mut cluster = Cluster::new(1);
         let mount = |kind, driver_options: &[(&str, &str)]| Mount {
             kind,
@@ -470,8 +484,11 @@ mod tests {
             change(&mut spec);
             spec
         };
-        let host =
-            PortSpec { container_port: 80, protocol: Protocol::Tcp, publish: Publish::Host { port: 80 } };
+        let host = PortSpec {
+            container_port: 80,
+            protocol: Protocol::Tcp,
+            publish: PortPublishing::Host { port: 80 },
+        };
         let cases = [
             (with(&|spec| spec.container.mounts = vec![mount(MountKind::Bind, &[])]), Privilege::BindMounts),
             (
@@ -492,7 +509,7 @@ mod tests {
         for (spec, privilege) in cases {
             let id = ServiceId::from_random(9);
             let create = CommandKind::CreateService { id, spec: Arc::new(spec.clone()) };
-            let Err(Denied::Privilege { privilege: missing, .. }) =
+            let Err(AuthorizationDenied::Privilege { privilege: missing, .. }) =
                 authorize(&caller(Role::Deployer), &cluster.state, &create)
             else {
                 panic!("{privilege:?} was not noticed");
@@ -572,17 +589,23 @@ mod tests {
     }
 
     #[test]
-    fn users_cannot_speak_for_masters_and_nodes_cannot_speak_for_users() {
+    fn users_and_nodes_cannot_propose_commands_outside_their_role() {
         let cluster = Cluster::new(1);
         let observe = CommandKind::Observe { reports: Vec::new() };
-        assert_eq!(authorize(&caller(Role::Admin), &cluster.state, &observe), Err(Denied::Internal));
+        assert_eq!(
+            authorize(&caller(Role::Admin), &cluster.state, &observe),
+            Err(AuthorizationDenied::Internal)
+        );
         let node = Caller::Node(NodeId::from_random(1));
-        assert_eq!(authorize(&node, &cluster.state, &CommandKind::StopRebalance), Err(Denied::Internal));
+        assert_eq!(
+            authorize(&node, &cluster.state, &CommandKind::StopRebalance),
+            Err(AuthorizationDenied::Internal)
+        );
         let user = AccessCommand::DeleteUser { name: "anna".to_owned() };
         let delete = CommandKind::Access(user);
         assert!(matches!(
             authorize(&caller(Role::Operator), &cluster.state, &delete),
-            Err(Denied::Role { role: Role::Admin, .. })
+            Err(AuthorizationDenied::Role { role: Role::Admin, .. })
         ));
         for trusted in [Caller::Root, Caller::Anybody, caller(Role::Admin)] {
             assert!(authorize(&trusted, &cluster.state, &delete).is_ok());

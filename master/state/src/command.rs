@@ -21,17 +21,19 @@ use skein_common::{
     alert::{AlertConfig, Silence},
     cluster::{ClusterConfig, RebalanceGoal},
     config::ConfigSpec,
-    instance::{Desired, PortBinding, Slot},
+    instance::{DesiredState, PortBinding, Slot},
     node::{Availability, Liveness, NodeDescription},
     placement::DeviceShare,
     pool::{ManualSize, PoolSpec},
     rollout::RolloutControl,
-    service::{Generation, Metric, ServiceSpec},
+    service::{AutoscaleMetric, Generation, ServiceSpec},
 };
 
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
-use crate::{access::AccessCommand, alerts::AlertPass, feature_level::Level, volume_backups::VolumeCommand};
+use crate::{
+    access::AccessCommand, alerts::AlertPass, feature_level::FeatureLevel, volume_backups::VolumeCommand,
+};
 
 pub use self::{
     compatibility::required_level,
@@ -91,12 +93,12 @@ pub enum CommandKind {
     FormCluster {
         id: ClusterId,
         /// All initial masters support it.
-        #[serde(default, skip_serializing_if = "Level::is_first")]
-        level: Level,
+        #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
+        level: FeatureLevel,
     },
     /// All masters support this level, and have done so for a while.
     RaiseLevel {
-        level: Level,
+        level: FeatureLevel,
     },
     /// The masters compare their states right after this entry.
     CompareStates {
@@ -185,7 +187,7 @@ pub enum CommandKind {
     },
     /// The reports of agents since the last batch.
     Observe {
-        reports: Vec<Report>,
+        reports: Vec<AgentInstanceReport>,
     },
     /// The conclusions of the liveness controller.
     JudgeNodes {
@@ -320,10 +322,10 @@ pub enum PoolChange {
 
 /// An agent's report on one of its instances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct AgentInstanceReport {
     pub node: NodeId,
     pub instance: InstanceId,
-    pub news: skein_common::instance::News,
+    pub news: skein_common::instance::ReportedStatus,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -346,7 +348,7 @@ pub struct Plan {
     /// Records of terminated instances that exceed the history limit.
     pub forget: Vec<InstanceId>,
     /// New explanations of why instances are pending.
-    pub explain: Vec<Explanation>,
+    pub explain: Vec<PendingExplanation>,
     /// Services that are being deleted and whose last instance is gone.
     pub finish: Vec<ServiceId>,
     /// Conclusions about rollouts.
@@ -366,7 +368,7 @@ pub struct Plan {
     pub schedules: Vec<ScheduleStep>,
     /// Services whose dependencies are available. Their first instances can start.
     #[serde(default)]
-    pub released: Vec<Release>,
+    pub released: Vec<DependencyRelease>,
     /// Services without a virtual address, because all were taken. One is free now.
     #[serde(default)]
     pub addresses: Vec<ServiceId>,
@@ -423,14 +425,14 @@ pub struct AutoscaleStep {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandBucket {
     pub service: ServiceId,
-    pub metric: Metric,
+    pub metric: AutoscaleMetric,
     pub target_milli: u64,
     pub need_milli: u32,
 }
 
 /// The dependencies of a service are available. Skipped when the service has another generation by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
+pub struct DependencyRelease {
     pub service: ServiceId,
     pub generation: Generation,
 }
@@ -511,7 +513,7 @@ pub struct Placement {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredChange {
     pub instance: InstanceId,
-    pub desired: Desired,
+    pub desired: DesiredState,
     /// The node is down. The slot counts as free, although the container may still run there.
     pub lost: bool,
     /// Skip an instance that has since exited on its own. A job's slot is then complete.
@@ -521,14 +523,14 @@ pub struct DesiredChange {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
+pub struct PendingExplanation {
     pub instance: InstanceId,
     pub text: String,
 }
 
 /// The result of a command, for its caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The id of the object. The caller reads it at the command's revision.
     Service(ServiceId),
     Node(NodeId),

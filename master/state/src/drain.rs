@@ -13,7 +13,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Timestamp,
-    instance::{Desired, Instance, Phase},
+    instance::{DesiredState, Instance, InstancePhase},
     node::Liveness,
 };
 
@@ -25,8 +25,8 @@ pub const SILENT_LIMIT: Duration = Duration::from_secs(5);
 /// Whether balancers may still send requests to an instance that should stop.
 #[must_use]
 pub fn is_leaving(instance: &Instance) -> bool {
-    instance.desired > Desired::Run
-        && instance.observed.progress.phase == Phase::Ready
+    instance.desired > DesiredState::Run
+        && instance.observed.progress.phase == InstancePhase::Ready
         && instance.has_ports()
         && !instance.lost
 }
@@ -49,13 +49,13 @@ pub fn balancers(state: &ClusterState) -> Vec<NodeId> {
 
 /// The instances that are being drained, and what the balancers have confirmed.
 #[derive(Debug, Default)]
-pub struct Drains {
-    leaving: BTreeMap<InstanceId, Leaving>,
-    balancers: BTreeMap<NodeId, Balancer>,
+pub struct ConnectionDrains {
+    leaving: BTreeMap<InstanceId, DrainingInstance>,
+    balancers: BTreeMap<NodeId, BalancerProgress>,
 }
 
 #[derive(Debug)]
-struct Leaving {
+struct DrainingInstance {
     /// The first entry of the endpoint book in which the instance is not an endpoint.
     number: u64,
     since: Timestamp,
@@ -64,27 +64,27 @@ struct Leaving {
 }
 
 #[derive(Debug, Default)]
-struct Balancer {
+struct BalancerProgress {
     /// The latest entry of the endpoint book that the balancer uses.
     number: u64,
     /// Instances that are no longer endpoints, but still have requests in flight from this balancer.
     busy: BTreeSet<InstanceId>,
 }
 
-/// The result of [`Drains::release`].
+/// The result of [`ConnectionDrains::release`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Released {
+pub struct DrainedInstances {
     pub instances: Vec<InstanceId>,
     /// The next time at which a wait times out, unless a balancer reports first.
     pub next: Option<Timestamp>,
 }
 
-impl Drains {
+impl ConnectionDrains {
     /// Records the current state of an instance. `number` is the entry of the endpoint book with this state, `limit`
     /// the maximum time for its requests.
-    pub fn look(&mut self, instance: &Instance, number: u64, limit: Duration, now: Timestamp) {
+    pub fn track_instance(&mut self, instance: &Instance, number: u64, limit: Duration, now: Timestamp) {
         if is_leaving(instance) {
-            let leaving = Leaving { number, since: now, limit, is_released: false };
+            let leaving = DrainingInstance { number, since: now, limit, is_released: false };
             self.leaving.entry(instance.id).or_insert(leaving);
         } else {
             self.leaving.remove(&instance.id);
@@ -98,12 +98,12 @@ impl Drains {
 
     /// The balancer of this node uses the entry `number` of the endpoint book and still has requests in flight to the
     /// instances in `busy`.
-    pub fn heard(&mut self, node: NodeId, number: u64, busy: BTreeSet<InstanceId>) {
-        self.balancers.insert(node, Balancer { number, busy });
+    pub fn record_confirmation(&mut self, node: NodeId, number: u64, busy: BTreeSet<InstanceId>) {
+        self.balancers.insert(node, BalancerProgress { number, busy });
     }
 
     /// The balancer's session has closed. The balancer must confirm again after it reconnects.
-    pub fn lost(&mut self, node: NodeId) {
+    pub fn balancer_disconnected(&mut self, node: NodeId) {
         self.balancers.remove(&node);
     }
 
@@ -120,8 +120,8 @@ impl Drains {
     }
 
     /// Releases the instances that no balancer uses any more. `nodes` are the nodes with a balancer that are not down.
-    pub fn release(&mut self, now: Timestamp, nodes: &[NodeId]) -> Released {
-        let mut released = Released::default();
+    pub fn release(&mut self, now: Timestamp, nodes: &[NodeId]) -> DrainedInstances {
+        let mut released = DrainedInstances::default();
         for (instance, leaving) in self.leaving.iter_mut().filter(|(_, leaving)| !leaving.is_released) {
             match wait(*instance, leaving, &self.balancers, now, nodes) {
                 None => {
@@ -140,8 +140,8 @@ impl Drains {
 /// The latest time until which the instance must wait; `None` = it can be stopped.
 fn wait(
     instance: InstanceId,
-    leaving: &Leaving,
-    balancers: &BTreeMap<NodeId, Balancer>,
+    leaving: &DrainingInstance,
+    balancers: &BTreeMap<NodeId, BalancerProgress>,
     now: Timestamp,
     nodes: &[NodeId],
 ) -> Option<Timestamp> {
@@ -155,7 +155,7 @@ fn wait(
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::Publish;
+    use skein_common::service::PortPublishing;
 
     use super::*;
     use crate::testing::{Cluster, publishing, replicated};
@@ -168,81 +168,82 @@ mod tests {
 
     fn leaving() -> (Instance, [NodeId; 2]) {
         let mut cluster = Cluster::new(2);
-        let web = cluster.create(publishing(replicated("web", 1), 80, Publish::Ingress { port: Some(80) }));
+        let web =
+            cluster.create(publishing(replicated("web", 1), 80, PortPublishing::Ingress { port: Some(80) }));
         cluster.settle();
         let nodes = [cluster.node("n1"), cluster.node("n2")];
         let mut instance = (*cluster.live(web)[0]).clone();
-        assert!(Drains::default().may_stop(&instance), "nobody holds back what is to run");
-        instance.desired = Desired::Stop;
+        assert!(ConnectionDrains::default().may_stop(&instance), "nobody holds back what is to run");
+        instance.desired = DesiredState::Stop;
         (instance, nodes)
     }
 
     #[test]
-    fn it_stops_when_every_balancer_has_let_go() {
+    fn instance_stops_once_all_balancers_have_drained_it() {
         let (instance, nodes) = leaving();
-        let mut drains = Drains::default();
+        let mut drains = ConnectionDrains::default();
         assert!(!drains.may_stop(&instance), "also when nobody has looked at it yet");
-        drains.heard(nodes[0], 6, BTreeSet::new());
-        drains.look(&instance, 7, LIMIT, at(0));
-        let held = |next| Released { instances: Vec::new(), next: Some(at(next)) };
+        drains.record_confirmation(nodes[0], 6, BTreeSet::new());
+        drains.track_instance(&instance, 7, LIMIT, at(0));
+        let held = |next| DrainedInstances { instances: Vec::new(), next: Some(at(next)) };
         assert_eq!(drains.release(at(0), &nodes), held(5), "none has heard of it");
-        drains.heard(nodes[0], 7, BTreeSet::new());
+        drains.record_confirmation(nodes[0], 7, BTreeSet::new());
         assert_eq!(drains.release(at(1), &nodes), held(5), "one has not");
-        drains.heard(nodes[1], 8, BTreeSet::from([instance.id]));
+        drains.record_confirmation(nodes[1], 8, BTreeSet::from([instance.id]));
         assert_eq!(drains.release(at(1), &nodes), held(30), "one still answers");
         assert!(!drains.may_stop(&instance));
-        drains.heard(nodes[1], 8, BTreeSet::new());
-        let released = Released { instances: vec![instance.id], next: None };
+        drains.record_confirmation(nodes[1], 8, BTreeSet::new());
+        let released = DrainedInstances { instances: vec![instance.id], next: None };
         assert_eq!(drains.release(at(1), &nodes), released);
         assert!(drains.may_stop(&instance));
-        drains.look(&instance, 9, LIMIT, at(2));
-        assert_eq!(drains.release(at(2), &nodes), Released::default(), "once is enough");
+        drains.track_instance(&instance, 9, LIMIT, at(2));
+        assert_eq!(drains.release(at(2), &nodes), DrainedInstances::default(), "once is enough");
         assert!(drains.may_stop(&instance));
     }
 
     /// Each case: what the balancer has confirmed, whether it has requests in flight to the instance, and after how
     /// long the instance is stopped in any case.
     #[test]
-    fn every_wait_has_a_limit() {
+    fn every_drain_wait_times_out() {
         let (instance, nodes) = leaving();
         for (confirmed, is_busy, until) in
             [(None, false, 5), (Some(6), false, 5), (Some(6), true, 30), (Some(7), true, 30)]
         {
-            let mut drains = Drains::default();
+            let mut drains = ConnectionDrains::default();
             if let Some(number) = confirmed {
                 let busy = is_busy.then_some(instance.id);
-                drains.heard(nodes[0], number, busy.into_iter().collect());
+                drains.record_confirmation(nodes[0], number, busy.into_iter().collect());
             }
-            drains.look(&instance, 7, LIMIT, at(0));
+            drains.track_instance(&instance, 7, LIMIT, at(0));
             let case = format!("{confirmed:?}, busy: {is_busy}");
             assert_eq!(drains.release(at(until - 1), &nodes[..1]).instances, [], "{case}");
             assert_eq!(drains.release(at(until), &nodes[..1]).instances, [instance.id], "{case}");
         }
-        let mut drains = Drains::default();
-        drains.look(&instance, 7, LIMIT, at(0));
+        let mut drains = ConnectionDrains::default();
+        drains.track_instance(&instance, 7, LIMIT, at(0));
         assert_eq!(drains.release(at(0), &[]).instances, [instance.id], "without balancers at once");
     }
 
     #[test]
-    fn a_balancer_that_comes_back_is_asked_again() {
+    fn reconnected_balancer_must_confirm_again() {
         let (instance, nodes) = leaving();
-        let mut drains = Drains::default();
-        drains.heard(nodes[0], 9, BTreeSet::new());
-        drains.lost(nodes[0]);
-        drains.look(&instance, 7, LIMIT, at(0));
+        let mut drains = ConnectionDrains::default();
+        drains.record_confirmation(nodes[0], 9, BTreeSet::new());
+        drains.balancer_disconnected(nodes[0]);
+        drains.track_instance(&instance, 7, LIMIT, at(0));
         assert_eq!(drains.release(at(0), &nodes[..1]).instances, []);
-        drains.heard(nodes[0], 9, BTreeSet::new());
+        drains.record_confirmation(nodes[0], 9, BTreeSet::new());
         assert_eq!(drains.release(at(0), &nodes[..1]).instances, [instance.id]);
     }
 
     #[test]
-    fn what_has_ended_is_forgotten() {
+    fn terminated_instances_are_no_longer_tracked() {
         let (mut instance, nodes) = leaving();
-        let mut drains = Drains::default();
-        drains.look(&instance, 7, LIMIT, at(0));
-        instance.observed.progress.phase = Phase::Stopped;
-        drains.look(&instance, 7, LIMIT, at(0));
+        let mut drains = ConnectionDrains::default();
+        drains.track_instance(&instance, 7, LIMIT, at(0));
+        instance.observed.progress.phase = InstancePhase::Stopped;
+        drains.track_instance(&instance, 7, LIMIT, at(0));
         assert!(drains.may_stop(&instance));
-        assert_eq!(drains.release(at(99), &nodes), Released::default());
+        assert_eq!(drains.release(at(99), &nodes), DrainedInstances::default());
     }
 }

@@ -16,10 +16,10 @@ use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointPlace, ServiceEndpoints},
     instance::Instance,
-    service::{PortSpec, Prefer, Protocol, Publish},
+    service::{LocalityPreference, PortPublishing, PortSpec, Protocol},
 };
 
-pub use self::book::{EndpointBook, ToldEndpoints, touched};
+pub use self::book::{EndpointBook, SentEndpoints, touched};
 use crate::state::{ClusterState, Service};
 
 impl ClusterState {
@@ -79,7 +79,7 @@ impl ClusterState {
         let is_new = |(port, protocol): &(u16, Protocol)| {
             !declared.iter().any(|known| (known.container_port, known.protocol) == (*port, *protocol))
         };
-        let publish = Publish::Ingress { port: None };
+        let publish = PortPublishing::Ingress { port: None };
         let spec = |(container_port, protocol)| PortSpec { container_port, protocol, publish };
         found.into_iter().filter(is_new).map(spec).collect()
     }
@@ -89,9 +89,9 @@ impl ClusterState {
             container_port: port.container_port,
             protocol: port.protocol,
             published: match port.publish {
-                Publish::Ingress { port } => port,
+                PortPublishing::Ingress { port } => port,
                 // The engine publishes the port on the instance's own node.
-                Publish::Host { .. } => None,
+                PortPublishing::Host { .. } => None,
             },
             endpoints: serving
                 .iter()
@@ -117,11 +117,11 @@ impl ClusterState {
         })
     }
 
-    fn place(&self, instance: InstanceId, prefer: &Prefer) -> Option<EndpointPlace> {
+    fn place(&self, instance: InstanceId, prefer: &LocalityPreference) -> Option<EndpointPlace> {
         let node = self.node(self.instance(instance)?.node?)?;
         let zone = match prefer {
-            Prefer::LocalNode => "",
-            Prefer::SameZone { label } => node.label(label).unwrap_or_default(),
+            LocalityPreference::LocalNode => "",
+            LocalityPreference::SameZone { label } => node.label(label).unwrap_or_default(),
         };
         Some(EndpointPlace { node: node.id, zone: zone.to_owned() })
     }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 /// The features that all masters of a cluster support. A higher level includes all lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Level(u32);
+pub struct FeatureLevel(u32);
 
-impl Level {
+impl FeatureLevel {
     /// Masters of version 0.1, which predate feature levels.
     pub const FIRST: Self = Self(1);
     /// Version 0.2: users, tokens and secrets.
@@ -42,13 +42,13 @@ impl Level {
     }
 }
 
-impl Default for Level {
+impl Default for FeatureLevel {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for FeatureLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

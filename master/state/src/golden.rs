@@ -16,18 +16,21 @@ use std::{path::PathBuf, sync::Arc};
 
 use skein_common::{
     ClusterId, InstanceId, NodeId, Revision, ServiceId, Timestamp,
-    instance::{Desired, News, Observed, Phase, PortBinding, Progress, Slot},
+    instance::{
+        AttemptProgress, DesiredState, InstancePhase, ObservedState, PortBinding, ReportedStatus, Slot,
+    },
     node::{Availability, Liveness},
     service::{
-        Generation, HealthTest, Healthcheck, Mount, MountKind, MountOptions, Protocol, Publish, ServiceSpec,
+        Generation, HealthTest, Healthcheck, Mount, MountKind, MountOptions, PortPublishing, Protocol,
+        ServiceSpec,
     },
 };
 
 use crate::{
-    ClusterState, Command, CommandKind, Level, Rejection,
+    ClusterState, Command, CommandKind, FeatureLevel, Rejection,
     command::{
-        Actor, DesiredChange, Explanation, LivenessChange, NewInstance, ObjectKind, Placement, Plan, Report,
-        RequestKey,
+        Actor, AgentInstanceReport, DesiredChange, LivenessChange, NewInstance, ObjectKind,
+        PendingExplanation, Placement, Plan, RequestKey,
     },
     invariant,
     testing::{Cluster, EPOCH, global, node, publishing, replicated, reserving},
@@ -71,8 +74,8 @@ fn full_spec() -> ServiceSpec {
     spec.restart.delay = Some(std::time::Duration::from_secs(1));
     spec.restart.max_attempts = Some(3);
     spec.placement.constraints = vec!["node.labels.zone != b".parse().expect("a constraint")];
-    let spec = publishing(spec, 80, Publish::Ingress { port: Some(8080) });
-    publishing(spec, 81, Publish::Host { port: 8081 })
+    let spec = publishing(spec, 80, PortPublishing::Ingress { port: Some(8080) });
+    publishing(spec, 81, PortPublishing::Host { port: 8081 })
 }
 
 fn plan() -> Plan {
@@ -96,13 +99,13 @@ fn plan() -> Plan {
         place: vec![Placement { instance, node, ports, devices: Vec::new() }],
         desire: vec![DesiredChange {
             instance,
-            desired: Desired::Remove,
+            desired: DesiredState::Remove,
             lost: true,
             only_live: false,
             reason: "why".to_owned(),
         }],
         forget: vec![instance],
-        explain: vec![Explanation { instance, text: "why".to_owned() }],
+        explain: vec![PendingExplanation { instance, text: "why".to_owned() }],
         rollouts: Vec::new(),
         jobs: Vec::new(),
         expire: Vec::new(),
@@ -117,15 +120,15 @@ fn plan() -> Plan {
 
 fn kinds() -> Vec<CommandKind> {
     let (service, node_id) = (ServiceId::from_random(31), NodeId::from_random(11));
-    let observed = Observed {
+    let observed = ObservedState {
         container_id: "abc".to_owned(),
         exit_code: Some(-1),
         message: "said".to_owned(),
-        ..Observed::of(Progress { attempt: 2, phase: Phase::Ready }, EPOCH)
+        ..ObservedState::of(AttemptProgress { attempt: 2, phase: InstancePhase::Ready }, EPOCH)
     };
-    let report = |news| Report { node: node_id, instance: InstanceId::from_random(21), news };
+    let report = |news| AgentInstanceReport { node: node_id, instance: InstanceId::from_random(21), news };
     vec![
-        CommandKind::FormCluster { id: ClusterId::from_random(1), level: Level::FIRST },
+        CommandKind::FormCluster { id: ClusterId::from_random(1), level: FeatureLevel::FIRST },
         CommandKind::CreateService { id: service, spec: Arc::new(full_spec()) },
         CommandKind::UpdateService {
             id: service,
@@ -148,7 +151,9 @@ fn kinds() -> Vec<CommandKind> {
             drain_within: None,
         },
         CommandKind::DeleteNode { id: node_id, expected: None, force: true },
-        CommandKind::Observe { reports: vec![report(News::Observed(observed)), report(News::Gone)] },
+        CommandKind::Observe {
+            reports: vec![report(ReportedStatus::Observed(observed)), report(ReportedStatus::Gone)],
+        },
         CommandKind::JudgeNodes {
             verdicts: vec![LivenessChange {
                 node: node_id,
@@ -176,7 +181,7 @@ fn commands() -> Vec<Command> {
 /// A state that contains every kind of object.
 fn state() -> ClusterState {
     let mut cluster = Cluster::new(3);
-    cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level: Level::FIRST });
+    cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level: FeatureLevel::FIRST });
     let web = cluster.create(full_spec());
     cluster.create(global("agent"));
     cluster.create(reserving(replicated("big", 1), 0, 1 << 50));
@@ -226,7 +231,7 @@ fn an_old_state_loads() {
 #[test]
 fn fields_added_later_may_be_absent() {
     #[derive(serde::Serialize)]
-    struct Before {
+    struct OldNewInstance {
         id: InstanceId,
         service: ServiceId,
         slot: Slot,
@@ -235,7 +240,7 @@ fn fields_added_later_may_be_absent() {
         not_before: Timestamp,
         explanation: String,
     }
-    let before = Before {
+    let before = OldNewInstance {
         id: InstanceId::from_random(1),
         service: ServiceId::from_random(2),
         slot: Slot::Number(1),

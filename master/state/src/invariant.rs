@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     InstanceId, NodeId, Resources, ServiceId,
-    instance::{Desired, Instance, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     placement::WHOLE_MILLIS,
-    service::{Protocol, Publish, Route, ScheduleState},
+    service::{PortPublishing, Protocol, Route, ScheduleState},
 };
 
 use crate::{
     apply::MAX_EVENTS,
-    state::{ClusterState, Index, Service},
+    state::{ClusterState, Service, StateIndexes},
 };
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum InvariantViolation {
     #[error("index {name} is inconsistent with the objects")]
     Index { name: &'static str },
     #[error("{kind} {name:?} belongs to two objects")]
@@ -34,7 +34,7 @@ pub enum Broken {
     #[error("instance {instance} outlives its service without having been lost")]
     Orphan { instance: InstanceId },
     #[error("instance {instance} is {phase} and its node is {node:?}")]
-    PhaseWithoutNode { instance: InstanceId, phase: Phase, node: Option<NodeId> },
+    PhaseWithoutNode { instance: InstanceId, phase: InstancePhase, node: Option<NodeId> },
     #[error("instance {instance} was never placed, is not wanted, and is still kept")]
     Useless { instance: InstanceId },
     #[error("specs are kept that nothing uses: {count}")]
@@ -59,7 +59,7 @@ pub enum Broken {
 
 /// Checks the invariants that apply to every state.
 #[must_use]
-pub fn check(state: &ClusterState) -> Vec<Broken> {
+pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
     let mut broken = Vec::new();
     check_index(state, &mut broken);
     check_names(state, &mut broken);
@@ -74,12 +74,12 @@ pub fn check(state: &ClusterState) -> Vec<Broken> {
 /// Checks that no node is overcommitted, because the planner never places more than a node can run. The rule does not
 /// apply after a node has shrunk or moved to the address of another node.
 #[must_use]
-pub fn check_capacity(state: &ClusterState) -> Vec<Broken> {
+pub fn check_capacity(state: &ClusterState) -> Vec<InvariantViolation> {
     let mut broken = Vec::new();
     for node in state.nodes() {
         let (reserved, allocatable) = (state.reserved(node.id), node.allocatable());
         if allocatable.lacking(reserved).is_some() {
-            broken.push(Broken::Overcommitted { node: node.id, reserved, allocatable });
+            broken.push(InvariantViolation::Overcommitted { node: node.id, reserved, allocatable });
         }
         let mut shares: BTreeMap<(&str, u16), u32> = BTreeMap::new();
         let there = state.instances_on(node.id).filter(|instance| instance.occupies().is_some());
@@ -87,7 +87,7 @@ pub fn check_capacity(state: &ClusterState) -> Vec<Broken> {
             *shares.entry((&share.name, share.device)).or_default() += u32::from(share.millis);
         }
         let over = shares.into_iter().filter(|(_, millis)| *millis > u32::from(WHOLE_MILLIS));
-        broken.extend(over.map(|((name, device), millis)| Broken::DeviceShared {
+        broken.extend(over.map(|((name, device), millis)| InvariantViolation::DeviceShared {
             node: node.id,
             name: name.to_owned(),
             device,
@@ -99,7 +99,13 @@ pub fn check_capacity(state: &ClusterState) -> Vec<Broken> {
         for pair in used.windows(2) {
             let ((protocol, port, first), (protocol2, port2, second)) = (pair[0], pair[1]);
             if (protocol, port) == (protocol2, port2) {
-                broken.push(Broken::PortShared { address: address.clone(), protocol, port, first, second });
+                broken.push(InvariantViolation::PortShared {
+                    address: address.clone(),
+                    protocol,
+                    port,
+                    first,
+                    second,
+                });
             }
         }
     }
@@ -108,11 +114,11 @@ pub fn check_capacity(state: &ClusterState) -> Vec<Broken> {
 
 /// Checks the invariants that apply between a state and a later one.
 #[must_use]
-pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Broken> {
+pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantViolation> {
     let mut broken = Vec::new();
     let mut forward = |holds: bool, what: &'static str, object: &dyn std::fmt::Display| {
         if !holds {
-            broken.push(Broken::WentBack { what, object: object.to_string() });
+            broken.push(InvariantViolation::WentBack { what, object: object.to_string() });
         }
     };
     forward(before.revision <= after.revision, "revision", &"the cluster");
@@ -135,7 +141,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Broken> {
     broken.extend(after.instances().filter_map(|new| placed_too_early(before, after, new)));
     let mut forward = |holds: bool, what: &'static str, object: &dyn std::fmt::Display| {
         if !holds {
-            broken.push(Broken::WentBack { what, object: object.to_string() });
+            broken.push(InvariantViolation::WentBack { what, object: object.to_string() });
         }
     };
     for (old, new) in before.services().filter_map(|old| Some((old, after.service(old.id)?))) {
@@ -153,7 +159,11 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<Broken> {
 }
 
 /// Stop-first: an instance may be placed only when all others in its slot have terminated or were lost with their node.
-fn placed_too_early(before: &ClusterState, after: &ClusterState, new: &Instance) -> Option<Broken> {
+fn placed_too_early(
+    before: &ClusterState,
+    after: &ClusterState,
+    new: &Instance,
+) -> Option<InvariantViolation> {
     let was_placed = before.instance(new.id).is_some_and(|old| old.node.is_some());
     if was_placed || new.node.is_none() {
         return None;
@@ -163,10 +173,10 @@ fn placed_too_early(before: &ClusterState, after: &ClusterState, new: &Instance)
         .filter(|other| (other.service, other.slot) == (new.service, new.slot) && other.id != new.id)
         .filter(|other| Some(other.id) != new.beside)
         .find(|other| other.occupies().is_some() && !other.lost)?;
-    Some(Broken::PlacedTooEarly { placed: new.id, before: other.id })
+    Some(InvariantViolation::PlacedTooEarly { placed: new.id, before: other.id })
 }
 
-fn check_index(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_index(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let (kept, told) = (&state.index, recompute(state));
     for (name, equal) in [
         ("services_by_name", kept.services_by_name == told.services_by_name),
@@ -186,19 +196,19 @@ fn check_index(state: &ClusterState, broken: &mut Vec<Broken>) {
         ("requests_by_time", kept.requests_by_time == told.requests_by_time),
     ] {
         if !equal {
-            broken.push(Broken::Index { name });
+            broken.push(InvariantViolation::Index { name });
         }
     }
 }
 
-fn recompute(state: &ClusterState) -> Index {
-    let mut index = Index {
+fn recompute(state: &ClusterState) -> StateIndexes {
+    let mut index = StateIndexes {
         services_by_name: state.services().map(|service| (service.spec.name.clone(), service.id)).collect(),
         nodes_by_name: state.nodes().map(|node| (node.description.name.clone(), node.id)).collect(),
         slots: state.instances().map(|i| (i.service, i.slot, i.id)).collect(),
         on_node: state.instances().filter_map(|i| Some((i.node?, i.id))).collect(),
         requests_by_time: state.requests.iter().map(|(id, request)| (request.at, id.clone())).collect(),
-        ..Index::default()
+        ..StateIndexes::default()
     };
     for service in state.services() {
         index.runs.extend(service.owner.map(|owner| (owner, service.id)));
@@ -208,21 +218,21 @@ fn recompute(state: &ClusterState) -> Index {
             index.repelling.entry(rule.service.clone()).or_default().insert(service.id);
         }
         for port in &service.spec.ports {
-            if let Publish::Ingress { port: Some(number) } = port.publish {
+            if let PortPublishing::Ingress { port: Some(number) } = port.publish {
                 index.ingress_ports.insert((port.protocol, number), service.id);
             }
         }
-        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::takes) {
+        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
             index.routes.insert(key, (service.id, has_tls));
         }
     }
     for instance in state.instances() {
         *index.spec_users.entry((instance.service, instance.generation)).or_default() += 1;
-        if instance.node.is_none() && instance.desired == Desired::Run {
+        if instance.node.is_none() && instance.desired == DesiredState::Run {
             index.pending.insert(instance.id);
         }
         let Some(node) = instance.occupies() else { continue };
-        if instance.desired > Desired::Run {
+        if instance.desired > DesiredState::Run {
             index.stopping.insert((node, instance.id));
         }
         let reservation = state.spec_of(instance).map_or(Resources::ZERO, |spec| spec.resources.reservation);
@@ -239,19 +249,20 @@ fn recompute(state: &ClusterState) -> Index {
     index
 }
 
-fn check_names(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_names(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let mut seen = BTreeSet::new();
     for service in state.services().filter(|service| !seen.insert(service.spec.name.clone())) {
-        broken.push(Broken::SharedName { kind: "service name", name: service.spec.name.clone() });
+        broken.push(InvariantViolation::SharedName { kind: "service name", name: service.spec.name.clone() });
     }
     let mut seen = BTreeSet::new();
     for node in state.nodes().filter(|node| !seen.insert(node.description.name.clone())) {
-        broken.push(Broken::SharedName { kind: "node name", name: node.description.name.clone() });
+        broken
+            .push(InvariantViolation::SharedName { kind: "node name", name: node.description.name.clone() });
     }
 }
 
 /// A slot has at most one live instance, plus one that was started alongside it.
-fn check_slots(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_slots(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let mut live: BTreeMap<_, Vec<&Instance>> = BTreeMap::new();
     for instance in state.instances().filter(|instance| instance.is_live()) {
         live.entry((instance.service, instance.slot)).or_default().push(instance);
@@ -260,63 +271,68 @@ fn check_slots(state: &ClusterState, broken: &mut Vec<Broken>) {
         for pair in sharing.windows(2) {
             let related = pair[0].beside == Some(pair[1].id) || pair[1].beside == Some(pair[0].id);
             if sharing.len() > 2 || !related {
-                broken.push(Broken::TwoLive { service, slot, first: pair[0].id, second: pair[1].id });
+                broken.push(InvariantViolation::TwoLive {
+                    service,
+                    slot,
+                    first: pair[0].id,
+                    second: pair[1].id,
+                });
             }
         }
     }
 }
 
-fn check_instances(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_instances(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     for instance in state.instances() {
         let (id, phase) = (instance.id, instance.observed.progress.phase);
         if let Some(node) = instance.node.filter(|node| state.node(*node).is_none()) {
-            broken.push(Broken::UnknownNode { instance: id, node });
+            broken.push(InvariantViolation::UnknownNode { instance: id, node });
         }
         if state.spec_of(instance).is_none() {
-            broken.push(Broken::UnknownSpec { instance: id });
+            broken.push(InvariantViolation::UnknownSpec { instance: id });
         }
         if state.service(instance.service).is_none() && !instance.lost {
-            broken.push(Broken::Orphan { instance: id });
+            broken.push(InvariantViolation::Orphan { instance: id });
         }
-        if (phase == Phase::Pending) != instance.node.is_none() {
-            broken.push(Broken::PhaseWithoutNode { instance: id, phase, node: instance.node });
+        if (phase == InstancePhase::Pending) != instance.node.is_none() {
+            broken.push(InvariantViolation::PhaseWithoutNode { instance: id, phase, node: instance.node });
         }
-        if instance.node.is_none() && instance.desired != Desired::Run {
-            broken.push(Broken::Useless { instance: id });
+        if instance.node.is_none() && instance.desired != DesiredState::Run {
+            broken.push(InvariantViolation::Useless { instance: id });
         }
     }
 }
 
-fn check_specs(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_specs(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let held = state.services().flat_map(|service| service.holds().map(|kept| (service.id, kept)));
     let run = state.instances().map(|instance| (instance.service, instance.generation));
     let used: BTreeSet<_> = held.chain(run).collect();
     let count = state.specs.keys().filter(|key| !used.contains(key)).count();
     if count > 0 {
-        broken.push(Broken::UnusedSpecs { count });
+        broken.push(InvariantViolation::UnusedSpecs { count });
     }
 }
 
 /// A job has either a run or a schedule that creates runs. A run of a schedule has an owner.
-fn check_runs(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_runs(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     for service in state.services() {
         if service.owner.is_some_and(|owner| state.service(owner).is_none()) {
-            broken.push(Broken::RunWithoutOwner { run: service.id });
+            broken.push(InvariantViolation::RunWithoutOwner { run: service.id });
         }
         let has_schedule = service.schedule.is_some();
         let expected = (service.spec.schedule.is_some(), service.spec.mode.is_job() && !has_schedule);
         if (has_schedule, service.job.is_some()) != expected {
-            broken.push(Broken::ScheduleAndRun { service: service.id });
+            broken.push(InvariantViolation::ScheduleAndRun { service: service.id });
         }
     }
 }
 
-fn check_events(state: &ClusterState, broken: &mut Vec<Broken>) {
+fn check_events(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let count = state.events.len();
     let first = state.events.get_min().map_or(state.last_event + 1, |(sequence, _)| *sequence);
     let last = state.last_event;
     let whole = u64::try_from(count).is_ok_and(|count| first + count == last + 1);
     if !whole || count > MAX_EVENTS {
-        broken.push(Broken::Events { first, last, count });
+        broken.push(InvariantViolation::Events { first, last, count });
     }
 }

@@ -27,6 +27,6 @@ pub mod testing;
 pub mod volume_backups;
 
 pub use apply::{MAX_EVENTS, progress};
-pub use command::{Command, CommandKind, Outcome, Rejection};
-pub use feature_level::Level;
-pub use state::{Applied, Change, ClusterState};
+pub use command::{Command, CommandKind, CommandOutcome, Rejection};
+pub use feature_level::FeatureLevel;
+pub use state::{AppliedCommand, ClusterState, StateChange};

@@ -13,9 +13,9 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
     assignment::Assignment,
-    instance::{Desired, Instance, Observed, Slot},
+    instance::{DesiredState, Instance, ObservedState, Slot},
     node::{Liveness, Node},
-    placeholder::Names,
+    placeholder::PlaceholderValues,
     service::{ContainerSpec, Generation, ServiceSpec},
 };
 
@@ -33,7 +33,7 @@ const DEPLOYED: &str = "it will then be updated to the version that you deployed
 pub struct HeldInstance {
     pub node: NodeId,
     pub id: InstanceId,
-    pub observed: Observed,
+    pub observed: ObservedState,
     /// The assignment that the agent received. Agents of earlier versions do not send it.
     pub assignment: Option<Arc<Assignment>>,
 }
@@ -53,7 +53,7 @@ pub enum RecoveryAction {
 
 /// A difference between the state and what runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct RecoveryDifference {
     pub action: RecoveryAction,
     /// `None` for a node.
     pub instance: Option<InstanceId>,
@@ -68,8 +68,8 @@ pub struct Finding {
 
 /// All differences, and the command that finishes the recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Comparison {
-    pub findings: Vec<Finding>,
+pub struct RecoveryComparison {
+    pub findings: Vec<RecoveryDifference>,
     adopt: Vec<AdoptedInstance>,
     /// Specs for services whose instances run a version that is not in the state.
     specs: BTreeMap<ServiceId, Arc<ServiceSpec>>,
@@ -77,11 +77,11 @@ pub struct Comparison {
 }
 
 /// The instance that has each slot.
-type Slots = BTreeMap<(ServiceId, Slot), InstanceId>;
+type SlotOwners = BTreeMap<(ServiceId, Slot), InstanceId>;
 
 /// How the version that an instance runs compares with the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Version {
+enum VersionMatch {
     Current,
     /// The user has deployed another one during the recovery.
     Outdated,
@@ -90,7 +90,7 @@ enum Version {
 }
 
 /// Why a running instance is not adopted.
-struct Refusal {
+struct AdoptionRejection {
     reason: String,
     needs_discard: bool,
 }
@@ -98,7 +98,7 @@ struct Refusal {
 impl HeldInstance {
     /// Whether the previous masters wanted it to run.
     fn is_wanted(&self) -> bool {
-        self.assignment.as_ref().is_none_or(|assignment| assignment.desired == Desired::Run)
+        self.assignment.as_ref().is_none_or(|assignment| assignment.desired == DesiredState::Run)
     }
 
     fn runs(&self) -> bool {
@@ -106,7 +106,7 @@ impl HeldInstance {
     }
 }
 
-impl Comparison {
+impl RecoveryComparison {
     /// Compares the state with the agents' instances. `connected` lists the nodes whose agents have reported them.
     #[must_use]
     pub fn new(state: &ClusterState, connected: &BTreeSet<NodeId>, held: &[HeldInstance]) -> Self {
@@ -117,7 +117,7 @@ impl Comparison {
         let running = held.iter().filter(|one| one.runs());
         let (known, mut unknown): (Vec<_>, Vec<_>) = running.partition(|one| recorded(one).is_some());
         let holders = known.iter().filter_map(recorded).filter(|instance| instance.is_live());
-        let mut taken: Slots = holders.map(|one| ((one.service, one.slot), one.id)).collect();
+        let mut taken: SlotOwners = holders.map(|one| ((one.service, one.slot), one.id)).collect();
         // Of two instances in one slot, the newer one stays.
         unknown.sort_by_key(|one| {
             let generation = one.assignment.as_ref().map(|assignment| assignment.generation);
@@ -127,7 +127,7 @@ impl Comparison {
             found.judge(state, one, &mut taken);
         }
         for instance in state.instances().filter(|one| one.is_live() && !present.contains(&one.id)) {
-            found.miss(state, instance, &mut taken, connected);
+            found.record_missing(state, instance, &mut taken, connected);
         }
         let absent = state.nodes().filter(|node| !connected.contains(&node.id));
         found.findings.extend(absent.map(|node| give_up(node)));
@@ -142,7 +142,7 @@ impl Comparison {
         RecoveryCommand::Finish { adopt: self.adopt, specs, forget: self.forget }
     }
 
-    fn judge(&mut self, state: &ClusterState, held: &HeldInstance, taken: &mut Slots) {
+    fn judge(&mut self, state: &ClusterState, held: &HeldInstance, taken: &mut SlotOwners) {
         let service = held.assignment.as_ref().map(|assignment| assignment.service_name.as_str());
         let slot = held.assignment.as_ref().map_or(0, |assignment| assignment.slot);
         let slot = if slot == 0 { Slot::Node(held.node) } else { Slot::Number(slot) };
@@ -155,16 +155,18 @@ impl Comparison {
                 }
                 self.adopt.push(new);
                 let reason = match version {
-                    Version::Current => "",
-                    Version::Outdated => DEPLOYED,
-                    Version::Unknown => UNKNOWN,
+                    VersionMatch::Current => "",
+                    VersionMatch::Outdated => DEPLOYED,
+                    VersionMatch::Unknown => UNKNOWN,
                 };
-                (RecoveryAction::Adopt, reason.to_owned(), version == Version::Unknown)
+                (RecoveryAction::Adopt, reason.to_owned(), version == VersionMatch::Unknown)
             }
-            Err(Refusal { reason, needs_discard }) => (RecoveryAction::Remove, reason, needs_discard),
+            Err(AdoptionRejection { reason, needs_discard }) => {
+                (RecoveryAction::Remove, reason, needs_discard)
+            }
         };
         let (instance, node) = (Some(held.id), held.node);
-        self.findings.push(Finding { action, instance, name, node, reason, needs_discard });
+        self.findings.push(RecoveryDifference { action, instance, name, node, reason, needs_discard });
     }
 
     /// Stores the spec that the instance runs, so that its agent can restart it until it is replaced. The most recent
@@ -181,11 +183,11 @@ impl Comparison {
     }
 
     /// Records a live instance of the state that no agent holds.
-    fn miss(
+    fn record_missing(
         &mut self,
         state: &ClusterState,
         instance: &Instance,
-        taken: &mut Slots,
+        taken: &mut SlotOwners,
         connected: &BTreeSet<NodeId>,
     ) {
         let slot = (instance.service, instance.slot);
@@ -197,7 +199,7 @@ impl Comparison {
         let node = node.filter(|_| !is_replaced && wants_another(state, instance.service, taken));
         if let Some(node) = node {
             taken.insert(slot, instance.id);
-            self.findings.push(Finding {
+            self.findings.push(RecoveryDifference {
                 action: RecoveryAction::Start,
                 instance: Some(instance.id),
                 name: state.instance_name(instance),
@@ -219,15 +221,15 @@ pub fn late_nodes(state: &ClusterState, reported: &BTreeSet<NodeId>) -> Vec<Stri
 
 /// Whether the planner will start another instance of the service. A user may have scaled or deleted it in the
 /// meantime.
-fn wants_another(state: &ClusterState, id: ServiceId, taken: &Slots) -> bool {
+fn wants_another(state: &ClusterState, id: ServiceId, taken: &SlotOwners) -> bool {
     let Some(service) = state.service(id).filter(|service| !service.deleting) else { return false };
     let held = taken.range((id, Slot::Number(0))..).take_while(|((owner, _), _)| *owner == id).count();
     service.spec.replicas().is_none_or(|replicas| u32::try_from(held).is_ok_and(|held| held < replicas))
 }
 
-fn give_up(node: &Node) -> Finding {
+fn give_up(node: &Node) -> RecoveryDifference {
     let name = &node.description.name;
-    Finding {
+    RecoveryDifference {
         action: RecoveryAction::GiveUp,
         instance: None,
         name: String::new(),
@@ -243,10 +245,10 @@ fn give_up(node: &Node) -> Finding {
 fn place(
     state: &ClusterState,
     held: &HeldInstance,
-    taken: &Slots,
-) -> Result<(AdoptedInstance, Version), Refusal> {
-    let lost = |reason| Refusal { reason, needs_discard: true };
-    let settled = |reason| Refusal { reason, needs_discard: false };
+    taken: &SlotOwners,
+) -> Result<(AdoptedInstance, VersionMatch), AdoptionRejection> {
+    let lost = |reason| AdoptionRejection { reason, needs_discard: true };
+    let settled = |reason| AdoptionRejection { reason, needs_discard: false };
     let Some(assignment) = &held.assignment else {
         return Err(lost(
             "its agent does not report which service it belongs to: upgrade the agent".to_owned(),
@@ -275,9 +277,9 @@ fn place(
     }
     let generation = generation(state, service, node, slot, assignment);
     let version = match generation {
-        Some(generation) if generation == service.generation => Version::Current,
-        _ if was_deployed(state, service) => Version::Outdated,
-        _ => Version::Unknown,
+        Some(generation) if generation == service.generation => VersionMatch::Current,
+        _ if was_deployed(state, service) => VersionMatch::Outdated,
+        _ => VersionMatch::Unknown,
     };
     let new = AdoptedInstance {
         id: held.id,
@@ -309,8 +311,13 @@ fn generation(
 ) -> Option<Generation> {
     let runs = |generation: &Generation| {
         state.spec(service.id, *generation).is_some_and(|spec| {
-            let names =
-                Names { node, service: assignment.service, spec, instance: assignment.instance, slot };
+            let names = PlaceholderValues {
+                node,
+                service: assignment.service,
+                spec,
+                instance: assignment.instance,
+                slot,
+            };
             without_ids(names.container()) == without_ids(assignment.container.clone())
                 && spec.resources == assignment.resources
                 && spec.restart == assignment.restart

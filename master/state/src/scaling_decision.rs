@@ -7,7 +7,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use skein_common::{Timestamp, service::Metric};
+use skein_common::{Timestamp, service::AutoscaleMetric};
 
 /// Maximum number of decisions that are kept for one service.
 pub const MAX_DECISIONS: usize = 48;
@@ -21,9 +21,9 @@ pub struct DecisionRecord {
     /// Number of ready instances.
     pub ready: u32,
     pub wish: Option<u32>,
-    pub reason: Reason,
+    pub reason: ScalingReason,
     pub proposals: Vec<ProposalRecord>,
-    pub limits: Vec<Limit>,
+    pub limits: Vec<ScalingLimitRecord>,
     /// A metric has been unavailable for a while.
     pub broken: bool,
     pub forecast: Option<ForecastRecord>,
@@ -32,14 +32,14 @@ pub struct DecisionRecord {
 /// The number of instances that one metric, or its forecast, proposes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposalRecord {
-    pub metric: Metric,
-    pub source: Source,
+    pub metric: AutoscaleMetric,
+    pub source: ProposalSource,
     pub target_milli: u64,
     pub value_milli: u64,
     pub pressure_permille: u64,
     pub unready: u32,
     pub missing: u32,
-    pub replicas: Result<u32, Broken>,
+    pub replicas: Result<u32, MetricProblem>,
     pub moves: bool,
     pub edges_milli: (u64, u64),
 }
@@ -57,7 +57,7 @@ pub struct ForecastRecord {
 
 /// What finally determined the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reason {
+pub enum ScalingReason {
     /// The metrics alone.
     Within,
     Limited(LimitKind),
@@ -72,7 +72,7 @@ pub enum Reason {
 
 /// A limit that changed the proposed number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Limit {
+pub struct ScalingLimitRecord {
     pub kind: LimitKind,
     /// The number before this limit was applied.
     pub from: u32,
@@ -110,7 +110,7 @@ impl LimitKind {
     }
 }
 
-impl Reason {
+impl ScalingReason {
     /// A stable name for scripts.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -126,14 +126,14 @@ impl Reason {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub enum ProposalSource {
     Measured,
     Forecast,
 }
 
 /// Why a metric is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Broken {
+pub enum MetricProblem {
     #[error("no reading")]
     NoReading,
     #[error("an instance has no reservation for it, so utilization cannot be computed")]
@@ -142,7 +142,7 @@ pub enum Broken {
 
 /// A change of the number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct ReplicaChange {
     pub at: Timestamp,
     pub by: i64,
 }
@@ -179,7 +179,7 @@ impl fmt::Display for LimitKind {
     }
 }
 
-impl fmt::Display for Limit {
+impl fmt::Display for ScalingLimitRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {} instead of {}", self.kind, self.to, self.from)
     }

@@ -12,9 +12,9 @@ mod autoscale;
 mod index;
 mod past_objects;
 mod read;
-pub(crate) mod request_answers;
 mod snapshot_format;
 pub mod volume;
+pub(crate) mod written_objects;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -29,19 +29,19 @@ use skein_common::{
     node::Node,
     pool::Pool,
     rollout::Rollout,
-    service::{Generation, JobRun, Metric, Protocol, RouteKey, ScheduleState, ServiceSpec},
+    service::{AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec},
 };
 
 pub use self::autoscale::{
-    AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, acts,
+    AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
 };
-pub(crate) use self::request_answers::{WrittenObject, WrittenObjects};
+pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::scaling_decision::ForeseenNeed;
 use crate::{
     access::AccessState,
-    alerts::Alerts,
-    command::{Outcome, Rejection},
-    feature_level::Level,
+    alerts::AlertingState,
+    command::{CommandOutcome, Rejection},
+    feature_level::FeatureLevel,
     volume_backups::ReplicaBackups,
 };
 
@@ -65,26 +65,26 @@ pub struct ClusterState {
     pub(crate) requests: OrdMap<String, RecordedRequest>,
     /// The objects as written by the recorded requests.
     pub(crate) written: WrittenObjects,
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) settings: Arc<ClusterSettings>,
     /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
     pub(crate) homes: OrdMap<(ServiceId, Slot), NodeId>,
     /// Backups of the volumes of replicas that have any, or should have.
     pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
-    pub(crate) demand: OrdMap<(ServiceId, Metric), Arc<DemandHistory>>,
+    pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,
     pub(crate) pools: OrdMap<PoolId, Arc<Pool>>,
-    pub(crate) alerts: Arc<Alerts>,
+    pub(crate) alerts: Arc<AlertingState>,
     pub(crate) access: Arc<AccessState>,
     /// All masters support it.
-    pub(crate) level: Level,
-    pub(crate) index: Index,
+    pub(crate) level: FeatureLevel,
+    pub(crate) index: StateIndexes,
 }
 
 /// Settings of the cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Settings {
+pub struct ClusterSettings {
     pub config: Arc<ClusterConfig>,
     /// Revision of the last change of the config; 0 = never changed.
     pub modified_revision: Revision,
@@ -109,7 +109,7 @@ pub struct Recovery {
 
 /// Indexes that are derived from the objects, so that lookups need no search.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Index {
+pub(crate) struct StateIndexes {
     /// Virtual addresses in use.
     pub(crate) addresses: OrdMap<Ipv4Addr, ServiceId>,
     pub(crate) services_by_name: OrdMap<String, ServiceId>,
@@ -136,7 +136,7 @@ pub(crate) struct Index {
     /// Instances that should run and are not placed yet.
     pub(crate) pending: OrdSet<InstanceId>,
     /// Resources that instances use on each node; no entry = none.
-    pub(crate) occupancy: OrdMap<NodeId, Occupancy>,
+    pub(crate) occupancy: OrdMap<NodeId, NodeOccupancy>,
     /// Host ports in use by node *address*, because nodes on one machine share its ports.
     pub(crate) host_ports: OrdMap<String, OrdSet<(Protocol, u16, InstanceId)>>,
     /// The order in which `requests` are removed.
@@ -145,7 +145,7 @@ pub(crate) struct Index {
 
 /// Number of instances on a node, and the sum of their reservations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Occupancy {
+pub struct NodeOccupancy {
     pub reserved: Resources,
     pub instances: u32,
     /// Sum over the instances that set a limit on processes.
@@ -201,25 +201,25 @@ pub struct Service {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedRequest {
     pub fingerprint: u64,
-    pub outcome: Result<Outcome, Rejection>,
+    pub outcome: Result<CommandOutcome, Rejection>,
     pub revision: Revision,
     pub at: Timestamp,
 }
 
 /// An object that a command changed, in its new state (or its last one, when it was deleted).
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub enum StateChange {
     Service { service: Arc<Service>, deleted: bool },
     Instance { instance: Arc<Instance>, deleted: bool },
     Node { node: Arc<Node>, deleted: bool },
     Event(Arc<Event>),
-    Settings(Arc<Settings>),
+    Settings(Arc<ClusterSettings>),
 }
 
 /// The result of applying one command.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
-    pub outcome: Result<Outcome, Rejection>,
+pub struct AppliedCommand {
+    pub outcome: Result<CommandOutcome, Rejection>,
     /// At most one for each object, in the order of the last change.
-    pub changes: Vec<Change>,
+    pub changes: Vec<StateChange>,
 }

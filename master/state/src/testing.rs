@@ -7,16 +7,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, PoolId, Resources, Revision, ServiceId, Timestamp,
-    instance::{Desired, Instance, News, Observed, Phase, Progress},
+    instance::{AttemptProgress, DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus},
     node::{Availability, Liveness, NodeDescription, Platform},
     pool::{ExecProvider, NodeTemplate, Pool, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
     resources::Resources as Amount,
-    service::{ContainerSpec, Mode, PortSpec, Protocol, Publish, ServiceSpec},
+    service::{ContainerSpec, PortPublishing, PortSpec, Protocol, ServiceMode, ServiceSpec},
 };
 
 use crate::{
-    command::{Actor, Command, CommandKind, LivenessChange, Plan, Report, RequestKey},
-    state::{Applied, ClusterState},
+    command::{Actor, AgentInstanceReport, Command, CommandKind, LivenessChange, Plan, RequestKey},
+    state::{AppliedCommand, ClusterState},
 };
 
 #[cfg(test)]
@@ -38,13 +38,13 @@ pub fn spec(name: &str) -> ServiceSpec {
 /// [`spec`] with this many replicas.
 #[must_use]
 pub fn replicated(name: &str, replicas: u32) -> ServiceSpec {
-    ServiceSpec { mode: Mode::Replicated { replicas }, ..spec(name) }
+    ServiceSpec { mode: ServiceMode::Replicated { replicas }, ..spec(name) }
 }
 
 /// [`spec`] as a global service.
 #[must_use]
 pub fn global(name: &str) -> ServiceSpec {
-    ServiceSpec { mode: Mode::Global, ..spec(name) }
+    ServiceSpec { mode: ServiceMode::Global, ..spec(name) }
 }
 
 /// `spec` with another image, which needs a new generation.
@@ -63,7 +63,7 @@ pub fn reserving(mut spec: ServiceSpec, cpu_millis: u64, memory_bytes: u64) -> S
 
 /// `spec` with one more TCP port.
 #[must_use]
-pub fn publishing(mut spec: ServiceSpec, container_port: u16, publish: Publish) -> ServiceSpec {
+pub fn publishing(mut spec: ServiceSpec, container_port: u16, publish: PortPublishing) -> ServiceSpec {
     spec.ports.push(PortSpec { container_port, protocol: Protocol::Tcp, publish });
     spec
 }
@@ -145,14 +145,14 @@ impl Cluster {
     }
 
     /// Applies a command at the next revision.
-    pub fn apply(&mut self, kind: CommandKind) -> Applied {
+    pub fn apply(&mut self, kind: CommandKind) -> AppliedCommand {
         self.apply_as(None, kind)
     }
 
     /// Validates the command first, like a master that proposes it.
-    pub fn apply_as(&mut self, request: Option<RequestKey>, kind: CommandKind) -> Applied {
+    pub fn apply_as(&mut self, request: Option<RequestKey>, kind: CommandKind) -> AppliedCommand {
         if let Err(refused) = kind.check() {
-            return Applied { outcome: Err(refused), changes: Vec::new() };
+            return AppliedCommand { outcome: Err(refused), changes: Vec::new() };
         }
         let revision = Revision(self.state.revision().0 + 1);
         self.state.apply(revision, &Command { request, at: self.now, actor: Actor::User, kind })
@@ -162,7 +162,7 @@ impl Cluster {
     ///
     /// # Panics
     /// The command is rejected.
-    pub fn accept(&mut self, kind: CommandKind) -> Applied {
+    pub fn accept(&mut self, kind: CommandKind) -> AppliedCommand {
         let applied = self.apply(kind);
         assert!(applied.outcome.is_ok(), "rejected: {:?}", applied.outcome);
         applied
@@ -235,7 +235,7 @@ impl Cluster {
     }
 
     /// Applies a plan. Returns whether it contained anything.
-    pub fn carry_out(&mut self, plan: Plan) -> bool {
+    pub fn apply_plan(&mut self, plan: Plan) -> bool {
         let changes = !plan.is_empty();
         if changes {
             self.accept(CommandKind::Plan(plan));
@@ -250,7 +250,7 @@ impl Cluster {
     pub fn plan_out_with(&mut self, mut plan: impl FnMut(&mut Self) -> Plan) {
         for _ in 0..100 {
             let next = plan(self);
-            if !self.carry_out(next) {
+            if !self.apply_plan(next) {
                 return;
             }
         }
@@ -264,16 +264,16 @@ impl Cluster {
     pub fn settle_with(&mut self, mut plan: impl FnMut(&mut Self) -> Plan) {
         for _ in 0..1_000 {
             self.plan_out_with(&mut plan);
-            if !self.obey() {
+            if !self.run_agents() {
                 return;
             }
         }
-        assert!(!self.obey(), "planner and agents find no rest");
+        assert!(!self.run_agents(), "planner and agents find no rest");
     }
 
     /// All agents on Ready nodes carry out their assignments. Returns whether there was anything to do.
-    pub fn obey(&mut self) -> bool {
-        let reports: Vec<_> = self.state.instances().filter_map(|i| self.obedience(i)).collect();
+    pub fn run_agents(&mut self) -> bool {
+        let reports: Vec<_> = self.state.instances().filter_map(|i| self.simulated_report(i)).collect();
         let any = !reports.is_empty();
         if any {
             self.accept(CommandKind::Observe { reports });
@@ -281,40 +281,48 @@ impl Cluster {
         any
     }
 
-    fn obedience(&self, instance: &Instance) -> Option<Report> {
+    fn simulated_report(&self, instance: &Instance) -> Option<AgentInstanceReport> {
         let node = instance.node?;
         self.state.node(node).filter(|node| node.liveness == Liveness::Ready)?;
         let phase = instance.observed.progress.phase;
         let attempt = instance.observed.progress.attempt;
         let news = match instance.desired {
-            Desired::Remove => News::Gone,
-            Desired::Run | Desired::Stop if phase.is_terminal() => return None,
-            Desired::Stop => self.observed(instance, attempt, Phase::Stopped),
-            Desired::Run if phase == Phase::Ready => return None,
-            Desired::Run if phase < Phase::Ready => self.observed(instance, attempt, Phase::Ready),
+            DesiredState::Remove => ReportedStatus::Gone,
+            DesiredState::Run | DesiredState::Stop if phase.is_terminal() => return None,
+            DesiredState::Stop => self.observed(instance, attempt, InstancePhase::Stopped),
+            DesiredState::Run if phase == InstancePhase::Ready => return None,
+            DesiredState::Run if phase < InstancePhase::Ready => {
+                self.observed(instance, attempt, InstancePhase::Ready)
+            }
             // The current attempt was already ending, so the next attempt becomes ready.
-            Desired::Run => self.observed(instance, attempt + 1, Phase::Ready),
+            DesiredState::Run => self.observed(instance, attempt + 1, InstancePhase::Ready),
         };
-        Some(Report { node, instance: instance.id, news })
+        Some(AgentInstanceReport { node, instance: instance.id, news })
     }
 
-    fn observed(&self, instance: &Instance, attempt: u32, phase: Phase) -> News {
-        let progress = Progress { attempt, phase };
-        News::Observed(Observed { progress, at: self.now, ..instance.observed.clone() })
+    fn observed(&self, instance: &Instance, attempt: u32, phase: InstancePhase) -> ReportedStatus {
+        let progress = AttemptProgress { attempt, phase };
+        ReportedStatus::Observed(ObservedState { progress, at: self.now, ..instance.observed.clone() })
     }
 
     /// Reports this phase from the instance's node.
-    pub fn report(&mut self, id: InstanceId, phase: Phase) {
+    pub fn report(&mut self, id: InstanceId, phase: InstancePhase) {
         self.report_exit(id, phase, None, "");
     }
 
-    pub fn report_exit(&mut self, id: InstanceId, phase: Phase, exit_code: Option<i64>, message: &str) {
+    pub fn report_exit(
+        &mut self,
+        id: InstanceId,
+        phase: InstancePhase,
+        exit_code: Option<i64>,
+        message: &str,
+    ) {
         let Some(instance) = self.state.instance(id).cloned() else { return };
         let Some(node) = instance.node else { return };
-        let progress = Progress { phase, ..instance.observed.progress };
+        let progress = AttemptProgress { phase, ..instance.observed.progress };
         let message = message.to_owned();
-        let observed = Observed { exit_code, message, ..Observed::of(progress, self.now) };
-        let report = Report { node, instance: id, news: News::Observed(observed) };
+        let observed = ObservedState { exit_code, message, ..ObservedState::of(progress, self.now) };
+        let report = AgentInstanceReport { node, instance: id, news: ReportedStatus::Observed(observed) };
         self.accept(CommandKind::Observe { reports: vec![report] });
     }
 
@@ -326,7 +334,7 @@ impl Cluster {
 
     /// `web.1@n2 Ready` for each live instance of the service.
     #[must_use]
-    pub fn picture(&self, service: ServiceId) -> Vec<String> {
+    pub fn describe_instances(&self, service: ServiceId) -> Vec<String> {
         self.live(service).iter().map(|instance| self.describe(instance)).collect()
     }
 

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_failures_are_retried_less_often() {
+    fn backup_retries_use_exponential_backoff() {
         let at = Timestamp::from_unix_ms(1_700_000_000_000);
         let minutes = |count| {
             let failure = BackupFailure { since: at, at, count, reason: String::new() };

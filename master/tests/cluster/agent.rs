@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{Desired, InstanceReport, News, Observed, Phase, Progress},
+    instance::{AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, ReportedStatus},
 };
 use skein_master_planner::testing;
 use skein_proto::{
@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Endpoint};
 
-use crate::harness::soon;
+use crate::harness::within_timeout;
 
-pub struct Agent {
+pub struct ScriptedAgent {
     pub hello: Hello,
     out: mpsc::Sender<v1::SessionRequest>,
     inbound: Streaming<v1::SessionResponse>,
@@ -43,10 +43,10 @@ pub fn hello(number: u64) -> Hello {
     }
 }
 
-pub fn report(instance: InstanceId, attempt: u32, phase: Phase) -> InstanceReport {
-    let progress = Progress { attempt, phase };
+pub fn report(instance: InstanceId, attempt: u32, phase: InstancePhase) -> InstanceReport {
+    let progress = AttemptProgress { attempt, phase };
     let at = Timestamp::from_unix_ms(1_700_000_000_000);
-    InstanceReport { instance, news: News::Observed(Observed::of(progress, at)) }
+    InstanceReport { instance, news: ReportedStatus::Observed(ObservedState::of(progress, at)) }
 }
 
 pub async fn client(address: SocketAddr) -> AgentServiceClient<tonic::transport::Channel> {
@@ -54,7 +54,7 @@ pub async fn client(address: SocketAddr) -> AgentServiceClient<tonic::transport:
     AgentServiceClient::new(endpoint.connect().await.unwrap())
 }
 
-impl Agent {
+impl ScriptedAgent {
     /// Opens a session and sends Hello.
     pub async fn connect(address: SocketAddr, hello: Hello) -> Self {
         let wire = (&hello).into();
@@ -99,7 +99,7 @@ impl Agent {
 
     /// The next message, or the status that ended the stream.
     pub async fn next(&mut self) -> Result<Message, Status> {
-        match soon("a message of the master", self.inbound.message()).await? {
+        match within_timeout("a message of the master", self.inbound.message()).await? {
             Some(message) => Ok(message.message.expect("a message with content")),
             None => Err(Status::ok("the end")),
         }
@@ -125,7 +125,7 @@ impl Agent {
     }
 
     /// The only instance in the next delta.
-    pub async fn assigned(&mut self) -> (InstanceId, Desired) {
+    pub async fn assigned(&mut self) -> (InstanceId, DesiredState) {
         match self.update().await.content {
             AssignmentContent::Delta { upserts, .. } if upserts.len() == 1 => {
                 (upserts[0].instance, upserts[0].desired)

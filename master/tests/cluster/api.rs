@@ -12,11 +12,11 @@ use skein_proto::v1::{self, alert_service_client::AlertServiceClient};
 use tonic::{Code, Request};
 use tonic_reflection::pb::{v1 as reflection, v1alpha as reflection_alpha};
 
-use crate::harness::{Cluster, apply_request, details, metadata, reason, until};
+use crate::harness::{MasterTestCluster, apply_request, details, metadata, reason, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_bad_request_gets_its_code_and_reason() {
-    let cluster = Cluster::start(1).await;
+    let cluster = MasterTestCluster::start(1).await;
     let service = cluster.apply(0, &spec("web")).await.service.unwrap();
     cluster.apply(0, &global("every")).await;
     let (mut services, mut instances) = (cluster.services(0), cluster.instances(0));
@@ -88,8 +88,8 @@ async fn every_bad_request_gets_its_code_and_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_invalid_fields_are_named_at_once() {
-    let cluster = Cluster::start(1).await;
+async fn all_invalid_fields_are_reported_together() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut bad = v1::ServiceSpec::from(&spec("web"));
     bad.name = "not a name".to_owned();
     bad.placement = Some(v1::PlacementPolicy { constraints: vec!["zone".to_owned()], ..Default::default() });
@@ -121,8 +121,8 @@ async fn all_invalid_fields_are_named_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_request_gets_the_first_answer_from_any_master() {
-    let cluster = Cluster::start(3).await;
+async fn retried_request_returns_the_original_response_on_any_master() {
+    let cluster = MasterTestCluster::start(3).await;
     let mut request = apply_request(&spec("web"));
     request.request_id = "one".to_owned();
     let first = cluster.services(0).apply_service(request.clone()).await.unwrap().into_inner();
@@ -179,8 +179,8 @@ async fn a_repeated_request_gets_the_first_answer_from_any_master() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_master_acknowledged_every_master_knows() {
-    let cluster = Cluster::start(3).await;
+async fn acknowledged_writes_are_visible_on_every_master() {
+    let cluster = MasterTestCluster::start(3).await;
     for round in 0..10 {
         let name = format!("web{round}");
         let created = cluster.apply(round % 3, &spec(&name)).await.service.unwrap();
@@ -195,8 +195,8 @@ async fn what_one_master_acknowledged_every_master_knows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn apply_says_what_it_did_and_validating_does_nothing() {
-    let cluster = Cluster::start(1).await;
+async fn apply_reports_its_result_and_validate_only_changes_nothing() {
+    let cluster = MasterTestCluster::start(1).await;
     let dry = |spec| v1::ApplyServiceRequest { validate_only: true, ..apply_request(spec) };
     for (request, result, replicas) in [
         (dry(&spec("web")), v1::ApplyResult::Created, None),
@@ -227,8 +227,8 @@ async fn apply_says_what_it_did_and_validating_does_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_cover_a_list_once() {
-    let cluster = Cluster::start(1).await;
+async fn pagination_returns_each_item_once() {
+    let cluster = MasterTestCluster::start(1).await;
     for number in 0..5 {
         let mut spec = spec(&format!("web{number}"));
         spec.labels = BTreeMap::from([("tier".to_owned(), if number < 3 { "a" } else { "b" }.to_owned())]);
@@ -263,9 +263,9 @@ async fn pages_cover_a_list_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reflection_and_health_know_every_service() {
+async fn reflection_and_health_cover_every_service() {
     use reflection::server_reflection_request::MessageRequest;
-    let cluster = Cluster::start(1).await;
+    let cluster = MasterTestCluster::start(1).await;
     let names = [
         "skein.v1.ServiceService",
         "skein.v1.InstanceService",
@@ -319,8 +319,8 @@ async fn reflection_and_health_know_every_service() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_etag_outlives_the_rollout_that_it_began() {
-    let cluster = Cluster::start(3).await;
+async fn etag_stays_valid_when_its_rollout_completes() {
+    let cluster = MasterTestCluster::start(3).await;
     cluster.apply(0, &spec("web")).await;
     let updated = cluster.apply(0, &with_image(spec("web"), "other")).await.service.unwrap();
     let (service, generation) = (updated.id.parse().unwrap(), Generation(updated.generation));
@@ -346,8 +346,8 @@ async fn an_etag_outlives_the_rollout_that_it_began() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_shows_the_callers_own_write() {
-    let cluster = Cluster::start(3).await;
+async fn response_reflects_the_callers_own_write() {
+    let cluster = MasterTestCluster::start(3).await;
     cluster.apply(0, &replicated("web", 1)).await;
     let scale = async |replicas: u32| {
         let request = v1::ScaleServiceRequest {

@@ -26,8 +26,8 @@ fn instance(cpu_millis: Option<f64>) -> v1::InstanceSample {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_says_what_it_would_decide() {
-    let cluster = Cluster::start(1).await;
+async fn evaluate_returns_the_decision_and_its_explanation() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut client = cluster.autoscale(0);
     let request = v1::EvaluateRequest {
         policy: Some(cpu_policy()),
@@ -58,8 +58,8 @@ async fn a_master_says_what_it_would_decide() {
 
 /// Known decisions of other autoscalers, requested with only the necessary fields.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_request_leaves_out_is_as_if_all_were_well() {
-    let cluster = Cluster::start(1).await;
+async fn evaluate_uses_defaults_for_omitted_fields() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut client = cluster.autoscale(0);
     let mut decide = async |request| client.evaluate(request).await.unwrap().into_inner();
 
@@ -126,8 +126,8 @@ async fn what_a_request_leaves_out_is_as_if_all_were_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forecast_is_told_and_raises() {
-    let cluster = Cluster::start(1).await;
+async fn evaluate_reports_a_forecast_that_scales_up() {
+    let cluster = MasterTestCluster::start(1).await;
     let target = Some(Target::AverageValue(10.0));
     let external = v1::ExternalTarget { name: "queue".into(), target, source: None };
     let targets = v1::AutoscaleTargets { external: vec![external], ..Default::default() };
@@ -155,8 +155,8 @@ async fn a_forecast_is_told_and_raises() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_makes_no_sense_is_named_by_its_field() {
-    let cluster = Cluster::start(1).await;
+async fn evaluate_reports_invalid_fields() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut client = cluster.autoscale(0);
     let reading =
         |metric: &str, value| v1::MetricSample { metric: metric.into(), value, ..Default::default() };

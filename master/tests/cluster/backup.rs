@@ -11,7 +11,7 @@ use skein_common::Revision;
 use skein_master::{
     backup::BackupPlan,
     backup::restore::{RestoreError, restore},
-    config::Task,
+    config::MasterInvocation,
     server::{Master, MasterConfig, MasterHandle, joining::KeySource},
 };
 use skein_master_backup::Backup;
@@ -30,16 +30,16 @@ use tonic::{
 };
 
 use crate::{
-    agent::{Agent, hello},
-    harness::{Cluster, apply_request, reason, soon, until},
+    agent::{ScriptedAgent, hello},
+    harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
 };
 
 /// A machine with one master of a secured cluster.
-struct Machine {
+struct BackupTestHost {
     folder: TempDir,
 }
 
-impl Machine {
+impl BackupTestHost {
     fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -81,7 +81,9 @@ impl Machine {
         });
         let words: Vec<String> = words.collect();
         if words[0] == "skein-master" {
-            let Task::Restore(options) = Task::parse(&words).unwrap() else { panic!("{command}") };
+            let MasterInvocation::Restore(options) = MasterInvocation::parse(&words).unwrap() else {
+                panic!("{command}")
+            };
             let restored = restore(&options).await.unwrap();
             assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
             return;
@@ -112,8 +114,8 @@ fn commands(heading: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_restored_from_nothing_with_the_commands_of_the_manual() {
-    let machine = Machine { folder: tempfile::tempdir().unwrap() };
+async fn documented_commands_restore_a_cluster_from_scratch() {
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
     let master = machine.start(true).await;
     ServiceServiceClient::new(machine.root())
         .apply_service(apply_request(&replicated("web", 3)))
@@ -141,7 +143,9 @@ async fn a_cluster_is_restored_from_nothing_with_the_commands_of_the_manual() {
     assert_eq!(commands.len(), 1);
     let words = commands[0].replace("/var/lib/skein/master", machine.path("data").to_str().unwrap());
     let words = words.replace(" cluster.", &format!(" {}/cluster.", machine.folder.path().display()));
-    let Task::Restore(options) = Task::parse(words.split(' ')).unwrap() else { panic!("{words}") };
+    let MasterInvocation::Restore(options) = MasterInvocation::parse(words.split(' ')).unwrap() else {
+        panic!("{words}")
+    };
     let refused = restore(&options).await.unwrap_err();
     assert!(matches!(refused, RestoreError::Running { .. }), "{refused}");
 
@@ -178,7 +182,7 @@ async fn a_cluster_is_restored_from_nothing_with_the_commands_of_the_manual() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_master_keeps_its_cluster_key() {
-    let machine = Machine { folder: tempfile::tempdir().unwrap() };
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
     machine.start(true).await.halt().await;
     let key = ClusterKey::load(&machine.path("data/cluster.key")).unwrap();
     let recovered = recover(&machine.path("data")).await.unwrap();
@@ -191,17 +195,19 @@ async fn a_recovered_master_keeps_its_cluster_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_ends_only_when_the_leader_knows_what_runs() {
-    let machine = Machine { folder: tempfile::tempdir().unwrap() };
+async fn recovery_finishes_only_after_nodes_have_reported() {
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
     let master = machine.start_with(true, KeySource::default()).await;
-    let (agent, _) = Agent::join(master.api_address(), hello(1)).await;
+    let (agent, _) = ScriptedAgent::join(master.api_address(), hello(1)).await;
     let content = backup(machine.root(), Consistency::Linearizable).await.unwrap();
     fs::write(machine.path("cluster.backup"), content).unwrap();
     master.halt().await;
     drop(agent);
     let (file, folder) = (machine.path("cluster.backup"), machine.path("data"));
     let words = ["skein-master", "restore", file.to_str().unwrap(), "--data-dir", folder.to_str().unwrap()];
-    let Task::Restore(options) = Task::parse(words).unwrap() else { panic!("{words:?}") };
+    let MasterInvocation::Restore(options) = MasterInvocation::parse(words).unwrap() else {
+        panic!("{words:?}")
+    };
     restore(&options).await.unwrap();
     let master = machine.start_with(false, KeySource::default()).await;
     let finish = async || {
@@ -214,7 +220,7 @@ async fn a_recovery_ends_only_when_the_leader_knows_what_runs() {
     assert_eq!(reason(&refused), (Code::Unavailable, "NODES_NOT_REPORTED".to_owned()));
     assert!(refused.message().contains("what these nodes run: n1."), "{refused}");
 
-    let agent = Agent::connect(master.api_address(), hello(1)).await;
+    let agent = ScriptedAgent::connect(master.api_address(), hello(1)).await;
     assert!(finish().await.is_err(), "it has not told its assignments");
     agent.send(session_request::Message::Assigned(v1::AssignmentSet::default())).await;
     until("the end of the recovery", async || finish().await.ok()).await;
@@ -233,10 +239,10 @@ async fn backup(channel: Channel, consistency: Consistency) -> Result<Vec<u8>, t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_makes_backups_and_one_master_alone_can_save_its_state() {
+async fn leader_takes_scheduled_backups_and_stale_backup_needs_no_quorum() {
     let folder = tempfile::tempdir().unwrap();
     let plan = BackupPlan::new(folder.path().join("backups"), "0 3 * * *").unwrap();
-    let mut cluster = Cluster::start_with(3, |config| config.backup = Some(plan.clone())).await;
+    let mut cluster = MasterTestCluster::start_with(3, |config| config.backup = Some(plan.clone())).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let mut asked = BackupServiceClient::new(cluster.channel(follower));
     let listed = until("a first backup", async || {
@@ -252,7 +258,8 @@ async fn the_leader_makes_backups_and_one_master_alone_can_save_its_state() {
     assert_eq!(Backup::open(file).unwrap().state(None).unwrap().cluster_id(), cluster_id);
 
     cluster.apply(leader, &replicated("web", 1)).await;
-    let newest = soon("a backup", backup(cluster.channel(follower), Consistency::Linearizable)).await;
+    let newest =
+        within_timeout("a backup", backup(cluster.channel(follower), Consistency::Linearizable)).await;
     let state = Backup::open(Cursor::new(newest.unwrap())).unwrap().state(None).unwrap();
     assert!(state.service_by_name("web").is_some());
 
@@ -268,11 +275,11 @@ async fn the_leader_makes_backups_and_one_master_alone_can_save_its_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_that_cannot_be_written_is_told() {
+async fn backup_write_failure_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("file"), "").unwrap();
     let plan = BackupPlan::new(folder.path().join("file/backups"), "0 3 * * *").unwrap();
-    let cluster = Cluster::start_with(1, |config| config.backup = Some(plan.clone())).await;
+    let cluster = MasterTestCluster::start_with(1, |config| config.backup = Some(plan.clone())).await;
     let problem = until("the reason", async || {
         let mut client = BackupServiceClient::new(cluster.channel(0));
         let answer = client.list_backups(v1::ListBackupsRequest::default()).await.ok()?.into_inner();

@@ -20,10 +20,10 @@ use skein_common::{ClusterId, Timestamp};
 use skein_master::{
     backup::restore::restore,
     backup::{
-        BackupPlan, Backups,
-        bucket::{BucketFolder, BucketSettings},
+        BackupManager, BackupPlan,
+        bucket::{BucketPrefix, BucketSettings},
     },
-    config::Task,
+    config::MasterInvocation,
     security::Security,
 };
 use skein_master_backup::{Header, file};
@@ -36,10 +36,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::harness::{Cluster, soon, until};
+use crate::harness::{MasterTestCluster, until, within_timeout};
 
 /// What happens to one connection.
-enum Gate {
+enum ConnectionFault {
     Open,
     /// The server responds with these bytes.
     Answers(&'static str),
@@ -48,13 +48,13 @@ enum Gate {
 }
 
 /// An S3 server with the bucket `shop`.
-struct Server {
+struct TestS3Server {
     folder: TempDir,
     url: String,
-    gates: Arc<Mutex<VecDeque<Gate>>>,
+    gates: Arc<Mutex<VecDeque<ConnectionFault>>>,
 }
 
-impl Server {
+impl TestS3Server {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("shop")).unwrap();
@@ -69,7 +69,7 @@ impl Server {
         let next = Arc::clone(&gates);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let gate = next.lock().unwrap().pop_front().unwrap_or(Gate::Open);
+                let gate = next.lock().unwrap().pop_front().unwrap_or(ConnectionFault::Open);
                 tokio::spawn(serve(stream, service.clone(), gate));
             }
         });
@@ -77,7 +77,7 @@ impl Server {
     }
 
     /// What happens to the next connections.
-    fn next(&self, gates: impl IntoIterator<Item = Gate>) {
+    fn next(&self, gates: impl IntoIterator<Item = ConnectionFault>) {
         self.gates.lock().unwrap().extend(gates);
     }
 
@@ -89,9 +89,9 @@ impl Server {
         }
     }
 
-    fn bucket(&self, url: &str) -> BucketFolder {
+    fn bucket(&self, url: &str) -> BucketPrefix {
         // A failed call is retried twice, without delay.
-        BucketFolder::new(url, &self.settings()).unwrap().with_pauses(&[Duration::ZERO; 2])
+        BucketPrefix::new(url, &self.settings()).unwrap().with_retry_delays(&[Duration::ZERO; 2])
     }
 
     fn plan(&self) -> BackupPlan {
@@ -113,17 +113,19 @@ impl Server {
     }
 }
 
-async fn serve(mut client: TcpStream, service: S3Service, gate: Gate) {
+async fn serve(mut client: TcpStream, service: S3Service, gate: ConnectionFault) {
     match gate {
-        Gate::Open => drop(http1::Builder::new().serve_connection(TokioIo::new(client), service).await),
-        Gate::Answers(answer) => {
+        ConnectionFault::Open => {
+            drop(http1::Builder::new().serve_connection(TokioIo::new(client), service).await)
+        }
+        ConnectionFault::Answers(answer) => {
             let mut asked = Vec::new();
             while !asked.windows(4).any(|part| part == b"\r\n\r\n") {
                 assert!(client.read_buf(&mut asked).await.unwrap() > 0);
             }
             client.write_all(answer.as_bytes()).await.unwrap();
         }
-        Gate::BreaksAfter(bytes) => {
+        ConnectionFault::BreaksAfter(bytes) => {
             let (mut near, far) = duplex(64 * 1024);
             let beginning = async {
                 copy(&mut client.take(bytes), &mut near).await.unwrap();
@@ -135,14 +137,14 @@ async fn serve(mut client: TcpStream, service: S3Service, gate: Gate) {
     }
 }
 
-const BUSY: Gate = Gate::Answers(
+const BUSY: ConnectionFault = ConnectionFault::Answers(
     "HTTP/1.1 503 Slow Down\r\nConnection: close\r\n\r\n<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>",
 );
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_keeps_its_backups_in_a_bucket_from_which_a_cluster_is_restored() {
-    let server = Server::start().await;
-    let cluster = Cluster::start_with(1, |config| config.backup = Some(server.plan())).await;
+async fn cluster_is_restored_from_a_scheduled_backup_in_s3() {
+    let server = TestS3Server::start().await;
+    let cluster = MasterTestCluster::start_with(1, |config| config.backup = Some(server.plan())).await;
     let mut client = BackupServiceClient::new(cluster.channel(0));
     let listed = until("a backup that was tested", async || {
         let answer = client.list_backups(v1::ListBackupsRequest::default()).await.ok()?.into_inner();
@@ -162,7 +164,9 @@ async fn the_leader_keeps_its_backups_in_a_bucket_from_which_a_cluster_is_restor
         let words = ["skein-master", "restore", &file, "--backup-endpoint", &server.url, "--data-dir"];
         let mut words: Vec<PathBuf> = words.iter().map(PathBuf::from).collect();
         words.extend([folder.path().join("data"), "--backup-credentials-file".into(), keys.clone()]);
-        let Task::Restore(options) = Task::parse(words).unwrap() else { panic!("another command") };
+        let MasterInvocation::Restore(options) = MasterInvocation::parse(words).unwrap() else {
+            panic!("another command")
+        };
         options
     };
     let refused = restore(&options("other")).await.unwrap_err().to_string();
@@ -172,16 +176,16 @@ async fn the_leader_keeps_its_backups_in_a_bucket_from_which_a_cluster_is_restor
 }
 
 /// Writes a backup under the bucket prefix.
-fn put(server: &Server, name: &str, header: &Header) {
+fn put(server: &TestS3Server, name: &str, header: &Header) {
     fs::create_dir_all(server.masters()).unwrap();
     let out = fs::File::create(server.masters().join(name)).unwrap();
     file::write(out, header, None, &ClusterState::default()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_masters_that_believe_to_lead_lose_nothing() {
-    let server = Server::start().await;
-    let cluster = Cluster::start(2).await;
+async fn concurrent_backups_by_two_leaders_lose_nothing() {
+    let server = TestS3Server::start().await;
+    let cluster = MasterTestCluster::start(2).await;
     let own = cluster.master(0).store().snapshot().cluster_id();
     let day = |day: u64| Timestamp::default() + Duration::from_hours(24 * (20_000 + day));
     let header = |cluster, at, scheduled| Header { cluster, created_at: at, scheduled, ..Header::default() };
@@ -195,7 +199,7 @@ async fn two_masters_that_believe_to_lead_lose_nothing() {
 
     let plan = server.plan();
     let leaders = [0, 1].map(|index| {
-        Backups::new(cluster.master(index).store().clone(), Security::default(), Some(plan.clone()))
+        BackupManager::new(cluster.master(index).store().clone(), Security::default(), Some(plan.clone()))
     });
     let (one, two) = tokio::join!(leaders[0].save(&plan), leaders[1].save(&plan));
     one.unwrap();
@@ -213,15 +217,21 @@ async fn two_masters_that_believe_to_lead_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
-    let server = Server::start().await;
-    let cluster = Cluster::start(1).await;
+async fn interrupted_or_corrupt_upload_leaves_no_file() {
+    let server = TestS3Server::start().await;
+    let cluster = MasterTestCluster::start(1).await;
     let plan = server.plan();
-    let backups = Backups::new(cluster.master(0).store().clone(), Security::default(), Some(plan.clone()));
+    let backups =
+        BackupManager::new(cluster.master(0).store().clone(), Security::default(), Some(plan.clone()));
 
     // Listing succeeds. Every upload is interrupted within the body, which is longer than 1 kB.
     cluster.apply(0, &replicated("web", 3)).await;
-    server.next([Gate::Open, Gate::BreaksAfter(1_500), Gate::BreaksAfter(1_500), Gate::BreaksAfter(1_500)]);
+    server.next([
+        ConnectionFault::Open,
+        ConnectionFault::BreaksAfter(1_500),
+        ConnectionFault::BreaksAfter(1_500),
+        ConnectionFault::BreaksAfter(1_500),
+    ]);
     let failed = backups.save(&plan).await.unwrap_err().to_string();
     assert!(failed.starts_with("s3://shop/masters: 127.0.0.1:"), "{failed}");
     assert!(
@@ -231,8 +241,14 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
     assert_eq!((server.files(), backups.problem()), (Vec::new(), Some(failed)));
 
     // A retried upload succeeds, but reading it back returns the wrong data.
-    let wrong = Gate::Answers("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong");
-    server.next([BUSY, Gate::Open, Gate::BreaksAfter(1_500), Gate::Open, wrong]);
+    let wrong = ConnectionFault::Answers("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong");
+    server.next([
+        BUSY,
+        ConnectionFault::Open,
+        ConnectionFault::BreaksAfter(1_500),
+        ConnectionFault::Open,
+        wrong,
+    ]);
     backups.save(&plan).await.unwrap_err();
     let problem = backups.problem().unwrap();
     assert_eq!(problem, "the new file could not be read back: it is not a Skein backup");
@@ -256,8 +272,8 @@ async fn an_upload_that_breaks_off_or_is_damaged_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn every_refusal_names_the_cause_and_the_next_step() {
-    let server = Server::start().await;
+async fn s3_errors_report_the_cause_and_the_remedy() {
+    let server = TestS3Server::start().await;
     let keys = server.folder.path().join("keys");
     let said = async |url: &str| server.bucket(url).list().await.unwrap_err().to_string();
 
@@ -283,7 +299,7 @@ async fn every_refusal_names_the_cause_and_the_next_step() {
         ),
         ("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n<html></html>", "correct backup-endpoint"),
     ] {
-        server.next([Gate::Answers(answer)]);
+        server.next([ConnectionFault::Answers(answer)]);
         let said = said("s3://shop/a").await;
         assert!(said.ends_with(advice), "{answer}: {said}");
     }
@@ -298,12 +314,12 @@ async fn every_refusal_names_the_cause_and_the_next_step() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_that_never_answers_does_not_hold_up_the_leader() {
+async fn unresponsive_bucket_does_not_block_the_leader() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut server = Server::start().await;
+    let mut server = TestS3Server::start().await;
     server.url = format!("http://{}", silent.local_addr().unwrap());
-    let cluster = Cluster::start_with(1, |config| config.backup = Some(server.plan())).await;
-    let asked = soon("a question to the bucket", silent.accept()).await;
+    let cluster = MasterTestCluster::start_with(1, |config| config.backup = Some(server.plan())).await;
+    let asked = within_timeout("a question to the bucket", silent.accept()).await;
     cluster.apply(0, &replicated("web", 1)).await;
     cluster.stop().await;
     drop(asked);

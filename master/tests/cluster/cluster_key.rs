@@ -17,11 +17,11 @@ use skein_proto::v1::{
     secret_service_client::SecretServiceClient, session_response::Message,
 };
 use skein_security::{
-    ClusterKey, TokenText, Trust,
+    ClusterKey, ConnectionTrust, TokenText,
     cluster_key::{ClusterKeyError, LockedKey},
     key_pair::new_key,
     sealing,
-    tls::Masters,
+    tls::MasterPeerTls,
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -30,8 +30,8 @@ use tonic::{
 };
 
 use crate::{
-    harness::{soon, until},
-    security::{Caller, Node, Secured, reason},
+    harness::{until, within_timeout},
+    security::{AuthenticatedChannel, NodeTestClient, SecuredCluster, reason},
 };
 
 fn secret(name: &str, content: &str) -> v1::SetSecretRequest {
@@ -42,7 +42,7 @@ fn secret(name: &str, content: &str) -> v1::SetSecretRequest {
     }
 }
 
-async fn replace(cluster: &Secured) -> Result<Digest, Status> {
+async fn replace(cluster: &SecuredCluster) -> Result<Digest, Status> {
     let mut keys = ClusterKeyServiceClient::new(cluster.root());
     let replaced = keys.replace_cluster_key(v1::ReplaceClusterKeyRequest {}).await?.into_inner();
     assert_eq!(replaced.outdated_files, []);
@@ -50,7 +50,7 @@ async fn replace(cluster: &Secured) -> Result<Digest, Status> {
 }
 
 /// Writes through one master, and reads what only the leader knows. Each call has to succeed.
-async fn work(caller: Caller, name: String, done: Arc<AtomicU32>, stop: CancellationToken) {
+async fn work(caller: AuthenticatedChannel, name: String, done: Arc<AtomicU32>, stop: CancellationToken) {
     while !stop.is_cancelled() {
         let content = done.load(Ordering::Relaxed).to_string();
         let mut secrets = SecretServiceClient::new(caller.clone());
@@ -64,9 +64,9 @@ async fn work(caller: Caller, name: String, done: Arc<AtomicU32>, stop: Cancella
 
 /// Connects to a master as a peer that has this key.
 async fn connect(master: &MasterHandle, key: &ClusterKey) -> Result<Channel, tonic::transport::Error> {
-    let clients = Arc::new(ArcSwap::from_pointee(vec![Masters::new(key).unwrap().client]));
+    let clients = Arc::new(ArcSwap::from_pointee(vec![MasterPeerTls::new(key).unwrap().client]));
     let endpoint = Endpoint::from_shared(format!("http://{}", master.cluster_address())).unwrap();
-    Trust::masters(clients, Arc::default()).connect(&endpoint).await
+    ConnectionTrust::masters(clients, Arc::default()).connect(&endpoint).await
 }
 
 /// Whether calls over this connection get a response, even if it is an error.
@@ -75,12 +75,12 @@ async fn is_open(channel: &Channel) -> bool {
     answer.is_err_and(|refused| reason(&refused) == "NO_TOKEN")
 }
 
-fn leader(cluster: &Secured) -> Option<usize> {
+fn leader(cluster: &SecuredCluster) -> Option<usize> {
     cluster.masters.iter().position(|master| master.store().leadership().borrow().is_self)
 }
 
 /// A node with a session, which must be with the leader.
-async fn node(cluster: &Secured) -> (Node, tonic::Streaming<v1::SessionResponse>) {
+async fn node(cluster: &SecuredCluster) -> (NodeTestClient, tonic::Streaming<v1::SessionResponse>) {
     let request = v1::CreateTokenRequest { kind: v1::TokenKind::Node.into(), ..Default::default() };
     let token =
         AccessServiceClient::new(cluster.root()).create_token(request).await.unwrap().into_inner().token;
@@ -88,8 +88,10 @@ async fn node(cluster: &Secured) -> (Node, tonic::Streaming<v1::SessionResponse>
     let pin = cluster.key().pin();
     until("a session with the leader", async || {
         let endpoint = cluster.endpoint(leader(cluster)?);
-        let node =
-            Node { channel: Trust::node(pin, &key).unwrap().connect_lazy(&endpoint), key: key.clone() };
+        let node = NodeTestClient {
+            channel: ConnectionTrust::node(pin, &key).unwrap().connect_lazy(&endpoint),
+            key: key.clone(),
+        };
         node.join(&token, 1).await.ok()?;
         let mut session = node.session(1).await.ok()?;
         matches!(session.message().await.ok()??.message?, Message::Set(_)).then_some((node, session))
@@ -98,7 +100,7 @@ async fn node(cluster: &Secured) -> (Node, tonic::Streaming<v1::SessionResponse>
 }
 
 /// Restarts the last master on the same ports.
-async fn restart_last(cluster: &mut Secured, change: impl AsyncFnOnce(&Secured)) {
+async fn restart_last(cluster: &mut SecuredCluster, change: impl AsyncFnOnce(&SecuredCluster)) {
     let master = cluster.masters.pop().unwrap();
     let (api_address, cluster_address) = (master.api_address(), master.cluster_address());
     master.halt().await;
@@ -110,8 +112,8 @@ async fn restart_last(cluster: &mut Secured, change: impl AsyncFnOnce(&Secured))
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::too_many_lines)] // Each step needs the one before.
-async fn the_cluster_key_is_replaced_while_everything_works() {
-    let mut cluster = Secured::start().await;
+async fn cluster_key_rotates_without_downtime() {
+    let mut cluster = SecuredCluster::start().await;
     cluster.add().await;
     cluster.add().await;
     let token = cluster.user("anna", v1::Role::Admin, &[]).await;
@@ -192,10 +194,12 @@ async fn the_cluster_key_is_replaced_while_everything_works() {
     let redirected = async {
         while !matches!(session.message().await.unwrap().unwrap().message, Some(Message::Redirect(_))) {}
     };
-    soon("a redirect", redirected).await;
-    let trust = Trust::node(first.pin(), &node.key).unwrap();
-    let again =
-        Node { channel: trust.connect_lazy(&cluster.endpoint(leader(&cluster).unwrap())), key: Vec::new() };
+    within_timeout("a redirect", redirected).await;
+    let trust = ConnectionTrust::node(first.pin(), &node.key).unwrap();
+    let again = NodeTestClient {
+        channel: trust.connect_lazy(&cluster.endpoint(leader(&cluster).unwrap())),
+        key: Vec::new(),
+    };
     again.session(1).await.unwrap();
     assert_eq!(trust.successor(), Some(pin));
 
@@ -212,7 +216,7 @@ async fn the_cluster_key_is_replaced_while_everything_works() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_locked_master_starts_only_with_the_unlock_key() {
-    let mut cluster = Secured::start().await;
+    let mut cluster = SecuredCluster::start().await;
     let file = cluster.folder.path().join("m1/cluster.key");
     let mut keys = ClusterKeyServiceClient::new(cluster.root());
     let locked = until("a leader", async || {
@@ -241,7 +245,7 @@ async fn a_locked_master_starts_only_with_the_unlock_key() {
         let request = v1::UnlockMasterRequest { unlock_key: unlock_key.to_owned() };
         ClusterKeyServiceClient::new(cluster.root()).unlock_master(request).await
     };
-    let other = TokenText::generate(skein_security::Purpose::Unlock, pin).to_string();
+    let other = TokenText::generate(skein_security::TokenPurpose::Unlock, pin).to_string();
     until("the wrong key is refused", async || {
         (reason(&call(&other).await.unwrap_err()) == "WRONG_UNLOCK_KEY").then_some(())
     })
@@ -253,7 +257,7 @@ async fn a_locked_master_starts_only_with_the_unlock_key() {
         "{status}"
     );
     call(&unlock.to_string()).await.unwrap();
-    let config = soon("the unlock key arrives", waiting).await.unwrap().unwrap();
+    let config = within_timeout("the unlock key arrives", waiting).await.unwrap().unwrap();
     cluster.masters.push(Master::start(config).await.unwrap());
     until("the secrets can be read", async || {
         let mut secrets = SecretServiceClient::new(cluster.root());

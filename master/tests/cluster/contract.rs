@@ -1,11 +1,11 @@
 //! The contract that API clients rely on: errors that identify their cause, partial updates, and consistent responses.
 
-use skein_common::service::Publish;
+use skein_common::service::PortPublishing;
 use skein_master_planner::testing::{publishing, replicated, spec};
 use skein_proto::v1::{self, watch_events_response};
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, apply_request, details, reason, soon};
+use crate::harness::{MasterTestCluster, apply_request, details, reason, within_timeout};
 
 /// The names of the fields that caused a call to be rejected.
 fn fields(status: &tonic::Status) -> Vec<String> {
@@ -15,8 +15,8 @@ fn fields(status: &tonic::Status) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_without_a_name_says_which_field_is_missing() {
-    let cluster = Cluster::start(1).await;
+async fn read_without_a_name_reports_the_missing_field() {
+    let cluster = MasterTestCluster::start(1).await;
     let channel = cluster.channel(0);
     let (mut services, mut instances) = (cluster.services(0), cluster.instances(0));
     let (mut nodes, mut autoscale) = (cluster.nodes(0), cluster.autoscale(0));
@@ -51,8 +51,8 @@ async fn a_read_without_a_name_says_which_field_is_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_duration_that_no_client_can_read_is_refused() {
-    let cluster = Cluster::start(1).await;
+async fn out_of_range_duration_is_rejected() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut request = apply_request(&spec("web"));
     let grace = Some(prost_types::Duration { seconds: i64::MAX, nanos: 0 });
     request.spec.as_mut().unwrap().container.as_mut().unwrap().stop_grace = grace;
@@ -62,9 +62,9 @@ async fn a_duration_that_no_client_can_read_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_precondition_names_its_cause() {
-    let cluster = Cluster::start(1).await;
-    let published = |name| publishing(spec(name), 80, Publish::Ingress { port: Some(8080) });
+async fn failed_precondition_reports_its_cause() {
+    let cluster = MasterTestCluster::start(1).await;
+    let published = |name| publishing(spec(name), 80, PortPublishing::Ingress { port: Some(8080) });
     cluster.apply(0, &published("web")).await;
     let status = cluster.services(0).apply_service(apply_request(&published("other"))).await.unwrap_err();
     assert_eq!(reason(&status), (Code::FailedPrecondition, "FAILED_PRECONDITION".to_owned()));
@@ -85,8 +85,8 @@ fn mask(paths: &[&str]) -> Option<prost_types::FieldMask> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_update_mask_changes_the_fields_it_names() {
-    let cluster = Cluster::start(3).await;
+async fn update_mask_changes_only_the_listed_fields() {
+    let cluster = MasterTestCluster::start(3).await;
     let mut before = replicated("web", 3);
     before.container.environment.insert("COLOUR".to_owned(), "blue".to_owned());
     let created = cluster.apply(0, &before).await.service.unwrap();
@@ -130,8 +130,8 @@ async fn an_update_mask_changes_the_fields_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_outside_the_mask_stay() {
-    let cluster = Cluster::start(1).await;
+async fn cluster_settings_outside_the_mask_are_preserved() {
+    let cluster = MasterTestCluster::start(1).await;
     let mut settings = cluster.cluster(0);
     let strategy = |strategy: v1::Strategy| v1::ClusterConfig {
         scheduling: Some(v1::SchedulingConfig { strategy: strategy.into(), ..Default::default() }),
@@ -156,8 +156,8 @@ async fn settings_outside_the_mask_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_of_events_and_a_watch_fit_together() {
-    let cluster = Cluster::start(1).await;
+async fn event_watch_resumes_from_the_list_revision() {
+    let cluster = MasterTestCluster::start(1).await;
     cluster.apply(0, &spec("one")).await;
     let list = v1::ListEventsRequest::default();
     let listed = cluster.events(0).list_events(list).await.unwrap().into_inner();
@@ -165,7 +165,7 @@ async fn a_list_of_events_and_a_watch_fit_together() {
     cluster.apply(0, &spec("two")).await;
     let request = v1::WatchEventsRequest { after_revision: listed.revision, ..Default::default() };
     let mut watch = cluster.events(0).watch_events(request).await.unwrap().into_inner();
-    let created = soon("the event after the list", async {
+    let created = within_timeout("the event after the list", async {
         loop {
             let message = watch.message().await.unwrap().unwrap().message;
             let Some(watch_events_response::Message::Events(batch)) = message else { continue };
@@ -180,8 +180,8 @@ async fn a_list_of_events_and_a_watch_fit_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removing_a_master_says_whether_it_was_there() {
-    let cluster = Cluster::start(3).await;
+async fn remove_master_reports_whether_it_was_a_member() {
+    let cluster = MasterTestCluster::start(3).await;
     let follower = cluster.follower().await;
     let mut client = cluster.cluster(cluster.leader().await);
     let request = v1::RemoveMasterRequest { name: format!("m{}", follower + 1) };

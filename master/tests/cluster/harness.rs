@@ -8,7 +8,7 @@ use std::{
 
 use skein_common::service::ServiceSpec;
 use skein_master::server::{Master, MasterConfig, MasterHandle};
-use skein_master_consensus::store::Timing;
+use skein_master_consensus::store::RaftTiming;
 use skein_proto::v1::{
     self, autoscale_service_client::AutoscaleServiceClient, balance_service_client::BalanceServiceClient,
     cluster_service_client::ClusterServiceClient, event_service_client::EventServiceClient,
@@ -42,13 +42,13 @@ pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
 }
 
 /// Fails if `event` takes too long.
-pub async fn soon<T>(what: &str, event: impl Future<Output = T>) -> T {
+pub async fn within_timeout<T>(what: &str, event: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, event).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
 /// Retries `ask` until it returns a value.
 pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    soon("the expected answer", async {
+    within_timeout("the expected answer", async {
         loop {
             if let Some(answer) = ask().await {
                 return answer;
@@ -60,8 +60,8 @@ pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 /// Long timeouts, so that a busy machine does not trigger an election.
-fn calm() -> Timing {
-    Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
+fn calm() -> RaftTiming {
+    RaftTiming { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..RaftTiming::default() }
 }
 
 /// The configuration of a master that will be restarted. Its ports stay reserved, so no other test can take them.
@@ -70,13 +70,13 @@ pub fn restartable(name: &str, data_dir: &Path) -> MasterConfig {
     MasterConfig { api_address: reserved(), cluster_address: reserved(), ..MasterConfig::new(name, data_dir) }
 }
 
-pub struct Cluster {
+pub struct MasterTestCluster {
     masters: Vec<Option<MasterHandle>>,
     addresses: Vec<SocketAddr>,
     _folders: Vec<TempDir>,
 }
 
-impl Cluster {
+impl MasterTestCluster {
     pub async fn start(count: usize) -> Self {
         Self::start_with(count, |_| {}).await
     }
@@ -207,7 +207,7 @@ impl Cluster {
 
     pub async fn stop(self) {
         let halting = self.masters.into_iter().flatten().map(MasterHandle::halt);
-        soon("all masters end", futures_util::future::join_all(halting)).await;
+        within_timeout("all masters end", futures_util::future::join_all(halting)).await;
     }
 }
 

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use skein_common::{
     Timestamp,
-    instance::{Desired, Phase},
+    instance::{DesiredState, InstancePhase},
     node::Liveness,
     usage::HostUsage,
 };
-use skein_master_consensus::store::Timing;
+use skein_master_consensus::store::RaftTiming;
 use skein_master_planner::testing::{replicated, spec};
 use skein_proto::v1::{
     self, alert_service_client::AlertServiceClient, session_request, session_response::Message,
@@ -16,21 +16,21 @@ use skein_proto::v1::{
 use tonic::Code;
 
 use crate::{
-    agent::{Agent, hello, report},
-    harness::{Cluster, apply_request, reason, soon, until},
+    agent::{ScriptedAgent, hello, report},
+    harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_takes_over_the_sessions() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = MasterTestCluster::start(3).await;
     let leader = cluster.leader().await;
-    let (mut agent, set) = Agent::join(cluster.address(leader), hello(1)).await;
+    let (mut agent, set) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
     cluster.apply(leader, &spec("web")).await;
     let (id, _) = agent.assigned().await;
-    agent.report(&[report(id, 1, Phase::Ready)]).await;
+    agent.report(&[report(id, 1, InstancePhase::Ready)]).await;
     until("the report is committed", async || {
         let instance = cluster.master(leader).store().snapshot().instance(id).cloned()?;
-        (instance.observed.progress.phase == Phase::Ready).then_some(())
+        (instance.observed.progress.phase == InstancePhase::Ready).then_some(())
     })
     .await;
 
@@ -46,26 +46,26 @@ async fn a_new_leader_takes_over_the_sessions() {
     let leader = cluster.leader().await;
     let mut again = hello(1);
     again.term = set.term;
-    again.instances = vec![report(id, 1, Phase::Ready)];
+    again.instances = vec![report(id, 1, InstancePhase::Ready)];
     let revision = cluster.master(leader).store().snapshot().node(again.node_id).unwrap().modified_revision;
-    let (mut agent, taken) = Agent::join(cluster.address(leader), again.clone()).await;
+    let (mut agent, taken) = ScriptedAgent::join(cluster.address(leader), again.clone()).await;
     assert!(taken.term > set.term);
     cluster.apply(leader, &replicated("web", 2)).await;
     let (second, desired) = agent.assigned().await;
     assert_ne!(second, id);
-    assert_eq!(desired, Desired::Run);
+    assert_eq!(desired, DesiredState::Run);
     let state = cluster.master(leader).store().snapshot();
     assert_eq!(state.node(again.node_id).unwrap().modified_revision, revision, "nothing new was written");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopping_the_leader_costs_no_timeout() {
+async fn graceful_leader_shutdown_avoids_the_election_timeout() {
     // No follower would start an election within 9 s, and a stopping master waits 3 s for in-flight calls. The shutdown
     // and the next write normally take a tenth of a second.
     let limit = Duration::from_secs(3);
-    let timing = Timing { election_min_ms: 6_000, election_max_ms: 12_000, ..Timing::default() };
-    let mut cluster = Cluster::start_with(3, |config| config.timing = timing.clone()).await;
+    let timing = RaftTiming { election_min_ms: 6_000, election_max_ms: 12_000, ..RaftTiming::default() };
+    let mut cluster = MasterTestCluster::start_with(3, |config| config.timing = timing.clone()).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let start = Instant::now();
@@ -83,9 +83,9 @@ fn half_full(ago: Duration) -> v1::HostUsage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_knows_the_minutes_before_it_led() {
-    let cluster = Cluster::start(1).await;
-    let (mut agent, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn new_leader_backfills_metrics_from_agents() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     let moments = (1..=30u32).rev().map(|round| v1::UsageMoment {
         host: Some(half_full(round * Duration::from_secs(20))),
         instances: Vec::new(),
@@ -114,8 +114,8 @@ async fn a_new_leader_knows_the_minutes_before_it_led() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_writes_fail_soon_and_stale_reads_work() {
-    let mut cluster = Cluster::start(3).await;
+async fn without_quorum_writes_fail_fast_and_stale_reads_work() {
+    let mut cluster = MasterTestCluster::start(3).await;
     cluster.apply(0, &spec("web")).await;
     let last = cluster.follower().await;
     for other in (0..3).filter(|other| *other != last) {
@@ -136,8 +136,8 @@ async fn without_a_quorum_writes_fail_soon_and_stale_reads_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_on_when_asked() {
-    let cluster = Cluster::start(3).await;
+async fn transfer_leadership_rpc_changes_the_leader() {
+    let cluster = MasterTestCluster::start(3).await;
     let follower = cluster.follower().await;
     let name = format!("m{}", follower + 1);
     let request = v1::TransferLeadershipRequest { to: name.clone() };
@@ -151,18 +151,18 @@ async fn leadership_is_handed_on_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_node_is_given_up_and_replaced() {
-    let cluster = Cluster::start_with(1, |config| {
+async fn unresponsive_node_is_marked_down_and_its_instance_replaced() {
+    let cluster = MasterTestCluster::start_with(1, |config| {
         config.liveness.heartbeat = Duration::from_millis(500);
         config.liveness.down_after = Duration::from_millis(2_500);
         config.liveness.grace = Duration::from_millis(2_500);
     })
     .await;
-    let (mut silent, _) = Agent::join(cluster.address(0), hello(1)).await;
+    let (mut silent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     cluster.apply(0, &spec("web")).await;
     let (id, _) = silent.assigned().await;
-    silent.report(&[report(id, 1, Phase::Ready)]).await;
-    let (mut other, _) = Agent::join(cluster.address(0), hello(2)).await;
+    silent.report(&[report(id, 1, InstancePhase::Ready)]).await;
+    let (mut other, _) = ScriptedAgent::join(cluster.address(0), hello(2)).await;
     let beating = async {
         loop {
             other.beat().await;
@@ -172,7 +172,7 @@ async fn a_silent_node_is_given_up_and_replaced() {
             }
         }
     };
-    let delta = crate::harness::soon("a replacement", beating).await;
+    let delta = crate::harness::within_timeout("a replacement", beating).await;
     assert_eq!(delta.upserts.len(), 1);
     let state = cluster.master(0).store().snapshot();
     assert_eq!(state.node(silent.hello.node_id).unwrap().liveness, Liveness::Down);
@@ -182,8 +182,8 @@ async fn a_silent_node_is_given_up_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_follower_hands_on_survives_the_leader_or_says_that_there_is_none() {
-    let mut cluster = Cluster::start(3).await;
+async fn forwarded_calls_report_no_leader_during_failover() {
+    let mut cluster = MasterTestCluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     cluster.apply(follower, &replicated("web", 0)).await;
     let follow = v1::StreamLogsRequest {
@@ -194,7 +194,7 @@ async fn what_a_follower_hands_on_survives_the_leader_or_says_that_there_is_none
     let mut lines = cluster.instances(follower).stream_logs(follow).await.unwrap().into_inner();
     cluster.halt(leader).await;
     let no_leader = (Code::Unavailable, "NO_LEADER".to_owned());
-    let end = soon("the logs end", lines.message()).await.unwrap_err();
+    let end = within_timeout("the logs end", lines.message()).await.unwrap_err();
     assert_eq!(reason(&end), no_leader);
     until("the next leader answers", async || {
         let answer = cluster.usage(follower).list_service_usage(v1::ListServiceUsageRequest {}).await;
@@ -205,18 +205,18 @@ async fn what_a_follower_hands_on_survives_the_leader_or_says_that_there_is_none
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_engine_hangs_is_given_up_though_its_agent_speaks() {
-    let cluster = Cluster::start_with(1, |config| {
+async fn node_with_a_hung_engine_is_marked_down_despite_heartbeats() {
+    let cluster = MasterTestCluster::start_with(1, |config| {
         config.liveness.heartbeat = Duration::from_millis(500);
         config.liveness.down_after = Duration::from_millis(2_500);
         config.liveness.grace = Duration::from_millis(2_500);
     })
     .await;
-    let (mut hung, _) = Agent::join(cluster.address(0), hello(1)).await;
+    let (mut hung, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     cluster.apply(0, &spec("web")).await;
     let (id, _) = hung.assigned().await;
-    hung.report(&[report(id, 1, Phase::Ready)]).await;
-    let (mut other, _) = Agent::join(cluster.address(0), hello(2)).await;
+    hung.report(&[report(id, 1, InstancePhase::Ready)]).await;
+    let (mut other, _) = ScriptedAgent::join(cluster.address(0), hello(2)).await;
     let beating = async {
         loop {
             let heartbeat = v1::Heartbeat { engine_silent: true, ..Default::default() };
@@ -228,7 +228,7 @@ async fn a_node_whose_engine_hangs_is_given_up_though_its_agent_speaks() {
             }
         }
     };
-    let delta = crate::harness::soon("a replacement", beating).await;
+    let delta = crate::harness::within_timeout("a replacement", beating).await;
     assert_eq!(delta.upserts.len(), 1);
     let node = || cluster.master(0).store().snapshot().node(hung.hello.node_id).unwrap().clone();
     assert_eq!(node().liveness_reason, "the container engine does not answer");

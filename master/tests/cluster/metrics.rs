@@ -12,7 +12,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::harness::{Cluster, details, reason, until};
+use crate::harness::{MasterTestCluster, details, reason, until};
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })
@@ -23,8 +23,8 @@ fn ask(expression: &str) -> QueryMetricsRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_question_is_answered_by_every_master() {
-    let cluster = Cluster::start(3).await;
+async fn metrics_can_be_queried_through_a_follower() {
+    let cluster = MasterTestCluster::start(3).await;
     let other = cluster.follower().await;
     let answer = until("something is recorded", async || {
         let answer = cluster.metrics(other).query_metrics(ask("skein_raft_members")).await;
@@ -73,9 +73,9 @@ async fn scrape(address: SocketAddr) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scraper_reads_the_cluster_from_the_leader_alone() {
+async fn only_the_leader_exposes_cluster_metrics() {
     let addresses = Mutex::new(Vec::new());
-    let cluster = Cluster::start_with(3, |config| {
+    let cluster = MasterTestCluster::start_with(3, |config| {
         let mut addresses = addresses.lock().unwrap();
         // Each master uses its own loopback address, so that no other process takes the port before the master listens
         // on it.

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use skein_master::server::{
     Master, MasterConfig, MasterHandle,
-    joining::{Join, KeySource},
+    joining::{KeySource, MasterJoinTarget},
 };
 use skein_master_consensus::store::FatalHandler;
 use skein_master_planner::testing::{replicated, with_image};
@@ -15,7 +15,7 @@ use skein_proto::v1::{
     session_request,
 };
 use skein_security::{
-    ClusterKey, TokenText, Trust,
+    ClusterKey, ConnectionTrust, TokenText,
     crypto::digest,
     key_pair::{new_key, public_key},
 };
@@ -48,14 +48,14 @@ impl Interceptor for Bearer {
     }
 }
 
-pub type Caller = InterceptedService<Channel, Bearer>;
+pub type AuthenticatedChannel = InterceptedService<Channel, Bearer>;
 
-pub struct Secured {
+pub struct SecuredCluster {
     pub masters: Vec<MasterHandle>,
     pub folder: TempDir,
 }
 
-impl Secured {
+impl SecuredCluster {
     /// A new cluster of one master.
     pub async fn start() -> Self {
         let _ = tracing_subscriber::fmt()
@@ -102,7 +102,7 @@ impl Secured {
         // This works even before the membership has the address of a new cluster's first master.
         assert_eq!(created.api_addresses.first(), addresses.first());
         let mut config = self.config(self.masters.len() + 1);
-        config.join = Some(Join { token: created.token.parse().unwrap(), addresses });
+        config.join = Some(MasterJoinTarget { token: created.token.parse().unwrap(), addresses });
         self.masters.push(Master::start(config).await.unwrap());
         let expected = self.masters.len();
         eventually(async || {
@@ -123,8 +123,8 @@ impl Secured {
         Endpoint::from_shared(format!("http://{}", self.masters[master].api_address())).unwrap()
     }
 
-    pub fn channel(&self, master: usize, token: &str) -> Caller {
-        let trust = Trust::cluster(self.key().pin()).unwrap();
+    pub fn channel(&self, master: usize, token: &str) -> AuthenticatedChannel {
+        let trust = ConnectionTrust::cluster(self.key().pin()).unwrap();
         InterceptedService::new(trust.connect_lazy(&self.endpoint(master)), Bearer(token.to_owned()))
     }
 
@@ -156,7 +156,7 @@ impl Secured {
 }
 
 /// Makes a call with an empty message, and returns the error, if any.
-async fn refusal(channel: &Caller, path: &'static str) -> Option<Status> {
+async fn refusal(channel: &AuthenticatedChannel, path: &'static str) -> Option<Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.unwrap();
     let codec = ProstCodec::<(), ()>::default();
@@ -170,8 +170,8 @@ pub fn reason(status: &Status) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_is_open_to_the_roles_that_it_declares() {
-    let cluster = Secured::start().await;
+async fn every_rpc_enforces_its_declared_role() {
+    let cluster = SecuredCluster::start().await;
     let roles = [
         ("", Access::Public),
         ("viewer", Access::Viewer),
@@ -222,8 +222,8 @@ fn audited_call(line: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn masters_join_with_a_token_and_all_of_them_know_each_caller() {
-    let mut cluster = Secured::start().await;
+async fn joined_masters_authenticate_and_audit_callers() {
+    let mut cluster = SecuredCluster::start().await;
     cluster.add().await;
     cluster.add().await;
     let token = cluster.user("anna", v1::Role::Deployer, &["shop"]).await;
@@ -282,19 +282,20 @@ async fn masters_join_with_a_token_and_all_of_them_know_each_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_learn_what_they_lack() {
-    let cluster = Secured::start().await;
+async fn unauthenticated_clients_get_specific_errors() {
+    let cluster = SecuredCluster::start().await;
     let plain = cluster.endpoint(0).connect_lazy();
     let refused = ClusterServiceClient::new(plain).get_status(v1::GetStatusRequest {}).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused)), (Code::Unauthenticated, "TLS_REQUIRED".to_owned()));
-    let other = Trust::cluster(ClusterKey::generate().pin()).unwrap().connect_lazy(&cluster.endpoint(0));
+    let other =
+        ConnectionTrust::cluster(ClusterKey::generate().pin()).unwrap().connect_lazy(&cluster.endpoint(0));
     let refused = ClusterServiceClient::new(other).get_status(v1::GetStatusRequest {}).await.unwrap_err();
     assert_eq!(
         refused.code(),
         Code::Unavailable,
         "the client does not trust a master of another cluster: {refused}"
     );
-    let invented = TokenText::generate(skein_security::Purpose::Api, cluster.key().pin()).to_string();
+    let invented = TokenText::generate(skein_security::TokenPurpose::Api, cluster.key().pin()).to_string();
     let caller = cluster.channel(0, &invented);
     let refused = ClusterServiceClient::new(caller).get_status(v1::GetStatusRequest {}).await.unwrap_err();
     assert_eq!((refused.code(), reason(&refused)), (Code::Unauthenticated, "INVALID_TOKEN".to_owned()));
@@ -302,8 +303,8 @@ async fn strangers_learn_what_they_lack() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoked_token_ends_an_open_watch() {
-    let cluster = Secured::start().await;
+async fn revoking_a_token_closes_its_open_watch() {
+    let cluster = SecuredCluster::start().await;
     let token = cluster.user("anna", v1::Role::Viewer, &[]).await;
     let mut services = ServiceServiceClient::new(cluster.channel(0, &token));
     let mut watch = services.watch_services(v1::WatchServicesRequest::default()).await.unwrap().into_inner();
@@ -320,19 +321,19 @@ async fn a_revoked_token_ends_an_open_watch() {
     cluster.stop().await;
 }
 
-pub struct Node {
+pub struct NodeTestClient {
     pub key: Vec<u8>,
     pub channel: Channel,
 }
 
-impl Node {
-    fn new(cluster: &Secured) -> Self {
+impl NodeTestClient {
+    fn new(cluster: &SecuredCluster) -> Self {
         let key = new_key();
         Self { channel: Self::connect(cluster, &key), key }
     }
 
-    fn connect(cluster: &Secured, key: &[u8]) -> Channel {
-        Trust::node(cluster.key().pin(), key).unwrap().connect_lazy(&cluster.endpoint(0))
+    fn connect(cluster: &SecuredCluster, key: &[u8]) -> Channel {
+        ConnectionTrust::node(cluster.key().pin(), key).unwrap().connect_lazy(&cluster.endpoint(0))
     }
 
     pub async fn join(&self, token: &str, number: u64) -> Result<(), Status> {
@@ -355,18 +356,18 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_speaks_for_itself_until_it_is_removed() {
-    let cluster = Secured::start().await;
+async fn node_key_authenticates_only_its_node_until_removal() {
+    let cluster = SecuredCluster::start().await;
     let mut root = AccessServiceClient::new(cluster.root());
     let request = v1::CreateTokenRequest { kind: v1::TokenKind::Node.into(), uses: 2, ..Default::default() };
     let token =
         eventually(async || root.clone().create_token(request.clone()).await.ok()).await.into_inner().token;
-    let (one, two) = (Node::new(&cluster), Node::new(&cluster));
+    let (one, two) = (NodeTestClient::new(&cluster), NodeTestClient::new(&cluster));
     assert_eq!(reason(&one.session(1).await.unwrap_err()), "UNKNOWN_NODE");
     one.join(&token, 1).await.unwrap();
     one.join(&token, 1).await.unwrap();
     two.join(&token, 2).await.unwrap();
-    assert_eq!(reason(&Node::new(&cluster).join(&token, 3).await.unwrap_err()), "INVALID_TOKEN");
+    assert_eq!(reason(&NodeTestClient::new(&cluster).join(&token, 3).await.unwrap_err()), "INVALID_TOKEN");
     assert_eq!(reason(&two.session(1).await.unwrap_err()), "OTHER_NODE");
     let mut session = one.session(1).await.unwrap();
     let fetch = |number: u64| v1::FetchConfigRequest {
@@ -381,10 +382,10 @@ async fn a_node_speaks_for_itself_until_it_is_removed() {
     let next = new_key();
     let renewal = v1::RenewNodeKeyRequest { key_digest: digest(&public_key(&next)).0.to_vec().into() };
     JoinServiceClient::new(two.channel.clone()).renew_node_key(renewal).await.unwrap();
-    let renewed = Node { channel: Node::connect(&cluster, &next), key: next };
+    let renewed = NodeTestClient { channel: NodeTestClient::connect(&cluster, &next), key: next };
     renewed.session(2).await.unwrap();
     eventually(async || {
-        let old = Node { channel: Node::connect(&cluster, &two.key), key: Vec::new() };
+        let old = NodeTestClient { channel: NodeTestClient::connect(&cluster, &two.key), key: Vec::new() };
         (reason(&old.session(2).await.err()?) == "UNKNOWN_NODE").then_some(())
     })
     .await;
@@ -401,8 +402,8 @@ async fn a_node_speaks_for_itself_until_it_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_is_nowhere_in_the_data_of_masters() {
-    let cluster = Secured::start().await;
+async fn secrets_are_never_stored_in_plaintext() {
+    let cluster = SecuredCluster::start().await;
     let marked = "correct-horse-battery-staple";
     let set = v1::SetSecretRequest {
         name: "db".to_owned(),
@@ -438,12 +439,12 @@ async fn a_secret_is_nowhere_in_the_data_of_masters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_for_a_registry_goes_to_nodes_that_pull_from_it() {
-    let cluster = Secured::start().await;
+async fn registry_login_is_served_only_to_nodes_that_need_the_image() {
+    let cluster = SecuredCluster::start().await;
     let request = v1::CreateTokenRequest { kind: v1::TokenKind::Node.into(), ..Default::default() };
     let root = AccessServiceClient::new(cluster.root());
     let token = eventually(async || root.clone().create_token(request.clone()).await.ok()).await;
-    let node = Node::new(&cluster);
+    let node = NodeTestClient::new(&cluster);
     node.join(&token.into_inner().token, 1).await.unwrap();
     let _session = node.session(1).await.unwrap();
     let login = v1::SetSecretRequest {

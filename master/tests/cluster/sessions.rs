@@ -5,9 +5,9 @@ use std::time::Duration;
 use skein_common::{
     ClusterId, InstanceId, NodeId, Timestamp,
     assignment::AssignmentContent,
-    instance::{Desired, InstanceReport, News, Phase},
-    load::{Counts, FrontLoad, InstanceLoad, LoadReport, Out, OutCause, PortLoad},
-    service::Publish,
+    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus},
+    load::{EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
+    service::PortPublishing,
     usage::HostUsage,
 };
 use skein_master_planner::testing::{publishing, replicated, spec};
@@ -19,16 +19,16 @@ use skein_proto::{
 use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery};
 
 use crate::{
-    agent::{Agent, client, hello, report},
-    harness::{Cluster, reason, soon, until},
+    agent::{ScriptedAgent, client, hello, report},
+    harness::{MasterTestCluster, reason, until, within_timeout},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_lives_from_assignment_to_forgotten() {
-    let cluster = Cluster::start(3).await;
+async fn instance_lifecycle_from_assignment_to_removal() {
+    let cluster = MasterTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let other = cluster.follower().await;
-    let (mut agent, set) = Agent::join(cluster.address(leader), hello(1)).await;
+    let (mut agent, set) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
     assert_eq!(set.content, AssignmentContent::Full(Vec::new()));
     cluster.apply(other, &spec("web")).await;
     let delta = agent.update().await;
@@ -36,9 +36,9 @@ async fn an_instance_lives_from_assignment_to_forgotten() {
     assert_eq!(from, set.generation);
     assert_eq!(delta.term, set.term);
     let (id, desired) = (upserts[0].instance, upserts[0].desired);
-    assert_eq!((desired, upserts[0].service_name.as_str(), upserts[0].slot), (Desired::Run, "web", 1));
+    assert_eq!((desired, upserts[0].service_name.as_str(), upserts[0].slot), (DesiredState::Run, "web", 1));
 
-    agent.report(&[report(id, 1, Phase::Ready)]).await;
+    agent.report(&[report(id, 1, InstancePhase::Ready)]).await;
     until("the instance is ready on every master", async || {
         let instances = cluster.instances_of(other, "web").await;
         let observed = instances[0].observed.as_ref()?;
@@ -53,12 +53,12 @@ async fn an_instance_lives_from_assignment_to_forgotten() {
 
     let delete = v1::DeleteServiceRequest { service: "web".to_owned(), ..Default::default() };
     cluster.services(other).delete_service(delete).await.unwrap();
-    assert_eq!(agent.assigned().await, (id, Desired::Remove));
+    assert_eq!(agent.assigned().await, (id, DesiredState::Remove));
     // Its process still runs, but the instance no longer belongs to the service.
     let service = cluster.services(other).get_service(get).await.unwrap().into_inner().service.unwrap();
     let status = service.status.unwrap();
     assert_eq!((status.desired, status.running, status.ready, status.updated), (0, 0, 0, 0));
-    agent.report(&[InstanceReport { instance: id, news: News::Gone }]).await;
+    agent.report(&[InstanceReport { instance: id, news: ReportedStatus::Gone }]).await;
     let removal = agent.update().await;
     assert!(matches!(removal.content, AssignmentContent::Delta { ref removals, .. } if *removals == [id]));
     until("the service is forgotten", async || {
@@ -71,19 +71,19 @@ async fn an_instance_lives_from_assignment_to_forgotten() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_of_other_versions_connect_if_they_share_a_protocol() {
-    let cluster = Cluster::start(1).await;
+    let cluster = MasterTestCluster::start(1).await;
     let newest = ProtocolRange::OURS.newest;
     // The first release does not send a range, and supports only version 1.
     for (number, oldest_protocol, newest_protocol) in
         [(1, 0, 0), (2, newest, newest), (3, newest, newest + 2)]
     {
         let wire = v1::Hello { oldest_protocol, newest_protocol, ..(&hello(number)).into() };
-        let mut agent = Agent::connect_as(cluster.address(0), hello(number), wire).await;
+        let mut agent = ScriptedAgent::connect_as(cluster.address(0), hello(number), wire).await;
         let Message::Welcome(welcome) = agent.next().await.unwrap() else { panic!("no Welcome") };
         assert_eq!(welcome.protocol, newest);
     }
     let protocols = ProtocolRange { oldest: newest + 1, newest: newest + 3 };
-    let mut agent = Agent::connect(cluster.address(0), Hello { protocols, ..hello(4) }).await;
+    let mut agent = ScriptedAgent::connect(cluster.address(0), Hello { protocols, ..hello(4) }).await;
     let refused = agent.end().await;
     assert_eq!(reason(&refused), (Code::FailedPrecondition, "OTHER_PROTOCOL".to_owned()));
     assert!(refused.message().ends_with("upgrade the masters"), "{refused}");
@@ -92,9 +92,9 @@ async fn agents_of_other_versions_connect_if_they_share_a_protocol() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_redirects_to_the_leader() {
-    let cluster = Cluster::start(3).await;
+    let cluster = MasterTestCluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let mut agent = Agent::connect(cluster.address(follower), hello(1)).await;
+    let mut agent = ScriptedAgent::connect(cluster.address(follower), hello(1)).await;
     let Message::Redirect(redirect) = agent.next().await.unwrap() else { panic!("no Redirect") };
     assert_eq!(redirect.leader, cluster.address(leader).to_string());
     assert_eq!(redirect.masters.len(), 3);
@@ -103,9 +103,9 @@ async fn a_follower_redirects_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_resync_gets_everything_again_and_heartbeats_are_answered() {
-    let cluster = Cluster::start(1).await;
-    let (mut agent, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn resync_resends_all_assignments_and_heartbeats_get_responses() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     cluster.apply(0, &replicated("web", 2)).await;
     let delta = agent.update().await;
     agent.send(session_request::Message::Resync(v1::Resync { reason: "test".to_owned() })).await;
@@ -126,9 +126,9 @@ async fn a_resync_gets_everything_again_and_heartbeats_are_answered() {
 
 /// The agent in this test accepts messages up to 4 MiB, the default of gRPC clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_told_of_more_than_a_message_holds() {
-    let cluster = Cluster::start(1).await;
-    let (mut agent, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn assignments_larger_than_one_message_are_delivered() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     let mut large = replicated("large", 30);
     large.container.environment.insert("TEXT".to_owned(), "x".repeat(200_000));
     cluster.apply(0, &large).await;
@@ -137,27 +137,27 @@ async fn a_node_is_told_of_more_than_a_message_holds() {
         let AssignmentContent::Delta { upserts, .. } = agent.update().await.content else { panic!("a set") };
         told += upserts.len();
     }
-    let (_agent, set) = Agent::join(cluster.address(0), Hello { incarnation: 2, ..hello(1) }).await;
+    let (_agent, set) = ScriptedAgent::join(cluster.address(0), Hello { incarnation: 2, ..hello(1) }).await;
     let AssignmentContent::Full(all) = set.content else { panic!("no set") };
     assert_eq!(all.len(), 30);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_balancer_measured_is_told_by_every_master() {
-    let cluster = Cluster::start(3).await;
+async fn balancer_load_is_available_from_every_master() {
+    let cluster = MasterTestCluster::start(3).await;
     let (leader, other) = (cluster.leader().await, cluster.follower().await);
-    let (mut agent, _) = Agent::join(cluster.address(leader), hello(1)).await;
-    let web = publishing(replicated("web", 2), 80, Publish::Ingress { port: Some(8080) });
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
+    let web = publishing(replicated("web", 2), 80, PortPublishing::Ingress { port: Some(8080) });
     cluster.apply(other, &web).await;
     let delta = agent.update().await;
     let AssignmentContent::Delta { upserts, .. } = delta.content else { panic!("{delta:?}") };
     let (ready, starting) = (upserts[0].clone(), upserts[1].instance);
-    agent.report(&[report(ready.instance, 1, Phase::Ready)]).await;
+    agent.report(&[report(ready.instance, 1, InstancePhase::Ready)]).await;
 
-    let mut counts = Counts { tries: 30, retries: 10, ..Counts::default() };
+    let mut counts = RequestCounts { tries: 30, retries: 10, ..RequestCounts::default() };
     counts.latencies.record(Duration::from_millis(100));
-    let out = Some(Out { cause: OutCause::Late, remaining: Duration::from_secs(9) });
+    let out = Some(EjectionStatus { cause: EjectionCause::Late, remaining: Duration::from_secs(9) });
     let load = LoadReport {
         at: Timestamp::from_unix_ms(1),
         interval: Duration::from_secs(2),
@@ -203,16 +203,16 @@ async fn what_a_balancer_measured_is_told_by_every_master() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_newest_session_of_a_node_wins() {
-    let cluster = Cluster::start(1).await;
-    let (mut first, _) = Agent::join(cluster.address(0), hello(1)).await;
-    let (mut second, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn latest_session_of_a_node_replaces_the_previous_one() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut first, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
+    let (mut second, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     assert_eq!(reason(&first.end().await), (Code::Aborted, "SESSION_REPLACED".to_owned()));
     let mut newer = hello(1);
     newer.incarnation = 2;
-    let (mut third, _) = Agent::join(cluster.address(0), newer).await;
+    let (mut third, _) = ScriptedAgent::join(cluster.address(0), newer).await;
     assert_eq!(reason(&second.end().await), (Code::Aborted, "SESSION_REPLACED".to_owned()));
-    let mut old = Agent::connect(cluster.address(0), hello(1)).await;
+    let mut old = ScriptedAgent::connect(cluster.address(0), hello(1)).await;
     assert_eq!(old.end().await.code(), Code::FailedPrecondition);
     third.beat().await;
     assert!(matches!(third.next().await.unwrap(), Message::Heartbeat(_)));
@@ -220,15 +220,15 @@ async fn the_newest_session_of_a_node_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_removed_by_force_is_told_and_may_come_again() {
-    let cluster = Cluster::start(3).await;
+async fn force_removed_node_is_disconnected_and_can_rejoin() {
+    let cluster = MasterTestCluster::start(3).await;
     let (leader, other) = (cluster.leader().await, cluster.follower().await);
-    let (mut stays, _) = Agent::join(cluster.address(leader), hello(2)).await;
-    let (mut agent, _) = Agent::join(cluster.address(leader), hello(1)).await;
+    let (mut stays, _) = ScriptedAgent::join(cluster.address(leader), hello(2)).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
     let remove = v1::DeleteNodeRequest { node: "n1".to_owned(), force: true, ..Default::default() };
     cluster.nodes(other).delete_node(remove).await.unwrap();
     assert_eq!(reason(&agent.end().await), (Code::NotFound, "NODE_REMOVED".to_owned()));
-    let (mut again, set) = Agent::join(cluster.address(leader), hello(1)).await;
+    let (mut again, set) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
     assert_eq!(set.content, AssignmentContent::Full(Vec::new()));
     for agent in [&mut again, &mut stays] {
         agent.beat().await;
@@ -238,10 +238,10 @@ async fn a_node_that_is_removed_by_force_is_told_and_may_come_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_breaks_the_contract_ends_that_session_only() {
-    let cluster = Cluster::start(1).await;
+async fn protocol_violation_closes_only_that_session() {
+    let cluster = MasterTestCluster::start(1).await;
     let address = cluster.address(0);
-    let (mut good, _) = Agent::join(address, hello(9)).await;
+    let (mut good, _) = ScriptedAgent::join(address, hello(9)).await;
     let mut other_protocol = hello(1);
     other_protocol.protocols = ProtocolRange { oldest: 99, newest: 99 };
     let mut other_cluster = hello(1);
@@ -256,7 +256,7 @@ async fn what_breaks_the_contract_ends_that_session_only() {
         (other_term, Code::Unavailable),
         (same_name, Code::FailedPrecondition),
     ] {
-        let status = Agent::connect(address, hello.clone()).await.end().await;
+        let status = ScriptedAgent::connect(address, hello.clone()).await.end().await;
         assert_eq!(status.code(), code, "{hello:?}: {status:?}");
     }
     let no_name = {
@@ -268,16 +268,16 @@ async fn what_breaks_the_contract_ends_that_session_only() {
     for first in [Some(no_name), Some(beat()), None] {
         let stream = tokio_stream::iter([v1::SessionRequest { message: first.clone() }]);
         let mut answers = client(address).await.session(stream).await.unwrap().into_inner();
-        let status = soon("the end", answers.message()).await.unwrap_err();
+        let status = within_timeout("the end", answers.message()).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{first:?}");
     }
     let status = garbage(address).await;
     assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
 
-    let (mut twice, _) = Agent::join(address, hello(2)).await;
+    let (mut twice, _) = ScriptedAgent::join(address, hello(2)).await;
     twice.send(session_request::Message::Hello((&hello(2)).into())).await;
     assert_eq!(reason(&twice.end().await), (Code::InvalidArgument, "MALFORMED_MESSAGE".to_owned()));
-    let (mut nameless, _) = Agent::join(address, hello(3)).await;
+    let (mut nameless, _) = ScriptedAgent::join(address, hello(3)).await;
     let report = v1::Report { instances: vec![v1::InstanceReport::default()] };
     nameless.send(session_request::Message::Report(report)).await;
     assert_eq!(nameless.end().await.code(), Code::InvalidArgument);
@@ -298,28 +298,28 @@ async fn garbage(address: std::net::SocketAddr) -> tonic::Status {
     let path = PathAndQuery::from_static("/skein.v1.AgentService/Session");
     let stream = Request::new(tokio_stream::iter([binding]));
     let mut answers = grpc.streaming(stream, path, codec).await.unwrap().into_inner();
-    soon("the end", answers.message()).await.unwrap_err()
+    within_timeout("the end", answers.message()).await.unwrap_err()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_forgot_is_told_and_believed() {
-    let cluster = Cluster::start(1).await;
-    let (mut agent, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn removal_completes_when_agent_reconnects_without_the_instance() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     cluster.apply(0, &spec("web")).await;
     let (id, _) = agent.assigned().await;
-    agent.report(&[report(id, 1, Phase::Ready)]).await;
+    agent.report(&[report(id, 1, InstancePhase::Ready)]).await;
     drop(agent);
     let delete = v1::DeleteServiceRequest { service: "web".to_owned(), ..Default::default() };
     cluster.services(0).delete_service(delete).await.unwrap();
     until("the removal is planned", async || {
         let state = cluster.master(0).store().snapshot();
-        state.instance(id).is_none_or(|instance| instance.desired == Desired::Remove).then_some(())
+        state.instance(id).is_none_or(|instance| instance.desired == DesiredState::Remove).then_some(())
     })
     .await;
     // The agent reconnects without the instances that were marked for removal in the meantime.
     let mut again = hello(1);
     again.incarnation = 2;
-    let _agent = Agent::join(cluster.address(0), again).await;
+    let _agent = ScriptedAgent::join(cluster.address(0), again).await;
     until("the service is forgotten", async || {
         let state = cluster.master(0).store().snapshot();
         (state.services().count() == 0 && state.instance_count() == 0).then_some(())
@@ -330,9 +330,9 @@ async fn a_node_that_forgot_is_told_and_believed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_come_from_the_agent_through_any_master() {
-    let cluster = Cluster::start(3).await;
+    let cluster = MasterTestCluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let (mut agent, _) = Agent::join(cluster.address(leader), hello(1)).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
     cluster.apply(leader, &spec("web")).await;
     let (id, _) = agent.assigned().await;
     let request = v1::StreamLogsRequest {
@@ -358,11 +358,11 @@ async fn logs_come_from_the_agent_through_any_master() {
     let mut pusher = client(cluster.address(leader)).await;
     pusher.push_logs(tokio_stream::iter(pushed)).await.unwrap();
     for text in ["one", "two"] {
-        let got = soon("a line", lines.message()).await.unwrap().unwrap();
+        let got = within_timeout("a line", lines.message()).await.unwrap().unwrap();
         assert_eq!((got.line.as_ref(), got.instance_name.as_str()), (text.as_bytes(), "web.1"));
         assert_eq!(got.node_name, "n1");
     }
-    assert!(soon("the end", lines.message()).await.unwrap().is_none());
+    assert!(within_timeout("the end", lines.message()).await.unwrap().is_none());
 
     let follow = v1::StreamLogsRequest {
         source: Some(v1::stream_logs_request::Source::Service("web".to_owned())),
@@ -377,7 +377,7 @@ async fn logs_come_from_the_agent_through_any_master() {
             Message::Delta(delta) => {
                 let id = delta.upserts[0].instance_id.parse().unwrap();
                 second = Some(id);
-                agent.report(&[report(id, 1, Phase::Running)]).await;
+                agent.report(&[report(id, 1, InstancePhase::Running)]).await;
             }
             Message::StartLogs(start) if Some(start.instance_id.parse().unwrap()) == second => break start,
             _ => {}
@@ -387,7 +387,7 @@ async fn logs_come_from_the_agent_through_any_master() {
         [v1::PushLogsRequest { stream_id: start.stream_id, lines: vec![line("new")], ..Default::default() }];
     pusher.push_logs(tokio_stream::iter(pushed)).await.unwrap();
     let got = loop {
-        let got = soon("a line of the new instance", lines.message()).await.unwrap().unwrap();
+        let got = within_timeout("a line of the new instance", lines.message()).await.unwrap().unwrap();
         // Logs were also requested for the first instance, but this agent does not serve them.
         if got.error.is_empty() {
             break got;
@@ -402,13 +402,13 @@ async fn logs_come_from_the_agent_through_any_master() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_gives_away_what_it_runs() {
-    let cluster = Cluster::start(1).await;
-    let (mut first, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn draining_a_node_moves_its_instances() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut first, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     cluster.apply(0, &spec("web")).await;
     let (id, _) = first.assigned().await;
-    first.report(&[report(id, 1, Phase::Ready)]).await;
-    let (mut second, _) = Agent::join(cluster.address(0), hello(2)).await;
+    first.report(&[report(id, 1, InstancePhase::Ready)]).await;
+    let (mut second, _) = ScriptedAgent::join(cluster.address(0), hello(2)).await;
     let drain = v1::UpdateNodeRequest {
         node: "n1".to_owned(),
         availability: v1::Availability::Drained.into(),
@@ -417,11 +417,11 @@ async fn a_drained_node_gives_away_what_it_runs() {
     let node = cluster.nodes(0).update_node(drain).await.unwrap().into_inner().node.unwrap();
     assert_eq!(node.availability(), v1::Availability::Drained);
     let (_, desired) = first.assigned().await;
-    assert!(desired > Desired::Run);
-    first.report(&[report(id, 1, Phase::Stopped)]).await;
+    assert!(desired > DesiredState::Run);
+    first.report(&[report(id, 1, InstancePhase::Stopped)]).await;
     let (replacement, desired) = second.assigned().await;
     assert_ne!(replacement, id);
-    assert_eq!(desired, Desired::Run);
+    assert_eq!(desired, DesiredState::Run);
     let gone = NodeId::from_random(2).to_string();
     let refused = v1::DeleteNodeRequest { node: gone, ..Default::default() };
     let status = cluster.nodes(0).delete_node(refused).await.unwrap_err();

@@ -5,11 +5,11 @@ use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, cluster_service_client::ClusterServiceClient,
     join_service_client::JoinServiceClient, session_response::Message,
 };
-use skein_security::{ClusterKey, Trust, key_pair::new_key};
+use skein_security::{ClusterKey, ConnectionTrust, key_pair::new_key};
 use tonic::{Code, Status, transport::Endpoint};
 
 use crate::{
-    agent::{Agent, hello},
+    agent::{ScriptedAgent, hello},
     harness::{eventually, restartable},
 };
 
@@ -27,7 +27,7 @@ async fn welcome(masters: &[MasterHandle]) -> Option<v1::Welcome> {
     let hello = skein_proto::convert::Hello { takes_token: true, ..hello(1) };
     for master in masters {
         if let Ok(Message::Welcome(welcome)) =
-            Agent::connect(master.api_address(), hello.clone()).await.next().await
+            ScriptedAgent::connect(master.api_address(), hello.clone()).await.next().await
         {
             return Some(welcome);
         }
@@ -36,7 +36,7 @@ async fn welcome(masters: &[MasterHandle]) -> Option<v1::Welcome> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plain_cluster_is_secured_while_it_runs() {
+async fn plaintext_cluster_migrates_to_tls_without_downtime() {
     let folder = tempfile::tempdir().unwrap();
     let mut bound = Vec::new();
     for name in ["m1", "m2", "m3"] {
@@ -82,7 +82,7 @@ async fn a_plain_cluster_is_secured_while_it_runs() {
     let mut access = AccessServiceClient::new(endpoint(&masters[0]).connect_lazy());
     let early = require_tls(&masters[0]).await.unwrap_err();
     assert_eq!(early.code(), Code::FailedPrecondition, "{early}");
-    let channel = Trust::node(key.pin(), &new_key()).unwrap().connect_lazy(&endpoint(&masters[1]));
+    let channel = ConnectionTrust::node(key.pin(), &new_key()).unwrap().connect_lazy(&endpoint(&masters[1]));
     let request = v1::JoinNodeRequest {
         token: welcome.join_token,
         node_id: hello(1).node_id.to_string(),

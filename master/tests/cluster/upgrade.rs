@@ -71,7 +71,7 @@ fn check_refusal(refused: &Status) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_secrets_wait_for_the_last_master() {
+async fn users_and_secrets_require_all_masters_to_be_upgraded() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let mut masters = start(folder).await;

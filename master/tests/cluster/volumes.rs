@@ -9,7 +9,7 @@ use std::{
 use skein_common::{
     Timestamp,
     assignment::AssignmentContent,
-    instance::{Desired, InstanceReport, News, Phase, Slot},
+    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus, Slot},
     service::{BackupMethod, BackupPolicy, Mount, MountKind, MountOptions, NodeLossRestore, ServiceSpec},
 };
 use skein_master::server::{Master, MasterConfig, MasterHandle};
@@ -41,13 +41,13 @@ use tonic::{
 };
 
 use crate::{
-    agent::{Agent, client, hello, report},
-    harness::{apply_request, reason, restartable, soon, until},
+    agent::{ScriptedAgent, client, hello, report},
+    harness::{apply_request, reason, restartable, until, within_timeout},
 };
 
 /// What all agents share: the repository, and the tasks that they were given.
 #[derive(Default)]
-struct Repository {
+struct FakeBackupRepository {
     backups: Vec<v1::VolumeBackup>,
     /// Each with the name of its node.
     tasks: Vec<(String, v1::VolumeTask)>,
@@ -61,7 +61,7 @@ struct Repository {
     copying: Arc<RwLock<()>>,
 }
 
-type Shared = Arc<Mutex<Repository>>;
+type SharedFakeRepository = Arc<Mutex<FakeBackupRepository>>;
 
 /// One master with a cluster key, which still accepts agents and callers without TLS.
 async fn start() -> (MasterHandle, TempDir) {
@@ -87,13 +87,13 @@ fn channel(master: &MasterHandle) -> Channel {
 }
 
 /// Connects the agent of node `n<number>`, which executes assignments and tasks until it is aborted or the test ends.
-async fn agent(master: &MasterHandle, number: u64, repository: &Shared) -> JoinHandle<()> {
+async fn agent(master: &MasterHandle, number: u64, repository: &SharedFakeRepository) -> JoinHandle<()> {
     agent_as(master, hello(number), repository).await
 }
 
-async fn agent_as(master: &MasterHandle, hello: Hello, repository: &Shared) -> JoinHandle<()> {
+async fn agent_as(master: &MasterHandle, hello: Hello, repository: &SharedFakeRepository) -> JoinHandle<()> {
     let (address, repository) = (master.api_address(), repository.clone());
-    let (mut agent, _) = Agent::join(address, hello).await;
+    let (mut agent, _) = ScriptedAgent::join(address, hello).await;
     let name = agent.hello.description.name.clone();
     tokio::spawn(async move {
         let mut beat = tokio::time::interval(Duration::from_millis(300));
@@ -109,7 +109,7 @@ async fn agent_as(master: &MasterHandle, hello: Hello, repository: &Shared) -> J
                 Ok(Message::StartVolumeTask(start)) => {
                     tokio::spawn(serve(address, start.stream_id, name.clone(), repository.clone()));
                 }
-                Ok(message) => obey(&mut agent, message).await,
+                Ok(message) => complete_assignments(&mut agent, message).await,
                 Err(_) => return,
             }
         }
@@ -117,7 +117,7 @@ async fn agent_as(master: &MasterHandle, hello: Hello, repository: &Shared) -> J
 }
 
 /// Reports assignments as completed.
-async fn obey(agent: &mut Agent, message: Message) {
+async fn complete_assignments(agent: &mut ScriptedAgent, message: Message) {
     let Some(update) = agent.take(message) else { return };
     let assigned = match update.content {
         AssignmentContent::Full(all) => all,
@@ -126,16 +126,16 @@ async fn obey(agent: &mut Agent, message: Message) {
     let reports: Vec<_> = assigned
         .iter()
         .map(|one| match one.desired {
-            Desired::Run => report(one.instance, 1, Phase::Ready),
-            Desired::Stop => report(one.instance, 1, Phase::Stopped),
-            Desired::Remove => InstanceReport { instance: one.instance, news: News::Gone },
+            DesiredState::Run => report(one.instance, 1, InstancePhase::Ready),
+            DesiredState::Stop => report(one.instance, 1, InstancePhase::Stopped),
+            DesiredState::Remove => InstanceReport { instance: one.instance, news: ReportedStatus::Gone },
         })
         .collect();
     agent.report(&reports).await;
 }
 
 /// Runs one task.
-async fn serve(address: SocketAddr, stream_id: String, node: String, repository: Shared) {
+async fn serve(address: SocketAddr, stream_id: String, node: String, repository: SharedFakeRepository) {
     let (said, queue) = mpsc::channel(4);
     said.send(v1::ServeVolumeTaskRequest { stream_id, ..Default::default() }).await.unwrap();
     let call = client(address).await.serve_volume_task(ReceiverStream::new(queue)).await;
@@ -153,7 +153,7 @@ async fn serve(address: SocketAddr, stream_id: String, node: String, repository:
     let _end = orders.message().await;
 }
 
-impl Repository {
+impl FakeBackupRepository {
     fn carry_out(&mut self, node: &str, task: v1::VolumeTask) -> v1::ServeVolumeTaskRequest {
         self.tasks.push((node.to_owned(), task.clone()));
         if let Some((_, error)) = self.problem.filter(|(failing, _)| *failing == kind(&task)) {
@@ -266,7 +266,7 @@ async fn back_up(volumes: &mut VolumeServiceClient<Channel>) -> Result<Vec<Backu
     let request = v1::CreateVolumeBackupRequest { target: "db".to_owned() };
     let mut answers = volumes.create_volume_backup(request).await?.into_inner();
     let mut news = Vec::new();
-    while let Some(answer) = soon("news of a backup", answers.message()).await? {
+    while let Some(answer) = within_timeout("news of a backup", answers.message()).await? {
         assert_eq!(answer.replica, "db.1");
         news.extend(answer.news);
     }
@@ -274,9 +274,9 @@ async fn back_up(volumes: &mut VolumeServiceClient<Channel>) -> Result<Vec<Backu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_backed_up_and_goes_on_with_another_node() {
+async fn replica_is_backed_up_and_restored_on_another_node() {
     let (master, _folder) = start().await;
-    let (repository, channel) = (Shared::default(), channel(&master));
+    let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
     agent(&master, 2, &repository).await;
     ServiceServiceClient::new(channel.clone()).apply_service(apply_request(&db(None))).await.unwrap();
@@ -364,7 +364,7 @@ async fn restore(
     let request = v1::RestoreVolumeBackupRequest { replica, node, ..Default::default() };
     let mut answers = volumes.restore_volume_backup(request).await?.into_inner();
     let mut news = Vec::new();
-    while let Some(answer) = soon("news of a restore", answers.message()).await? {
+    while let Some(answer) = within_timeout("news of a restore", answers.message()).await? {
         news.extend(answer.news);
     }
     Ok(news)
@@ -384,16 +384,16 @@ async fn copy(
 ) -> Result<Vec<CopyNews>, tonic::Status> {
     let mut answers = volumes.copy_volume(copy_request(to_node, new_name)).await?.into_inner();
     let mut news = Vec::new();
-    while let Some(answer) = soon("news of a copy", answers.message()).await? {
+    while let Some(answer) = within_timeout("news of a copy", answers.message()).await? {
         news.extend(answer.news);
     }
     Ok(news)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_is_copied_through_the_repository_and_leaves_nothing_there() {
+async fn volume_copy_cleans_up_the_repository() {
     let (master, _folder) = start().await;
-    let (repository, channel) = (Shared::default(), channel(&master));
+    let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
     agent(&master, 2, &repository).await;
     agent_as(&master, Hello { runs_volume_tasks: false, ..hello(3) }, &repository).await;
@@ -453,9 +453,9 @@ async fn a_volume_is_copied_through_the_repository_and_leaves_nothing_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_has_no_other_work_while_its_volume_is_read_for_a_copy() {
+async fn backup_is_rejected_while_a_copy_reads_the_volume() {
     let (master, _folder) = start().await;
-    let (repository, channel) = (Shared::default(), channel(&master));
+    let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
     set_location(&channel).await;
     set_password(&channel).await;
@@ -465,7 +465,8 @@ async fn a_replica_has_no_other_work_while_its_volume_is_read_for_a_copy() {
     let copying = repository.lock().unwrap().copying.clone();
     let copying = copying.write_owned().await;
     let mut copy = volumes.copy_volume(copy_request("", "new")).await.unwrap().into_inner();
-    let mut next = async || soon("news of a copy", copy.message()).await.unwrap().unwrap().news.unwrap();
+    let mut next =
+        async || within_timeout("news of a copy", copy.message()).await.unwrap().unwrap().news.unwrap();
     assert!(matches!(next().await, CopyNews::Saved(_)));
     let news = back_up(&mut volumes).await.unwrap();
     let [BackupNews::Error(error)] = news.as_slice() else { panic!("{news:?}") };
@@ -478,9 +479,9 @@ async fn a_replica_has_no_other_work_while_its_volume_is_read_for_a_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_backs_up_by_schedule_and_stops_the_replica_meanwhile() {
+async fn scheduled_stop_backup_stops_and_restarts_the_replica() {
     let (master, _folder) = start().await;
-    let (repository, channel) = (Shared::default(), channel(&master));
+    let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     set_location(&channel).await;
     set_password(&channel).await;
     agent(&master, 1, &repository).await;
@@ -512,12 +513,12 @@ async fn the_leader_backs_up_by_schedule_and_stops_the_replica_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_goes_on_with_its_last_backup_when_its_node_is_lost() {
+async fn copy_backup_is_restored_after_node_loss() {
     lose_a_node(BackupMethod::Copy).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_reads_the_last_backup_when_a_node_is_lost() {
+async fn dump_backup_is_restored_after_node_loss() {
     let words = |text: &str| vec![text.to_owned()];
     lose_a_node(BackupMethod::Dump { dump: words("dump"), load: words("load") }).await;
 }
@@ -527,7 +528,7 @@ async fn lose_a_node(method: BackupMethod) {
     let heartbeat = Duration::from_millis(500);
     let (master, _folder) =
         start_with(LivenessConfig { heartbeat, down_after, grace, ..LivenessConfig::default() }).await;
-    let (repository, channel) = (Shared::default(), channel(&master));
+    let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     set_location(&channel).await;
     set_password(&channel).await;
     let agents = [agent(&master, 1, &repository).await, agent(&master, 2, &repository).await];

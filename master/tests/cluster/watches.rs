@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     assignment::AssignmentContent,
-    instance::{Desired, InstanceReport, News},
+    instance::{DesiredState, InstanceReport, ReportedStatus},
     service::ServiceSpec,
 };
 use skein_master_planner::testing::{replicated, reserving, spec};
@@ -15,13 +15,13 @@ use skein_proto::v1::{
 use tonic::{Code, Status, Streaming, transport::Endpoint};
 
 use crate::{
-    agent::{Agent, hello},
-    harness::{Cluster, metadata, reason, soon, until},
+    agent::{ScriptedAgent, hello},
+    harness::{MasterTestCluster, metadata, reason, until, within_timeout},
 };
 
 type Watch = Streaming<v1::WatchServicesResponse>;
 
-async fn watch(cluster: &Cluster, master: usize, after_revision: u64, service: &str) -> Watch {
+async fn watch(cluster: &MasterTestCluster, master: usize, after_revision: u64, service: &str) -> Watch {
     let request =
         v1::WatchServicesRequest { after_revision, service: service.to_owned(), ..Default::default() };
     cluster.services(master).watch_services(request).await.unwrap().into_inner()
@@ -29,7 +29,11 @@ async fn watch(cluster: &Cluster, master: usize, after_revision: u64, service: &
 
 async fn next(watch: &mut Watch) -> Result<Message, Status> {
     loop {
-        match soon("news of a watch", watch.message()).await?.expect("a watch does not just end").message {
+        match within_timeout("news of a watch", watch.message())
+            .await?
+            .expect("a watch does not just end")
+            .message
+        {
             Some(Message::Bookmark(_)) => {}
             other => return Ok(other.expect("a message with content")),
         }
@@ -58,8 +62,8 @@ fn heavy(name: &str, round: usize) -> ServiceSpec {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_tells_what_is_then_what_changes_and_goes_on_elsewhere() {
-    let cluster = Cluster::start(3).await;
+async fn watch_sends_snapshot_then_changes_and_resumes_on_any_master() {
+    let cluster = MasterTestCluster::start(3).await;
     cluster.apply(0, &spec("one")).await;
     cluster.apply(1, &spec("two")).await;
     let mut all = watch(&cluster, 2, 0, "").await;
@@ -93,17 +97,17 @@ async fn a_watch_tells_what_is_then_what_changes_and_goes_on_elsewhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_are_told_from_now_on() {
-    let cluster = Cluster::start(1).await;
+async fn event_watch_starts_at_the_current_revision() {
+    let cluster = MasterTestCluster::start(1).await;
     cluster.apply(0, &spec("before")).await;
     let request = v1::WatchEventsRequest { subject: "web".to_owned(), ..Default::default() };
     let mut events = cluster.events(0).watch_events(request).await.unwrap().into_inner();
-    let first = soon("synced", events.message()).await.unwrap().unwrap().message.unwrap();
+    let first = within_timeout("synced", events.message()).await.unwrap().unwrap().message.unwrap();
     assert!(matches!(first, watch_events_response::Message::Synced(_)));
     cluster.apply(0, &spec("other")).await;
     cluster.apply(0, &spec("web")).await;
     loop {
-        match soon("events", events.message()).await.unwrap().unwrap().message.unwrap() {
+        match within_timeout("events", events.message()).await.unwrap().unwrap().message.unwrap() {
             watch_events_response::Message::Events(batch) => {
                 assert_eq!(batch.events[0].reason, "ServiceCreated");
                 assert_eq!(batch.events[0].subject.as_ref().unwrap().name, "web");
@@ -117,8 +121,8 @@ async fn events_are_told_from_now_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_does_not_read_is_told_where_to_go_on() {
-    let cluster = Cluster::start_with(1, |config| {
+async fn slow_consumer_is_disconnected_with_a_resume_revision() {
+    let cluster = MasterTestCluster::start_with(1, |config| {
         config.limits.watch_patience = Duration::from_millis(100);
         config.limits.watches = 1;
     })
@@ -159,8 +163,8 @@ async fn a_reader_that_does_not_read_is_told_where_to_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revision_that_is_no_longer_kept_is_out_of_range() {
-    let cluster = Cluster::start(1).await;
+async fn compacted_revision_is_out_of_range() {
+    let cluster = MasterTestCluster::start(1).await;
     // The change feed keeps 16 MiB.
     for round in 0..100 {
         cluster.apply(0, &heavy("web", round)).await;
@@ -173,8 +177,8 @@ async fn a_revision_that_is_no_longer_kept_is_out_of_range() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_are_bounded_and_given_back() {
-    let cluster = Cluster::start_with(1, |config| config.limits.watches = 2).await;
+async fn watch_limit_is_enforced_and_slots_are_released() {
+    let cluster = MasterTestCluster::start_with(1, |config| config.limits.watches = 2).await;
     let (first, second) = (watch(&cluster, 0, 0, "").await, watch(&cluster, 0, 0, "").await);
     let third = cluster.services(0).watch_services(v1::WatchServicesRequest::default()).await;
     let (code, text) = reason(&third.unwrap_err());
@@ -188,18 +192,19 @@ async fn watches_are_bounded_and_given_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_of_nodes_tells_how_many_instances_they_have() {
-    let cluster = Cluster::start(1).await;
-    let (mut agent, _) = Agent::join(cluster.address(0), hello(1)).await;
+async fn node_watch_reports_instance_counts() {
+    let cluster = MasterTestCluster::start(1).await;
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
     let watch = cluster.nodes(0).watch_nodes(v1::WatchNodesRequest::default()).await;
     let mut watch = watch.unwrap().into_inner();
     let mut reads = async |instances: u32| loop {
         use v1::watch_nodes_response::Message;
-        let node = match soon("news of nodes", watch.message()).await.unwrap().unwrap().message.unwrap() {
-            Message::Snapshot(node) => node,
-            Message::Changes(changes) => changes.changes[0].node.clone().unwrap(),
-            Message::Synced(_) | Message::Bookmark(_) => continue,
-        };
+        let node =
+            match within_timeout("news of nodes", watch.message()).await.unwrap().unwrap().message.unwrap() {
+                Message::Snapshot(node) => node,
+                Message::Changes(changes) => changes.changes[0].node.clone().unwrap(),
+                Message::Synced(_) | Message::Bookmark(_) => continue,
+            };
         if node.instances == instances {
             return node.reserved_by_instances.unwrap().cpu_millis;
         }
@@ -211,11 +216,11 @@ async fn a_watch_of_nodes_tells_how_many_instances_they_have() {
     // The agent has not started the instance, and reports its removal when told to.
     let removed = loop {
         let AssignmentContent::Delta { upserts, .. } = agent.update().await.content else { continue };
-        if let Some(one) = upserts.iter().find(|one| one.desired > Desired::Run) {
+        if let Some(one) = upserts.iter().find(|one| one.desired > DesiredState::Run) {
             break one.instance;
         }
     };
-    agent.report(&[InstanceReport { instance: removed, news: News::Gone }]).await;
+    agent.report(&[InstanceReport { instance: removed, news: ReportedStatus::Gone }]).await;
     assert_eq!(reads(1).await, 100);
     cluster.stop().await;
 }

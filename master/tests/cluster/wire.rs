@@ -15,7 +15,7 @@ use tonic::{
     codegen::http::{HeaderMap, Request},
 };
 
-use crate::harness::{Cluster, reason, soon};
+use crate::harness::{MasterTestCluster, reason, within_timeout};
 
 /// Frame types (RFC 9113, 6).
 const DATA: u8 = 0;
@@ -69,9 +69,9 @@ async fn status_of(address: SocketAddr, authority: &str) -> Option<v1::GetStatus
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_may_name_several_masters() {
-    let cluster = Cluster::start(1).await;
-    let ask = |authority| soon("an answer", status_of(cluster.address(0), authority));
+async fn authority_header_may_list_several_masters() {
+    let cluster = MasterTestCluster::start(1).await;
+    let ask = |authority| within_timeout("an answer", status_of(cluster.address(0), authority));
     for authority in [
         "127.0.0.1:7070",
         "10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070",
@@ -105,23 +105,23 @@ async fn list_services(address: SocketAddr, timeout: &str) -> HeaderMap {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_that_passes_has_its_own_code() {
-    let mut cluster = Cluster::start(3).await;
+async fn expired_deadline_returns_deadline_exceeded() {
+    let mut cluster = MasterTestCluster::start(3).await;
     let last = cluster.follower().await;
     for other in (0..3).filter(|other| *other != last) {
         cluster.halt(other).await;
     }
     // Without a quorum a read waits longer than these timeouts.
     for timeout in ["1m", "20m", "50000u"] {
-        let answer = soon("an answer", list_services(cluster.address(last), timeout)).await;
+        let answer = within_timeout("an answer", list_services(cluster.address(last), timeout)).await;
         assert_eq!(answer["grpc-status"], (Code::DeadlineExceeded as i32).to_string(), "{timeout}");
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_may_be_compressed_and_have_one_limit() {
-    let cluster = Cluster::start(1).await;
+async fn request_size_limit_applies_with_and_without_compression() {
+    let cluster = MasterTestCluster::start(1).await;
     let plain = InstanceServiceClient::new(cluster.channel(0));
     let compressed = plain.clone().send_compressed(CompressionEncoding::Gzip);
     let of = |bytes| v1::ListInstancesRequest { service: "x".repeat(bytes), ..Default::default() };

@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use skein_master_consensus::store::{ProposeError, ReadError, Timing};
+use skein_master_consensus::store::{ProposeError, RaftTiming, ReadError};
 
 use tokio::time::timeout;
 
 use crate::{
-    gate::{Door, ONE_WAY},
-    harness::{Cluster, patiently, register, register_once},
+    gate::{LinkState, ONE_WAY},
+    harness::{StoreTestCluster, register, register_once, retry_until_some},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_dies_under_load_and_nothing_acknowledged_is_lost() {
     // Uses the default timing, because the length of the election is measured.
-    let mut cluster = Cluster::start_with(3, |options| options.timing = Timing::default()).await;
+    let mut cluster = StoreTestCluster::start_with(3, |options| options.timing = RaftTiming::default()).await;
     cluster.write(0..10).await;
     let leader = cluster.leader().await;
     let (survivor, other) = cluster.two_others(leader);
@@ -64,8 +64,8 @@ async fn the_leader_dies_under_load_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_the_answer_is_quick_and_certain() {
-    let mut cluster = Cluster::start(3).await;
+async fn without_quorum_proposals_fail_fast_and_are_not_applied() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let (one, other) = cluster.two_others(leader);
@@ -97,8 +97,8 @@ async fn without_a_quorum_the_answer_is_quick_and_certain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_alone_says_no_leader() {
-    let mut cluster = Cluster::start(3).await;
+async fn lone_follower_reports_no_leader() {
+    let mut cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (one, other) = cluster.two_others(leader);
     cluster.kill(leader).await;
@@ -114,13 +114,13 @@ async fn a_survivor_alone_says_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_hears_nothing_deposes_nobody() {
-    let mut cluster = Cluster::start(3).await;
+async fn member_that_cannot_receive_does_not_depose_the_leader() {
+    let mut cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (deaf, other) = cluster.two_others(leader);
-    for door in [Door::Shut, Door::Stuck] {
+    for door in [LinkState::Shut, LinkState::Stuck] {
         let term = cluster.store(leader).status().term;
-        cluster.door(deaf, door).await;
+        cluster.set_link_state(deaf, door).await;
         let mut leadership = cluster.store(deaf).leadership();
         leadership.wait_for(|seen| seen.leader_id.is_none()).await.unwrap();
         // It requests votes repeatedly. The others can still reach their leader, and reject the pre-vote before any
@@ -131,7 +131,7 @@ async fn a_member_that_hears_nothing_deposes_nobody() {
             cluster.write(number..number + 1).await;
             number += 1;
         }
-        cluster.door(deaf, Door::Open).await;
+        cluster.set_link_state(deaf, LinkState::Open).await;
         let count = cluster.store(leader).snapshot().node_count();
         cluster.until(deaf, |state| state.node_count() == count).await;
         for node in [leader, other, deaf] {
@@ -142,10 +142,10 @@ async fn a_member_that_hears_nothing_deposes_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_leader_stays_although_the_others_are_far_away() {
-    let mut cluster = Cluster::start_with(3, |options| options.timing = Timing::default()).await;
+async fn idle_leader_is_stable_with_high_latency() {
+    let mut cluster = StoreTestCluster::start_with(3, |options| options.timing = RaftTiming::default()).await;
     for node in 0..3 {
-        cluster.door(node, Door::Distant).await;
+        cluster.set_link_state(node, LinkState::Distant).await;
     }
     cluster.write(0..1).await;
     let began = Instant::now();
@@ -163,8 +163,8 @@ async fn an_idle_leader_stays_although_the_others_are_far_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_removed_while_away_disturbs_nobody() {
-    let mut cluster = Cluster::start(3).await;
+async fn member_removed_while_offline_does_not_disrupt_the_cluster() {
+    let mut cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (away, other) = cluster.two_others(leader);
     cluster.kill(away).await;
@@ -182,14 +182,15 @@ async fn a_member_that_was_removed_while_away_disturbs_nobody() {
     assert_eq!(cluster.store(leader).status().term, term);
     assert!(cluster.store(away).linearize().await.is_err());
     // The name is free again, for a member that starts without data.
-    patiently("both agree", async || (cluster.store(other).status().members.len() == 2).then_some(())).await;
+    retry_until_some("both agree", async || (cluster.store(other).status().members.len() == 2).then_some(()))
+        .await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_an_old_copy_of_its_data_stops_itself() {
+async fn member_with_a_stale_data_directory_exits() {
     // Only the leader that received its acknowledgement can detect this.
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let (forgetful, other) = cluster.two_others(leader);
@@ -216,8 +217,8 @@ async fn a_member_with_an_old_copy_of_its_data_stops_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_data_elects_nobody_who_lacks_acknowledged_writes() {
-    let mut cluster = Cluster::start(3).await;
+async fn wiped_member_does_not_elect_a_stale_leader() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let (wiped, away) = cluster.two_others(leader);
@@ -229,7 +230,7 @@ async fn a_member_without_data_elects_nobody_who_lacks_acknowledged_writes() {
     cluster.restart(wiped).await;
     cluster.restart(away).await;
     // The master that was offline requests the wiped master's vote. Together they would form a majority.
-    patiently("it is asked", async || cluster.store(wiped).status().has_lost_data.then_some(())).await;
+    retry_until_some("it is asked", async || cluster.store(wiped).status().has_lost_data.then_some(())).await;
     cluster.restart(leader).await;
     cluster.write(20..25).await;
     for node in 0..3 {
@@ -240,8 +241,8 @@ async fn a_member_without_data_elects_nobody_who_lacks_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_members_without_data_form_no_other_cluster() {
-    let mut cluster = Cluster::start(3).await;
+async fn two_wiped_members_do_not_bootstrap_a_new_cluster() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..5).await;
     let survivor = cluster.leader().await;
     let (one, other) = cluster.two_others(survivor);
@@ -254,7 +255,8 @@ async fn two_members_without_data_form_no_other_cluster() {
     cluster.restart(other).await;
     cluster.restart(survivor).await;
     for node in [one, other] {
-        patiently("it is asked", async || cluster.store(node).status().has_lost_data.then_some(())).await;
+        retry_until_some("it is asked", async || cluster.store(node).status().has_lost_data.then_some(()))
+            .await;
         assert_eq!(cluster.store(node).status().members, []);
     }
     assert_eq!(cluster.store(survivor).snapshot().node_count(), 5);
@@ -262,8 +264,8 @@ async fn two_members_without_data_form_no_other_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_members_one_may_lose_its_data() {
-    let mut cluster = Cluster::start(2).await;
+async fn two_member_cluster_survives_one_wiped_member() {
+    let mut cluster = StoreTestCluster::start(2).await;
     cluster.write(0..5).await;
     let wiped = 1 - cluster.leader().await;
     cluster.kill(wiped).await;

@@ -10,10 +10,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::harness::patiently;
+use crate::harness::retry_until_some;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum LinkState {
     Open,
     /// Connections are closed, and new ones refused.
     Shut,
@@ -26,50 +26,51 @@ pub enum Door {
 pub const ONE_WAY: Duration = Duration::from_millis(90);
 
 /// Only incoming connections of the master pass through the gate. Its own calls are not affected.
-pub struct Gate {
+pub struct FaultProxy {
     outside: SocketAddr,
     inside: SocketAddr,
-    door: watch::Sender<Door>,
+    door: watch::Sender<LinkState>,
     accepting: Option<JoinHandle<()>>,
 }
 
-impl Gate {
+impl FaultProxy {
     /// Forwards connections from `outside` to `inside`.
     pub fn new(outside: TcpListener, inside: SocketAddr) -> Self {
-        let (door, seen) = watch::channel(Door::Open);
+        let (door, seen) = watch::channel(LinkState::Open);
         let address = outside.local_addr().unwrap();
         let accepting = Some(tokio::spawn(accept(outside, inside, seen)));
         Self { outside: address, inside, door, accepting }
     }
 
-    pub async fn set(&mut self, door: Door) {
+    pub async fn set(&mut self, door: LinkState) {
         self.door.send_replace(door);
-        if door == Door::Shut {
+        if door == LinkState::Shut {
             if let Some(accepting) = self.accepting.take() {
                 accepting.abort();
                 let _ = accepting.await;
             }
         } else if self.accepting.is_none() {
             let listener =
-                patiently("the port is free", async || TcpListener::bind(self.outside).await.ok()).await;
+                retry_until_some("the port is free", async || TcpListener::bind(self.outside).await.ok())
+                    .await;
             self.accepting = Some(tokio::spawn(accept(listener, self.inside, self.door.subscribe())));
         }
     }
 }
 
-async fn accept(outside: TcpListener, inside: SocketAddr, door: watch::Receiver<Door>) {
+async fn accept(outside: TcpListener, inside: SocketAddr, door: watch::Receiver<LinkState>) {
     while let Ok((caller, _)) = outside.accept().await {
         tokio::spawn(pass(caller, inside, door.clone()));
     }
 }
 
-async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiver<Door>) {
+async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiver<LinkState>) {
     let began = *door.borrow();
-    if matches!(began, Door::Open | Door::Distant) {
+    if matches!(began, LinkState::Open | LinkState::Distant) {
         let Ok(mut master) = TcpStream::connect(inside).await else { return };
         let _ = (caller.set_nodelay(true), master.set_nodelay(true));
         let copy = async {
-            if began == Door::Open {
+            if began == LinkState::Open {
                 let _ = tokio::io::copy_bidirectional(&mut caller, &mut master).await;
                 return;
             }
@@ -85,7 +86,7 @@ async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiv
         }
     }
     // Both connections stay open, and no data passes.
-    let _ = door.wait_for(|door| *door != Door::Stuck).await;
+    let _ = door.wait_for(|door| *door != LinkState::Stuck).await;
 }
 
 /// Copies data with added latency, without limiting throughput.

@@ -12,8 +12,8 @@ use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
 use skein_master::server::serve_raft;
 use skein_master_consensus::{
-    raft::identity::Formation,
-    store::{FatalHandler, MemberNode, Role, Store, StoreOptions, Timing},
+    raft::identity::FormationId,
+    store::{FatalHandler, MemberNode, RaftTiming, Role, Store, StoreOptions},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -23,28 +23,28 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::gate::{Door, Gate};
+use crate::gate::{FaultProxy, LinkState};
 
 /// Timeout for every wait; long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Long timeouts, so that a busy machine does not trigger an election.
-fn calm() -> Timing {
-    Timing { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..Timing::default() }
+fn calm() -> RaftTiming {
+    RaftTiming { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..RaftTiming::default() }
 }
 
-pub struct Cluster {
-    nodes: Vec<Node>,
+pub struct StoreTestCluster {
+    nodes: Vec<TestMember>,
     initial: Vec<MemberNode>,
     configure: fn(&mut StoreOptions),
 }
 
-struct Node {
+struct TestMember {
     folder: TempDir,
     member: MemberNode,
     /// The store's own listen address, behind its gate.
     inside: SocketAddr,
-    gate: Gate,
+    gate: FaultProxy,
     /// The fatal errors for which the store would have terminated its process.
     fatal: Arc<Mutex<Vec<String>>>,
     running: Option<Running>,
@@ -96,7 +96,7 @@ pub fn register_once(number: u64) -> Command {
     }
 }
 
-impl Cluster {
+impl StoreTestCluster {
     pub async fn start(count: usize) -> Self {
         Self::start_with(count, |_| {}).await
     }
@@ -131,9 +131,16 @@ impl Cluster {
             cluster_address: outside.local_addr().unwrap().to_string(),
         };
         let address = inside.local_addr().unwrap();
-        let gate = Gate::new(outside, address);
+        let gate = FaultProxy::new(outside, address);
         let folder = tempfile::tempdir().unwrap();
-        self.nodes.push(Node { folder, member, inside: address, gate, fatal: Arc::default(), running: None });
+        self.nodes.push(TestMember {
+            folder,
+            member,
+            inside: address,
+            gate,
+            fatal: Arc::default(),
+            running: None,
+        });
         inside
     }
 
@@ -161,7 +168,7 @@ impl Cluster {
     /// Stops a master. The others notice immediately.
     pub async fn kill(&mut self, node: usize) {
         let running = self.nodes[node].running.take().unwrap();
-        self.door(node, Door::Shut).await;
+        self.set_link_state(node, LinkState::Shut).await;
         running.served.abort();
         running.stop.cancel();
         running.store.shutdown().await;
@@ -170,8 +177,9 @@ impl Cluster {
 
     pub async fn restart(&mut self, node: usize) {
         let address = self.nodes[node].inside;
-        let listener = patiently("the port is free", async || TcpListener::bind(address).await.ok()).await;
-        self.door(node, Door::Open).await;
+        let listener =
+            retry_until_some("the port is free", async || TcpListener::bind(address).await.ok()).await;
+        self.set_link_state(node, LinkState::Open).await;
         self.open(node, listener, self.initial.clone()).await;
     }
 
@@ -180,7 +188,7 @@ impl Cluster {
         let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let place = &mut self.nodes[node];
         place.member.cluster_address = outside.local_addr().unwrap().to_string();
-        place.gate = Gate::new(outside, place.inside);
+        place.gate = FaultProxy::new(outside, place.inside);
         self.initial[node] = place.member.clone();
     }
 
@@ -214,12 +222,12 @@ impl Cluster {
                 members.len() == self.nodes.len() && members.iter().all(|one| one.role == Role::Voter);
             is_so.then_some(())
         };
-        patiently("all members vote", vote).await;
+        retry_until_some("all members vote", vote).await;
     }
 
     /// Waits until a master reports a fatal error. Returns the reason and clears it.
     pub async fn fatal(&self, node: usize) -> String {
-        patiently("a fatal error", async || self.nodes[node].fatal.lock().unwrap().pop()).await
+        retry_until_some("a fatal error", async || self.nodes[node].fatal.lock().unwrap().pop()).await
     }
 
     pub fn store(&self, node: usize) -> &Store {
@@ -227,13 +235,13 @@ impl Cluster {
     }
 
     /// Sets the state of the proxy in front of the master.
-    pub async fn door(&mut self, node: usize, door: Door) {
+    pub async fn set_link_state(&mut self, node: usize, door: LinkState) {
         self.nodes[node].gate.set(door).await;
     }
 
     /// The formation that calls between the members carry.
     pub fn formation(&self) -> String {
-        Formation::of(&self.initial).text()
+        FormationId::of(&self.initial).text()
     }
 
     pub fn name(&self, node: usize) -> String {
@@ -257,7 +265,7 @@ impl Cluster {
 
     /// The current leader, ignoring `gone`.
     pub async fn leader_without(&self, gone: usize) -> usize {
-        patiently("a leader", async || {
+        retry_until_some("a leader", async || {
             (0..self.nodes.len()).find(|node| {
                 let running = self.nodes[*node].running.as_ref();
                 *node != gone && running.is_some_and(|running| running.store.leadership().borrow().is_self)
@@ -273,14 +281,14 @@ impl Cluster {
                 let leader = self.leader().await;
                 self.store(leader).propose(register(number)).await.ok()?.outcome.ok()
             };
-            patiently("a write", write).await;
+            retry_until_some("a write", write).await;
         };
         stream::iter(numbers).for_each_concurrent(32, one).await;
     }
 
     /// Makes a linearizable read, and retries if a busy machine does not confirm it in time.
     pub async fn linearize(&self, node: usize) -> Revision {
-        patiently("a read", async || self.store(node).linearize().await.ok()).await
+        retry_until_some("a read", async || self.store(node).linearize().await.ok()).await
     }
 
     /// Waits until a master's state meets the condition.
@@ -299,7 +307,7 @@ impl Cluster {
             members.iter().any(|member| member.id == id && member.cluster_address == as_is.cluster_address)
         };
         let running = || self.nodes.iter().filter_map(|node| node.running.as_ref());
-        patiently("all know the member", async || running().all(&knows).then_some(())).await;
+        retry_until_some("all know the member", async || running().all(&knows).then_some(())).await;
     }
 
     /// Waits until the leader knows that the member has everything that is committed. A quorum alone does not include
@@ -311,7 +319,7 @@ impl Cluster {
             let matched = status.members.iter().find(|one| one.name == name)?.matched;
             (matched >= Some(status.committed)).then_some(())
         };
-        patiently("an acknowledgement", told).await;
+        retry_until_some("an acknowledgement", told).await;
     }
 
     pub async fn stop(mut self) {
@@ -337,7 +345,7 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 /// Retries `ask` until it returns a value.
-pub async fn patiently<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
+pub async fn retry_until_some<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -> T {
     let asking = async {
         loop {
             if let Some(answer) = ask().await {

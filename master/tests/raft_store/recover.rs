@@ -14,7 +14,7 @@ use skein_master_consensus::{
     store::{Compacted, FatalHandler},
 };
 
-use crate::harness::{Cluster, patiently, register};
+use crate::harness::{StoreTestCluster, register, retry_until_some};
 
 /// No old term or revision is this high.
 const JUMP: u64 = 1 << 32;
@@ -28,7 +28,7 @@ async fn append(data: &Path, number: u64) {
     let entry = Entry {
         log_id: log_id(term_of(&last), last.index + 1),
         payload: Payload::Normal(
-            Proposal::encode(register(number), skein_master_state::Level::FIRST).unwrap(),
+            Proposal::encode(register(number), skein_master_state::FeatureLevel::FIRST).unwrap(),
         ),
     };
     log.blocking_append([entry]).await.unwrap();
@@ -37,8 +37,8 @@ async fn append(data: &Path, number: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_that_survived_alone_is_recovered() {
-    let mut cluster = Cluster::start(3).await;
+async fn sole_survivor_is_recovered_as_a_new_cluster() {
+    let mut cluster = StoreTestCluster::start(3).await;
     cluster.write(0..50).await;
     let leader = cluster.leader().await;
     let (survivor, other) = cluster.two_others(leader);
@@ -81,7 +81,7 @@ async fn a_master_that_survived_alone_is_recovered() {
     let second = cluster.add_waiting().await;
     cluster.store(survivor).add_master(cluster.member(second)).await.unwrap();
     let write = async || cluster.store(survivor).propose(register(51)).await.ok()?.outcome.ok();
-    patiently("a write", write).await;
+    retry_until_some("a write", write).await;
     cluster.until(second, |state| state.node_count() == 52).await;
     let members = cluster.store(second).status().members;
     let mut names: Vec<_> = members.into_iter().map(|member| member.name).collect();
@@ -99,7 +99,7 @@ async fn without_data_there_is_nothing_to_recover() {
         assert!(matches!(refused, RecoverError::NoData { .. }), "{refused}");
     }
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written");
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = StoreTestCluster::start(1).await;
     let waiting = cluster.add_waiting().await;
     cluster.kill(waiting).await;
     let refused = recover(cluster.data(waiting)).await.unwrap_err();

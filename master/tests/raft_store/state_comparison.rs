@@ -5,19 +5,19 @@ use std::path::Path;
 use skein_common::Revision;
 use skein_master::controllers::state_comparison::StateComparer;
 use skein_master_consensus::{
-    raft::snapshot::{self, SnapshotFolder},
-    store::{Comparison, FeedEnd},
+    raft::snapshot::{self, SnapshotDirectory},
+    store::{FeedEnd, StateComparison},
 };
-use skein_master_state::{ClusterState, Command, CommandKind, Level, command::Actor};
+use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel, command::Actor};
 
-use crate::harness::{Cluster, patiently, register};
+use crate::harness::{StoreTestCluster, register, retry_until_some};
 
 /// Three masters with snapshots, at the level of this build.
-async fn start() -> Cluster {
+async fn start() -> StoreTestCluster {
     // The writes below cause exactly one snapshot. A second one, still being written when its master stops, would
     // supersede the falsified one.
-    let cluster = Cluster::start_with(3, |options| options.timing.snapshot_every = 80).await;
-    let raise = CommandKind::RaiseLevel { level: Level::NEWEST };
+    let cluster = StoreTestCluster::start_with(3, |options| options.timing.snapshot_every = 80).await;
+    let raise = CommandKind::RaiseLevel { level: FeatureLevel::NEWEST };
     let leader = cluster.leader().await;
     cluster.store(leader).propose(Command::by(Actor::User, raise)).await.unwrap();
     cluster.write(0..100).await;
@@ -26,7 +26,7 @@ async fn start() -> Cluster {
 
 /// Adds a node to the state in the latest snapshot of a stopped master.
 fn falsify(folder: &Path) {
-    let snapshots = SnapshotFolder::open(&folder.join("snapshots")).unwrap();
+    let snapshots = SnapshotDirectory::open(&folder.join("snapshots")).unwrap();
     let (meta, mut state) = snapshot::read(&snapshots.newest().unwrap().unwrap()).unwrap();
     let applied = state.apply(state.revision(), &register(9_999));
     assert!(applied.outcome.is_ok());
@@ -34,9 +34,9 @@ fn falsify(folder: &Path) {
 }
 
 /// Restarts a master with a state that has one node more than the others.
-async fn restart_with_another_state(cluster: &mut Cluster, node: usize) {
+async fn restart_with_another_state(cluster: &mut StoreTestCluster, node: usize) {
     let store = cluster.store(node).clone();
-    patiently("a snapshot", async || (store.status().snapshot > 0).then_some(())).await;
+    retry_until_some("a snapshot", async || (store.status().snapshot > 0).then_some(())).await;
     drop(store);
     cluster.kill(node).await;
     falsify(cluster.data(node));
@@ -55,7 +55,7 @@ fn message(master: &str) -> String {
     )
 }
 
-fn assert_equal(cluster: &Cluster, comparison: Option<Comparison>) -> Revision {
+fn assert_equal(cluster: &StoreTestCluster, comparison: Option<StateComparison>) -> Revision {
     let comparison = comparison.expect("a comparison");
     assert!(comparison.differing.is_empty() && comparison.unknown.is_empty(), "{comparison:?}");
     assert!((0..3).any(|node| comparison.right == Some(cluster.name(node))));
@@ -63,7 +63,7 @@ fn assert_equal(cluster: &Cluster, comparison: Option<Comparison>) -> Revision {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_with_another_state_gets_that_of_the_others_while_it_serves() {
+async fn diverged_follower_state_is_replaced_while_serving() {
     let mut cluster = start().await;
     let leader = cluster.leader().await;
     let (wrong, right) = cluster.two_others(leader);
@@ -104,12 +104,12 @@ async fn a_master_with_another_state_gets_that_of_the_others_while_it_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_another_state_lets_another_master_lead() {
+async fn diverged_leader_transfers_leadership() {
     let mut cluster = start().await;
     let (wrong, _) = cluster.two_others(cluster.leader().await);
     restart_with_another_state(&mut cluster, wrong).await;
     let name = cluster.name(wrong);
-    patiently("it leads", async || {
+    retry_until_some("it leads", async || {
         let _ = cluster.store(wrong).transfer_leadership(Some(&name)).await;
         cluster.store(wrong).leadership().borrow().is_self.then_some(())
     })
@@ -124,7 +124,7 @@ async fn a_leader_with_another_state_lets_another_master_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_masters_stay_equal_whatever_they_loaded() {
+async fn states_stay_equal_after_restart_and_catch_up() {
     let mut cluster = start().await;
     let (away, _) = cluster.two_others(cluster.leader().await);
     cluster.kill(away).await;

@@ -5,15 +5,15 @@ use skein_master_consensus::raft::network::peers::{CLOCK_KEY, FORMATION_KEY, MEM
 use skein_proto::v1::{self, raft_service_client::RaftServiceClient};
 use tonic::{Code, Request, Status, transport::Channel};
 
-use crate::harness::Cluster;
+use crate::harness::StoreTestCluster;
 
-async fn client(cluster: &Cluster, node: usize) -> RaftServiceClient<Channel> {
+async fn client(cluster: &StoreTestCluster, node: usize) -> RaftServiceClient<Channel> {
     let address = format!("http://{}", cluster.member(node).cluster_address);
     RaftServiceClient::new(Channel::from_shared(address).unwrap().connect().await.unwrap())
 }
 
 /// A valid call of a member, which the tests then modify.
-fn call<T>(cluster: &Cluster, node: usize, message: T) -> Request<T> {
+fn call<T>(cluster: &StoreTestCluster, node: usize, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let formation = cluster.formation();
     let target = cluster.store(node).status().id;
@@ -30,8 +30,8 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_that_do_not_belong_are_told_so() {
-    let cluster = Cluster::start(3).await;
+async fn unidentified_foreign_and_misaddressed_calls_are_rejected() {
+    let cluster = StoreTestCluster::start(3).await;
     let mut client = client(&cluster, 0).await;
     let ask = || v1::ReadIndexRequest {};
     client.read_index(call(&cluster, 0, ask())).await.unwrap();
@@ -50,8 +50,8 @@ async fn callers_that_do_not_belong_are_told_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_mean_nothing_end_their_call_and_no_more() {
-    let cluster = Cluster::start(3).await;
+async fn malformed_messages_fail_only_their_own_call() {
+    let cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let follower = cluster.two_others(leader).0;
     let mut client = client(&cluster, follower).await;

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_generated_files_are_those_of_this_generator() {
+    fn generated_files_are_up_to_date() {
         let contents = |folder: &Path| -> BTreeMap<_, _> {
             let files = fs::read_dir(folder).unwrap().map(Result::unwrap);
             files.map(|file| (file.file_name(), fs::read(file.path()).unwrap())).collect()

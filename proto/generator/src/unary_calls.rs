@@ -17,7 +17,7 @@ const CHOICE: &str = "            match req.uri().path() {\n";
 const LAST_ARM: &str = "\n                _ => {";
 
 /// Code that tonic writes for each call. It is formatted, so the indentation shows where it ends.
-struct Block {
+struct GeneratedBlock {
     begins: &'static str,
     ends: &'static str,
     /// Only the code of a unary call contains this.
@@ -25,7 +25,7 @@ struct Block {
     shorten: fn(&str) -> Option<String>,
 }
 
-const CLIENT_BODY: Block = Block {
+const CLIENT_BODY: GeneratedBlock = GeneratedBlock {
     begins: "            self.inner\n                .ready()",
     ends: "\n        }\n",
     unary: "self.inner.unary(",
@@ -37,7 +37,7 @@ const CLIENT_BODY: Block = Block {
     },
 };
 
-const SERVER_ARM: Block = Block {
+const SERVER_ARM: GeneratedBlock = GeneratedBlock {
     begins: "                \"/skein.",
     ends: "\n                }\n",
     unary: "grpc.unary(",
@@ -63,7 +63,7 @@ pub fn shortened(code: &str) -> Result<String, String> {
     }
 }
 
-impl Block {
+impl GeneratedBlock {
     fn replace_all(&self, code: &str) -> Result<String, String> {
         let (begins, mut rest, mut changed) = (format!("\n{}", self.begins), code, String::new());
         while let Some(start) = rest.find(&begins) {
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unary_call_of_another_form_is_an_error() {
+    fn unexpected_unary_call_code_is_an_error() {
         let error = shortened("fn call() { self.inner.unary(req, path, codec) }").unwrap_err();
         assert!(error.starts_with("this version of tonic generates other code"), "{error}");
     }

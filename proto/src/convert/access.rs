@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_come_back_as_they_were() {
+    fn users_round_trip() {
         let all =
             [Privilege::BindMounts, Privilege::Capabilities, Privilege::HostNetwork, Privilege::Sysctls];
         for role in [Role::Viewer, Role::Deployer, Role::Operator, Role::Admin] {

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::{
     Violations,
     alert::{
-        Alert, AlertConfig, AlertPhase, AlertRule, EmailSecurity, EmailTarget, Inhibition, Receiver,
-        ReceiverKind, Route, Silence,
+        Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity,
+        EmailTarget, InhibitionRule, ReceiverKind, Silence,
     },
 };
 
@@ -37,7 +37,7 @@ impl TryFrom<v1::AlertConfig> for AlertConfig {
             route,
             receivers,
             inhibit: inhibit
-                .map(|one| Inhibition { source: one.source, target: one.target, equal: one.equal })
+                .map(|one| InhibitionRule { source: one.source, target: one.target, equal: one.equal })
                 .collect(),
         };
         found.into_result(config)
@@ -68,15 +68,15 @@ fn rule(wire: v1::AlertRule, field: &str, found: &mut Violations) -> AlertRule {
     }
 }
 
-fn route(wire: v1::AlertRoute, field: &str, depth: usize, found: &mut Violations) -> Route {
+fn route(wire: v1::AlertRoute, field: &str, depth: usize, found: &mut Violations) -> AlertRouteSpec {
     if depth > MAX_DEPTH {
         found.add(field, format!("routes are nested more than {MAX_DEPTH} deep"));
-        return Route::default();
+        return AlertRouteSpec::default();
     }
     let children = wire.routes.into_iter().enumerate();
     let routes =
         children.map(|(at, wire)| route(wire, &format!("{field}.routes[{at}]"), depth + 1, found)).collect();
-    Route {
+    AlertRouteSpec {
         matchers: wire.matchers,
         receiver: wire.receiver,
         group_by: wire.group_by.map(|by| by.labels),
@@ -88,7 +88,7 @@ fn route(wire: v1::AlertRoute, field: &str, depth: usize, found: &mut Violations
     }
 }
 
-fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Option<Receiver> {
+fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Option<AlertReceiverSpec> {
     use v1::alert_receiver::Kind;
     let timeout = duration(wire.timeout, format!("{field}.timeout"), found);
     let ordered =
@@ -105,7 +105,12 @@ fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Opt
             return None;
         }
     };
-    Some(Receiver { name: wire.name, kind, send_resolved: wire.send_resolved.unwrap_or(true), timeout })
+    Some(AlertReceiverSpec {
+        name: wire.name,
+        kind,
+        send_resolved: wire.send_resolved.unwrap_or(true),
+        timeout,
+    })
 }
 
 fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailTarget {
@@ -162,8 +167,8 @@ impl From<&AlertRule> for v1::AlertRule {
     }
 }
 
-impl From<&Route> for v1::AlertRoute {
-    fn from(route: &Route) -> Self {
+impl From<&AlertRouteSpec> for v1::AlertRoute {
+    fn from(route: &AlertRouteSpec) -> Self {
         Self {
             matchers: route.matchers.clone(),
             receiver: route.receiver.clone(),
@@ -177,8 +182,8 @@ impl From<&Route> for v1::AlertRoute {
     }
 }
 
-impl From<&Receiver> for v1::AlertReceiver {
-    fn from(receiver: &Receiver) -> Self {
+impl From<&AlertReceiverSpec> for v1::AlertReceiver {
+    fn from(receiver: &AlertReceiverSpec) -> Self {
         use v1::alert_receiver::Kind;
         let unordered = |headers: &BTreeMap<String, String>| headers.clone().into_iter().collect();
         let kind = match &receiver.kind {
@@ -260,7 +265,7 @@ mod tests {
 
     fn full() -> AlertConfig {
         let headers = BTreeMap::from([("Authorization".to_owned(), "Bearer x".to_owned())]);
-        let receiver = |name: &str, kind, send_resolved| Receiver {
+        let receiver = |name: &str, kind, send_resolved| AlertReceiverSpec {
             name: name.to_owned(),
             kind,
             send_resolved,
@@ -275,24 +280,24 @@ mod tests {
             labels: [("a".to_owned(), "b".to_owned())].into(),
             annotations: [("c".to_owned(), "d".to_owned())].into(),
         };
-        let child = Route {
+        let child = AlertRouteSpec {
             matchers: vec!["a=b".to_owned()],
             receiver: "mail".to_owned(),
             group_by: Some(Vec::new()),
             goes_on: true,
-            ..Route::default()
+            ..AlertRouteSpec::default()
         };
         AlertConfig {
             labels: [("cluster".to_owned(), "x".to_owned())].into(),
             disabled: vec!["Heartbeat".to_owned()],
             rules: vec![rule],
-            route: Route {
+            route: AlertRouteSpec {
                 receiver: "hook".to_owned(),
                 group_wait: Some(Duration::ZERO),
                 group_interval: Some(Duration::from_secs(1)),
                 repeat_interval: Some(Duration::from_mins(1)),
                 routes: vec![child],
-                ..Route::default()
+                ..AlertRouteSpec::default()
             },
             receivers: vec![
                 receiver(
@@ -319,7 +324,7 @@ mod tests {
                 ),
                 receiver("run", ReceiverKind::Exec { command: vec!["/bin/x".to_owned()] }, true),
             ],
-            inhibit: vec![Inhibition {
+            inhibit: vec![InhibitionRule {
                 source: vec!["a=b".to_owned()],
                 target: vec!["c=d".to_owned()],
                 equal: vec!["e".to_owned()],
@@ -328,14 +333,14 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_survives_the_wire() {
+    fn alert_config_round_trips() {
         let config = full();
         assert_eq!(AlertConfig::try_from(v1::AlertConfig::from(&config)), Ok(config));
         assert_eq!(AlertConfig::try_from(v1::AlertConfig::default()), Ok(AlertConfig::default()));
     }
 
     #[test]
-    fn what_has_no_form_is_named() {
+    fn malformed_fields_are_reported() {
         let mut wire = v1::AlertConfig::from(&full());
         wire.rules[0].hold = Some(prost_types::Duration { seconds: -1, nanos: 0 });
         wire.receivers[0].kind = None;

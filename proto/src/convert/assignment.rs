@@ -3,7 +3,7 @@
 use skein_common::{
     InstanceId,
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
-    instance::{PortBinding, Readiness, Restarts},
+    instance::{PortBinding, ReadinessCounter, ReportedRestarts},
     placement::DeviceShare,
     service::{Generation, ResourceRequirements},
 };
@@ -89,8 +89,8 @@ impl TryFrom<v1::Known> for ReportedFacts {
     fn try_from(wire: v1::Known) -> Result<Self, InvalidMessage> {
         Ok(Self {
             was_ready: wire.was_ready,
-            readiness: Readiness(wire.readiness),
-            restarts: wire.restarts.map(Restarts::try_from).transpose()?.unwrap_or_default(),
+            readiness: ReadinessCounter(wire.readiness),
+            restarts: wire.restarts.map(ReportedRestarts::try_from).transpose()?.unwrap_or_default(),
         })
     }
 }

@@ -7,24 +7,29 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::{
     Violations,
     service::{
-        AutoscaleMode, AutoscalePolicy, BurstPolicy, Combination, DEFAULT_RATE_PERIOD, ForecastPolicy,
-        Metric, MetricSource, RateAmount, RatePolicy, RateSelect, ScaleRules, ScheduledFloor, Spread, Target,
+        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, BurstPolicy, DEFAULT_RATE_PERIOD,
+        ExternalTargetType, ForecastPolicy, MetricCombination, MetricSource, MetricTarget, RateAmount,
+        RatePolicy, RateSelect, ScaleRules, ScheduledFloor,
     },
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
 /// Larger numbers would lose the precision of thousandths.
 const MAX_NUMBER: f64 = 1e12;
 
 /// Reads the policy in the field `at`, such as `spec.autoscale`.
-pub(super) fn autoscale_policy(door: &mut Door<'_>, at: &str, wire: v1::AutoscalePolicy) -> AutoscalePolicy {
+pub(super) fn autoscale_policy(
+    door: &mut FieldReader<'_>,
+    at: &str,
+    wire: v1::AutoscalePolicy,
+) -> AutoscalePolicy {
     let defaults = AutoscalePolicy::new(wire.max);
     let tolerance = door.tolerance(&format!("{at}.tolerance"), wire.tolerance);
     let up = door.tolerance(&format!("{at}.tolerance_up"), wire.tolerance_up).or(tolerance);
     let down = door.tolerance(&format!("{at}.tolerance_down"), wire.tolerance_down).or(tolerance);
-    let duration = |door: &mut Door<'_>, leaf: &str, wire, default| {
+    let duration = |door: &mut FieldReader<'_>, leaf: &str, wire, default| {
         door.duration(&format!("{at}.{leaf}"), wire).unwrap_or(default)
     };
     AutoscalePolicy {
@@ -59,14 +64,14 @@ impl TryFrom<v1::AutoscalePolicy> for AutoscalePolicy {
     /// Reads a policy that is not part of a spec, in a field called `policy`.
     fn try_from(wire: v1::AutoscalePolicy) -> Result<Self, Violations> {
         let mut found = Violations::default();
-        let policy = autoscale_policy(&mut Door { found: &mut found }, "policy", wire);
+        let policy = autoscale_policy(&mut FieldReader { found: &mut found }, "policy", wire);
         policy.check("policy", &mut found);
         policy.check_times("policy", &mut found);
         found.into_result(policy)
     }
 }
 
-impl Door<'_> {
+impl FieldReader<'_> {
     /// Reads a number and returns it in thousandths.
     fn milli(&mut self, field: &str, number: Option<f64>) -> Option<u64> {
         let number = number?;
@@ -91,7 +96,7 @@ impl Door<'_> {
     }
 }
 
-fn mode(door: &mut Door<'_>, at: &str, number: i32) -> AutoscaleMode {
+fn mode(door: &mut FieldReader<'_>, at: &str, number: i32) -> AutoscaleMode {
     match door.known(&format!("{at}.mode"), number, v1::AutoscaleMode::try_from(number)) {
         Some(v1::AutoscaleMode::Reactive) => AutoscaleMode::Reactive,
         Some(v1::AutoscaleMode::Predictive) => AutoscaleMode::Predictive,
@@ -101,35 +106,35 @@ fn mode(door: &mut Door<'_>, at: &str, number: i32) -> AutoscaleMode {
     }
 }
 
-fn targets(door: &mut Door<'_>, at: &str, wire: v1::AutoscaleTargets) -> Vec<Target> {
+fn targets(door: &mut FieldReader<'_>, at: &str, wire: v1::AutoscaleTargets) -> Vec<MetricTarget> {
     let latency = door.duration(&format!("{at}.latency_p95"), wire.latency_p95);
     let latency_ms = latency.map(|latency| latency.as_secs_f64() * 1000.0);
-    let mut found: Vec<Target> = [
-        (Metric::Cpu, wire.cpu_percent),
-        (Metric::Memory, wire.memory_percent),
-        (Metric::Requests, wire.requests_per_second),
-        (Metric::InFlight, wire.in_flight),
-        (Metric::LatencyP95, latency_ms),
-        (Metric::Load, wire.load_percent),
+    let mut found: Vec<MetricTarget> = [
+        (AutoscaleMetric::Cpu, wire.cpu_percent),
+        (AutoscaleMetric::Memory, wire.memory_percent),
+        (AutoscaleMetric::Requests, wire.requests_per_second),
+        (AutoscaleMetric::InFlight, wire.in_flight),
+        (AutoscaleMetric::LatencyP95, latency_ms),
+        (AutoscaleMetric::Load, wire.load_percent),
     ]
     .into_iter()
     .filter_map(|(metric, value)| {
         let value_milli = door.milli(&format!("{at}.{metric}"), value)?;
-        Some(Target { metric, value_milli })
+        Some(MetricTarget { metric, value_milli })
     })
     .collect();
     for external in wire.external {
         let field = format!("{at}.external[{}]", external.name);
         let (spread, value) = match external.target {
-            Some(v1::external_target::Target::Value(value)) => (Spread::Whole, value),
-            Some(v1::external_target::Target::AverageValue(value)) => (Spread::Each, value),
+            Some(v1::external_target::Target::Value(value)) => (ExternalTargetType::Whole, value),
+            Some(v1::external_target::Target::AverageValue(value)) => (ExternalTargetType::Each, value),
             None => {
                 door.found.add(field, "value or average_value is required");
                 continue;
             }
         };
-        let metric = Metric::External { name: external.name, spread };
-        found.extend(door.milli(&field, Some(value)).map(|value_milli| Target { metric, value_milli }));
+        let metric = AutoscaleMetric::External { name: external.name, spread };
+        found.extend(door.milli(&field, Some(value)).map(|value_milli| MetricTarget { metric, value_milli }));
     }
     found
 }
@@ -156,20 +161,20 @@ fn source(source: &MetricSource) -> v1::external_target::Source {
 }
 
 fn combination(
-    door: &mut Door<'_>,
+    door: &mut FieldReader<'_>,
     at: &str,
     number: i32,
     alpha: Option<f64>,
     beta: Option<f64>,
-) -> Combination {
+) -> MetricCombination {
     use v1::AutoscaleCombination as Wire;
     let known = door.known(&format!("{at}.combination"), number, Wire::try_from(number));
     let alpha = door.permille(&format!("{at}.alpha"), alpha);
     let beta = door.permille(&format!("{at}.beta"), beta);
-    let weighted = |alpha, beta| Combination::Weighted { alpha_permille: alpha, beta_permille: beta };
+    let weighted = |alpha, beta| MetricCombination::Weighted { alpha_permille: alpha, beta_permille: beta };
     let rest = |one: u32| 1000u32.saturating_sub(one);
     match (known, alpha, beta) {
-        (Some(Wire::Max), ..) | (Some(Wire::Unspecified) | None, None, None) => Combination::Largest,
+        (Some(Wire::Max), ..) | (Some(Wire::Unspecified) | None, None, None) => MetricCombination::Largest,
         (_, Some(alpha), Some(beta)) => weighted(alpha, beta),
         (_, Some(alpha), None) => weighted(alpha, rest(alpha)),
         (_, None, Some(beta)) => weighted(rest(beta), beta),
@@ -177,7 +182,7 @@ fn combination(
     }
 }
 
-fn rules(door: &mut Door<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRules) -> ScaleRules {
+fn rules(door: &mut FieldReader<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRules) -> ScaleRules {
     let known = v1::RateSelect::try_from(wire.select);
     let select = match door.known(&format!("{at}.select"), wire.select, known) {
         Some(v1::RateSelect::Min) => RateSelect::Min,
@@ -207,7 +212,7 @@ fn rules(door: &mut Door<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRul
     }
 }
 
-fn floor(door: &mut Door<'_>, at: &str, position: usize, wire: v1::ScheduledFloor) -> ScheduledFloor {
+fn floor(door: &mut FieldReader<'_>, at: &str, position: usize, wire: v1::ScheduledFloor) -> ScheduledFloor {
     let field = format!("{at}.floors[{position}].lasts");
     ScheduledFloor {
         cron: wire.cron,
@@ -217,7 +222,7 @@ fn floor(door: &mut Door<'_>, at: &str, position: usize, wire: v1::ScheduledFloo
     }
 }
 
-fn forecast(door: &mut Door<'_>, at: &str, wire: v1::ForecastPolicy) -> ForecastPolicy {
+fn forecast(door: &mut FieldReader<'_>, at: &str, wire: v1::ForecastPolicy) -> ForecastPolicy {
     let defaults = ForecastPolicy::default();
     let quantile = door.tolerance(&format!("{at}.forecast.quantile"), wire.quantile);
     ForecastPolicy {
@@ -236,8 +241,8 @@ fn number(milli: u64) -> f64 {
 impl From<&AutoscalePolicy> for v1::AutoscalePolicy {
     fn from(policy: &AutoscalePolicy) -> Self {
         let (combination, weights) = match policy.combination {
-            Combination::Largest => (v1::AutoscaleCombination::Max, None),
-            Combination::Weighted { alpha_permille, beta_permille } => {
+            MetricCombination::Largest => (v1::AutoscaleCombination::Max, None),
+            MetricCombination::Weighted { alpha_permille, beta_permille } => {
                 (v1::AutoscaleCombination::Weighted, Some((alpha_permille, beta_permille)))
             }
         };
@@ -296,20 +301,20 @@ fn targets_to_wire(policy: &AutoscalePolicy) -> v1::AutoscaleTargets {
     for target in &policy.targets {
         let value = number(target.value_milli);
         match &target.metric {
-            Metric::Cpu => wire.cpu_percent = Some(value),
-            Metric::Memory => wire.memory_percent = Some(value),
-            Metric::Requests => wire.requests_per_second = Some(value),
-            Metric::InFlight => wire.in_flight = Some(value),
-            Metric::LatencyP95 => {
+            AutoscaleMetric::Cpu => wire.cpu_percent = Some(value),
+            AutoscaleMetric::Memory => wire.memory_percent = Some(value),
+            AutoscaleMetric::Requests => wire.requests_per_second = Some(value),
+            AutoscaleMetric::InFlight => wire.in_flight = Some(value),
+            AutoscaleMetric::LatencyP95 => {
                 wire.latency_p95 = Some(duration_to_wire(Duration::from_micros(target.value_milli)));
             }
-            Metric::Load => wire.load_percent = Some(value),
-            Metric::External { name, spread } => wire.external.push(v1::ExternalTarget {
+            AutoscaleMetric::Load => wire.load_percent = Some(value),
+            AutoscaleMetric::External { name, spread } => wire.external.push(v1::ExternalTarget {
                 name: name.clone(),
                 source: policy.sources.get(name).map(source),
                 target: Some(match spread {
-                    Spread::Whole => v1::external_target::Target::Value(value),
-                    Spread::Each => v1::external_target::Target::AverageValue(value),
+                    ExternalTargetType::Whole => v1::external_target::Target::Value(value),
+                    ExternalTargetType::Each => v1::external_target::Target::AverageValue(value),
                 }),
             }),
         }

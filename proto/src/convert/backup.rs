@@ -2,10 +2,10 @@
 
 use skein_common::service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1::{self, backup_policy::Method};
 
-pub(super) fn backup_policy(door: &mut Door<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
+pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
     BackupPolicy {
         cron: wire.cron,
         time_zone: wire.time_zone,
@@ -22,7 +22,7 @@ pub(super) fn backup_policy(door: &mut Door<'_>, wire: v1::BackupPolicy) -> Back
     }
 }
 
-fn node_loss_restore(door: &mut Door<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
+fn node_loss_restore(door: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
     let after = door.duration("spec.backup.on_node_loss.restore_after", wire.restore_after);
     NodeLossRestore {
         after: after.unwrap_or(NodeLossRestore::default().after),
@@ -66,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_method_comes_back_as_it_was() {
+    fn each_backup_method_round_trips() {
         let words = |text: &str| vec![text.to_owned()];
         let mut found = Violations::default();
-        let mut back = |wire| backup_policy(&mut Door { found: &mut found }, wire);
+        let mut back = |wire| backup_policy(&mut FieldReader { found: &mut found }, wire);
         for method in [
             BackupMethod::Copy,
             BackupMethod::Dump { dump: words("a"), load: words("b") },

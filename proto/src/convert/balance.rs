@@ -5,20 +5,21 @@ use std::time::Duration;
 use skein_common::{
     cidr::Cidr,
     service::{
-        ActiveCheck, Algorithm, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts,
-        DEFAULT_ZONE_LABEL, Ejection, HashBy, MAX_HOLD, NodeWeight, Prefer, Upstream,
+        ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
+        DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference, MAX_HOLD, NodeWeight,
+        UpstreamProtocol,
     },
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
-pub(super) fn balance_policy(door: &mut Door<'_>, wire: v1::BalancePolicy) -> BalancePolicy {
+pub(super) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy) -> BalancePolicy {
     let field = |leaf: &str| format!("spec.balance.{leaf}");
     let defaults = BalancePolicy::default();
     let mode = door.known(&field("mode"), wire.mode, v1::BalanceMode::try_from(wire.mode));
     let mut duration = |leaf: &str, wire, default| door.duration(&field(leaf), wire).unwrap_or(default);
-    let ejection = Ejection {
+    let ejection = EjectionPolicy {
         failures: wire.ejection_failures.unwrap_or(defaults.ejection.failures),
         time: duration("ejection_time", wire.ejection_time, defaults.ejection.time),
     };
@@ -48,8 +49,8 @@ pub(super) fn balance_policy(door: &mut Door<'_>, wire: v1::BalancePolicy) -> Ba
         retries: wire.retries.unwrap_or(defaults.retries),
         timeouts,
         upstream: match door.known(&field("upstream"), wire.upstream, v1::Upstream::try_from(wire.upstream)) {
-            Some(v1::Upstream::H2c) => Upstream::H2c,
-            Some(v1::Upstream::Http1 | v1::Upstream::Unspecified) | None => Upstream::Http1,
+            Some(v1::Upstream::H2c) => UpstreamProtocol::H2c,
+            Some(v1::Upstream::Http1 | v1::Upstream::Unspecified) | None => UpstreamProtocol::Http1,
         },
         send_proxy: wire.send_proxy,
         proxy_from: trusted(door, "proxy_from", &wire.proxy_from),
@@ -64,14 +65,14 @@ pub(super) fn balance_policy(door: &mut Door<'_>, wire: v1::BalancePolicy) -> Ba
     }
 }
 
-fn prefer(door: &mut Door<'_>, number: i32, label: String) -> Option<Prefer> {
+fn prefer(door: &mut FieldReader<'_>, number: i32, label: String) -> Option<LocalityPreference> {
     match door.known("spec.balance.prefer", number, v1::Prefer::try_from(number))? {
         v1::Prefer::Unspecified => None,
-        v1::Prefer::LocalNode => Some(Prefer::LocalNode),
+        v1::Prefer::LocalNode => Some(LocalityPreference::LocalNode),
         v1::Prefer::SameZone if label.is_empty() => {
-            Some(Prefer::SameZone { label: DEFAULT_ZONE_LABEL.to_owned() })
+            Some(LocalityPreference::SameZone { label: DEFAULT_ZONE_LABEL.to_owned() })
         }
-        v1::Prefer::SameZone => Some(Prefer::SameZone { label }),
+        v1::Prefer::SameZone => Some(LocalityPreference::SameZone { label }),
     }
 }
 
@@ -105,7 +106,7 @@ impl From<&ActiveCheck> for v1::ActiveCheck {
     }
 }
 
-fn trusted(door: &mut Door<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
+fn trusted(door: &mut FieldReader<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
     let mut found = Vec::with_capacity(wire.len());
     for (position, text) in wire.iter().enumerate() {
         match text.parse() {
@@ -118,13 +119,13 @@ fn trusted(door: &mut Door<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
     found
 }
 
-fn algorithm(door: &mut Door<'_>, number: i32, hash_by: Option<v1::HashBy>) -> Algorithm {
+fn algorithm(door: &mut FieldReader<'_>, number: i32, hash_by: Option<v1::HashBy>) -> BalancingAlgorithm {
     use v1::BalanceAlgorithm as Wire;
     match door.known("spec.balance.algorithm", number, Wire::try_from(number)) {
-        Some(Wire::RoundRobin) => Algorithm::RoundRobin,
-        Some(Wire::Random) => Algorithm::Random,
-        Some(Wire::Adaptive) => Algorithm::Adaptive,
-        Some(Wire::ConsistentHash) => Algorithm::ConsistentHash {
+        Some(Wire::RoundRobin) => BalancingAlgorithm::RoundRobin,
+        Some(Wire::Random) => BalancingAlgorithm::Random,
+        Some(Wire::Adaptive) => BalancingAlgorithm::Adaptive,
+        Some(Wire::ConsistentHash) => BalancingAlgorithm::ConsistentHash {
             by: match hash_by.and_then(|wire| wire.by) {
                 Some(v1::hash_by::By::Header(name)) => HashBy::Header(name),
                 Some(v1::hash_by::By::Cookie(name)) => HashBy::Cookie(name),
@@ -132,7 +133,7 @@ fn algorithm(door: &mut Door<'_>, number: i32, hash_by: Option<v1::HashBy>) -> A
                 Some(v1::hash_by::By::Source(_)) | None => HashBy::Source,
             },
         },
-        Some(Wire::LeastRequests | Wire::Unspecified) | None => Algorithm::LeastRequests,
+        Some(Wire::LeastRequests | Wire::Unspecified) | None => BalancingAlgorithm::LeastRequests,
     }
 }
 
@@ -140,11 +141,11 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
     fn from(policy: &BalancePolicy) -> Self {
         use v1::BalanceAlgorithm as Wire;
         let algorithm = match &policy.algorithm {
-            Algorithm::RoundRobin => Wire::RoundRobin,
-            Algorithm::Random => Wire::Random,
-            Algorithm::LeastRequests => Wire::LeastRequests,
-            Algorithm::Adaptive => Wire::Adaptive,
-            Algorithm::ConsistentHash { .. } => Wire::ConsistentHash,
+            BalancingAlgorithm::RoundRobin => Wire::RoundRobin,
+            BalancingAlgorithm::Random => Wire::Random,
+            BalancingAlgorithm::LeastRequests => Wire::LeastRequests,
+            BalancingAlgorithm::Adaptive => Wire::Adaptive,
+            BalancingAlgorithm::ConsistentHash { .. } => Wire::ConsistentHash,
         };
         let mode = match policy.mode {
             BalanceMode::Tcp => v1::BalanceMode::Tcp,
@@ -152,8 +153,8 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
         };
         let (prefer, zone_label) = match &policy.prefer {
             None => (v1::Prefer::Unspecified, String::new()),
-            Some(Prefer::LocalNode) => (v1::Prefer::LocalNode, String::new()),
-            Some(Prefer::SameZone { label }) => (v1::Prefer::SameZone, label.clone()),
+            Some(LocalityPreference::LocalNode) => (v1::Prefer::LocalNode, String::new()),
+            Some(LocalityPreference::SameZone { label }) => (v1::Prefer::SameZone, label.clone()),
         };
         Self {
             prefer: prefer.into(),
@@ -186,8 +187,8 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             check: policy.check.as_ref().map(v1::ActiveCheck::from),
             affinity: policy.affinity.map(duration_to_wire),
             upstream: match policy.upstream {
-                Upstream::Http1 => v1::Upstream::Http1,
-                Upstream::H2c => v1::Upstream::H2c,
+                UpstreamProtocol::Http1 => v1::Upstream::Http1,
+                UpstreamProtocol::H2c => v1::Upstream::H2c,
             }
             .into(),
             send_proxy: policy.send_proxy,
@@ -199,8 +200,8 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
     }
 }
 
-fn hash_by(algorithm: &Algorithm) -> Option<v1::HashBy> {
-    let Algorithm::ConsistentHash { by } = algorithm else { return None };
+fn hash_by(algorithm: &BalancingAlgorithm) -> Option<v1::HashBy> {
+    let BalancingAlgorithm::ConsistentHash { by } = algorithm else { return None };
     let by = match by {
         HashBy::Source => v1::hash_by::By::Source(true),
         HashBy::Header(name) => v1::hash_by::By::Header(name.clone()),

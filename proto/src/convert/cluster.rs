@@ -4,7 +4,7 @@ use skein_common::{
     Violations,
     cluster::{
         ClusterConfig, MonitoringConfig, NetworkingConfig, RebalanceConfig, RebalanceGoal, RebalanceRun,
-        SchedulingConfig, ScoreWeights, VolumeBackupConfig, Weight,
+        SchedulingConfig, ScoreWeight, ScoreWeights, VolumeBackupConfig,
     },
 };
 
@@ -56,7 +56,7 @@ fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> Monitoring
 }
 
 fn weights(found: &mut Violations, wire: &v1::ScoreWeights) -> ScoreWeights {
-    let mut read = |name: &str, text: &str| -> Option<Weight> {
+    let mut read = |name: &str, text: &str| -> Option<ScoreWeight> {
         let field = format!("config.scheduling.weights.{name}");
         if text.is_empty() {
             return None;
@@ -87,7 +87,7 @@ fn rebalance(found: &mut Violations, wire: &v1::RebalanceConfig) -> RebalanceCon
 impl From<&ClusterConfig> for v1::ClusterConfig {
     fn from(config: &ClusterConfig) -> Self {
         let scheduling = &config.scheduling;
-        let text = |weight: Option<Weight>| weight.map(|weight| weight.to_string()).unwrap_or_default();
+        let text = |weight: Option<ScoreWeight>| weight.map(|weight| weight.to_string()).unwrap_or_default();
         let weights = scheduling.weights;
         let rebalance = scheduling.rebalance;
         let scheduling = v1::SchedulingConfig {
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_comes_back_as_it_was() {
+    fn explicit_settings_round_trip() {
         let mut config = ClusterConfig::default();
         for _ in 0..2 {
             assert_eq!(ClusterConfig::try_from(v1::ClusterConfig::from(&config)), Ok(config.clone()));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_at_once() {
+    fn all_violations_are_reported_together() {
         let wire = v1::ClusterConfig {
             scheduling: Some(v1::SchedulingConfig {
                 strategy: 9,

@@ -7,7 +7,7 @@ use skein_common::{
     endpoint::{BalancedPort, Endpoint, EndpointPlace, EndpointsUpdate, RefusedEndpoints, ServiceEndpoints},
 };
 
-use super::{InvalidMessage, balance::balance_policy, id, port, route::routes, service::Door};
+use super::{InvalidMessage, balance::balance_policy, id, port, route::routes, service::FieldReader};
 use crate::v1;
 
 impl From<&EndpointsUpdate> for v1::EndpointsUpdate {
@@ -74,8 +74,8 @@ impl TryFrom<v1::ServiceEndpoints> for ServiceEndpoints {
 
     fn try_from(wire: v1::ServiceEndpoints) -> Result<Self, InvalidMessage> {
         let mut found = Violations::default();
-        let policy = balance_policy(&mut Door { found: &mut found }, wire.policy.unwrap_or_default());
-        let routes = routes(&mut Door { found: &mut found }, "routes", wire.routes);
+        let policy = balance_policy(&mut FieldReader { found: &mut found }, wire.policy.unwrap_or_default());
+        let routes = routes(&mut FieldReader { found: &mut found }, "routes", wire.routes);
         let (policy, routes) =
             found.into_result((policy, routes)).map_err(|found| InvalidMessage::invalid("policy", found))?;
         Ok(Self {

@@ -2,33 +2,36 @@
 
 use skein_common::{
     InstanceId, Timestamp,
-    instance::{Desired, InstanceReport, News, Observed, Phase, PortBinding, Progress, Readiness, Restarts},
+    instance::{
+        AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, PortBinding,
+        ReadinessCounter, ReportedRestarts, ReportedStatus,
+    },
     service::Protocol,
 };
 
 use super::{InvalidMessage, id, port, required, timestamp_from_wire, timestamp_to_wire};
 use crate::v1;
 
-impl From<Phase> for v1::Phase {
-    fn from(phase: Phase) -> Self {
+impl From<InstancePhase> for v1::Phase {
+    fn from(phase: InstancePhase) -> Self {
         match phase {
-            Phase::Pending => Self::Pending,
-            Phase::Assigned => Self::Assigned,
-            Phase::Pulling => Self::Pulling,
-            Phase::Creating => Self::Creating,
-            Phase::Starting => Self::Starting,
-            Phase::Running => Self::Running,
-            Phase::Ready => Self::Ready,
-            Phase::Draining => Self::Draining,
-            Phase::Stopping => Self::Stopping,
-            Phase::Stopped => Self::Stopped,
-            Phase::Failed => Self::Failed,
-            Phase::Rejected => Self::Rejected,
+            InstancePhase::Pending => Self::Pending,
+            InstancePhase::Assigned => Self::Assigned,
+            InstancePhase::Pulling => Self::Pulling,
+            InstancePhase::Creating => Self::Creating,
+            InstancePhase::Starting => Self::Starting,
+            InstancePhase::Running => Self::Running,
+            InstancePhase::Ready => Self::Ready,
+            InstancePhase::Draining => Self::Draining,
+            InstancePhase::Stopping => Self::Stopping,
+            InstancePhase::Stopped => Self::Stopped,
+            InstancePhase::Failed => Self::Failed,
+            InstancePhase::Rejected => Self::Rejected,
         }
     }
 }
 
-impl TryFrom<v1::Phase> for Phase {
+impl TryFrom<v1::Phase> for InstancePhase {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::Phase) -> Result<Self, InvalidMessage> {
@@ -50,17 +53,17 @@ impl TryFrom<v1::Phase> for Phase {
     }
 }
 
-impl From<Desired> for v1::Desired {
-    fn from(desired: Desired) -> Self {
+impl From<DesiredState> for v1::Desired {
+    fn from(desired: DesiredState) -> Self {
         match desired {
-            Desired::Run => Self::Run,
-            Desired::Stop => Self::Stop,
-            Desired::Remove => Self::Remove,
+            DesiredState::Run => Self::Run,
+            DesiredState::Stop => Self::Stop,
+            DesiredState::Remove => Self::Remove,
         }
     }
 }
 
-impl TryFrom<v1::Desired> for Desired {
+impl TryFrom<v1::Desired> for DesiredState {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::Desired) -> Result<Self, InvalidMessage> {
@@ -73,8 +76,8 @@ impl TryFrom<v1::Desired> for Desired {
     }
 }
 
-impl From<&Observed> for v1::Observed {
-    fn from(observed: &Observed) -> Self {
+impl From<&ObservedState> for v1::Observed {
+    fn from(observed: &ObservedState) -> Self {
         Self {
             attempt: observed.progress.attempt,
             phase: v1::Phase::from(observed.progress.phase).into(),
@@ -90,7 +93,7 @@ impl From<&Observed> for v1::Observed {
     }
 }
 
-impl TryFrom<v1::Observed> for Observed {
+impl TryFrom<v1::Observed> for ObservedState {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::Observed) -> Result<Self, InvalidMessage> {
@@ -99,13 +102,13 @@ impl TryFrom<v1::Observed> for Observed {
             return Err(InvalidMessage::Missing { field: "attempt" });
         }
         Ok(Self {
-            progress: Progress { attempt: wire.attempt, phase: phase.try_into()? },
+            progress: AttemptProgress { attempt: wire.attempt, phase: phase.try_into()? },
             at: timestamp_from_wire("at", required("at", wire.at)?)?,
             container_id: wire.container_id,
             exit_code: wire.exit_code,
             message: wire.message,
-            readiness: Readiness(wire.readiness),
-            restarts: wire.restarts.map(Restarts::try_from).transpose()?.unwrap_or_default(),
+            readiness: ReadinessCounter(wire.readiness),
+            restarts: wire.restarts.map(ReportedRestarts::try_from).transpose()?.unwrap_or_default(),
             exposed: wire.exposed.into_iter().map(PortBinding::try_from).collect::<Result<_, _>>()?,
             warns: wire.warns,
         })
@@ -116,13 +119,13 @@ impl v1::Observed {
     /// Whether the instance may receive traffic.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.phase() == v1::Phase::Ready && Readiness(self.readiness).is_serving()
+        self.phase() == v1::Phase::Ready && ReadinessCounter(self.readiness).is_serving()
     }
 }
 
 /// Absent when there were no restarts, which is the usual case.
-pub(super) fn restarts_to_wire(restarts: &Restarts) -> Option<v1::Restarts> {
-    (*restarts != Restarts::default()).then(|| v1::Restarts {
+pub(super) fn restarts_to_wire(restarts: &ReportedRestarts) -> Option<v1::Restarts> {
+    (*restarts != ReportedRestarts::default()).then(|| v1::Restarts {
         total: restarts.total,
         streak: restarts.streak,
         in_window: restarts.in_window,
@@ -132,7 +135,7 @@ pub(super) fn restarts_to_wire(restarts: &Restarts) -> Option<v1::Restarts> {
     })
 }
 
-impl TryFrom<v1::Restarts> for Restarts {
+impl TryFrom<v1::Restarts> for ReportedRestarts {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::Restarts) -> Result<Self, InvalidMessage> {
@@ -156,8 +159,8 @@ impl From<&InstanceReport> for v1::InstanceReport {
         Self {
             instance_id: report.instance.to_string(),
             news: Some(match &report.news {
-                News::Observed(observed) => v1::instance_report::News::Observed(observed.into()),
-                News::Gone => v1::instance_report::News::Gone(v1::Gone {}),
+                ReportedStatus::Observed(observed) => v1::instance_report::News::Observed(observed.into()),
+                ReportedStatus::Gone => v1::instance_report::News::Gone(v1::Gone {}),
             }),
         }
     }
@@ -169,8 +172,8 @@ impl TryFrom<v1::InstanceReport> for InstanceReport {
     fn try_from(wire: v1::InstanceReport) -> Result<Self, InvalidMessage> {
         let instance: InstanceId = id("instance_id", &wire.instance_id)?;
         let news = match required("news", wire.news)? {
-            v1::instance_report::News::Observed(observed) => News::Observed(observed.try_into()?),
-            v1::instance_report::News::Gone(_) => News::Gone,
+            v1::instance_report::News::Observed(observed) => ReportedStatus::Observed(observed.try_into()?),
+            v1::instance_report::News::Gone(_) => ReportedStatus::Gone,
         };
         Ok(Self { instance, news })
     }

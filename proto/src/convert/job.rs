@@ -2,10 +2,10 @@
 
 use skein_common::service::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun};
 
-use super::{duration_to_wire, service::Door, timestamp_to_wire};
+use super::{duration_to_wire, service::FieldReader, timestamp_to_wire};
 use crate::v1;
 
-pub(super) fn job_policy(door: &mut Door<'_>, wire: v1::JobPolicy) -> JobPolicy {
+pub(super) fn job_policy(door: &mut FieldReader<'_>, wire: v1::JobPolicy) -> JobPolicy {
     JobPolicy {
         backoff_limit: wire.backoff_limit.unwrap_or(DEFAULT_BACKOFF_LIMIT),
         active_deadline: door.duration("spec.job_policy.active_deadline", wire.active_deadline),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use skein_common::load::{
-    Counts, Endings, FrontLoad, InstanceLoad, Latencies, LoadReport, Out, OutCause, PortLoad,
+    EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad,
+    RequestCounts, ResultCounts,
 };
 
 use super::{
@@ -101,15 +102,15 @@ impl TryFrom<v1::InstanceLoad> for InstanceLoad {
         Ok(Self {
             instance: id("load.instance_id", &wire.instance_id)?,
             in_flight: wire.in_flight,
-            out: wire.out.map(Out::try_from).transpose()?,
+            out: wire.out.map(EjectionStatus::try_from).transpose()?,
             counts: wire.counts.unwrap_or_default().into(),
         })
     }
 }
 
-impl From<&Counts> for v1::LoadCounts {
-    fn from(counts: &Counts) -> Self {
-        let Endings { ok, client_errors, server_errors, unreachable, late, broken, abandoned } =
+impl From<&RequestCounts> for v1::LoadCounts {
+    fn from(counts: &RequestCounts) -> Self {
+        let ResultCounts { ok, client_errors, server_errors, unreachable, late, broken, abandoned } =
             counts.endings;
         let (buckets, each) = counts
             .latencies
@@ -134,7 +135,7 @@ impl From<&Counts> for v1::LoadCounts {
     }
 }
 
-impl From<v1::LoadCounts> for Counts {
+impl From<v1::LoadCounts> for RequestCounts {
     fn from(wire: v1::LoadCounts) -> Self {
         let latencies = wire.latencies.unwrap_or_default();
         let buckets =
@@ -142,7 +143,7 @@ impl From<v1::LoadCounts> for Counts {
         Self {
             tries: wire.tries,
             retries: wire.retries,
-            endings: Endings {
+            endings: ResultCounts {
                 ok: wire.ok,
                 client_errors: wire.client_errors,
                 server_errors: wire.server_errors,
@@ -154,19 +155,19 @@ impl From<v1::LoadCounts> for Counts {
             bytes_in: wire.bytes_in,
             bytes_out: wire.bytes_out,
             ejections: wire.ejections,
-            latencies: Latencies::from_counts(buckets.zip(latencies.counts)),
+            latencies: LatencyHistogram::from_counts(buckets.zip(latencies.counts)),
         }
     }
 }
 
-impl From<&Out> for v1::InstanceOut {
-    fn from(out: &Out) -> Self {
+impl From<&EjectionStatus> for v1::InstanceOut {
+    fn from(out: &EjectionStatus) -> Self {
         let cause = match out.cause {
-            OutCause::ServerErrors => v1::OutCause::ServerErrors,
-            OutCause::Unreachable => v1::OutCause::Unreachable,
-            OutCause::Late => v1::OutCause::Late,
-            OutCause::Broken => v1::OutCause::Broken,
-            OutCause::Check => v1::OutCause::Check,
+            EjectionCause::ServerErrors => v1::OutCause::ServerErrors,
+            EjectionCause::Unreachable => v1::OutCause::Unreachable,
+            EjectionCause::Late => v1::OutCause::Late,
+            EjectionCause::Broken => v1::OutCause::Broken,
+            EjectionCause::Check => v1::OutCause::Check,
         };
         Self {
             cause: cause.into(),
@@ -175,18 +176,18 @@ impl From<&Out> for v1::InstanceOut {
     }
 }
 
-impl TryFrom<v1::InstanceOut> for Out {
+impl TryFrom<v1::InstanceOut> for EjectionStatus {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::InstanceOut) -> Result<Self, InvalidMessage> {
         let unknown = || InvalidMessage::invalid("load.out.cause", format!("{} is unknown", wire.cause));
         let cause = match v1::OutCause::try_from(wire.cause).map_err(|_| unknown())? {
             v1::OutCause::Unspecified => return Err(unknown()),
-            v1::OutCause::ServerErrors => OutCause::ServerErrors,
-            v1::OutCause::Unreachable => OutCause::Unreachable,
-            v1::OutCause::Late => OutCause::Late,
-            v1::OutCause::Broken => OutCause::Broken,
-            v1::OutCause::Check => OutCause::Check,
+            v1::OutCause::ServerErrors => EjectionCause::ServerErrors,
+            v1::OutCause::Unreachable => EjectionCause::Unreachable,
+            v1::OutCause::Late => EjectionCause::Late,
+            v1::OutCause::Broken => EjectionCause::Broken,
+            v1::OutCause::Check => EjectionCause::Check,
         };
         let remaining =
             wire.remaining.map(|wire| duration_from_wire("load.out.remaining", wire)).transpose()?;

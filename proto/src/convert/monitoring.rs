@@ -2,31 +2,31 @@
 
 use std::time::Duration;
 
-use skein_common::monitoring::{MAX_INTERVAL, MIN_INTERVAL, Monitoring, Sampling};
+use skein_common::monitoring::{MAX_INTERVAL, MIN_INTERVAL, SamplingMode, SamplingSettings};
 
 use super::{InvalidMessage, duration_from_wire, duration_to_wire, id, required};
 use crate::v1;
 
-impl From<Sampling> for v1::Sampling {
-    fn from(sampling: Sampling) -> Self {
+impl From<SamplingMode> for v1::Sampling {
+    fn from(sampling: SamplingMode) -> Self {
         match sampling {
-            Sampling::Periodic => Self::Periodic,
-            Sampling::Random => Self::Random,
+            SamplingMode::Periodic => Self::Periodic,
+            SamplingMode::Random => Self::Random,
         }
     }
 }
 
 /// `None` = the default.
-pub(super) const fn sampling(wire: v1::Sampling) -> Option<Sampling> {
+pub(super) const fn sampling(wire: v1::Sampling) -> Option<SamplingMode> {
     match wire {
         v1::Sampling::Unspecified => None,
-        v1::Sampling::Periodic => Some(Sampling::Periodic),
-        v1::Sampling::Random => Some(Sampling::Random),
+        v1::Sampling::Periodic => Some(SamplingMode::Periodic),
+        v1::Sampling::Random => Some(SamplingMode::Random),
     }
 }
 
-impl From<&Monitoring> for v1::Monitoring {
-    fn from(monitoring: &Monitoring) -> Self {
+impl From<&SamplingSettings> for v1::Monitoring {
+    fn from(monitoring: &SamplingSettings) -> Self {
         let services = monitoring.services.iter().map(|(service, interval)| v1::ServiceMonitoring {
             service_id: service.to_string(),
             interval: Some(duration_to_wire(*interval)),
@@ -40,7 +40,7 @@ impl From<&Monitoring> for v1::Monitoring {
 }
 
 /// Intervals that the masters would reject are clamped to the valid range.
-impl TryFrom<v1::Monitoring> for Monitoring {
+impl TryFrom<v1::Monitoring> for SamplingSettings {
     type Error = InvalidMessage;
 
     fn try_from(wire: v1::Monitoring) -> Result<Self, InvalidMessage> {
@@ -67,13 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_agents_are_told_comes_back_within_bounds() {
+    fn monitoring_settings_round_trip_and_are_clamped() {
         let (one, two) = (ServiceId::from_random(1), ServiceId::from_random(2));
         let services = [(one, Duration::from_secs(5)), (two, Duration::from_secs(90))].into();
-        let told = Monitoring { interval: Duration::from_millis(1), sampling: Sampling::Random, services };
-        let heard = Monitoring::try_from(v1::Monitoring::from(&told)).expect("it is well formed");
-        assert_eq!((heard.interval, heard.sampling), (MIN_INTERVAL, Sampling::Random));
+        let told =
+            SamplingSettings { interval: Duration::from_millis(1), sampling: SamplingMode::Random, services };
+        let heard = SamplingSettings::try_from(v1::Monitoring::from(&told)).expect("it is well formed");
+        assert_eq!((heard.interval, heard.sampling), (MIN_INTERVAL, SamplingMode::Random));
         assert_eq!((heard.interval_of(one), heard.interval_of(two)), (Duration::from_secs(5), MAX_INTERVAL));
-        assert_eq!(Monitoring::try_from(v1::Monitoring::default()), Ok(Monitoring::default()));
+        assert_eq!(SamplingSettings::try_from(v1::Monitoring::default()), Ok(SamplingSettings::default()));
     }
 }

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_small_and_make_the_whole_again() {
+    fn parts_are_bounded_and_reassemble_to_the_original() {
         for sizes in
             [&[][..], &[5], &[PART_BYTES * 3], &[100_000; 100], &[1_500_000, 1_500_000, 9, PART_BYTES, 9]]
         {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_is_no_part_of_the_next_message() {
+    fn abandoned_parts_are_discarded() {
         let mut joiner = Joiner::default();
         assert_eq!(joiner.take(cut(set(1, &[PART_BYTES, 9])).remove(0)), None);
         assert_eq!(joiner.take(set(2, &[5])), Some(set(2, &[5])));

@@ -5,8 +5,8 @@ use std::{fmt::Display, str::FromStr};
 use skein_common::{
     Violations,
     placement::{
-        Affinity, DEFAULT_PRIORITY, DeviceShare, Direction, GenericRequest, GenericResource, PlacementPolicy,
-        Strategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
+        Affinity, AffinityKind, DEFAULT_PRIORITY, DeviceShare, GenericRequest, GenericResource,
+        PlacementPolicy, PlacementStrategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
     },
 };
 
@@ -19,7 +19,7 @@ pub(super) fn read<T: FromStr<Err: Display>>(found: &mut Violations, field: &str
 }
 
 /// A value that is too large becomes the maximum, which `check` rejects.
-fn small<T: TryFrom<u32>>(number: u32, largest: T) -> T {
+fn saturating_narrow<T: TryFrom<u32>>(number: u32, largest: T) -> T {
     T::try_from(number).unwrap_or(largest)
 }
 
@@ -29,7 +29,7 @@ pub(super) fn policy(found: &mut Violations, wire: v1::PlacementPolicy) -> Place
     let affinities = wire.affinities.into_iter().enumerate();
     PlacementPolicy {
         constraints: texts(found, "constraints", &wire.constraints),
-        priority: wire.priority.map_or(DEFAULT_PRIORITY, |priority| small(priority, u8::MAX)),
+        priority: wire.priority.map_or(DEFAULT_PRIORITY, |priority| saturating_narrow(priority, u8::MAX)),
         strategy,
         max_replicas_per_node: wire.max_replicas_per_node,
         spread: spread.filter_map(|(position, wire)| topology_spread(found, position, &wire)).collect(),
@@ -47,12 +47,12 @@ fn texts<T: FromStr<Err: Display>>(found: &mut Violations, name: &str, texts: &[
         .collect()
 }
 
-pub(super) fn strategy(found: &mut Violations, field: &str, wire: i32) -> Option<Strategy> {
+pub(super) fn strategy(found: &mut Violations, field: &str, wire: i32) -> Option<PlacementStrategy> {
     match v1::Strategy::try_from(wire) {
         Ok(v1::Strategy::Unspecified) => None,
-        Ok(v1::Strategy::Spread) => Some(Strategy::Spread),
-        Ok(v1::Strategy::Binpack) => Some(Strategy::Binpack),
-        Ok(v1::Strategy::Balanced) => Some(Strategy::Balanced),
+        Ok(v1::Strategy::Spread) => Some(PlacementStrategy::Spread),
+        Ok(v1::Strategy::Binpack) => Some(PlacementStrategy::Binpack),
+        Ok(v1::Strategy::Balanced) => Some(PlacementStrategy::Balanced),
         Err(_) => {
             found.add(field, format!("{wire} is not a valid enum value"));
             None
@@ -60,12 +60,12 @@ pub(super) fn strategy(found: &mut Violations, field: &str, wire: i32) -> Option
     }
 }
 
-pub(super) const fn strategy_to_wire(strategy: Option<Strategy>) -> v1::Strategy {
+pub(super) const fn strategy_to_wire(strategy: Option<PlacementStrategy>) -> v1::Strategy {
     match strategy {
         None => v1::Strategy::Unspecified,
-        Some(Strategy::Spread) => v1::Strategy::Spread,
-        Some(Strategy::Binpack) => v1::Strategy::Binpack,
-        Some(Strategy::Balanced) => v1::Strategy::Balanced,
+        Some(PlacementStrategy::Spread) => v1::Strategy::Spread,
+        Some(PlacementStrategy::Binpack) => v1::Strategy::Binpack,
+        Some(PlacementStrategy::Balanced) => v1::Strategy::Balanced,
     }
 }
 
@@ -81,8 +81,8 @@ fn topology_spread(
 fn affinity(found: &mut Violations, position: usize, wire: v1::Affinity) -> Option<Affinity> {
     let field = |name: &str| format!("spec.placement.affinities[{position}].{name}");
     let direction = match v1::AffinityDirection::try_from(wire.direction) {
-        Ok(v1::AffinityDirection::Near) => Some(Direction::Near),
-        Ok(v1::AffinityDirection::Away) => Some(Direction::Away),
+        Ok(v1::AffinityDirection::Near) => Some(AffinityKind::Near),
+        Ok(v1::AffinityDirection::Away) => Some(AffinityKind::Away),
         Ok(v1::AffinityDirection::Unspecified) | Err(_) => {
             found.add(field("direction"), "is required: near or away");
             None
@@ -96,7 +96,7 @@ fn affinity(found: &mut Violations, position: usize, wire: v1::Affinity) -> Opti
         service: wire.service,
         key: key?,
         direction: direction?,
-        weight: wire.weight.map(|weight| small(weight, u8::MAX)),
+        weight: wire.weight.map(|weight| saturating_narrow(weight, u8::MAX)),
     })
 }
 
@@ -104,8 +104,8 @@ impl From<v1::GenericRequest> for GenericRequest {
     fn from(wire: v1::GenericRequest) -> Self {
         Self {
             name: wire.name,
-            count: small(wire.count.unwrap_or(1), 0),
-            millis: small(wire.millis.unwrap_or(WHOLE_MILLIS.into()), u16::MAX),
+            count: saturating_narrow(wire.count.unwrap_or(1), 0),
+            millis: saturating_narrow(wire.millis.unwrap_or(WHOLE_MILLIS.into()), u16::MAX),
             models: wire.models,
         }
     }
@@ -137,8 +137,8 @@ impl From<&TopologySpread> for v1::TopologySpread {
 impl From<&Affinity> for v1::Affinity {
     fn from(affinity: &Affinity) -> Self {
         let direction = match affinity.direction {
-            Direction::Near => v1::AffinityDirection::Near,
-            Direction::Away => v1::AffinityDirection::Away,
+            AffinityKind::Near => v1::AffinityDirection::Near,
+            AffinityKind::Away => v1::AffinityDirection::Away,
         };
         Self {
             service: affinity.service.clone(),

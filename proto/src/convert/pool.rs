@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_comes_back_as_it_was() {
+    fn explicit_settings_round_trip() {
         let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let wire = v1::PoolSpec {
             name: "burst".to_owned(),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_is_wrong_is_told_at_once() {
+    fn all_violations_are_reported_together() {
         let wire = v1::PoolSpec {
             min: 2,
             max: 1,

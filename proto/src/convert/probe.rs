@@ -7,10 +7,10 @@ use skein_common::service::{
     Probe, ProbeKind, ProbeTest, Probes,
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
-pub(super) fn probes(door: &mut Door<'_>, wire: v1::Probes) -> Probes {
+pub(super) fn probes(door: &mut FieldReader<'_>, wire: v1::Probes) -> Probes {
     let mut read = |kind, wire: Option<v1::Probe>| wire.and_then(|wire| probe(door, kind, wire));
     Probes {
         startup: read(ProbeKind::Startup, wire.startup).map(Box::new),
@@ -19,7 +19,7 @@ pub(super) fn probes(door: &mut Door<'_>, wire: v1::Probes) -> Probes {
     }
 }
 
-fn probe(door: &mut Door<'_>, kind: ProbeKind, wire: v1::Probe) -> Option<Probe> {
+fn probe(door: &mut FieldReader<'_>, kind: ProbeKind, wire: v1::Probe) -> Option<Probe> {
     let field = |name: &str| format!("spec.container.probes.{}.{name}", kind.name());
     let Some(test) = wire.test else {
         door.found.add(field("test"), "is required: http, tcp, grpc or exec");
@@ -33,18 +33,22 @@ fn probe(door: &mut Door<'_>, kind: ProbeKind, wire: v1::Probe) -> Option<Probe>
         test,
         interval,
         timeout: duration("timeout", wire.timeout).unwrap_or(DEFAULT_PROBE_TIMEOUT),
-        retries: or_usual(wire.retries, DEFAULT_PROBE_RETRIES),
-        successes: or_usual(wire.successes, 1),
+        retries: or_default_count(wire.retries, DEFAULT_PROBE_RETRIES),
+        successes: or_default_count(wire.successes, 1),
         start_period: duration("start_period", wire.start_period).unwrap_or_default(),
         start_interval: duration("start_interval", wire.start_interval).unwrap_or(usual),
     })
 }
 
-fn or_usual(count: u32, usual: u32) -> u32 {
+fn or_default_count(count: u32, usual: u32) -> u32 {
     if count == 0 { usual } else { count }
 }
 
-fn test_from_wire(door: &mut Door<'_>, field: &impl Fn(&str) -> String, wire: v1::probe::Test) -> ProbeTest {
+fn test_from_wire(
+    door: &mut FieldReader<'_>,
+    field: &impl Fn(&str) -> String,
+    wire: v1::probe::Test,
+) -> ProbeTest {
     match wire {
         v1::probe::Test::Http(http) => ProbeTest::Http {
             port: door.port(&field("http.port"), http.port),

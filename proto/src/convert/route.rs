@@ -5,17 +5,17 @@ use skein_common::{
     service::{HTTP_PORT, HTTPS_PORT, Route, RouteTls},
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
-pub(super) fn routes(door: &mut Door<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
+pub(super) fn routes(door: &mut FieldReader<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
     wire.into_iter()
         .enumerate()
         .map(|(position, wire)| route(door, &format!("{field}[{position}]"), wire))
         .collect()
 }
 
-fn route(door: &mut Door<'_>, field: &str, wire: v1::Route) -> Route {
+fn route(door: &mut FieldReader<'_>, field: &str, wire: v1::Route) -> Route {
     let tls = wire.tls.map(|wire| RouteTls {
         certificate: wire.certificate.map(ConfigRef::from).unwrap_or_else(|| ConfigRef::named("")),
         key: wire.key.map(ConfigRef::from),

@@ -1,14 +1,14 @@
 //! Conversions of job schedules and service dependencies. Users write them, so every violation is reported.
 
 use skein_common::service::{
-    Concurrency, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, Dependency, DependencyCondition, MissedRuns,
-    Schedule,
+    ConcurrencyPolicy, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, Dependency, DependencyCondition,
+    MissedRuns, Schedule,
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
-pub(super) fn schedule(door: &mut Door<'_>, wire: v1::Schedule) -> Schedule {
+pub(super) fn schedule(door: &mut FieldReader<'_>, wire: v1::Schedule) -> Schedule {
     let known = v1::Concurrency::try_from(wire.concurrency);
     let concurrency = door.known("spec.schedule.concurrency", wire.concurrency, known);
     let missed = door.known("spec.schedule.missed", wire.missed, v1::MissedRuns::try_from(wire.missed));
@@ -16,9 +16,9 @@ pub(super) fn schedule(door: &mut Door<'_>, wire: v1::Schedule) -> Schedule {
         cron: wire.cron,
         time_zone: wire.time_zone,
         concurrency: match concurrency {
-            Some(v1::Concurrency::Forbid) => Concurrency::Forbid,
-            Some(v1::Concurrency::Replace) => Concurrency::Replace,
-            Some(v1::Concurrency::Allow | v1::Concurrency::Unspecified) | None => Concurrency::Allow,
+            Some(v1::Concurrency::Forbid) => ConcurrencyPolicy::Forbid,
+            Some(v1::Concurrency::Replace) => ConcurrencyPolicy::Replace,
+            Some(v1::Concurrency::Allow | v1::Concurrency::Unspecified) | None => ConcurrencyPolicy::Allow,
         },
         missed: match missed {
             Some(v1::MissedRuns::Skip) => MissedRuns::Skip,
@@ -34,9 +34,9 @@ pub(super) fn schedule(door: &mut Door<'_>, wire: v1::Schedule) -> Schedule {
 impl From<&Schedule> for v1::Schedule {
     fn from(schedule: &Schedule) -> Self {
         let concurrency = match schedule.concurrency {
-            Concurrency::Allow => v1::Concurrency::Allow,
-            Concurrency::Forbid => v1::Concurrency::Forbid,
-            Concurrency::Replace => v1::Concurrency::Replace,
+            ConcurrencyPolicy::Allow => v1::Concurrency::Allow,
+            ConcurrencyPolicy::Forbid => v1::Concurrency::Forbid,
+            ConcurrencyPolicy::Replace => v1::Concurrency::Replace,
         };
         let missed = match schedule.missed {
             MissedRuns::RunOnce => v1::MissedRuns::RunOnce,
@@ -55,7 +55,7 @@ impl From<&Schedule> for v1::Schedule {
     }
 }
 
-pub(super) fn dependencies(door: &mut Door<'_>, wire: Vec<v1::Dependency>) -> Vec<Dependency> {
+pub(super) fn dependencies(door: &mut FieldReader<'_>, wire: Vec<v1::Dependency>) -> Vec<Dependency> {
     let dependency = |(position, wire): (usize, v1::Dependency)| {
         let field = format!("spec.depends_on[{position}].condition");
         let known = v1::DependencyCondition::try_from(wire.condition);

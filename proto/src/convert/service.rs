@@ -6,9 +6,9 @@ use skein_common::{
     FieldViolation, Resources, Violations,
     config::ConfigMount,
     service::{
-        ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, Disruption, HealthTest, Healthcheck, Logging,
-        Mode, Mount, MountKind, MountOptions, PortSpec, Protocol, Publish, PullPolicy, ResourceRequirements,
-        RestartCondition, RestartPolicy, ServiceSpec, Ulimit,
+        ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DisruptionBudget, HealthTest, Healthcheck,
+        LoggingConfig, Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol, PullPolicy,
+        ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, Ulimit,
     },
 };
 
@@ -19,11 +19,11 @@ use super::{
 use crate::v1;
 
 /// Collects violations while the remaining values are read.
-pub(super) struct Door<'a> {
+pub(super) struct FieldReader<'a> {
     pub(super) found: &'a mut Violations,
 }
 
-impl Door<'_> {
+impl FieldReader<'_> {
     pub(super) fn duration(&mut self, field: &str, wire: Option<prost_types::Duration>) -> Option<Duration> {
         wire.and_then(|wire| match duration_from_wire("", wire) {
             Ok(duration) => Some(duration),
@@ -58,7 +58,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     fn try_from(wire: v1::ServiceSpec) -> Result<Self, Violations> {
         let mut found = Violations::default();
         let has_container = wire.container.is_some();
-        let mut door = Door { found: &mut found };
+        let mut door = FieldReader { found: &mut found };
         let mode = mode(wire.mode);
         let mut restart_policy = wire.restart.unwrap_or_default();
         if mode.is_job() && restart_policy.condition == i32::from(v1::RestartCondition::Unspecified) {
@@ -80,7 +80,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 .collect(),
             update: wire.update.map(|wire| update_policy(&mut door, "update", wire)).unwrap_or_default(),
             rollback: wire.rollback.map(|wire| update_policy(&mut door, "rollback", *wire)),
-            disruption: wire.disruption.map(Disruption::from),
+            disruption: wire.disruption.map(DisruptionBudget::from),
             job: wire.job_policy.map(|wire| job_policy(&mut door, wire)).unwrap_or_default(),
             schedule: wire.schedule.map(|wire| schedule::schedule(&mut door, wire)),
             depends_on: schedule::dependencies(&mut door, wire.depends_on),
@@ -113,21 +113,21 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     }
 }
 
-fn mode(wire: Option<v1::service_spec::Mode>) -> Mode {
+fn mode(wire: Option<v1::service_spec::Mode>) -> ServiceMode {
     match wire {
-        Some(v1::service_spec::Mode::Global(_)) => Mode::Global,
-        Some(v1::service_spec::Mode::GlobalJob(_)) => Mode::GlobalJob,
+        Some(v1::service_spec::Mode::Global(_)) => ServiceMode::Global,
+        Some(v1::service_spec::Mode::GlobalJob(_)) => ServiceMode::GlobalJob,
         Some(v1::service_spec::Mode::Job(mode)) => {
-            Mode::Job { completions: mode.completions.unwrap_or(1), parallelism: mode.parallelism }
+            ServiceMode::Job { completions: mode.completions.unwrap_or(1), parallelism: mode.parallelism }
         }
         Some(v1::service_spec::Mode::Replicated(mode)) => {
-            Mode::Replicated { replicas: mode.replicas.unwrap_or(DEFAULT_REPLICAS) }
+            ServiceMode::Replicated { replicas: mode.replicas.unwrap_or(DEFAULT_REPLICAS) }
         }
-        None => Mode::Replicated { replicas: DEFAULT_REPLICAS },
+        None => ServiceMode::Replicated { replicas: DEFAULT_REPLICAS },
     }
 }
 
-fn container(door: &mut Door<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
+fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
     let pull = v1::PullPolicy::try_from(wire.pull_policy);
     let pull = match door.known("spec.container.pull_policy", wire.pull_policy, pull) {
         Some(v1::PullPolicy::Always) => PullPolicy::Always,
@@ -170,12 +170,12 @@ fn container(door: &mut Door<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
         sysctls: wire.sysctls.into_iter().collect(),
         ulimits: wire.ulimits.into_iter().map(Ulimit::from).collect(),
         configs: wire.configs.into_iter().map(ConfigMount::from).collect(),
-        logging: wire.logging.map(|wire| Logging::from(*wire)),
+        logging: wire.logging.map(|wire| LoggingConfig::from(*wire)),
         oom_score_adj: wire.oom_score_adj,
     }
 }
 
-fn mount(door: &mut Door<'_>, position: usize, wire: v1::Mount) -> Mount {
+fn mount(door: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount {
     let field = format!("spec.container.mounts[{position}].kind");
     let kind = match door.known(&field, wire.kind, v1::MountKind::try_from(wire.kind)) {
         Some(v1::MountKind::Volume) => MountKind::Volume,
@@ -195,7 +195,7 @@ fn mount(door: &mut Door<'_>, position: usize, wire: v1::Mount) -> Mount {
     }
 }
 
-fn healthcheck(door: &mut Door<'_>, wire: v1::Healthcheck) -> Option<Healthcheck> {
+fn healthcheck(door: &mut FieldReader<'_>, wire: v1::Healthcheck) -> Option<Healthcheck> {
     let test = match wire.test {
         Some(v1::healthcheck::Test::Exec(line)) => HealthTest::Exec(line.words),
         Some(v1::healthcheck::Test::Shell(line)) => HealthTest::Shell(line),
@@ -218,7 +218,7 @@ fn healthcheck(door: &mut Door<'_>, wire: v1::Healthcheck) -> Option<Healthcheck
     })
 }
 
-fn restart(door: &mut Door<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
+fn restart(door: &mut FieldReader<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
     let known = v1::RestartCondition::try_from(wire.condition);
     let condition = match door.known("spec.restart.condition", wire.condition, known) {
         Some(v1::RestartCondition::OnFailure) => RestartCondition::OnFailure,
@@ -235,7 +235,7 @@ fn restart(door: &mut Door<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
     }
 }
 
-fn port_spec(door: &mut Door<'_>, position: usize, wire: v1::PortSpec) -> PortSpec {
+fn port_spec(door: &mut FieldReader<'_>, position: usize, wire: v1::PortSpec) -> PortSpec {
     let field = |name: &str| format!("spec.ports[{position}].{name}");
     let published = door.port(&field("published_port"), wire.published_port);
     let mode = door.known(&field("mode"), wire.mode, v1::PublishMode::try_from(wire.mode));
@@ -244,20 +244,20 @@ fn port_spec(door: &mut Door<'_>, position: usize, wire: v1::PortSpec) -> PortSp
         container_port: door.port(&field("container_port"), wire.container_port),
         protocol: protocol.map_or(Protocol::Tcp, Protocol::from),
         publish: match mode {
-            Some(v1::PublishMode::Host) => Publish::Host { port: published },
-            _ => Publish::Ingress { port: (published != 0).then_some(published) },
+            Some(v1::PublishMode::Host) => PortPublishing::Host { port: published },
+            _ => PortPublishing::Ingress { port: (published != 0).then_some(published) },
         },
     }
 }
 
-impl From<v1::Logging> for Logging {
+impl From<v1::Logging> for LoggingConfig {
     fn from(wire: v1::Logging) -> Self {
         Self { driver: wire.driver, options: wire.options.into_iter().collect() }
     }
 }
 
-impl From<&Logging> for v1::Logging {
-    fn from(logging: &Logging) -> Self {
+impl From<&LoggingConfig> for v1::Logging {
+    fn from(logging: &LoggingConfig) -> Self {
         Self { driver: logging.driver.clone(), options: logging.options.clone().into_iter().collect() }
     }
 }
@@ -320,12 +320,12 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone().into_iter().collect(),
             mode: Some(match spec.mode {
-                Mode::Replicated { replicas } => {
+                ServiceMode::Replicated { replicas } => {
                     v1::service_spec::Mode::Replicated(v1::ReplicatedMode { replicas: Some(replicas) })
                 }
-                Mode::Global => v1::service_spec::Mode::Global(v1::GlobalMode {}),
-                Mode::GlobalJob => v1::service_spec::Mode::GlobalJob(v1::GlobalJobMode {}),
-                Mode::Job { completions, parallelism } => {
+                ServiceMode::Global => v1::service_spec::Mode::Global(v1::GlobalMode {}),
+                ServiceMode::GlobalJob => v1::service_spec::Mode::GlobalJob(v1::GlobalJobMode {}),
+                ServiceMode::Job { completions, parallelism } => {
                     let completions = Some(completions);
                     v1::service_spec::Mode::Job(v1::JobMode { completions, parallelism })
                 }
@@ -487,8 +487,8 @@ impl From<&RestartPolicy> for v1::RestartPolicy {
 impl From<&PortSpec> for v1::PortSpec {
     fn from(port: &PortSpec) -> Self {
         let (mode, published) = match port.publish {
-            Publish::Ingress { port } => (v1::PublishMode::Ingress, port.unwrap_or(0)),
-            Publish::Host { port } => (v1::PublishMode::Host, port),
+            PortPublishing::Ingress { port } => (v1::PublishMode::Ingress, port.unwrap_or(0)),
+            PortPublishing::Host { port } => (v1::PublishMode::Host, port),
         };
         Self {
             container_port: port.container_port.into(),
@@ -505,7 +505,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     /// For containers outside a spec (assignments). The limits for users' specs are not checked again.
     fn try_from(wire: v1::ContainerSpec) -> Result<Self, Violations> {
         let mut found = Violations::default();
-        let spec = container(&mut Door { found: &mut found }, wire);
+        let spec = container(&mut FieldReader { found: &mut found }, wire);
         found.into_result(spec)
     }
 }
@@ -515,7 +515,7 @@ impl TryFrom<v1::RestartPolicy> for RestartPolicy {
 
     fn try_from(wire: v1::RestartPolicy) -> Result<Self, Violations> {
         let mut found = Violations::default();
-        let policy = restart(&mut Door { found: &mut found }, wire);
+        let policy = restart(&mut FieldReader { found: &mut found }, wire);
         found.into_result(policy)
     }
 }

@@ -1,14 +1,14 @@
 //! Conversions of update policies. Users write them, so every violation is reported.
 
 use skein_common::service::{
-    DEFAULT_MONITOR, DEFAULT_PROGRESS_DEADLINE, Disruption, FailureAction, UpdateOrder, UpdatePolicy,
+    DEFAULT_MONITOR, DEFAULT_PROGRESS_DEADLINE, DisruptionBudget, FailureAction, UpdateOrder, UpdatePolicy,
 };
 
-use super::{duration_to_wire, service::Door};
+use super::{duration_to_wire, service::FieldReader};
 use crate::v1;
 
 /// `name` is the field of the spec: `update` or `rollback`.
-pub(super) fn update_policy(door: &mut Door<'_>, name: &str, wire: v1::UpdatePolicy) -> UpdatePolicy {
+pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::UpdatePolicy) -> UpdatePolicy {
     let field = |leaf: &str| format!("spec.{name}.{leaf}");
     let order = door.known(&field("order"), wire.order, v1::UpdateOrder::try_from(wire.order));
     let known = v1::FailureAction::try_from(wire.failure_action);
@@ -61,7 +61,7 @@ impl From<&UpdatePolicy> for v1::UpdatePolicy {
     }
 }
 
-impl From<v1::service_spec::Disruption> for Disruption {
+impl From<v1::service_spec::Disruption> for DisruptionBudget {
     fn from(wire: v1::service_spec::Disruption) -> Self {
         match wire {
             v1::service_spec::Disruption::MaxUnavailable(most) => Self::MaxUnavailable(most),
@@ -70,11 +70,11 @@ impl From<v1::service_spec::Disruption> for Disruption {
     }
 }
 
-impl From<Disruption> for v1::service_spec::Disruption {
-    fn from(disruption: Disruption) -> Self {
+impl From<DisruptionBudget> for v1::service_spec::Disruption {
+    fn from(disruption: DisruptionBudget) -> Self {
         match disruption {
-            Disruption::MaxUnavailable(most) => Self::MaxUnavailable(most),
-            Disruption::MinAvailable(least) => Self::MinAvailable(least),
+            DisruptionBudget::MaxUnavailable(most) => Self::MaxUnavailable(most),
+            DisruptionBudget::MinAvailable(least) => Self::MinAvailable(least),
         }
     }
 }

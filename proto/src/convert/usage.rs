@@ -1,6 +1,6 @@
 //! Conversions of usage samples. NaN and negative values from a peer are rejected here.
 
-use skein_common::usage::{HostUsage, InstanceUsage, Pressure};
+use skein_common::usage::{HostUsage, InstanceUsage, PressureStall};
 
 use super::{InvalidMessage, id, required, timestamp_from_wire, timestamp_to_wire};
 use crate::v1;
@@ -27,8 +27,8 @@ impl From<&HostUsage> for v1::HostUsage {
     }
 }
 
-fn pressure_to_wire(pressure: Pressure) -> Option<v1::Pressure> {
-    (pressure != Pressure::default()).then(|| v1::Pressure {
+fn pressure_to_wire(pressure: PressureStall) -> Option<v1::Pressure> {
+    (pressure != PressureStall::default()).then(|| v1::Pressure {
         cpu_permille: pressure.cpu_permille.map(u32::from),
         memory_permille: pressure.memory_permille.map(u32::from),
         io_permille: pressure.io_permille.map(u32::from),
@@ -39,9 +39,9 @@ fn permille(value: u32) -> u16 {
     u16::try_from(value).unwrap_or(u16::MAX).min(1_000)
 }
 
-fn pressure_from_wire(wire: Option<v1::Pressure>) -> Pressure {
+fn pressure_from_wire(wire: Option<v1::Pressure>) -> PressureStall {
     let wire = wire.unwrap_or_default();
-    Pressure {
+    PressureStall {
         cpu_permille: wire.cpu_permille.map(permille),
         memory_permille: wire.memory_permille.map(permille),
         io_permille: wire.io_permille.map(permille),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use skein_agent_core::{
-    Action, ContainerList, ContainerStatus, Finished, Health, SeenContainer, Sequence, Success,
+    ActionOutput, ContainerHealth, ContainerList, ContainerStatus, EngineAction, FinishedAction,
+    ObservationSequence, SeenContainer,
 };
 use skein_common::{InstanceId, Timestamp};
 
@@ -14,9 +15,9 @@ pub(super) struct HollowEngine {
 }
 
 impl HollowEngine {
-    fn draw(&mut self) -> Sequence {
+    fn draw(&mut self) -> ObservationSequence {
         self.drawn += 1;
-        Sequence(self.drawn)
+        ObservationSequence(self.drawn)
     }
 
     /// Returns all containers.
@@ -25,11 +26,11 @@ impl HollowEngine {
         ContainerList { at: self.draw(), only: None, containers }
     }
 
-    pub(super) fn perform(&mut self, action: Action, now: Timestamp) -> Finished {
-        let mut success = Success::Done;
+    pub(super) fn perform(&mut self, action: EngineAction, now: Timestamp) -> FinishedAction {
+        let mut success = ActionOutput::Done;
         match &action {
-            Action::Pull { .. } => {}
-            Action::Create { assignment, attempt, .. } => {
+            EngineAction::Pull { .. } => {}
+            EngineAction::Create { assignment, attempt, .. } => {
                 let (instance, attempt) = (assignment.instance, *attempt);
                 let id = format!("{instance}-{attempt}");
                 let container = SeenContainer {
@@ -42,13 +43,13 @@ impl HollowEngine {
                     ports: Vec::new(),
                 };
                 self.containers.entry(instance).or_default().push(container);
-                success = Success::Created(id);
+                success = ActionOutput::Created(id);
             }
-            Action::Start { instance, container } => {
-                let status = ContainerStatus::Running { health: Health::Unchecked, started_at: now };
+            EngineAction::Start { instance, container } => {
+                let status = ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at: now };
                 self.set(*instance, container, status);
             }
-            Action::Stop { instance, container, .. } => {
+            EngineAction::Stop { instance, container, .. } => {
                 let status = ContainerStatus::Exited {
                     exit_code: 0,
                     oom_killed: false,
@@ -58,7 +59,7 @@ impl HollowEngine {
                 };
                 self.set(*instance, container, status);
             }
-            Action::Remove { instance, container } => {
+            EngineAction::Remove { instance, container } => {
                 if let Some(own) = self.containers.get_mut(instance) {
                     own.retain(|each| each.id != *container);
                 }
@@ -70,7 +71,7 @@ impl HollowEngine {
             let containers = self.containers.get(&instance).cloned().unwrap_or_default();
             ContainerList { at: self.draw(), only: Some(instance), containers }
         });
-        Finished { action, at, outcome: Ok(success), look }
+        FinishedAction { action, at, outcome: Ok(success), look }
     }
 
     fn set(&mut self, instance: InstanceId, id: &str, status: ContainerStatus) {

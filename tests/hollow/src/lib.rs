@@ -30,7 +30,7 @@ const ID_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The agents to run, and the masters that they connect to.
 #[derive(Debug, Clone)]
-pub struct Flock {
+pub struct HollowFleet {
     pub masters: Vec<String>,
     pub agents: usize,
     pub first: usize,
@@ -41,24 +41,24 @@ pub struct Flock {
 }
 
 /// Runs the agents forever.
-pub async fn run(flock: Flock) {
+pub async fn run(flock: HollowFleet) {
     let flock = Arc::new(flock);
     let dials = Arc::new(Semaphore::new(DIALS));
     let mut agents = JoinSet::new();
     for number in flock.first..flock.first + flock.agents {
-        agents.spawn(live(flock.clone(), number, dials.clone()));
+        agents.spawn(run_hollow_agent(flock.clone(), number, dials.clone()));
     }
     agents.join_all().await;
 }
 
-async fn live(flock: Arc<Flock>, number: usize, dials: Arc<Semaphore>) {
+async fn run_hollow_agent(flock: Arc<HollowFleet>, number: usize, dials: Arc<Semaphore>) {
     let mut agent =
         HollowAgent::new(node_id(number), description(&flock, number), number, flock.applied.clone());
     let mut hint: Option<String> = None;
     loop {
         let any = rand::rng().random_range(0..flock.masters.len().max(1));
         let Some(master) = hint.take().or_else(|| flock.masters.get(any).cloned()) else { return };
-        match agent.attend(&master, &dials).await {
+        match agent.run_one_session(&master, &dials).await {
             Ok(leader) => hint = leader,
             Err(error) => tracing::debug!(%error, number, "a session ended"),
         }
@@ -72,7 +72,7 @@ fn node_id(number: usize) -> NodeId {
     NodeId::from_random(number.wrapping_mul(ID_FACTOR))
 }
 
-fn description(flock: &Flock, number: usize) -> NodeDescription {
+fn description(flock: &HollowFleet, number: usize) -> NodeDescription {
     NodeDescription {
         name: format!("hollow-{number}"),
         address: format!("10.{}.{}.{}", number >> 16 & 255, number >> 8 & 255, number & 255),

@@ -3,11 +3,11 @@
 //! Runs until it is killed. Names and ids are derived from numbers, so the same numbers always give the same nodes.
 
 use clap::Parser;
-use skein_hollow::Flock;
+use skein_hollow::HollowFleet;
 
 #[derive(Debug, Parser)]
 #[command(about = "Load masters with agents whose container engines only pretend")]
-struct Arguments {
+struct HollowArgs {
     /// API addresses of the masters, host:port.
     #[arg(long, value_delimiter = ',', required = true)]
     masters: Vec<String>,
@@ -27,7 +27,7 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() {
-    let Arguments { masters, agents, first, cpu_millis, memory_bytes } = Arguments::parse();
+    let HollowArgs { masters, agents, first, cpu_millis, memory_bytes } = HollowArgs::parse();
     let applied = None;
-    skein_hollow::run(Flock { masters, agents, first, cpu_millis, memory_bytes, applied }).await;
+    skein_hollow::run(HollowFleet { masters, agents, first, cpu_millis, memory_bytes, applied }).await;
 }

@@ -63,7 +63,7 @@ pub(super) struct HollowAgent {
     services: Joiner<v1::EndpointsUpdate>,
 }
 
-struct Stream {
+struct HollowSessionStream {
     requests: mpsc::Sender<SessionRequest>,
     responses: Streaming<SessionResponse>,
 }
@@ -76,7 +76,7 @@ impl HollowAgent {
         applied: Option<mpsc::UnboundedSender<AppliedEndpoints>>,
     ) -> Self {
         let (mut core, mut engine) = (NodeState::default(), HollowEngine::default());
-        core.look(engine.list());
+        core.observe_containers(engine.list());
         let incarnation = now().unix_ms();
         let (untold, endpoints) = (BTreeSet::new(), EndpointTable::default());
         Self {
@@ -96,12 +96,16 @@ impl HollowAgent {
     }
 
     /// Runs until the session ends. Returns the leader's address if this master is not the leader.
-    pub(super) async fn attend(&mut self, master: &str, dials: &Semaphore) -> Result<Option<String>> {
+    pub(super) async fn run_one_session(
+        &mut self,
+        master: &str,
+        dials: &Semaphore,
+    ) -> Result<Option<String>> {
         let mut stream = {
             let _turn = dials.acquire().await?;
             self.dial(master).await?
         };
-        let welcome = match self.hear(&mut stream, DIAL_TIMEOUT).await? {
+        let welcome = match self.receive_message(&mut stream, DIAL_TIMEOUT).await? {
             Message::Welcome(welcome) => welcome,
             Message::Redirect(redirect) => {
                 return Ok(Some(redirect.leader).filter(|leader| !leader.is_empty()));
@@ -118,7 +122,7 @@ impl HollowAgent {
         self.follow(&mut stream, interval).await
     }
 
-    async fn dial(&mut self, master: &str) -> Result<Stream> {
+    async fn dial(&mut self, master: &str) -> Result<HollowSessionStream> {
         let endpoint = Endpoint::from_shared(format!("http://{master}"))?.connect_timeout(DIAL_TIMEOUT);
         let channel = endpoint.connect().await?;
         let (requests, outbound) = mpsc::channel(QUEUE);
@@ -142,21 +146,25 @@ impl HollowAgent {
         let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let answer = client.session(ReceiverStream::new(outbound));
         let responses = time::timeout(DIAL_TIMEOUT, answer).await??.into_inner();
-        Ok(Stream { requests, responses })
+        Ok(HollowSessionStream { requests, responses })
     }
 
-    async fn hear(&self, stream: &mut Stream, patience: Duration) -> Result<Message> {
+    async fn receive_message(&self, stream: &mut HollowSessionStream, patience: Duration) -> Result<Message> {
         let response = time::timeout(patience, stream.responses.message()).await.context("silence")??;
         response.context("the stream ended")?.message.context("an empty message")
     }
 
-    async fn follow(&mut self, stream: &mut Stream, interval: Duration) -> Result<Option<String>> {
+    async fn follow(
+        &mut self,
+        stream: &mut HollowSessionStream,
+        interval: Duration,
+    ) -> Result<Option<String>> {
         // Starts at a random point of the interval, because real agents start at different times.
         let phase = interval.mul_f64(rand::random::<f64>());
         let mut beat = time::interval_at(Instant::now() + phase, interval);
         beat.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         let mut heard = Instant::now();
-        self.turn(stream).await?;
+        self.run_pending_actions(stream).await?;
         loop {
             tokio::select! {
                 response = stream.responses.message() => {
@@ -165,7 +173,7 @@ impl HollowAgent {
                     if let Message::Redirect(redirect) = message {
                         return Ok(Some(redirect.leader).filter(|leader| !leader.is_empty()));
                     }
-                    self.obey(stream, message).await?;
+                    self.handle_master_message(stream, message).await?;
                 }
                 _ = beat.tick() => {
                     if heard.elapsed() > interval * MISSED {
@@ -177,7 +185,7 @@ impl HollowAgent {
         }
     }
 
-    async fn obey(&mut self, stream: &Stream, message: Message) -> Result<()> {
+    async fn handle_master_message(&mut self, stream: &HollowSessionStream, message: Message) -> Result<()> {
         let update: AssignmentUpdate = match message {
             Message::Set(part) => match self.sets.take(part) {
                 Some(set) => set.try_into()?,
@@ -199,7 +207,7 @@ impl HollowAgent {
             }
         };
         match self.core.assign(update) {
-            UpdateOutcome::Accepted => self.turn(stream).await,
+            UpdateOutcome::Accepted => self.run_pending_actions(stream).await,
             UpdateOutcome::Known => Ok(()),
             UpdateOutcome::LowerTerm { obeyed, offered } => bail!("term {offered} after {obeyed}"),
             UpdateOutcome::Gap { held, from } => {
@@ -210,7 +218,7 @@ impl HollowAgent {
     }
 
     /// Applies the endpoints immediately, with no requests in flight.
-    async fn balance(&mut self, stream: &Stream, update: EndpointsUpdate) -> Result<()> {
+    async fn balance(&mut self, stream: &HollowSessionStream, update: EndpointsUpdate) -> Result<()> {
         if self.endpoints.apply(update) != UpdateOutcome::Accepted {
             bail!("endpoints that do not follow on those before");
         }
@@ -225,7 +233,7 @@ impl HollowAgent {
     }
 
     /// Performs all pending actions, and reports the results.
-    async fn turn(&mut self, stream: &Stream) -> Result<()> {
+    async fn run_pending_actions(&mut self, stream: &HollowSessionStream) -> Result<()> {
         let now = now();
         loop {
             let plan = self.core.reconcile(now);
@@ -255,7 +263,7 @@ impl HollowAgent {
     }
 
     fn report(&self, instance: InstanceId) -> Option<InstanceReport> {
-        Some(InstanceReport { instance, news: self.core.news(instance)? })
+        Some(InstanceReport { instance, news: self.core.status_report(instance)? })
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::resolver::{self, Answer, Kind, Resolver};
+use crate::resolver::{self, DnsLookupResult, DnsQueryType, StubResolver};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
@@ -50,13 +50,13 @@ fn parse(url: &str) -> Option<(&str, u16, &str)> {
 /// Prints the records. If there are none, prints the reason (NXDOMAIN, NODATA) and returns exit code 1.
 pub fn resolve(name: &str, kind: &str) -> io::Result<ExitCode> {
     let kind = match kind {
-        "a" => Kind::A,
-        "srv" => Kind::Srv,
+        "a" => DnsQueryType::A,
+        "srv" => DnsQueryType::Srv,
         other => return Err(io::Error::other(format!("{other:?}: use a or srv"))),
     };
-    let answer = Resolver::of_machine()?.resolve(name, kind)?;
+    let answer = StubResolver::of_machine()?.resolve(name, kind)?;
     println!("{}", resolver::describe(&answer));
-    Ok(if matches!(answer, Answer::Records(_)) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if matches!(answer, DnsLookupResult::Records(_)) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Sends one datagram, and prints the reply.
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn urls_are_parsed_into_host_port_and_path() {
         for (url, expected) in [
             ("http://web", Some(("web", 80, "/"))),
             ("http://web.shop:8080/a?b=c:d", Some(("web.shop", 8080, "/a?b=c:d"))),

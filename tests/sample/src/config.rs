@@ -29,15 +29,15 @@ flag               environment           meaning
 get URL   resolve NAME [a|srv]   ask HOST:PORT TEXT   (UDP)   as a client, by name";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum RunMode {
     Serve,
     Healthcheck,
     Help,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Config {
-    pub mode: Mode,
+pub struct SampleConfig {
+    pub mode: RunMode,
     pub port: u16,
     pub udp_port: Option<u16>,
     pub ignore_term: bool,
@@ -65,7 +65,7 @@ impl fmt::Display for InvalidConfig {
 
 impl Error for InvalidConfig {}
 
-impl Config {
+impl SampleConfig {
     /// `arguments` does not include the program's name. `environment` looks up one variable.
     pub fn load(
         arguments: impl IntoIterator<Item = String>,
@@ -85,7 +85,7 @@ impl Config {
             None => Ok(None),
         };
         Ok(Self {
-            mode: Mode::Serve,
+            mode: RunMode::Serve,
             port: environment("PORT").map_or(Ok(8080), |value| parse_port("PORT", value))?,
             udp_port: environment("UDP_PORT").map(|value| parse_port("UDP_PORT", value)).transpose()?,
             ignore_term: environment("SAMPLE_IGNORE_TERM")
@@ -100,8 +100,8 @@ impl Config {
     fn take_flag(&mut self, flag: &str, next: impl FnOnce() -> Option<String>) -> Result<(), InvalidConfig> {
         let value = || next().ok_or_else(|| InvalidConfig::MissingValue { flag: flag.to_owned() });
         match flag {
-            "--healthcheck" => self.mode = Mode::Healthcheck,
-            "--help" | "-h" => self.mode = Mode::Help,
+            "--healthcheck" => self.mode = RunMode::Healthcheck,
+            "--help" | "-h" => self.mode = RunMode::Help,
             "--ignore-term" => self.ignore_term = true,
             "--port" => self.port = parse_port(flag, value()?)?,
             "--start-after-ms" => self.start_after = Some(parse_millis(flag, value()?)?),
@@ -142,20 +142,20 @@ fn parse<T: FromStr>(key: &str, value: String, allowed: &'static str) -> Result<
 mod tests {
     use super::*;
 
-    fn load(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Config, InvalidConfig> {
-        Config::load(arguments.iter().map(ToString::to_string), |name| {
+    fn load(arguments: &[&str], environment: &[(&str, &str)]) -> Result<SampleConfig, InvalidConfig> {
+        SampleConfig::load(arguments.iter().map(ToString::to_string), |name| {
             environment.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         })
     }
 
     #[test]
-    fn a_flag_wins_over_the_environment() {
+    fn flags_override_the_environment() {
         let config = load(
             &["--exit-code", "7", "--ignore-term"],
             &[("SAMPLE_EXIT_CODE", "3"), ("PORT", "81"), ("UDP_PORT", "53")],
         );
-        let expected = Config {
-            mode: Mode::Serve,
+        let expected = SampleConfig {
+            mode: RunMode::Serve,
             port: 81,
             udp_port: Some(53),
             ignore_term: true,
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn errors_name_the_invalid_setting() {
         for (arguments, environment, named) in [
             (&["--frobnicate"][..], &[][..], "--frobnicate"),
             (&["--exit-after-ms"], &[], "--exit-after-ms"),

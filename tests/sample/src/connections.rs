@@ -1,7 +1,7 @@
 //! Tracks open connections, so that no request is lost when the server stops.
 //!
-//! Invariant: after [`Connections::stop`], every request whose bytes have arrived is still answered, and
-//! [`Connections::wait_until_closed`] returns after the last response. An idle connection is shut down only for
+//! Invariant: after [`ConnectionTracker::stop`], every request whose bytes have arrived is still answered, and
+//! [`ConnectionTracker::wait_until_closed`] returns after the last response. An idle connection is shut down only for
 //! reading, so bytes that have arrived are still read before the end of the stream.
 
 use std::collections::HashMap;
@@ -14,19 +14,19 @@ use std::time::Duration;
 const LAST_REQUEST_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub struct Connections {
-    state: Mutex<State>,
+pub struct ConnectionTracker {
+    state: Mutex<TrackerState>,
     closed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct TrackerState {
     stopping: bool,
     last_id: u64,
     open: HashMap<u64, TcpStream>,
 }
 
-impl Connections {
+impl ConnectionTracker {
     /// Registers a new connection.
     pub fn open(&self, stream: &TcpStream) -> io::Result<u64> {
         let reader = stream.try_clone()?;
@@ -68,7 +68,7 @@ impl Connections {
         );
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TrackerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

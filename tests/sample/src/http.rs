@@ -68,7 +68,7 @@ pub fn read_request(from: &mut impl BufRead) -> io::Result<Option<Request>> {
     if first.is_empty() {
         return Ok(None);
     }
-    let mut headers = Headers { keep_alive: first.ends_with(" HTTP/1.1"), body_bytes: 0 };
+    let mut headers = ParsedHeaders { keep_alive: first.ends_with(" HTTP/1.1"), body_bytes: 0 };
     loop {
         let line = read_line(&mut head)?;
         if line.is_empty() {
@@ -80,12 +80,12 @@ pub fn read_request(from: &mut impl BufRead) -> io::Result<Option<Request>> {
     parse_first_line(&first, headers.keep_alive).map(Some)
 }
 
-struct Headers {
+struct ParsedHeaders {
     keep_alive: bool,
     body_bytes: u64,
 }
 
-impl Headers {
+impl ParsedHeaders {
     fn take_line(&mut self, line: &str) -> io::Result<()> {
         let (name, value) = line.split_once(':').ok_or_else(|| invalid("a header without a colon"))?;
         let value = value.trim();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_connection_as_the_client_asks() {
+    fn keep_alive_follows_the_request() {
         for (given, keep_alive) in [
             ("GET / HTTP/1.1\r\n\r\n", true),
             ("GET / HTTP/1.1\r\nConnection: close\r\n\r\n", false),

@@ -17,7 +17,7 @@ mod tool;
 
 use std::process::ExitCode;
 
-use config::{Config, Mode};
+use config::{RunMode, SampleConfig};
 
 /// sysexits.h: the command was used incorrectly.
 const EXIT_USAGE: u8 = 64;
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
     if let Some(code) = tool::run(&arguments) {
         return code;
     }
-    let config = match Config::load(arguments, |name| std::env::var(name).ok()) {
+    let config = match SampleConfig::load(arguments, |name| std::env::var(name).ok()) {
         Ok(config) => config,
         Err(error) => {
             eprintln!("skein-sample: {error}");
@@ -35,12 +35,12 @@ fn main() -> ExitCode {
         }
     };
     let done = match config.mode {
-        Mode::Help => {
+        RunMode::Help => {
             println!("{}", config::USAGE);
             Ok(())
         }
-        Mode::Healthcheck => healthcheck::check(config.port),
-        Mode::Serve => server::run(&config),
+        RunMode::Healthcheck => healthcheck::check(config.port),
+        RunMode::Serve => server::run(&config),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

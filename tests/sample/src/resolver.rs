@@ -23,14 +23,14 @@ const CLASS_IN: u16 = 1;
 const MAX_HOPS: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum DnsQueryType {
     A = 1,
     Srv = 33,
 }
 
 /// The answer of a name server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum DnsLookupResult {
     /// Sorted addresses, or sorted strings in the form `priority weight port target`.
     Records(Vec<String>),
     NoSuchName,
@@ -41,13 +41,13 @@ pub enum Answer {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolver {
+pub struct StubResolver {
     servers: Vec<SocketAddr>,
     search: Vec<String>,
     ndots: usize,
 }
 
-impl Resolver {
+impl StubResolver {
     pub fn of_machine() -> io::Result<Self> {
         std::fs::read_to_string(FILE).map(|text| Self::read(&text))
     }
@@ -90,18 +90,18 @@ impl Resolver {
     }
 
     /// Returns the first answer with records, or else the last answer.
-    pub fn resolve(&self, name: &str, kind: Kind) -> io::Result<Answer> {
-        let mut last = Answer::NoSuchName;
+    pub fn resolve(&self, name: &str, kind: DnsQueryType) -> io::Result<DnsLookupResult> {
+        let mut last = DnsLookupResult::NoSuchName;
         for name in self.candidates(name) {
             last = self.ask(&name, kind)?;
-            if matches!(last, Answer::Records(_)) {
+            if matches!(last, DnsLookupResult::Records(_)) {
                 break;
             }
         }
         Ok(last)
     }
 
-    fn ask(&self, name: &str, kind: Kind) -> io::Result<Answer> {
+    fn ask(&self, name: &str, kind: DnsQueryType) -> io::Result<DnsLookupResult> {
         let mut problem = io::Error::other(format!("{FILE} names no name server"));
         for _ in 0..TRIES {
             for server in &self.servers {
@@ -120,8 +120,8 @@ pub fn address_of(host: &str) -> io::Result<IpAddr> {
     if let Ok(address) = host.parse() {
         return Ok(address);
     }
-    match Resolver::of_machine()?.resolve(host, Kind::A)? {
-        Answer::Records(records) => records
+    match StubResolver::of_machine()?.resolve(host, DnsQueryType::A)? {
+        DnsLookupResult::Records(records) => records
             .first()
             .and_then(|record| record.parse().ok())
             .ok_or_else(|| invalid("an address that is none")),
@@ -129,17 +129,17 @@ pub fn address_of(host: &str) -> io::Result<IpAddr> {
     }
 }
 
-pub fn describe(answer: &Answer) -> String {
+pub fn describe(answer: &DnsLookupResult) -> String {
     match answer {
-        Answer::Records(records) => records.join("\n"),
-        Answer::NoSuchName => "NXDOMAIN".to_owned(),
-        Answer::NoData => "NODATA".to_owned(),
-        Answer::Failed(2) => "SERVFAIL".to_owned(),
-        Answer::Failed(code) => format!("RCODE {code}"),
+        DnsLookupResult::Records(records) => records.join("\n"),
+        DnsLookupResult::NoSuchName => "NXDOMAIN".to_owned(),
+        DnsLookupResult::NoData => "NODATA".to_owned(),
+        DnsLookupResult::Failed(2) => "SERVFAIL".to_owned(),
+        DnsLookupResult::Failed(code) => format!("RCODE {code}"),
     }
 }
 
-fn ask(server: SocketAddr, name: &str, kind: Kind) -> io::Result<Answer> {
+fn ask(server: SocketAddr, name: &str, kind: DnsQueryType) -> io::Result<DnsLookupResult> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(PATIENCE))?;
@@ -156,7 +156,7 @@ fn identifier() -> u16 {
     u16::try_from(nanos & 0xffff).unwrap_or_default()
 }
 
-fn question(id: u16, name: &str, kind: Kind) -> io::Result<Vec<u8>> {
+fn question(id: u16, name: &str, kind: DnsQueryType) -> io::Result<Vec<u8>> {
     let mut packet = Vec::with_capacity(HEADER_BYTES + name.len() + 6);
     // Header flags: recursion desired, one question.
     for word in [id, 0x0100, 1, 0, 0, 0] {
@@ -173,15 +173,15 @@ fn question(id: u16, name: &str, kind: Kind) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-pub fn read_answer(packet: &[u8], id: u16, kind: Kind) -> io::Result<Answer> {
+pub fn read_answer(packet: &[u8], id: u16, kind: DnsQueryType) -> io::Result<DnsLookupResult> {
     let flags = word(packet, 2)?;
     if word(packet, 0)? != id || flags & 0x8000 == 0 {
         return Err(invalid("an answer to another question"));
     }
     match flags & 0xf {
         0 => {}
-        3 => return Ok(Answer::NoSuchName),
-        code => return Ok(Answer::Failed(u8::try_from(code).unwrap_or_default())),
+        3 => return Ok(DnsLookupResult::NoSuchName),
+        code => return Ok(DnsLookupResult::Failed(u8::try_from(code).unwrap_or_default())),
     }
     let (questions, answers) = (word(packet, 4)?, word(packet, 6)?);
     let mut at = HEADER_BYTES;
@@ -199,17 +199,17 @@ pub fn read_answer(packet: &[u8], id: u16, kind: Kind) -> io::Result<Answer> {
         at = data + length;
     }
     records.sort();
-    Ok(if records.is_empty() { Answer::NoData } else { Answer::Records(records) })
+    Ok(if records.is_empty() { DnsLookupResult::NoData } else { DnsLookupResult::Records(records) })
 }
 
-fn read_data(packet: &[u8], at: usize, kind: Kind) -> io::Result<String> {
+fn read_data(packet: &[u8], at: usize, kind: DnsQueryType) -> io::Result<String> {
     match kind {
-        Kind::A => {
+        DnsQueryType::A => {
             let [a, b] = word(packet, at)?.to_be_bytes();
             let [c, d] = word(packet, at + 2)?.to_be_bytes();
             Ok(Ipv4Addr::new(a, b, c, d).to_string())
         }
-        Kind::Srv => {
+        DnsQueryType::Srv => {
             let [priority, weight, port] = [word(packet, at)?, word(packet, at + 2)?, word(packet, at + 4)?];
             Ok(format!("{priority} {weight} {port} {}", read_name(packet, at + 6)?.0))
         }
@@ -263,7 +263,7 @@ mod tests {
 
     /// Returns an answer to `name`: flags, then the type and data of each record. The name of a record is a pointer to
     /// the question.
-    fn answer(name: &str, kind: Kind, code: u8, records: &[(u16, &[u8])]) -> Vec<u8> {
+    fn answer(name: &str, kind: DnsQueryType, code: u8, records: &[(u16, &[u8])]) -> Vec<u8> {
         let mut packet = question(ID, name, kind).expect("a name");
         packet[2] |= 0x80;
         packet[3] = code;
@@ -279,21 +279,22 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
-        let records = |texts: &[&str]| Answer::Records(texts.iter().map(|&text| text.to_owned()).collect());
+    fn dns_responses_are_parsed() {
+        let records =
+            |texts: &[&str]| DnsLookupResult::Records(texts.iter().map(|&text| text.to_owned()).collect());
         let srv: &[u8] = &[0, 1, 0, 2, 0x1f, 0x90, 3, b'o', b'n', b'e', 0xc0, 12];
         for (kind, code, given, expected) in [
             (
-                Kind::A,
+                DnsQueryType::A,
                 0,
                 vec![(1, &[10, 0, 0, 2][..]), (1, &[10, 0, 0, 1])],
                 records(&["10.0.0.1", "10.0.0.2"]),
             ),
-            (Kind::A, 0, vec![(5, &[0][..]), (1, &[10, 0, 0, 1])], records(&["10.0.0.1"])),
-            (Kind::Srv, 0, vec![(33, srv)], records(&["1 2 8080 one.web.shop"])),
-            (Kind::A, 0, vec![], Answer::NoData),
-            (Kind::A, 3, vec![], Answer::NoSuchName),
-            (Kind::A, 2, vec![], Answer::Failed(2)),
+            (DnsQueryType::A, 0, vec![(5, &[0][..]), (1, &[10, 0, 0, 1])], records(&["10.0.0.1"])),
+            (DnsQueryType::Srv, 0, vec![(33, srv)], records(&["1 2 8080 one.web.shop"])),
+            (DnsQueryType::A, 0, vec![], DnsLookupResult::NoData),
+            (DnsQueryType::A, 3, vec![], DnsLookupResult::NoSuchName),
+            (DnsQueryType::A, 2, vec![], DnsLookupResult::Failed(2)),
         ] {
             let packet = answer("web.shop", kind, code, &given);
             assert_eq!(read_answer(&packet, ID, kind).expect("an answer"), expected);
@@ -301,51 +302,51 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_end_in_an_error_or_an_answer() {
-        let packet = answer("web", Kind::Srv, 0, &[(33, &[0, 1, 0, 2, 0, 3, 1, b'x', 0xc0, 12])]);
+    fn malformed_dns_responses_never_panic() {
+        let packet = answer("web", DnsQueryType::Srv, 0, &[(33, &[0, 1, 0, 2, 0, 3, 1, b'x', 0xc0, 12])]);
         for length in 0..packet.len() {
-            assert!(read_answer(&packet[..length], ID, Kind::Srv).is_err(), "{length} bytes");
+            assert!(read_answer(&packet[..length], ID, DnsQueryType::Srv).is_err(), "{length} bytes");
         }
         for at in 0..packet.len() {
             for value in 0..=u8::MAX {
                 let mut changed = packet.clone();
                 changed[at] = value;
-                let _ = read_answer(&changed, ID, Kind::Srv);
+                let _ = read_answer(&changed, ID, DnsQueryType::Srv);
             }
         }
-        let mut looping = answer("web", Kind::A, 0, &[(1, &[1, 2, 3, 4])]);
+        let mut looping = answer("web", DnsQueryType::A, 0, &[(1, &[1, 2, 3, 4])]);
         looping[12..14].copy_from_slice(&[0xc0, 12]);
-        assert!(read_answer(&looping, ID, Kind::A).is_err());
+        assert!(read_answer(&looping, ID, DnsQueryType::A).is_err());
     }
 
     #[test]
-    fn names_are_searched_as_the_file_says() {
+    fn search_list_follows_resolv_conf() {
         let plain =
             "# made by hand\nnameserver 10.0.0.53\nnameserver what\nsearch .\noptions timeout:1 ndots:0\n";
-        let resolver = Resolver::read(plain);
+        let resolver = StubResolver::read(plain);
         assert_eq!(resolver.servers, [SocketAddr::from(([10, 0, 0, 53], 53))]);
         assert_eq!(resolver.candidates("web"), ["web"]);
-        let searching = Resolver::read("nameserver 10.0.0.53\nsearch one two.\n");
+        let searching = StubResolver::read("nameserver 10.0.0.53\nsearch one two.\n");
         assert_eq!(searching.candidates("web"), ["web.one", "web.two", "web"]);
         assert_eq!(searching.candidates("web.shop"), ["web.shop", "web.shop.one", "web.shop.two"]);
         assert_eq!(searching.candidates("web."), ["web"]);
     }
 
     #[test]
-    fn a_name_server_is_asked() {
+    fn resolver_queries_a_name_server() {
         let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a socket");
         let address = server.local_addr().expect("bound");
         let serving = std::thread::spawn(move || {
             let mut packet = [0; 512];
             let (length, peer) = server.recv_from(&mut packet).expect("a question");
-            let mut reply = answer("web", Kind::A, 0, &[(1, &[10, 254, 0, 9])]);
+            let mut reply = answer("web", DnsQueryType::A, 0, &[(1, &[10, 254, 0, 9])]);
             reply[..2].copy_from_slice(&packet[..2]);
             server.send_to(&reply, peer).expect("sent");
             length
         });
-        let resolver = Resolver { servers: vec![address], search: Vec::new(), ndots: 0 };
-        let answer = resolver.resolve("web", Kind::A).expect("an answer");
-        assert_eq!(answer, Answer::Records(vec!["10.254.0.9".to_owned()]));
+        let resolver = StubResolver { servers: vec![address], search: Vec::new(), ndots: 0 };
+        let answer = resolver.resolve("web", DnsQueryType::A).expect("an answer");
+        assert_eq!(answer, DnsLookupResult::Records(vec!["10.254.0.9".to_owned()]));
         assert_eq!(serving.join().expect("served"), 21);
     }
 }

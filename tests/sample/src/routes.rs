@@ -19,13 +19,13 @@ const PAGE_BYTES: usize = 4096;
 
 /// The action of the server after it has sent the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum After {
+pub enum AfterResponse {
     Go,
     Exit(i32),
 }
 
 #[derive(Debug)]
-pub struct Site {
+pub struct SampleApp {
     hostname: String,
     name: String,
     version: String,
@@ -41,7 +41,7 @@ pub fn host_name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-impl Site {
+impl SampleApp {
     pub fn from_environment() -> Self {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
         let mut environment: Vec<_> =
@@ -58,21 +58,21 @@ impl Site {
         }
     }
 
-    pub fn answer(&self, request: &Request) -> (Response, After) {
+    pub fn answer(&self, request: &Request) -> (Response, AfterResponse) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        self.route(request, number).unwrap_or_else(|refusal| (refusal, After::Go))
+        self.route(request, number).unwrap_or_else(|refusal| (refusal, AfterResponse::Go))
     }
 
-    fn route(&self, request: &Request, number: u64) -> Result<(Response, After), Response> {
+    fn route(&self, request: &Request, number: u64) -> Result<(Response, AfterResponse), Response> {
         let response = match request.path.as_str() {
-            "/" => self.who(number),
+            "/" => self.identity_response(number),
             "/slow" => {
                 thread::sleep(duration(request)?);
-                self.who(number)
+                self.identity_response(number)
             }
             "/burn" => {
                 burn(duration(request)?);
-                self.who(number)
+                self.identity_response(number)
             }
             "/fill" => self.fill(request)?,
             "/fail" => Response::text(code(request, "status", 500, 200..=599)?, "failing as told\n"),
@@ -81,14 +81,14 @@ impl Site {
             "/log" => log(request)?,
             "/exit" => {
                 let code = code(request, "code", 1, 0..=255)?;
-                return Ok((Response::text(200, "exiting as told\n"), After::Exit(i32::from(code))));
+                return Ok((Response::text(200, "exiting as told\n"), AfterResponse::Exit(i32::from(code))));
             }
             path => Response::text(404, format!("no {path} here; --help lists the paths\n")),
         };
-        Ok((response, After::Go))
+        Ok((response, AfterResponse::Go))
     }
 
-    fn who(&self, number: u64) -> Response {
+    fn identity_response(&self, number: u64) -> Response {
         let environment: Vec<_> = self
             .environment
             .iter()
@@ -195,14 +195,14 @@ mod tests {
     use super::*;
     use crate::http;
 
-    fn ask(site: &Site, target: &str) -> (Response, After) {
+    fn ask(site: &SampleApp, target: &str) -> (Response, AfterResponse) {
         let text = format!("GET {target} HTTP/1.1\r\n\r\n");
         site.answer(&http::read_request(&mut text.as_bytes()).expect("valid").expect("one request"))
     }
 
     #[test]
-    fn each_path_answers_with_its_status() {
-        let site = Site::from_environment();
+    fn each_path_returns_its_status() {
+        let site = SampleApp::from_environment();
         for (target, status) in [
             ("/", 200),
             ("/slow?ms=0", 200),
@@ -226,9 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn exit_answers_first() {
-        let (response, after) = ask(&Site::from_environment(), "/exit?code=3");
-        assert_eq!((response.status, after), (200, After::Exit(3)));
+    fn exit_path_responds_before_exiting() {
+        let (response, after) = ask(&SampleApp::from_environment(), "/exit?code=3");
+        assert_eq!((response.status, after), (200, AfterResponse::Exit(3)));
     }
 
     #[test]

@@ -11,10 +11,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::client;
-use crate::config::Config;
-use crate::connections::Connections;
+use crate::config::SampleConfig;
+use crate::connections::ConnectionTracker;
 use crate::http::{self, Response};
-use crate::routes::{self, After, Site};
+use crate::routes::{self, AfterResponse, SampleApp};
 
 /// Small, because a load test opens thousands of connections.
 const CONNECTION_STACK_BYTES: usize = 64 * 1024;
@@ -22,7 +22,7 @@ const CONNECTION_STACK_BYTES: usize = 64 * 1024;
 const IDLE_LIMIT: Duration = Duration::from_secs(75);
 
 /// Serves until it receives a signal to stop.
-pub fn run(config: &Config) -> io::Result<()> {
+pub fn run(config: &SampleConfig) -> io::Result<()> {
     // Installed first, because PID 1 has no default signal handlers.
     let signals = Signals::new([SIGTERM, SIGINT])?;
     exit_when_due(config);
@@ -31,7 +31,7 @@ pub fn run(config: &Config) -> io::Result<()> {
     }
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, config.port))?;
     let address = listener.local_addr()?;
-    let server = Server { connections: Arc::default(), site: Arc::new(Site::from_environment()) };
+    let server = SampleServer { connections: Arc::default(), site: Arc::new(SampleApp::from_environment()) };
     server.stop_on_signal(signals, address, config.ignore_term);
     println!("listening on {address}");
     if let Some(port) = config.udp_port {
@@ -47,7 +47,7 @@ pub fn run(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-fn exit_when_due(config: &Config) {
+fn exit_when_due(config: &SampleConfig) {
     let (code, Some(after)) = (config.exit_code, config.exit_after) else { return };
     thread::spawn(move || {
         thread::sleep(after);
@@ -57,12 +57,12 @@ fn exit_when_due(config: &Config) {
 }
 
 #[derive(Clone)]
-struct Server {
-    connections: Arc<Connections>,
-    site: Arc<Site>,
+struct SampleServer {
+    connections: Arc<ConnectionTracker>,
+    site: Arc<SampleApp>,
 }
 
-impl Server {
+impl SampleServer {
     fn stop_on_signal(&self, mut signals: Signals, address: SocketAddr, ignore_term: bool) {
         let connections = Arc::clone(&self.connections);
         thread::spawn(move || {
@@ -135,7 +135,7 @@ impl Server {
             let (response, after) = self.site.answer(&request);
             let keep_alive = request.keep_alive && !self.connections.is_stopping();
             let written = response.write(&mut writer, keep_alive);
-            if let After::Exit(code) = after {
+            if let AfterResponse::Exit(code) = after {
                 std::process::exit(code);
             }
             written?;

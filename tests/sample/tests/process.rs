@@ -7,13 +7,13 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 
-struct Sample {
+struct SampleProcess {
     process: Child,
     output: BufReader<ChildStdout>,
     port: u16,
 }
 
-impl Sample {
+impl SampleProcess {
     fn start(arguments: &[&str]) -> Self {
         let mut process = Command::new(env!("CARGO_BIN_EXE_skein-sample"))
             .args(["--port", "0"])
@@ -57,8 +57,8 @@ fn read(mut stream: TcpStream) -> String {
 }
 
 #[test]
-fn sigterm_answers_what_was_sent_and_exits_with_0() {
-    let mut sample = Sample::start(&[]);
+fn sigterm_drains_requests_and_exits_with_0() {
+    let mut sample = SampleProcess::start(&[]);
     let slow = sample.send("/slow?ms=3000");
     let idle = TcpStream::connect(("127.0.0.1", sample.port)).expect("a connection");
     sample.signal("TERM");
@@ -73,7 +73,7 @@ fn sigterm_answers_what_was_sent_and_exits_with_0() {
 
 #[test]
 fn sigterm_can_be_ignored() {
-    let mut sample = Sample::start(&["--ignore-term"]);
+    let mut sample = SampleProcess::start(&["--ignore-term"]);
     sample.signal("TERM");
     sample.wait_for_line("ignoring SIGTERM");
     drop(sample.send("/exit?code=9"));
@@ -81,7 +81,7 @@ fn sigterm_can_be_ignored() {
 }
 
 #[test]
-fn it_exits_by_itself_when_told() {
+fn exit_flags_make_the_process_exit() {
     let status = Command::new(env!("CARGO_BIN_EXE_skein-sample"))
         .args(["--port", "0", "--exit-after-ms", "1", "--exit-code", "7"])
         .status();
@@ -89,8 +89,8 @@ fn it_exits_by_itself_when_told() {
 }
 
 #[test]
-fn healthcheck_follows_the_switch() {
-    let mut sample = Sample::start(&[]);
+fn healthcheck_reflects_the_health_toggle() {
+    let mut sample = SampleProcess::start(&[]);
     let port = sample.port.to_string();
     let healthy = || {
         let status = Command::new(env!("CARGO_BIN_EXE_skein-sample"))
@@ -109,7 +109,7 @@ fn healthcheck_follows_the_switch() {
 }
 
 #[test]
-fn a_wrong_flag_exits_with_64() {
+fn an_invalid_flag_exits_with_64() {
     let output = Command::new(env!("CARGO_BIN_EXE_skein-sample")).arg("--frob").output().expect("runs");
     assert_eq!(output.status.code(), Some(64));
     assert!(String::from_utf8_lossy(&output.stderr).contains("--frob"));
@@ -122,8 +122,8 @@ fn client(arguments: &[&str]) -> (String, bool) {
 }
 
 #[test]
-fn it_is_a_client_too() {
-    let mut sample = Sample::start(&["--udp-port", "0"]);
+fn client_commands_work() {
+    let mut sample = SampleProcess::start(&["--udp-port", "0"]);
     let mut line = String::new();
     sample.output.read_line(&mut line).expect("a line");
     let udp = line.trim().rsplit(':').next().expect("a port").to_owned();

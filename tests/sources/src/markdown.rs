@@ -4,7 +4,7 @@ use crate::{SourceFile, sources};
 
 /// A fenced code block, and its first line.
 #[derive(Debug)]
-pub struct Block {
+pub struct FencedBlock {
     pub language: String,
     pub line: usize,
     pub text: String,
@@ -18,14 +18,14 @@ pub fn documents() -> Vec<SourceFile> {
 
 /// Returns the code blocks of a document, and its other lines with their numbers.
 #[must_use]
-pub fn parts(text: &str) -> (Vec<Block>, Vec<(usize, &str)>) {
+pub fn parts(text: &str) -> (Vec<FencedBlock>, Vec<(usize, &str)>) {
     let (mut blocks, mut prose) = (Vec::new(), Vec::new());
-    let mut open: Option<Block> = None;
+    let mut open: Option<FencedBlock> = None;
     for (number, line) in (1..).zip(text.lines()) {
         match (line.trim_start().strip_prefix("```"), open.take()) {
             (Some(_), Some(block)) => blocks.push(block),
             (Some(language), None) => {
-                open = Some(Block { language: language.to_owned(), line: number, text: String::new() });
+                open = Some(FencedBlock { language: language.to_owned(), line: number, text: String::new() });
             }
             (None, Some(mut block)) => {
                 block.text.push_str(line);

@@ -13,15 +13,14 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context as _, Result};
 
 use self::{
-    load::Load,
-    rivals::{Carrier, Mode},
+    load::HttpLoadResult,
+    rivals::{BalancerProduct, BalancerProtocol},
 };
 use super::{
-    Plan,
-    figure::{Figure, Table, Target, Unit},
-    process_usage,
+    BenchSettings, process_usage,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
-use crate::{ports::Port, process::Process, wait};
+use crate::{ports::ReservedPort, process::TestProcess, wait};
 
 const CLIENTS: usize = 64;
 const BACKENDS: usize = 3;
@@ -38,45 +37,49 @@ const EJECTED_WITHIN: Duration = Duration::from_secs(8);
 
 /// # Errors
 /// When an installed program does not work.
-pub async fn measure(plan: &Plan) -> Result<Vec<Table>> {
+pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
     let folder = tempfile::tempdir().context("a folder")?;
-    let mut tables = vec![beside(plan, Carrier::Haproxy, folder.path()).await?];
-    tables.push(beside(plan, Carrier::Nginx, folder.path()).await?);
+    let mut tables = vec![compare_with_rival(plan, BalancerProduct::Haproxy, folder.path()).await?];
+    tables.push(compare_with_rival(plan, BalancerProduct::Nginx, folder.path()).await?);
     tables.push(uneven(plan, folder.path()).await?);
     tables.push(Box::pin(spread::measure(plan)).await?);
     Ok(tables)
 }
 
 /// The backends and the balancer that are measured. They are stopped when this value is dropped.
-struct Setting {
-    _backends: Vec<Process>,
-    carrier: Process,
-    port: Port,
+struct BalancerSetup {
+    _backends: Vec<TestProcess>,
+    carrier: TestProcess,
+    port: ReservedPort,
 }
 
-async fn set(carrier: Carrier, mode: Mode, folder: &Path) -> Result<Option<Setting>> {
+async fn set(
+    carrier: BalancerProduct,
+    mode: BalancerProtocol,
+    folder: &Path,
+) -> Result<Option<BalancerSetup>> {
     let (mut ports, mut backends) = (Vec::new(), Vec::new());
     for _ in 0..BACKENDS {
-        let port = Port::reserve()?;
+        let port = ReservedPort::reserve()?;
         backends.push(backend(&port, &[], folder)?);
         ports.push(port);
     }
     for port in &ports {
         listening(port).await?;
     }
-    let port = Port::reserve()?;
+    let port = ReservedPort::reserve()?;
     let Some(carrier) = carrier.start(mode, &port, &ports, folder)? else { return Ok(None) };
     listening(&port).await?;
-    Ok(Some(Setting { _backends: backends, carrier, port }))
+    Ok(Some(BalancerSetup { _backends: backends, carrier, port }))
 }
 
 /// Creates a process that runs `harness balance-peer` with these arguments.
-fn peer(name: &str, mut arguments: Vec<String>, folder: &Path) -> Result<Process> {
+fn peer(name: &str, mut arguments: Vec<String>, folder: &Path) -> Result<TestProcess> {
     arguments.insert(0, "balance-peer".to_owned());
-    Process::new(name, "harness", arguments, folder)
+    TestProcess::new(name, "harness", arguments, folder)
 }
 
-fn backend(port: &Port, more: &[String], folder: &Path) -> Result<Process> {
+fn backend(port: &ReservedPort, more: &[String], folder: &Path) -> Result<TestProcess> {
     let mut arguments = vec!["backend".to_owned(), format!("--listen={}", port.number())];
     arguments.extend_from_slice(more);
     let mut process = peer(&format!("backend-{}", port.number()), arguments, folder)?;
@@ -84,7 +87,7 @@ fn backend(port: &Port, more: &[String], folder: &Path) -> Result<Process> {
     Ok(process)
 }
 
-async fn listening(port: &Port) -> Result<()> {
+async fn listening(port: &ReservedPort) -> Result<()> {
     wait::until(&format!("{port} is listened on"), START_LIMIT, async || {
         let connected = tokio::net::TcpStream::connect(port.to_string()).await;
         connected.map(drop).map_err(|error| error.to_string())
@@ -102,17 +105,17 @@ fn idle_connections() -> Result<usize> {
 }
 
 /// The measurements of one balancer.
-struct Carried {
-    setting: Setting,
-    per_second: Figure,
-    cpu: Figure,
-    p99: Figure,
-    idle: Figure,
+struct BalancerResults {
+    setting: BalancerSetup,
+    per_second: BenchMeasurement,
+    cpu: BenchMeasurement,
+    p99: BenchMeasurement,
+    idle: BenchMeasurement,
 }
 
-impl Carried {
+impl BalancerResults {
     /// Returns `None` if the program is not installed or does not support the mode.
-    async fn begin(carrier: Carrier, mode: Mode, folder: &Path) -> Result<Option<Self>> {
+    async fn begin(carrier: BalancerProduct, mode: BalancerProtocol, folder: &Path) -> Result<Option<Self>> {
         let Some(setting) = set(carrier, mode, folder).await? else {
             eprintln!("{carrier:?} cannot be measured ({mode:?}): not installed, or not made for it");
             return Ok(None);
@@ -121,18 +124,18 @@ impl Carried {
         load::run(setting.port.number(), CLIENTS, Duration::from_secs(1)).await?;
         Ok(Some(Self {
             setting,
-            per_second: Figure::new(Unit::PerSecond),
-            cpu: Figure::new(Unit::Microseconds),
-            p99: Figure::new(Unit::Milliseconds),
-            idle: Figure::new(Unit::Kilobytes),
+            per_second: BenchMeasurement::new(MeasurementUnit::PerSecond),
+            cpu: BenchMeasurement::new(MeasurementUnit::Microseconds),
+            p99: BenchMeasurement::new(MeasurementUnit::Milliseconds),
+            idle: BenchMeasurement::new(MeasurementUnit::Kilobytes),
         }))
     }
 
     async fn round(&mut self, time: Duration) -> Result<()> {
         let pid = self.setting.carrier.pid().context("it runs")?;
-        let before = process_usage::spent(pid)?;
+        let before = process_usage::cpu_time_used(pid)?;
         let load = load::run(self.setting.port.number(), CLIENTS, time).await?;
-        let spent = process_usage::spent(pid)? - before;
+        let spent = process_usage::cpu_time_used(pid)? - before;
         self.per_second.add(load.per_second());
         self.cpu.add(spent * 1e6 / load.answered as f64);
         self.p99.add_time(load.p99);
@@ -149,16 +152,22 @@ impl Carried {
 }
 
 /// Measures both alternately, so that other load on the machine affects both.
-async fn beside(plan: &Plan, rival: Carrier, folder: &Path) -> Result<Table> {
+async fn compare_with_rival(
+    plan: &BenchSettings,
+    rival: BalancerProduct,
+    folder: &Path,
+) -> Result<ResultTable> {
     let idle = idle_connections()?;
     let title = format!("Balancer, one thread, {CLIENTS} connections, {BACKENDS} backends");
-    let mut table = Table::new(title, format!("{rival:?}"));
-    for mode in [Mode::Http, Mode::Tcp] {
-        if rival == Carrier::Nginx && mode == Mode::Tcp {
+    let mut table = ResultTable::new(title, format!("{rival:?}"));
+    for mode in [BalancerProtocol::Http, BalancerProtocol::Tcp] {
+        if rival == BalancerProduct::Nginx && mode == BalancerProtocol::Tcp {
             continue;
         }
-        let Some(mut ours) = Carried::begin(Carrier::Skein, mode, folder).await? else { continue };
-        let mut theirs = Carried::begin(rival, mode, folder).await?;
+        let Some(mut ours) = BalancerResults::begin(BalancerProduct::Skein, mode, folder).await? else {
+            continue;
+        };
+        let mut theirs = BalancerResults::begin(rival, mode, folder).await?;
         for _ in 0..plan.rounds {
             for carried in std::iter::once(&mut ours).chain(&mut theirs) {
                 carried.round(plan.load).await?;
@@ -168,50 +177,53 @@ async fn beside(plan: &Plan, rival: Carrier, folder: &Path) -> Result<Table> {
             carried.idle(idle).await?;
         }
         let name = format!("{mode:?}").to_lowercase();
-        let beside = |figure: fn(&Carried) -> &Figure| theirs.as_ref().map(figure).cloned();
+        let beside = |figure: fn(&BalancerResults) -> &BenchMeasurement| theirs.as_ref().map(figure).cloned();
         // The targets are defined relative to HAProxy.
-        let target = |target| (rival == Carrier::Haproxy).then_some(target);
-        let least = target(Target::TimesBeside(0.95));
+        let target = |target| (rival == BalancerProduct::Haproxy).then_some(target);
+        let least = target(BenchTarget::TimesBeside(0.95));
         table.add(format!("{name}: requests"), ours.per_second, beside(|one| &one.per_second), least);
-        let most = target(Target::AtMostTimesBeside(1.1));
+        let most = target(BenchTarget::AtMostTimesBeside(1.1));
         table.add(format!("{name}: CPU a request"), ours.cpu, beside(|one| &one.cpu), most);
-        let slowest = target(Target::AtMostTimesBeside(1.2));
+        let slowest = target(BenchTarget::AtMostTimesBeside(1.2));
         table.add(format!("{name}: p99"), ours.p99, beside(|one| &one.p99), slowest);
         let what = format!("{name}: memory of each of {idle} idle connections");
-        table.add(what, ours.idle, beside(|one| &one.idle), Some(Target::AtMost(20.0)));
+        table.add(what, ours.idle, beside(|one| &one.idle), Some(BenchTarget::AtMost(20.0)));
     }
     Ok(table)
 }
 
 /// Tests with three good backends, one that is five times slower, one that hangs, and one that fails.
-async fn uneven(plan: &Plan, folder: &Path) -> Result<Table> {
+async fn uneven(plan: &BenchSettings, folder: &Path) -> Result<ResultTable> {
     let title = "Uneven backends (3 good, 1 five times slower, 1 hangs, 1 fails), after the first ejections";
-    let mut table = Table::new(title, "round robin");
+    let mut table = ResultTable::new(title, "round robin");
     let base = among_uneven(plan, "round-robin", folder).await?;
-    let figure = |load: &Load| {
-        let mut p99 = Figure::new(Unit::Milliseconds);
+    let figure = |load: &HttpLoadResult| {
+        let mut p99 = BenchMeasurement::new(MeasurementUnit::Milliseconds);
         p99.add_time(load.p99);
         p99
     };
     for algorithm in ["least-requests", "adaptive"] {
         let load = among_uneven(plan, algorithm, folder).await?;
-        let (mut failed, mut per_second) = (Figure::new(Unit::Count), Figure::new(Unit::PerSecond));
+        let (mut failed, mut per_second) = (
+            BenchMeasurement::new(MeasurementUnit::Count),
+            BenchMeasurement::new(MeasurementUnit::PerSecond),
+        );
         failed.add(load.failed as f64);
         per_second.add(load.per_second());
-        let mut base_per_second = Figure::new(Unit::PerSecond);
+        let mut base_per_second = BenchMeasurement::new(MeasurementUnit::PerSecond);
         base_per_second.add(base.per_second());
-        let target = Some(Target::AtMostTimesBeside(0.5));
+        let target = Some(BenchTarget::AtMostTimesBeside(0.5));
         table.add(format!("{algorithm}: p99"), figure(&load), Some(figure(&base)), target);
         table.add(format!("{algorithm}: requests"), per_second, Some(base_per_second), None);
-        table.add(format!("{algorithm}: errors"), failed, None, Some(Target::AtMost(0.0)));
+        table.add(format!("{algorithm}: errors"), failed, None, Some(BenchTarget::AtMost(0.0)));
     }
-    let mut failed = Figure::new(Unit::Count);
+    let mut failed = BenchMeasurement::new(MeasurementUnit::Count);
     failed.add(base.failed as f64);
-    table.add("round robin: errors", failed, None, Some(Target::AtMost(0.0)));
+    table.add("round robin: errors", failed, None, Some(BenchTarget::AtMost(0.0)));
     Ok(table)
 }
 
-async fn among_uneven(plan: &Plan, algorithm: &str, folder: &Path) -> Result<Load> {
+async fn among_uneven(plan: &BenchSettings, algorithm: &str, folder: &Path) -> Result<HttpLoadResult> {
     let work = |micros: u64| vec![format!("--work={micros}"), "--workers=8".to_owned()];
     let kinds = [
         work(WORK_US),
@@ -223,12 +235,12 @@ async fn among_uneven(plan: &Plan, algorithm: &str, folder: &Path) -> Result<Loa
     ];
     let (mut ports, mut backends) = (Vec::new(), Vec::new());
     for kind in &kinds {
-        let port = Port::reserve()?;
+        let port = ReservedPort::reserve()?;
         backends.push(backend(&port, kind, folder)?);
         listening(&port).await?;
         ports.push(port.to_string());
     }
-    let port = Port::reserve()?;
+    let port = ReservedPort::reserve()?;
     let arguments = vec![
         "proxy".to_owned(),
         format!("--listen={}", port.number()),
@@ -239,6 +251,6 @@ async fn among_uneven(plan: &Plan, algorithm: &str, folder: &Path) -> Result<Loa
     let mut proxy = peer(&format!("uneven-{algorithm}"), arguments, folder)?;
     proxy.start()?;
     listening(&port).await?;
-    load::own(port.number(), CLIENTS, EJECTED_WITHIN).await?;
-    load::own(port.number(), CLIENTS, plan.load * 2).await
+    load::run_builtin(port.number(), CLIENTS, EJECTED_WITHIN).await?;
+    load::run_builtin(port.number(), CLIENTS, plan.load * 2).await
 }

@@ -12,7 +12,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use super::load::Template;
+use super::load::RequestTemplate;
 use crate::{
     deployment::Deployment,
     machines::{Machine, SHARED},
@@ -35,25 +35,25 @@ struct StatusRequest {}
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusResponse {
     #[prost(message, optional, tag = "1")]
-    header: Option<Header>,
+    header: Option<EtcdResponseHeader>,
     #[prost(uint64, tag = "4")]
     leader: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct Header {
+struct EtcdResponseHeader {
     #[prost(uint64, tag = "2")]
     member_id: u64,
 }
 
 /// The members, which run as long as their machines.
 #[derive(Debug)]
-pub struct Etcd {
+pub struct EtcdCluster {
     machines: Vec<Machine>,
     leader: String,
 }
 
-impl Etcd {
+impl EtcdCluster {
     /// Starts a member on the machine of each master, with its data on the same disk.
     ///
     /// # Errors
@@ -121,7 +121,7 @@ where
 ///
 /// # Errors
 /// Never, because the message contains the value.
-pub fn put(number: usize, value: &str) -> Result<Template> {
+pub fn put(number: usize, value: &str) -> Result<RequestTemplate> {
     let request = PutRequest { key: format!("bench-{number}").into_bytes(), value: value.into() };
-    Template::new("/etcdserverpb.KV/Put", &request, value)
+    RequestTemplate::new("/etcdserverpb.KV/Put", &request, value)
 }

@@ -10,11 +10,11 @@ use futures_util::future;
 use tokio::time::Instant;
 
 use super::{
-    Plan,
-    figure::{Figure, Table, Target, Unit},
-    instance_watch::Sight,
+    BenchSettings,
+    instance_watch::ReadinessWatch,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
-use crate::{client::Client, deployment::Deployment, spec, wait};
+use crate::{client::RetryingClient, deployment::Deployment, spec, wait};
 
 const SERVICE: &str = "bench-failover";
 const INSTANCES: usize = 6;
@@ -24,22 +24,24 @@ const PROBE: &str = "bench-probe";
 
 /// # Errors
 /// When the cluster does not recover.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 3, &crate::bench::options()).await?;
-    let (mut writes, mut moved) = (Figure::new(Unit::Seconds), Figure::new(Unit::Seconds));
+    let (mut writes, mut moved) =
+        (BenchMeasurement::new(MeasurementUnit::Seconds), BenchMeasurement::new(MeasurementUnit::Seconds));
     for _ in 0..plan.kills {
         let (write, elsewhere) = Box::pin(kill_leader(&skein)).await?;
         writes.add_time(write);
         moved.add_time(elsewhere);
     }
-    let mut table = Table::new(format!("Leader's machine killed, {} times", plan.kills), "Swarm, measured");
+    let mut table =
+        ResultTable::new(format!("Leader's machine killed, {} times", plan.kills), "Swarm, measured");
     let swarm = |seconds| {
-        let mut figure = Figure::new(Unit::Seconds);
+        let mut figure = BenchMeasurement::new(MeasurementUnit::Seconds);
         figure.add(seconds);
         Some(figure)
     };
-    table.add("→ a write is accepted", writes, swarm(11.9), Some(Target::MedianAndWorst(1.5, 3.0)));
-    table.add("→ its instances run elsewhere", moved, swarm(48.3), Some(Target::AtMost(15.0)));
+    table.add("→ a write is accepted", writes, swarm(11.9), Some(BenchTarget::MedianAndWorst(1.5, 3.0)));
+    table.add("→ its instances run elsewhere", moved, swarm(48.3), Some(BenchTarget::AtMost(15.0)));
     skein.machines.passed();
     Ok(table)
 }
@@ -53,8 +55,9 @@ async fn kill_leader(skein: &Deployment) -> Result<(Duration, Duration)> {
     let node = skein.agents[leader].name().to_owned();
     let docker = skein.agents[leader].machine.docker().await?.clone();
     let victims = docker.of_cluster(&skein.cluster_id).await?;
-    let survivor =
-        |index: usize| Client::new([&skein.api_addresses()[others[index]]]).patience(Duration::ZERO);
+    let survivor = |index: usize| {
+        RetryingClient::new([&skein.api_addresses()[others[index]]]).with_retry_timeout(Duration::ZERO)
+    };
     let (one, other) = (survivor(0), survivor(1));
 
     let begin = Instant::now();
@@ -66,7 +69,7 @@ async fn kill_leader(skein: &Deployment) -> Result<(Duration, Duration)> {
         anyhow::Ok(())
     });
     let write = first_write([&one, &other], begin).await?;
-    let mut sight = Sight::open(one.master(0)).await?;
+    let mut sight = ReadinessWatch::open(one.master(0)).await?;
     sight.until(LIMIT, |ready| ready.elsewhere(SERVICE, &node) == INSTANCES).await?;
     let elsewhere = begin.elapsed();
     power_cut.await.context("kill the containers")??;
@@ -80,13 +83,13 @@ async fn kill_leader(skein: &Deployment) -> Result<(Duration, Duration)> {
 
 /// Writes through both masters concurrently, and retries each as soon as it responds. A follower may hold a write until
 /// there is a leader, or report immediately that there is none.
-async fn first_write(survivors: [&Client; 2], begin: Instant) -> Result<Duration> {
+async fn first_write(survivors: [&RetryingClient; 2], begin: Instant) -> Result<Duration> {
     let [one, other] = survivors.map(|survivor| Box::pin(write_until_accepted(survivor)));
     future::select_ok([one, other]).await?;
     Ok(begin.elapsed())
 }
 
-async fn write_until_accepted(master: &Client) -> Result<()> {
+async fn write_until_accepted(master: &RetryingClient) -> Result<()> {
     let mut tries = 0;
     wait::until("a write is accepted", LIMIT, async || {
         tries += 1;

@@ -10,10 +10,10 @@ use rustix::fs::{Advice, fadvise};
 use tokio::time;
 
 use super::{
-    Plan,
-    figure::{Figure, Table, Target, Unit},
-    instance_watch::Sight,
+    BenchSettings,
+    instance_watch::ReadinessWatch,
     process_usage,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{deployment::Deployment, process, spec};
 
@@ -26,12 +26,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// # Errors
 /// When the cluster does not form.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     for program in ["skein-master", "skein-agent"] {
         evict(program).with_context(|| format!("removing {program} from the page cache"))?;
     }
     let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
-    let mut figures = [Unit::Megabytes; 3].map(Figure::new);
+    let mut figures = [MeasurementUnit::Megabytes; 3].map(BenchMeasurement::new);
     for _ in 0..plan.rounds {
         time::sleep(SETTLE / 5).await; // polls: nothing, measures what idle processes hold
         let leads = skein.leader().await?;
@@ -42,16 +42,16 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
         figures[2].add(process_usage::memory(skein.agents[0].pid().context("the agent runs")?)?);
     }
     let [leader, followers, agent] = figures;
-    let mut table = Table::new("Memory (PSS) and CPU of processes that wait", "");
-    table.add("master that leads", leader, None, Some(Target::AtMost(15.0)));
-    table.add("master that follows", followers, None, Some(Target::AtMost(15.0)));
-    let idle = process_usage::held(skein.agents[0].pid().context("the agent runs")?)?;
-    table.add("agent", agent, None, Some(Target::AtMost(10.0)));
+    let mut table = ResultTable::new("Memory (PSS) and CPU of processes that wait", "");
+    table.add("master that leads", leader, None, Some(BenchTarget::AtMost(15.0)));
+    table.add("master that follows", followers, None, Some(BenchTarget::AtMost(15.0)));
+    let idle = process_usage::private_memory(skein.agents[0].pid().context("the agent runs")?)?;
+    table.add("agent", agent, None, Some(BenchTarget::AtMost(10.0)));
     let [cpu, memory] = watching(plan, &skein, idle).await?;
     let what = format!("agent: CPU with {CONTAINERS} instances, of one core");
-    table.add(what, cpu, None, Some(Target::AtMost(1.0)));
+    table.add(what, cpu, None, Some(BenchTarget::AtMost(1.0)));
     let what = format!("agent: memory that it holds for {CONTAINERS} instances");
-    table.add(what, memory, None, Some(Target::AtMost(2.0)));
+    table.add(what, memory, None, Some(BenchTarget::AtMost(2.0)));
     skein.machines.passed();
     Ok(table)
 }
@@ -66,17 +66,17 @@ fn evict(program: &str) -> Result<()> {
 }
 
 /// Returns the CPU of an agent that only monitors its containers, and its memory above `idle`.
-async fn watching(plan: &Plan, skein: &Deployment, idle: f64) -> Result<[Figure; 2]> {
-    let mut sight = Sight::open(skein.client.master(0)).await?;
+async fn watching(plan: &BenchSettings, skein: &Deployment, idle: f64) -> Result<[BenchMeasurement; 2]> {
+    let mut sight = ReadinessWatch::open(skein.client.master(0)).await?;
     skein.client.apply(spec::service("watched").replicas(u32::try_from(CONTAINERS)?)).await?;
     sight.until(START_LIMIT, |ready| ready.count("watched") == CONTAINERS).await?;
     drop(sight);
     time::sleep(SETTLE).await; // polls: nothing, starting them is over by then
     let agent = skein.agents[0].pid().context("the agent runs")?;
-    let mut figures = [Unit::Percent, Unit::Megabytes].map(Figure::new);
+    let mut figures = [MeasurementUnit::Percent, MeasurementUnit::Megabytes].map(BenchMeasurement::new);
     for _ in 0..plan.rounds {
         figures[0].add(process_usage::cpu(agent, 2 * INTERVAL).await?);
-        figures[1].add(process_usage::held(agent)? - idle);
+        figures[1].add(process_usage::private_memory(agent)? - idle);
     }
     Ok(figures)
 }

@@ -10,12 +10,12 @@ use skein_proto::v1::{ListNodesRequest, Liveness, node_service_client::NodeServi
 use tokio::time::{self, Instant};
 
 use super::{
-    Plan,
-    figure::{Figure, Table, Target, Unit},
-    instance_watch::Sight,
+    BenchSettings,
+    instance_watch::ReadinessWatch,
     process_usage,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
-use crate::{deployment::Deployment, process::Process, spec, wait};
+use crate::{deployment::Deployment, process::TestProcess, spec, wait};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const PAGE: u32 = 1_000;
@@ -24,25 +24,25 @@ const SETTLE: Duration = Duration::from_secs(10);
 
 /// # Errors
 /// When the cluster does not reach the desired state.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (few, many) = plan.nodes;
-    let mut table = Table::new("Hollow agents", "");
-    let first = flock(&skein, 0, few)?;
+    let mut table = ResultTable::new("Hollow agents", "");
+    let first = start_hollow_agents(&skein, 0, few)?;
     let nodes = nodes_ready(&skein, few).await?;
-    let mut joined = Figure::new(Unit::Seconds);
+    let mut joined = BenchMeasurement::new(MeasurementUnit::Seconds);
     joined.add_time(nodes);
     table.add(format!("{few} agents started → all nodes Ready"), joined, None, None);
     idle(&skein, plan, few, &mut table).await?;
 
-    let mut running = Figure::new(Unit::Seconds);
+    let mut running = BenchMeasurement::new(MeasurementUnit::Seconds);
     for round in 0..plan.rounds {
         running.add_time(apply(&skein, &format!("bench-{round}"), plan.instances).await?);
     }
     let what = format!("{} instances on {few} nodes: apply → running", plan.instances);
-    table.add(what, running, None, Some(Target::AtMost(10.0)));
+    table.add(what, running, None, Some(BenchTarget::AtMost(10.0)));
 
-    let second = flock(&skein, few, many - few)?;
+    let second = start_hollow_agents(&skein, few, many - few)?;
     nodes_ready(&skein, many).await?;
     idle(&skein, plan, many, &mut table).await?;
     drop((first, second));
@@ -54,16 +54,19 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 ///
 /// # Errors
 /// When the cluster does not reach the desired state.
-pub async fn fill(plan: &Plan) -> Result<Table> {
+pub async fn fill(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (_, nodes) = plan.nodes;
     let (services, each) = plan.fill;
-    let mut table = Table::new("A large cluster, filled at once", "");
+    let mut table = ResultTable::new("A large cluster, filled at once", "");
     // Two processes, so that neither exceeds the number of streams that a process can hold.
-    let flocks = (flock(&skein, 0, nodes / 2)?, flock(&skein, nodes / 2, nodes - nodes / 2)?);
+    let flocks = (
+        start_hollow_agents(&skein, 0, nodes / 2)?,
+        start_hollow_agents(&skein, nodes / 2, nodes - nodes / 2)?,
+    );
     nodes_ready(&skein, nodes).await?;
     time::sleep(SETTLE).await; // polls: nothing, registrations are over
-    let mut sight = Sight::open(skein.client.master(0)).await?;
+    let mut sight = ReadinessWatch::open(skein.client.master(0)).await?;
     let names: Vec<String> = (0..services).map(|number| format!("fill-{number}")).collect();
     let replicas = u32::try_from(each)?;
     let begin = Instant::now();
@@ -71,12 +74,12 @@ pub async fn fill(plan: &Plan) -> Result<Table> {
         skein.client.apply(spec::service(name).replicas(replicas)).await?;
     }
     sight.until(LIMIT, |ready| names.iter().all(|name| ready.count(name) == each)).await?;
-    let mut running = Figure::new(Unit::Seconds);
+    let mut running = BenchMeasurement::new(MeasurementUnit::Seconds);
     running.add_time(begin.elapsed());
     let what = format!("{} instances of {services} services on {nodes} nodes", services * each);
-    table.add(format!("{what}: apply → running"), running, None, Some(Target::AtMost(30.0)));
+    table.add(format!("{what}: apply → running"), running, None, Some(BenchTarget::AtMost(30.0)));
     let leader = skein.leader().await?;
-    let mut memory = Figure::new(Unit::Megabytes);
+    let mut memory = BenchMeasurement::new(MeasurementUnit::Megabytes);
     memory.add(process_usage::memory(skein.masters[leader].pid().context("the leader runs")?)?);
     table.add("leader's memory then", memory, None, None);
     drop(flocks);
@@ -85,12 +88,12 @@ pub async fn fill(plan: &Plan) -> Result<Table> {
 }
 
 /// Starts a process with the agents of these numbers.
-fn flock(skein: &Deployment, first: usize, count: usize) -> Result<Process> {
+fn start_hollow_agents(skein: &Deployment, first: usize, count: usize) -> Result<TestProcess> {
     let masters = skein.api_addresses();
     let arguments =
         [format!("--masters={}", masters.join(",")), format!("--first={first}"), format!("--agents={count}")];
     let mut process =
-        Process::new(&format!("hollow-{first}"), "hollow", arguments.to_vec(), skein.directory())?;
+        TestProcess::new(&format!("hollow-{first}"), "hollow", arguments.to_vec(), skein.directory())?;
     process.start()?;
     Ok(process)
 }
@@ -121,9 +124,10 @@ async fn ready_nodes(skein: &Deployment) -> Result<usize> {
     }
 }
 
-async fn idle(skein: &Deployment, plan: &Plan, nodes: usize, table: &mut Table) -> Result<()> {
+async fn idle(skein: &Deployment, plan: &BenchSettings, nodes: usize, table: &mut ResultTable) -> Result<()> {
     time::sleep(SETTLE).await; // polls: nothing, what follows is to be idle
-    let (mut cpu, mut memory) = (Figure::new(Unit::Percent), Figure::new(Unit::Megabytes));
+    let (mut cpu, mut memory) =
+        (BenchMeasurement::new(MeasurementUnit::Percent), BenchMeasurement::new(MeasurementUnit::Megabytes));
     for _ in 0..plan.rounds {
         let leader = skein.leader().await?;
         let pid = skein.masters[leader].pid().context("the leader runs")?;
@@ -136,7 +140,7 @@ async fn idle(skein: &Deployment, plan: &Plan, nodes: usize, table: &mut Table) 
 }
 
 async fn apply(skein: &Deployment, name: &str, count: usize) -> Result<Duration> {
-    let mut sight = Sight::open(skein.client.master(0)).await?;
+    let mut sight = ReadinessWatch::open(skein.client.master(0)).await?;
     let replicas = u32::try_from(count)?;
     let begin = Instant::now();
     skein.client.apply(spec::service(name).replicas(replicas)).await?;

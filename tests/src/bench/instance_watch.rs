@@ -17,17 +17,17 @@ use crate::watch;
 
 /// Ready instances by service.
 #[derive(Debug, Default)]
-pub struct Ready {
-    services: BTreeMap<String, BTreeMap<String, At>>,
+pub struct ReadyInstances {
+    services: BTreeMap<String, BTreeMap<String, InstanceLocation>>,
 }
 
 #[derive(Debug)]
-struct At {
+struct InstanceLocation {
     attempt: u32,
     node: String,
 }
 
-impl Ready {
+impl ReadyInstances {
     #[must_use]
     pub fn count(&self, service: &str) -> usize {
         self.services.get(service).map_or(0, BTreeMap::len)
@@ -49,7 +49,7 @@ impl Ready {
         let service = self.services.entry(instance.service_name).or_default();
         if ready {
             let attempt = instance.observed.map(|observed| observed.attempt).unwrap_or_default();
-            service.insert(instance.id, At { attempt, node: instance.node_name });
+            service.insert(instance.id, InstanceLocation { attempt, node: instance.node_name });
         } else {
             service.remove(&instance.id);
         }
@@ -58,12 +58,12 @@ impl Ready {
 
 /// A watch of all instances.
 #[derive(Debug)]
-pub struct Sight {
+pub struct ReadinessWatch {
     stream: Streaming<WatchInstancesResponse>,
-    ready: Ready,
+    ready: ReadyInstances,
 }
 
-impl Sight {
+impl ReadinessWatch {
     /// Opens the watch, and reads the initial snapshot.
     ///
     /// # Errors
@@ -71,14 +71,14 @@ impl Sight {
     pub async fn open(master: Channel) -> Result<Self> {
         let mut client = InstanceServiceClient::new(master).max_decoding_message_size(64 << 20);
         let stream = client.watch_instances(WatchInstancesRequest::default()).await?.into_inner();
-        let mut this = Self { stream, ready: Ready::default() };
+        let mut this = Self { stream, ready: ReadyInstances::default() };
         while !this.read().await? {}
         Ok(this)
     }
 
     /// # Errors
     /// When the condition is not met in time, or the stream ends.
-    pub async fn until(&mut self, limit: Duration, so: impl Fn(&Ready) -> bool) -> Result<()> {
+    pub async fn until(&mut self, limit: Duration, so: impl Fn(&ReadyInstances) -> bool) -> Result<()> {
         let end = Instant::now() + limit;
         while !so(&self.ready) {
             let read = tokio::time::timeout_at(end, self.read()).await;

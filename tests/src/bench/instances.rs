@@ -12,13 +12,13 @@ use skein_proto::v1::RestartCondition;
 use tokio::time::Instant;
 
 use super::{
-    Plan,
-    figure::{Figure, Table, Target, Unit},
-    instance_watch::Sight,
+    BenchSettings,
+    instance_watch::ReadinessWatch,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
     deployment::Deployment,
-    docker::Docker,
+    docker::MachineDocker,
     spec::{self, SAMPLE_IMAGE},
 };
 
@@ -29,13 +29,16 @@ const LABEL: &str = "io.skein.test";
 
 /// # Errors
 /// When the cluster or the engine does not work.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
-    let mut table = Table::new("Instances: apply → running, one node", "bare engine, 8-way");
+    let mut table = ResultTable::new("Instances: apply → running, one node", "bare engine, 8-way");
     let docker = skein.agents[0].machine.docker().await?;
     let mut bare_start = None;
     for count in COUNTS {
-        let (mut ours, mut bare) = (Figure::new(Unit::Milliseconds), Figure::new(Unit::Milliseconds));
+        let (mut ours, mut bare) = (
+            BenchMeasurement::new(MeasurementUnit::Milliseconds),
+            BenchMeasurement::new(MeasurementUnit::Milliseconds),
+        );
         for round in 0..plan.rounds {
             bare.add_time(start_bare(docker, count, round).await?);
             ours.add_time(apply(&skein, &format!("bench-{count}-{round}"), count).await?);
@@ -43,17 +46,21 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
         if count == 1 {
             bare_start = Some(bare.clone());
         }
-        let target = if count == 1 { Target::AtMostBesidePlus(15.0) } else { Target::AtMostTimesBeside(1.1) };
+        let target = if count == 1 {
+            BenchTarget::AtMostBesidePlus(15.0)
+        } else {
+            BenchTarget::AtMostTimesBeside(1.1)
+        };
         let target = (count != 20).then_some(target);
         table.add(format!("{count} instances"), ours, Some(bare), target);
     }
     let replaced = Box::pin(replace(&skein, plan.rounds)).await?;
-    table.add("kill → replacement running", replaced, bare_start, Some(Target::AtMostBesidePlus(100.0)));
+    table.add("kill → replacement running", replaced, bare_start, Some(BenchTarget::AtMostBesidePlus(100.0)));
     skein.machines.passed();
     Ok(table)
 }
 
-async fn start_bare(docker: &Docker, count: usize, round: usize) -> Result<Duration> {
+async fn start_bare(docker: &MachineDocker, count: usize, round: usize) -> Result<Duration> {
     let begin = Instant::now();
     let started = stream::iter(0..count)
         .map(|number| async move {
@@ -75,7 +82,7 @@ async fn start_bare(docker: &Docker, count: usize, round: usize) -> Result<Durat
 }
 
 async fn apply(skein: &Deployment, name: &str, count: usize) -> Result<Duration> {
-    let mut sight = Sight::open(skein.client.master(0)).await?;
+    let mut sight = ReadinessWatch::open(skein.client.master(0)).await?;
     let replicas = u32::try_from(count)?;
     let begin = Instant::now();
     skein.client.apply(spec::service(name).replicas(replicas)).await?;
@@ -85,11 +92,11 @@ async fn apply(skein: &Deployment, name: &str, count: usize) -> Result<Duration>
     Ok(time)
 }
 
-async fn replace(skein: &Deployment, rounds: usize) -> Result<Figure> {
-    let mut figure = Figure::new(Unit::Milliseconds);
+async fn replace(skein: &Deployment, rounds: usize) -> Result<BenchMeasurement> {
+    let mut figure = BenchMeasurement::new(MeasurementUnit::Milliseconds);
     let name = "bench-kill";
     for _ in 0..rounds {
-        let mut sight = Sight::open(skein.client.master(0)).await?;
+        let mut sight = ReadinessWatch::open(skein.client.master(0)).await?;
         let restart = spec::service(name).restart(RestartCondition::Any, Duration::ZERO, None);
         skein.client.apply(restart.replicas(1)).await?;
         sight.until(LIMIT, |ready| ready.count(name) == 1).await?;

@@ -37,20 +37,20 @@ const WINDOW_BYTES: u32 = 16 << 20;
 
 /// A server, and how the clients reach it.
 #[derive(Debug, Clone)]
-pub struct Server {
+pub struct TargetServer {
     pub address: String,
     /// `None` for plain text.
-    pub login: Option<Login>,
+    pub login: Option<BenchCredentials>,
 }
 
 /// TLS and a token for calls.
 #[derive(Debug, Clone)]
-pub struct Login {
+pub struct BenchCredentials {
     pub tls: Arc<ClientConfig>,
     pub token: String,
 }
 
-impl Server {
+impl TargetServer {
     #[must_use]
     pub const fn plain(address: String) -> Self {
         Self { address, login: None }
@@ -71,13 +71,13 @@ impl Server {
 
 /// The encoded request of one client, and the position of its value.
 #[derive(Debug, Clone)]
-pub struct Template {
+pub struct RequestTemplate {
     method: &'static str,
     frame: Vec<u8>,
     value: Range<usize>,
 }
 
-impl Template {
+impl RequestTemplate {
     /// Creates calls of `method` with `message`. Each write replaces `value`.
     ///
     /// # Errors
@@ -104,7 +104,7 @@ impl Template {
 
 /// The result of a measurement.
 #[derive(Debug)]
-pub struct Load {
+pub struct WriteLoadResult {
     pub written: f64,
     pub per_second: f64,
     pub median: Duration,
@@ -115,7 +115,11 @@ pub struct Load {
 ///
 /// # Errors
 /// The first write that failed.
-pub async fn run(server: &Server, templates: Vec<Template>, time: Duration) -> Result<Load> {
+pub async fn run(
+    server: &TargetServer,
+    templates: Vec<RequestTemplate>,
+    time: Duration,
+) -> Result<WriteLoadResult> {
     let server = server.clone();
     let clients = spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -124,7 +128,11 @@ pub async fn run(server: &Server, templates: Vec<Template>, time: Duration) -> R
     clients.await.context("the clients")?
 }
 
-async fn write_all(server: &Server, templates: Vec<Template>, time: Duration) -> Result<Load> {
+async fn write_all(
+    server: &TargetServer,
+    templates: Vec<RequestTemplate>,
+    time: Duration,
+) -> Result<WriteLoadResult> {
     let mut connections = Vec::new();
     for _ in 0..templates.len().min(CONNECTIONS) {
         connections.push(server.connect().await?);
@@ -134,7 +142,7 @@ async fn write_all(server: &Server, templates: Vec<Template>, time: Duration) ->
     for (template, connection) in templates.into_iter().zip(connections.iter().cycle()) {
         let uri = format!("http://{}{}", server.address, template.method).parse()?;
         let authorization = server.login.as_ref().map(|login| format!("Bearer {}", login.token));
-        let client = Client { connection: connection.clone(), uri, authorization, template };
+        let client = WriteClient { connection: connection.clone(), uri, authorization, template };
         clients.spawn(client.write_until(start + time));
     }
     let mut all = Histogram::<u64>::new_with_max(LONGEST_MICROS, 3)?;
@@ -143,7 +151,7 @@ async fn write_all(server: &Server, templates: Vec<Template>, time: Duration) ->
     }
     let micros = |quantile| Duration::from_micros(all.value_at_quantile(quantile));
     let written = u32::try_from(all.len()).map(f64::from).unwrap_or(f64::MAX);
-    Ok(Load {
+    Ok(WriteLoadResult {
         written,
         per_second: written / start.elapsed().as_secs_f64(),
         median: micros(0.5),
@@ -163,14 +171,14 @@ async fn handshake(
     Ok(requests)
 }
 
-struct Client {
+struct WriteClient {
     connection: SendRequest<Bytes>,
     uri: Uri,
     authorization: Option<String>,
-    template: Template,
+    template: RequestTemplate,
 }
 
-impl Client {
+impl WriteClient {
     async fn write_until(mut self, end: Instant) -> Result<Histogram<u64>> {
         let mut times = Histogram::new_with_max(LONGEST_MICROS, 3)?;
         // Starts at a random number, so that values of an earlier round are not repeated.
@@ -219,16 +227,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_value_changes() {
+    fn request_template_changes_only_the_value() {
         let value = "v".repeat(32);
         let message = format!("a{value}b");
-        let mut template = Template::new("/a/B", &message, &value).expect("the value is there");
+        let mut template = RequestTemplate::new("/a/B", &message, &value).expect("the value is there");
         let (one, two) = (template.with(1), template.with(2));
         assert_ne!(one, two);
         for frame in [one, two] {
             let text = String::decode(&frame[GRPC_HEADER..]).expect("a message");
             assert_eq!((text.len(), &text[..1], &text[33..]), (34, "a", "b"));
         }
-        assert!(Template::new("/a/B", &"another".to_owned(), &value).is_err());
+        assert!(RequestTemplate::new("/a/B", &"another".to_owned(), &value).is_err());
     }
 }

@@ -21,7 +21,7 @@ pub fn memory(pid: u32) -> Result<f64> {
 ///
 /// # Errors
 /// As [`memory`].
-pub fn held(pid: u32) -> Result<f64> {
+pub fn private_memory(pid: u32) -> Result<f64> {
     part(pid, "Pss_Anon:")
 }
 
@@ -37,16 +37,16 @@ fn part(pid: u32, key: &'static str) -> Result<f64> {
 /// # Errors
 /// When there is no such process.
 pub async fn cpu(pid: u32, over: Duration) -> Result<f64> {
-    let (begin, before) = (Instant::now(), spent(pid)?);
+    let (begin, before) = (Instant::now(), cpu_time_used(pid)?);
     time::sleep(over).await; // polls: nothing, this is the measurement interval
-    Ok((spent(pid)? - before) / begin.elapsed().as_secs_f64() * 100.0)
+    Ok((cpu_time_used(pid)? - before) / begin.elapsed().as_secs_f64() * 100.0)
 }
 
 /// Returns the CPU time that the process has used so far, in seconds of one core.
 ///
 /// # Errors
 /// When there is no such process.
-pub fn spent(pid: u32) -> Result<f64> {
+pub fn cpu_time_used(pid: u32) -> Result<f64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).context("stat")?;
     // The name in parentheses may contain any character. utime and stime are the 12th and 13th fields after it.
     let (_, rest) = text.rsplit_once(')').context("stat")?;
@@ -60,9 +60,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn this_process_has_a_size_and_a_load() {
+    async fn reads_memory_and_cpu_of_the_current_process() {
         let own = std::process::id();
-        assert!(memory(own).expect("its memory") > held(own).expect("its own memory"));
+        assert!(memory(own).expect("its memory") > private_memory(own).expect("its own memory"));
         assert!(cpu(own, Duration::ZERO).await.is_ok());
     }
 }

@@ -11,17 +11,17 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, Result};
 use skein_common::access::Digest;
 use skein_proto::v1::{ServiceSpec, UpdateServiceRequest};
-use skein_security::tls::{self, Successor};
+use skein_security::tls::{self, SuccessorPin};
 
 use super::{
-    Plan,
-    etcd::{self, Etcd},
-    figure::{Figure, Table, Target, Unit},
-    load::{self, Load, Login, Server, Template},
+    BenchSettings,
+    etcd::{self, EtcdCluster},
+    load::{self, BenchCredentials, RequestTemplate, TargetServer, WriteLoadResult},
     process_usage,
+    results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     spec,
 };
 
@@ -33,15 +33,15 @@ const TURNS: u32 = 4;
 const USER: &str = "bench";
 
 /// One of the two compared systems.
-struct Side {
+struct SystemUnderTest {
     /// The leader.
-    server: Server,
+    server: TargetServer,
     pids: Vec<u32>,
-    templates: Vec<Template>,
+    templates: Vec<RequestTemplate>,
 }
 
-impl Side {
-    async fn load(&self, clients: usize, time: Duration, measured: &mut Measured) -> Result<()> {
+impl SystemUnderTest {
+    async fn load(&self, clients: usize, time: Duration, measured: &mut WriteMeasurements) -> Result<()> {
         let before = self.spent()?;
         let load = load::run(&self.server, self.templates[..clients].to_vec(), time).await?;
         measured.add(&load, self.spent()? - before);
@@ -50,29 +50,29 @@ impl Side {
 
     /// Returns the CPU time of all members in seconds.
     fn spent(&self) -> Result<f64> {
-        self.pids.iter().map(|pid| process_usage::spent(*pid)).sum()
+        self.pids.iter().map(|pid| process_usage::cpu_time_used(*pid)).sum()
     }
 }
 
-struct Measured {
-    rate: Figure,
-    median: Figure,
-    slowest: Figure,
+struct WriteMeasurements {
+    rate: BenchMeasurement,
+    median: BenchMeasurement,
+    slowest: BenchMeasurement,
     /// CPU usage of all members, without the clients.
-    cpu: Figure,
+    cpu: BenchMeasurement,
 }
 
-impl Measured {
+impl WriteMeasurements {
     fn new() -> Self {
         Self {
-            rate: Figure::new(Unit::PerSecond),
-            median: Figure::new(Unit::Milliseconds),
-            slowest: Figure::new(Unit::Milliseconds),
-            cpu: Figure::new(Unit::Microseconds),
+            rate: BenchMeasurement::new(MeasurementUnit::PerSecond),
+            median: BenchMeasurement::new(MeasurementUnit::Milliseconds),
+            slowest: BenchMeasurement::new(MeasurementUnit::Milliseconds),
+            cpu: BenchMeasurement::new(MeasurementUnit::Microseconds),
         }
     }
 
-    fn add(&mut self, load: &Load, cpu_seconds: f64) {
+    fn add(&mut self, load: &WriteLoadResult, cpu_seconds: f64) {
         self.rate.add(load.per_second);
         self.median.add_time(load.median);
         self.slowest.add_time(load.slowest_hundredth);
@@ -80,8 +80,13 @@ impl Measured {
     }
 }
 
-async fn in_turn(ours: &Side, theirs: &Side, clients: usize, plan: &Plan) -> Result<(Measured, Measured)> {
-    let mut measured = (Measured::new(), Measured::new());
+async fn measure_alternately(
+    ours: &SystemUnderTest,
+    theirs: &SystemUnderTest,
+    clients: usize,
+    plan: &BenchSettings,
+) -> Result<(WriteMeasurements, WriteMeasurements)> {
+    let mut measured = (WriteMeasurements::new(), WriteMeasurements::new());
     for _ in (0..plan.rounds).flat_map(|_| 0..TURNS) {
         theirs.load(clients, plan.load / TURNS, &mut measured.1).await?;
         ours.load(clients, plan.load / TURNS, &mut measured.0).await?;
@@ -93,29 +98,29 @@ async fn in_turn(ours: &Side, theirs: &Side, clients: usize, plan: &Plan) -> Res
 ///
 /// # Errors
 /// When one of the clusters does not work.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
-    let etcd = Etcd::start(&skein).await?;
+    let etcd = EtcdCluster::start(&skein).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
     let ours = masters(&skein, most, None).await?;
     let value = "v".repeat(VALUE_BYTES);
-    let theirs = Side {
-        server: Server::plain(etcd.address()),
+    let theirs = SystemUnderTest {
+        server: TargetServer::plain(etcd.address()),
         pids: etcd.pids()?,
         templates: (0..most).map(|number| etcd::put(number, &value)).collect::<Result<_>>()?,
     };
-    let mut table = Table::new("Committed writes, 256 bytes, three members, fsync on", "etcd 3.4");
+    let mut table = ResultTable::new("Committed writes, 256 bytes, three members, fsync on", "etcd 3.4");
     for clients in counts {
-        let (skein, etcd) = in_turn(&ours, &theirs, clients, plan).await?;
-        let target = (clients > 1).then_some(Target::TimesBeside(1.5));
+        let (skein, etcd) = measure_alternately(&ours, &theirs, clients, plan).await?;
+        let target = (clients > 1).then_some(BenchTarget::TimesBeside(1.5));
         table.add(format!("{clients} clients: writes"), skein.rate, Some(etcd.rate), target);
         table.add(format!("{clients} clients: p50"), skein.median, Some(etcd.median), None);
         table.add(
             format!("{clients} clients: p99"),
             skein.slowest,
             Some(etcd.slowest),
-            target.and(Some(Target::AtMostTimesBeside(1.0))),
+            target.and(Some(BenchTarget::AtMostTimesBeside(1.0))),
         );
         table.add(format!("{clients} clients: CPU of a write"), skein.cpu, Some(etcd.cpu), None);
     }
@@ -127,8 +132,9 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 ///
 /// # Errors
 /// When one of the clusters does not work.
-pub async fn encryption(plan: &Plan) -> Result<Table> {
-    let secured = Deployment::start(3, 0, &Options { secured: true, ..crate::bench::options() }).await?;
+pub async fn encryption(plan: &BenchSettings) -> Result<ResultTable> {
+    let secured =
+        Deployment::start(3, 0, &DeploymentSetup { secured: true, ..crate::bench::options() }).await?;
     let plain = Deployment::start(3, 0, &crate::bench::options()).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
@@ -136,10 +142,10 @@ pub async fn encryption(plan: &Plan) -> Result<Table> {
     let ours = masters(&secured, most, Some(login)).await?;
     let theirs = masters(&plain, most, None).await?;
     let mut table =
-        Table::new("Committed writes of a secured cluster, 256 bytes, three masters", "plain text");
+        ResultTable::new("Committed writes of a secured cluster, 256 bytes, three masters", "plain text");
     for clients in counts {
-        let (with, without) = in_turn(&ours, &theirs, clients, plan).await?;
-        let target = Some(Target::TimesBeside(0.9));
+        let (with, without) = measure_alternately(&ours, &theirs, clients, plan).await?;
+        let target = Some(BenchTarget::TimesBeside(0.9));
         table.add(format!("{clients} clients: writes"), with.rate, Some(without.rate), target);
         table.add(format!("{clients} clients: CPU of a write"), with.cpu, Some(without.cpu), None);
     }
@@ -149,29 +155,33 @@ pub async fn encryption(plan: &Plan) -> Result<Table> {
 }
 
 /// Creates a service for each client, and returns the masters as one side.
-async fn masters(cluster: &Deployment, clients: usize, login: Option<Login>) -> Result<Side> {
+async fn masters(
+    cluster: &Deployment,
+    clients: usize,
+    login: Option<BenchCredentials>,
+) -> Result<SystemUnderTest> {
     for number in 0..clients {
         cluster.client.apply(service(number)).await?;
     }
     let value = "v".repeat(VALUE_BYTES);
     let leader = cluster.leader().await?;
     let pids = cluster.masters.iter().map(|master| master.pid().context("the master runs"));
-    Ok(Side {
-        server: Server { address: cluster.api_addresses().swap_remove(leader), login },
+    Ok(SystemUnderTest {
+        server: TargetServer { address: cluster.api_addresses().swap_remove(leader), login },
         pids: pids.collect::<Result<_>>()?,
         templates: (0..clients).map(|number| update(number, &value)).collect::<Result<_>>()?,
     })
 }
 
 /// Creates a user with a token.
-async fn login(cluster: &Deployment) -> Result<Login> {
+async fn login(cluster: &Deployment) -> Result<BenchCredentials> {
     cluster.skein(&["user", "add", USER, "--role", "operator"]).await?;
     let created = cluster.skein(&["token", "create", USER, "-o", "json"]).await?;
     let created: serde_json::Value = serde_json::from_str(&created)?;
     let field = |name: &str| created[name].as_str().with_context(|| format!("{name} in {created}"));
     let pin = field("clusterPin")?.parse::<Digest>()?;
-    Ok(Login {
-        tls: Arc::new(tls::api_client(pin, None, Successor::default())?),
+    Ok(BenchCredentials {
+        tls: Arc::new(tls::api_client(pin, None, SuccessorPin::default())?),
         token: field("token")?.to_owned(),
     })
 }
@@ -181,7 +191,7 @@ fn service(number: usize) -> ServiceSpec {
 }
 
 /// Returns writes that set a label to a new value each time.
-fn update(number: usize, value: &str) -> Result<Template> {
+fn update(number: usize, value: &str) -> Result<RequestTemplate> {
     let mut spec = service(number);
     spec.labels.insert("value".to_owned(), value.to_owned());
     let request = UpdateServiceRequest {
@@ -189,5 +199,5 @@ fn update(number: usize, value: &str) -> Result<Template> {
         spec: Some(spec),
         ..UpdateServiceRequest::default()
     };
-    Template::new("/skein.v1.ServiceService/UpdateService", &request, value)
+    RequestTemplate::new("/skein.v1.ServiceService/UpdateService", &request, value)
 }

@@ -9,7 +9,7 @@ use rand::{RngExt as _, rngs::StdRng};
 
 use crate::{
     deployment::Deployment,
-    machines::{Machine, Unit},
+    machines::{Machine, SystemdUnit},
     spec, wait,
 };
 
@@ -27,7 +27,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Case {
+pub enum ChaosCase {
     /// The leader is killed.
     KillLeader,
     /// A follower is killed.
@@ -58,34 +58,34 @@ pub enum Case {
     FullDisk,
 }
 
-impl fmt::Display for Case {
+impl fmt::Display for ChaosCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().as_ref().map_or("", |value| value.get_name()))
     }
 }
 
 /// Injects the fault, lets it last for a random time, and repairs it.
-pub async fn strike(case: Case, masters: &Deployment, random: &mut StdRng) -> Result<()> {
+pub async fn inject_and_repair(case: ChaosCase, masters: &Deployment, random: &mut StdRng) -> Result<()> {
     let leader = masters.leader().await?;
     let follower = (leader + random.random_range(1..MASTERS)) % MASTERS;
     let time = Duration::from_millis(random.random_range(SHORTEST_MS..LONGEST_MS));
     match case {
-        Case::KillLeader => restart(masters, &[leader], time).await,
-        Case::KillFollower => restart(masters, &[follower], time).await,
-        Case::KillAll => restart(masters, &[0, 1, 2], time).await,
-        Case::PowerOffLeader => lose_power(masters, &[leader], time).await,
-        Case::PowerOffAll => lose_power(masters, &[0, 1, 2], time).await,
-        Case::PauseLeader => {
+        ChaosCase::KillLeader => restart(masters, &[leader], time).await,
+        ChaosCase::KillFollower => restart(masters, &[follower], time).await,
+        ChaosCase::KillAll => restart(masters, &[0, 1, 2], time).await,
+        ChaosCase::PowerOffLeader => lose_power(masters, &[leader], time).await,
+        ChaosCase::PowerOffAll => lose_power(masters, &[0, 1, 2], time).await,
+        ChaosCase::PauseLeader => {
             masters.masters[leader].pause()?;
             wait::let_pass(time).await;
             masters.masters[leader].resume()
         }
-        Case::IsolateLeader => cut(masters, &isolated(leader), time).await,
-        Case::IsolateFollower => cut(masters, &isolated(follower), time).await,
-        Case::DeafLeader => cut(masters, &others(leader).map(|other| (other, leader)), time).await,
-        Case::MuteLeader => cut(masters, &others(leader).map(|other| (leader, other)), time).await,
-        Case::BrokenLink => cut(masters, &[(leader, follower), (follower, leader)], time).await,
-        Case::FlappingLink => {
+        ChaosCase::IsolateLeader => cut(masters, &isolated(leader), time).await,
+        ChaosCase::IsolateFollower => cut(masters, &isolated(follower), time).await,
+        ChaosCase::DeafLeader => cut(masters, &others(leader).map(|other| (other, leader)), time).await,
+        ChaosCase::MuteLeader => cut(masters, &others(leader).map(|other| (leader, other)), time).await,
+        ChaosCase::BrokenLink => cut(masters, &[(leader, follower), (follower, leader)], time).await,
+        ChaosCase::FlappingLink => {
             let step = time / 4;
             for _ in 0..FLAPS {
                 cut(masters, &isolated(follower), step).await?;
@@ -93,11 +93,11 @@ pub async fn strike(case: Case, masters: &Deployment, random: &mut StdRng) -> Re
             }
             Ok(())
         }
-        Case::PacketLoss => {
+        ChaosCase::PacketLoss => {
             let rule = format!("-i eth0 -m statistic --mode random --probability {LOSS}");
             drop_packets(masters, (0..MASTERS).map(|master| (master, rule.clone())).collect(), time * 2).await
         }
-        Case::FullDisk => fill_disk(masters, leader).await,
+        ChaosCase::FullDisk => fill_disk(masters, leader).await,
     }
 }
 
@@ -120,9 +120,9 @@ async fn fill_disk(masters: &Deployment, leader: usize) -> Result<()> {
 
 async fn restart(masters: &Deployment, chosen: &[usize], after: Duration) -> Result<()> {
     let chosen = || chosen.iter().map(|index| &masters.masters[*index]);
-    try_join_all(chosen().map(Unit::kill)).await?;
+    try_join_all(chosen().map(SystemdUnit::kill)).await?;
     wait::let_pass(after).await;
-    try_join_all(chosen().map(Unit::start)).await.map(drop)
+    try_join_all(chosen().map(SystemdUnit::start)).await.map(drop)
 }
 
 async fn lose_power(masters: &Deployment, chosen: &[usize], time: Duration) -> Result<()> {

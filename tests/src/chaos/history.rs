@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use super::fault::MASTERS;
-use crate::{client::Client, spec, wait};
+use crate::{client::RetryingClient, spec, wait};
 
 const WRITERS: usize = 8;
 const VALUE: &str = "value";
@@ -44,7 +44,7 @@ struct Register {
 
 /// The history that all clients record.
 #[derive(Debug)]
-struct Log {
+struct OperationLog {
     registers: Vec<Register>,
     acknowledged: AtomicU64,
     reads: AtomicU64,
@@ -54,31 +54,31 @@ struct Log {
 
 /// The running clients.
 #[derive(Debug)]
-pub struct History {
-    log: Arc<Log>,
+pub struct HistoryRecorder {
+    log: Arc<OperationLog>,
     stop: CancellationToken,
     clients: JoinSet<()>,
 }
 
 /// A summary of what the clients observed.
 #[derive(Debug)]
-pub struct Summary {
+pub struct HistorySummary {
     pub acknowledged: u64,
     pub reads: u64,
     pub longest_gap: Duration,
     pub violations: Vec<String>,
 }
 
-impl History {
+impl HistoryRecorder {
     /// Creates the services, and starts the clients.
-    pub async fn begin(client: Arc<Client>) -> Result<Self> {
+    pub async fn begin(client: Arc<RetryingClient>) -> Result<Self> {
         let mut registers = Vec::new();
         for number in 0..WRITERS {
             let name = format!("register-{number}");
             client.apply(written(&name, 0)).await?;
             registers.push(Register { name, tried: AtomicU64::new(0), acknowledged: AtomicU64::new(0) });
         }
-        let log = Arc::new(Log {
+        let log = Arc::new(OperationLog {
             registers,
             acknowledged: AtomicU64::new(0),
             reads: AtomicU64::new(0),
@@ -121,24 +121,24 @@ impl History {
     }
 
     /// Stops the clients.
-    pub async fn end(mut self) -> Record {
+    pub async fn end(mut self) -> RecordedHistory {
         self.stop.cancel();
         while self.clients.join_next().await.is_some() {}
         let (last, gap) = *self.log.last.lock();
-        Record { longest_gap: gap.max(last.elapsed()), log: self.log }
+        RecordedHistory { longest_gap: gap.max(last.elapsed()), log: self.log }
     }
 }
 
 /// The complete history, after the clients have stopped.
 #[derive(Debug)]
-pub struct Record {
-    log: Arc<Log>,
+pub struct RecordedHistory {
+    log: Arc<OperationLog>,
     longest_gap: Duration,
 }
 
-impl Record {
+impl RecordedHistory {
     /// Compares the history with the values that the masters store.
-    pub fn compare(self, stored: &BTreeMap<String, u64>) -> Summary {
+    pub fn compare(self, stored: &BTreeMap<String, u64>) -> HistorySummary {
         let log = self.log;
         for register in &log.registers {
             let (found, name) = (stored.get(&register.name).copied(), &register.name);
@@ -147,7 +147,7 @@ impl Record {
                 log.violation(format!("{name} holds {found:?}, but {acknowledged} was acknowledged"));
             }
         }
-        Summary {
+        HistorySummary {
             acknowledged: log.acknowledged.load(SeqCst),
             reads: log.reads.load(SeqCst),
             longest_gap: self.longest_gap,
@@ -156,7 +156,7 @@ impl Record {
     }
 }
 
-impl Log {
+impl OperationLog {
     fn violation(&self, text: String) {
         self.violations.lock().push(text);
     }
@@ -182,7 +182,7 @@ pub fn value_of(service: &Service) -> Result<u64> {
     spec.labels.get(VALUE).context("a service without a value")?.parse().context("the value")
 }
 
-async fn write(log: &Log, number: usize, client: &Client) {
+async fn write(log: &OperationLog, number: usize, client: &RetryingClient) {
     let register = &log.registers[number];
     let mut etag = String::new();
     loop {
@@ -221,7 +221,7 @@ async fn write(log: &Log, number: usize, client: &Client) {
 }
 
 /// Reads through one master, which queries the leader.
-async fn read(log: &Log, master: usize, client: &Client) {
+async fn read(log: &OperationLog, master: usize, client: &RetryingClient) {
     loop {
         for register in &log.registers {
             let acknowledged = register.acknowledged.load(SeqCst);
@@ -247,7 +247,7 @@ async fn read(log: &Log, master: usize, client: &Client) {
 }
 
 /// Watches all services on one master. Revisions and values must increase, even across interruptions.
-async fn watch(log: &Log, master: usize, client: &Client) {
+async fn watch(log: &OperationLog, master: usize, client: &RetryingClient) {
     let (mut after, mut values) = (0, BTreeMap::new());
     loop {
         if let Err(status) = follow(log, master, client, &mut after, &mut values).await {
@@ -260,9 +260,9 @@ async fn watch(log: &Log, master: usize, client: &Client) {
 }
 
 async fn follow(
-    log: &Log,
+    log: &OperationLog,
     master: usize,
-    client: &Client,
+    client: &RetryingClient,
     after: &mut u64,
     values: &mut BTreeMap<String, u64>,
 ) -> Result<(), Status> {
@@ -300,7 +300,7 @@ async fn follow(
 }
 
 /// Checks that there is at most one leader per term.
-async fn follow_terms(log: &Log, client: &Client) {
+async fn follow_terms(log: &OperationLog, client: &RetryingClient) {
     let mut leaders = BTreeMap::<u64, String>::new();
     loop {
         for master in 0..MASTERS {

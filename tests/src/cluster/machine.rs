@@ -26,23 +26,23 @@ use skein_master_planner::liveness::LivenessConfig;
 
 use super::{HEARTBEAT, NODE_DOWN_AFTER};
 use crate::{
-    hosted::{CAPACITY, HostedAgent, OwnRuntime},
-    ports::Port,
+    hosted::{CAPACITY, HostedAgent, KillableRuntime},
+    ports::ReservedPort,
 };
 
 pub struct MasterMachine {
     pub name: String,
-    pub api: Port,
-    pub cluster: Port,
+    pub api: ReservedPort,
+    pub cluster: ReservedPort,
     folder: PathBuf,
     initial: Vec<(String, String)>,
-    running: Option<(OwnRuntime, MasterHandle)>,
-    fatal: Arc<Fatal>,
+    running: Option<(KillableRuntime, MasterHandle)>,
+    fatal: Arc<FatalStorageError>,
 }
 
 /// The fatal error of a master's storage.
 #[derive(Default)]
-struct Fatal {
+struct FatalStorageError {
     killed: AtomicBool,
     reasons: Mutex<Vec<String>>,
 }
@@ -62,8 +62,8 @@ pub fn masters(count: usize, folder: &Path) -> Result<Vec<MasterMachine>> {
 pub fn lone_master(name: &str, folder: &Path) -> Result<MasterMachine> {
     Ok(MasterMachine {
         name: name.to_owned(),
-        api: Port::reserve()?,
-        cluster: Port::reserve()?,
+        api: ReservedPort::reserve()?,
+        cluster: ReservedPort::reserve()?,
         folder: folder.join(name),
         initial: Vec::new(),
         running: None,
@@ -79,7 +79,7 @@ impl MasterMachine {
     pub async fn start(&mut self) -> Result<()> {
         ensure!(self.running.is_none(), "{} runs already", self.name);
         self.fatal = Arc::default();
-        let own = OwnRuntime::new(&self.name)?;
+        let own = KillableRuntime::new(&self.name)?;
         let handle = own.run(Master::start(self.config()?)).await?.context("not started")?;
         self.running = Some((own, handle));
         Ok(())

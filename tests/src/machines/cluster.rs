@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use skein_proto::v1::{Liveness, MemberRole};
 
 use super::machine::Machine;
-use crate::{client::Client, status::show_nodes, wait};
+use crate::{client::RetryingClient, status::show_nodes, wait};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -47,7 +47,7 @@ pub fn join_token(output: &str) -> Result<String> {
 
 /// Waits until the cluster of this master has a leader and exactly this many voters.
 pub async fn voters(master: &Machine, count: usize) -> Result<()> {
-    let client = Client::new([master.master().socket()]);
+    let client = RetryingClient::new([master.master().socket()]);
     wait::until(&format!("{count} masters vote"), LIMIT, async || {
         let status = client.status(0).await.map_err(|status| status.to_string())?;
         let voters = status.members.iter().filter(|member| member.role() == MemberRole::Voter).count();
@@ -58,7 +58,7 @@ pub async fn voters(master: &Machine, count: usize) -> Result<()> {
 
 /// Waits until at least these nodes are ready.
 pub async fn nodes_ready(master: &Machine, names: &[&str]) -> Result<()> {
-    let client = Client::new([master.master().socket()]);
+    let client = RetryingClient::new([master.master().socket()]);
     wait::until(&format!("{names:?} are ready"), LIMIT, async || {
         let nodes = client.nodes().await.map_err(|status| status.to_string())?;
         let ready = nodes.iter().filter(|node| node.liveness() == Liveness::Ready);

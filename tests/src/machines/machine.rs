@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::switch::{SCRIPT, Switch, ip};
-use crate::{docker::Docker, log, wait};
+use crate::{docker::MachineDocker, log, wait};
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many commands wait until the cluster has reached the desired state.
@@ -30,23 +30,23 @@ const INSTALL: &str = include_str!("install.sh");
 
 /// A handle to a machine. The machine exists as long as its set.
 #[derive(Debug, Clone)]
-pub struct Machine(Arc<State>);
+pub struct Machine(Arc<TestMachineState>);
 
 #[derive(Debug)]
-struct State {
+struct TestMachineState {
     switch: Arc<Switch>,
     name: String,
     number: u8,
     /// While the machine is on, the parent of its systemd.
     power: Mutex<Option<Child>>,
-    docker: OnceCell<Docker>,
+    docker: OnceCell<MachineDocker>,
 }
 
 impl Machine {
     pub(super) fn create(switch: Arc<Switch>, name: &str, number: u8) -> Result<Self> {
         fs::create_dir(switch.directory.join(name)).with_context(|| format!("create the machine {name}"))?;
         let (name, power, docker) = (name.to_owned(), Mutex::default(), OnceCell::new());
-        Ok(Self(Arc::new(State { switch, name, number, power, docker })))
+        Ok(Self(Arc::new(TestMachineState { switch, name, number, power, docker })))
     }
 
     /// Returns the host name.
@@ -197,8 +197,11 @@ impl Machine {
     }
 
     /// Returns a client of the machine's Docker daemon.
-    pub async fn docker(&self) -> Result<&Docker> {
-        self.0.docker.get_or_try_init(|| Docker::connect(self.name(), self.path("/run/docker.sock"))).await
+    pub async fn docker(&self) -> Result<&MachineDocker> {
+        self.0
+            .docker
+            .get_or_try_init(|| MachineDocker::connect(self.name(), self.path("/run/docker.sock")))
+            .await
     }
 
     pub(super) fn log_of(&self, unit: &str) -> String {

@@ -18,7 +18,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The unit `skein-master` or `skein-agent` on one machine.
 #[derive(Debug, Clone)]
-pub struct Unit {
+pub struct SystemdUnit {
     pub machine: Machine,
     /// The name of both the unit and its binary.
     program: &'static str,
@@ -29,17 +29,17 @@ pub struct Unit {
 
 impl Machine {
     #[must_use]
-    pub fn master(&self) -> Unit {
-        Unit::new(self, "skein-master", "/etc/skein/master.toml")
+    pub fn master(&self) -> SystemdUnit {
+        SystemdUnit::new(self, "skein-master", "/etc/skein/master.toml")
     }
 
     #[must_use]
-    pub fn agent(&self) -> Unit {
-        Unit::new(self, "skein-agent", "/etc/skein/agent.toml")
+    pub fn agent(&self) -> SystemdUnit {
+        SystemdUnit::new(self, "skein-agent", "/etc/skein/agent.toml")
     }
 }
 
-impl Unit {
+impl SystemdUnit {
     fn new(machine: &Machine, program: &'static str, settings: &'static str) -> Self {
         let name = machine.name().to_owned();
         Self { machine: machine.clone(), program, settings, name, was_killed: Arc::default() }
@@ -186,7 +186,7 @@ impl Unit {
     pub fn complaints(&self, allowed: &[&str]) -> Vec<String> {
         let after_kill = if self.was_killed.load(Ordering::Relaxed) { warnings::TORN_WRITE } else { &[] };
         let output = self.output();
-        let lines = log::complaints(&output, &[allowed, after_kill].concat());
+        let lines = log::unexpected_warnings(&output, &[allowed, after_kill].concat());
         lines.into_iter().map(|line| format!("{}: {line}", self.name)).collect()
     }
 }

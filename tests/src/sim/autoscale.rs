@@ -14,12 +14,17 @@ use std::{
 use skein_common::{
     Revision, ServiceId, Timestamp,
     load::LoadReport,
-    service::{AutoscaleMode, AutoscalePolicy, ContainerSpec, Metric, Mode, ServiceSpec, Spread},
+    service::{
+        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, ContainerSpec, ExternalTargetType, ServiceMode,
+        ServiceSpec,
+    },
 };
 use skein_master_autoscaler::Observations;
-use skein_master_state::{Applied, ClusterState, Command, CommandKind, command::Actor, state::Service};
+use skein_master_state::{
+    AppliedCommand, ClusterState, Command, CommandKind, command::Actor, state::Service,
+};
 
-use super::{Event, World, raft::Origin, user::UserCommand};
+use super::{SimCluster, SimEvent, raft::ProposalOrigin, user::UserCommand};
 
 /// The service whose number of instances the autoscaler sets.
 pub const NAME: &str = "flex";
@@ -34,21 +39,21 @@ const STEADY: u64 = 60_000;
 
 /// What the checks know about autoscaling in addition to the cluster state.
 #[derive(Debug, Default)]
-pub struct Scaling {
+pub struct AutoscaleModel {
     demand: u64,
     changed: u64,
     /// Versions of services from which a decision has been applied.
     drawn: BTreeSet<(ServiceId, Revision)>,
 }
 
-impl World {
-    pub(super) fn think_of_scaling(&mut self) -> Option<UserCommand> {
+impl SimCluster {
+    pub(super) fn draw_scaling_command(&mut self) -> Option<UserCommand> {
         if !self.mixed || !self.dice.percent(8) {
             return None;
         }
         let name = NAME.to_owned();
         let Some(known) = self.user.expected.get(NAME).cloned() else {
-            return Some(UserCommand::Create(Arc::new(imagine())));
+            return Some(UserCommand::Create(Arc::new(autoscaled_service_spec())));
         };
         Some(match self.dice.range(0..100) {
             0..45 => {
@@ -71,7 +76,7 @@ impl World {
         }
         self.scaling.demand = self.dice.range(0..u64::from(MAX) + 2) * EACH;
         self.scaling.changed = self.now;
-        self.after(2_000, 25_000, Event::DemandChanges);
+        self.after(2_000, 25_000, SimEvent::DemandChanges);
     }
 
     /// Runs a pass of the leader, sometimes twice, as when the leader does not learn the result of the first one.
@@ -81,7 +86,7 @@ impl World {
             self.decide(master, term);
         }
         if self.leader(master, term).is_some() {
-            self.after(PERIOD, PERIOD + 1, Event::Scale { master, term });
+            self.after(PERIOD, PERIOD + 1, SimEvent::Scale { master, term });
         }
     }
 
@@ -104,17 +109,17 @@ impl World {
             let actor = Actor::Controller("autoscaler".to_owned());
             let kind = CommandKind::Autoscale { decisions };
             let command = Command { request: None, at: now, actor, kind };
-            self.propose(master, term, command, Origin::Nobody);
+            self.propose(master, term, command, ProposalOrigin::Nobody);
         }
     }
 
     /// Checks that only the autoscaler and the user change the replica count, that each decision is applied once, and
     /// that it respects the limits.
-    pub(super) fn broken_scaling(
+    pub(super) fn scaling_violation(
         &mut self,
         before: &ClusterState,
         command: &Command,
-        applied: &Applied,
+        applied: &AppliedCommand,
     ) -> Option<String> {
         let (old, new) = (before.service_by_name(NAME)?, self.raft.state.service_by_name(NAME)?);
         let (was, is) = (replicas(old), replicas(new));
@@ -139,7 +144,7 @@ impl World {
     }
 
     /// Checks that the replica count matches the demand once the demand has been stable for a while.
-    pub(super) fn unrest_of_scaling(&self, now: Timestamp) -> Option<String> {
+    pub(super) fn unconverged_scaling(&self, now: Timestamp) -> Option<String> {
         let service = self.raft.state.service_by_name(NAME).filter(|service| !service.deleting)?;
         if service.is_stopped_by_hand() {
             return None;
@@ -159,19 +164,20 @@ fn replicas(service: &Service) -> u32 {
 
 /// Compares two specs, ignoring the number of instances if the service has an autoscale policy.
 pub fn is_same(kept: &ServiceSpec, asked: &ServiceSpec) -> bool {
-    let number = |spec: &ServiceSpec| ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..spec.clone() };
+    let number =
+        |spec: &ServiceSpec| ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..spec.clone() };
     kept == asked || (asked.autoscale.is_some() && number(kept) == number(asked))
 }
 
-fn imagine() -> ServiceSpec {
+fn autoscaled_service_spec() -> ServiceSpec {
     let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("plain:1") };
-    let metric = Metric::External { name: QUEUE.to_owned(), spread: Spread::Each };
+    let metric = AutoscaleMetric::External { name: QUEUE.to_owned(), spread: ExternalTargetType::Each };
     let mut policy = AutoscalePolicy { min: MIN, mode: AutoscaleMode::Reactive, ..AutoscalePolicy::new(MAX) };
     policy = policy.with(metric, EACH);
     (policy.up.window, policy.down.window) = (Duration::ZERO, Duration::from_secs(15));
     policy.warm_up = Duration::from_secs(5);
     let mut spec = ServiceSpec::new(NAME, container);
-    spec.mode = Mode::Replicated { replicas: 2 };
+    spec.mode = ServiceMode::Replicated { replicas: 2 };
     spec.resources.reservation.cpu_millis = 50;
     spec.autoscale = Some(Box::new(policy));
     spec

@@ -12,13 +12,13 @@ use skein_common::{
     InstanceId, ServiceId,
     assignment::{AssignmentContent, AssignmentUpdate},
     endpoint::EndpointsUpdate,
-    instance::{Desired, Instance, Phase},
+    instance::{DesiredState, Instance, InstancePhase},
 };
-use skein_master_state::{ClusterState, drain, endpoints::touched, state::Change};
+use skein_master_state::{ClusterState, drain, endpoints::touched, state::StateChange};
 
 use super::{
-    Event, World,
-    network::{Direction, Message, StreamId},
+    SimCluster, SimEvent,
+    network::{Direction, SimMessage, StreamId},
 };
 
 /// Equals `drain::SILENT_LIMIT`. Defined again, because a check must not depend on the code that it checks.
@@ -28,13 +28,13 @@ const LONGEST_REQUEST: u64 = 8_000;
 
 /// The balancer of one node.
 #[derive(Debug, Default)]
-pub struct Balancer {
+pub struct SimBalancer {
     table: EndpointTable,
     /// Removed endpoints that still have requests in flight, and when those finish.
     busy: BTreeMap<InstanceId, u64>,
 }
 
-impl Balancer {
+impl SimBalancer {
     fn sends_to(&self, instance: InstanceId) -> bool {
         self.endpoints().contains(&instance)
     }
@@ -45,19 +45,19 @@ impl Balancer {
     }
 }
 
-impl World {
+impl SimCluster {
     /// Does what the leader's dispatcher does after a commit.
-    pub(super) fn dispatch_endpoints(&mut self, master: usize, term: u64, changes: &[Change]) {
+    pub(super) fn dispatch_endpoints(&mut self, master: usize, term: u64, changes: &[StateChange]) {
         let now = self.master_time(master);
         let Some(leader) = self.leader(master, term) else { return };
         let state = leader.state.clone();
         let number = leader.book.write(&state, &touched(&state, changes.iter()));
         for change in changes {
             match change {
-                Change::Instance { instance, deleted: true } => leader.drains.forget(instance.id),
-                Change::Instance { instance, .. } => {
+                StateChange::Instance { instance, deleted: true } => leader.drains.forget(instance.id),
+                StateChange::Instance { instance, .. } => {
                     if let Some(instance) = state.instance(instance.id) {
-                        leader.drains.look(instance, number, drain::limit(&state, instance), now);
+                        leader.drains.track_instance(instance, number, drain::limit(&state, instance), now);
                     }
                 }
                 _ => {}
@@ -72,7 +72,7 @@ impl World {
                 })
                 .collect();
             for node in told {
-                self.after(0, 12, Event::Tell { master, term, node });
+                self.after(0, 12, SimEvent::Tell { master, term, node });
             }
         }
         self.release(master, term);
@@ -85,7 +85,7 @@ impl World {
         let state = leader.state.clone();
         leader.number = leader.book.write_all(&state);
         for instance in state.instances() {
-            leader.drains.look(instance, leader.number, drain::limit(&state, instance), now);
+            leader.drains.track_instance(instance, leader.number, drain::limit(&state, instance), now);
         }
         self.release(master, term);
     }
@@ -101,7 +101,7 @@ impl World {
         let state = leader.state.clone();
         if let Some(next) = released.next {
             let wait = next.unix_ms().saturating_sub(now.unix_ms());
-            self.after(wait, wait + 1, Event::Release { master, term });
+            self.after(wait, wait + 1, SimEvent::Release { master, term });
         }
         for instance in released.instances.iter().filter_map(|id| state.instance(*id)) {
             if let Some(early) = self.released_too_early(master, &state, instance) {
@@ -109,13 +109,13 @@ impl World {
             }
             let node = instance.node.and_then(|id| self.nodes.iter().position(|node| node.id == id));
             if let Some(node) = node.filter(|_| self.mixed) {
-                self.after(0, 8, Event::Inbox { master, term, node, instance: instance.id });
+                self.after(0, 8, SimEvent::Inbox { master, term, node, instance: instance.id });
             }
         }
     }
 
     /// Handles a balancer's report of the endpoints that it has applied.
-    pub(super) fn balancer_said(
+    pub(super) fn on_endpoints_applied(
         &mut self,
         master: usize,
         node: usize,
@@ -128,11 +128,11 @@ impl World {
         if session.told_endpoints.is_late(generation) {
             return;
         }
-        if let Some(number) = session.told_endpoints.heard(generation) {
+        if let Some(number) = session.told_endpoints.record_confirmation(generation) {
             session.heard_number = number;
         }
         session.busy.clone_from(&busy);
-        leader.drains.heard(id, session.heard_number, busy);
+        leader.drains.record_confirmation(id, session.heard_number, busy);
         let term = leader.term;
         self.release(master, term);
     }
@@ -142,11 +142,11 @@ impl World {
         let Some(agent) = self.agent(node, life) else { return };
         agent.balancer.table.begin_session();
         if self.nodes[node].description.balances {
-            self.say_applied(node, life);
+            self.report_applied_endpoints(node, life);
         }
     }
 
-    pub(super) fn told_endpoints(
+    pub(super) fn on_endpoints_received(
         &mut self,
         node: usize,
         life: u64,
@@ -160,7 +160,7 @@ impl World {
             UpdateOutcome::Accepted => {}
             UpdateOutcome::Known => return,
             UpdateOutcome::Gap { .. } | UpdateOutcome::LowerTerm { .. } => {
-                return self.send(stream, Direction::ToMaster, Message::Resync);
+                return self.send(stream, Direction::ToMaster, SimMessage::Resync);
             }
         }
         let after = agent.balancer.endpoints();
@@ -171,14 +171,14 @@ impl World {
                 if let Some(agent) = self.agent(node, life) {
                     agent.balancer.busy.insert(left, until);
                 }
-                self.at(until, Event::RequestsEnd { node, life });
+                self.at(until, SimEvent::RequestsEnd { node, life });
             }
         }
-        self.say_applied(node, life);
+        self.report_applied_endpoints(node, life);
     }
 
     /// Reports the applied endpoints to the leader, if there is a session.
-    pub(super) fn say_applied(&mut self, node: usize, life: u64) {
+    pub(super) fn report_applied_endpoints(&mut self, node: usize, life: u64) {
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
         agent.balancer.busy.retain(|_, until| *until > now);
@@ -186,7 +186,7 @@ impl World {
         let busy = agent.balancer.busy.keys().copied().collect();
         let stream = agent.stream.as_ref().filter(|open| open.welcomed).map(|open| open.id);
         if let Some(stream) = stream {
-            self.send(stream, Direction::ToMaster, Message::EndpointsApplied { generation, busy });
+            self.send(stream, Direction::ToMaster, SimMessage::EndpointsApplied { generation, busy });
         }
     }
 
@@ -196,7 +196,7 @@ impl World {
         let (AssignmentContent::Full(told) | AssignmentContent::Delta { upserts: told, .. }) =
             &update.content;
         let Some(leader) = self.masters[master].leads.as_deref() else { return };
-        let stops = told.iter().filter(|one| one.desired > Desired::Run).map(|one| one.instance);
+        let stops = told.iter().filter(|one| one.desired > DesiredState::Run).map(|one| one.instance);
         let mut leaving = stops.filter_map(|id| leader.state.instance(id)).filter(|i| may_serve(i));
         if let Some(early) = leaving.find(|instance| !leader.released.contains(&instance.id)) {
             let name = leader.state.instance_name(early);
@@ -244,12 +244,12 @@ impl World {
 
     /// Returns a difference between the endpoints of this node's balancer and the expected ones after all faults are
     /// healed.
-    pub(super) fn unrest_of_balancer(&self, node: usize) -> Option<String> {
+    pub(super) fn unconverged_balancer(&self, node: usize) -> Option<String> {
         let (node, state) = (&self.nodes[node], &self.raft.state);
         let agent = node.agent.as_ref().filter(|_| node.description.balances)?;
         // Instances that fail forever keep changing the endpoints of their service.
         let failing: BTreeSet<_> =
-            state.instances().filter(|i| self.goes_on_failing(i)).map(|i| i.service).collect();
+            state.instances().filter(|i| self.fails_until_replaced(i)).map(|i| i.service).collect();
         let rests = |id: ServiceId| !failing.contains(&id);
         let services = state.services().filter(|service| rests(service.id));
         let wanted: Vec<_> = services.filter_map(|service| state.endpoints_of(service.id)).collect();
@@ -261,5 +261,5 @@ impl World {
 
 /// Returns whether balancers may know the instance.
 fn may_serve(instance: &Instance) -> bool {
-    instance.observed.progress.phase == Phase::Ready && instance.has_ports() && !instance.lost
+    instance.observed.progress.phase == InstancePhase::Ready && instance.has_ports() && !instance.lost
 }

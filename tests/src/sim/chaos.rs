@@ -1,20 +1,20 @@
 //! Draws faults by weight, and repairs each of them. At the end of a run it heals all faults.
 //!
-//! Invariant: after [`World::heal`] there are no more faults, so the cluster must converge.
+//! Invariant: after [`SimCluster::heal`] there are no more faults, so the cluster must converge.
 
 use skein_agent_core::ContainerStatus;
 use skein_common::{node::Availability, rollout::RolloutPhase};
 use skein_master_state::state::Service;
 
 use super::{
-    Event, World,
-    network::{Direction, Message},
+    SimCluster, SimEvent,
+    network::{Direction, SimMessage},
     user::UserCommand,
 };
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub enum SimFault {
     KillContainer,
     /// The agent crashes and is restarted slowly. The node may be declared down in the meantime.
     CrashAgent,
@@ -36,99 +36,99 @@ pub enum Fault {
 }
 
 /// All faults, with their weights.
-pub const ALL: &[(u64, Fault)] = &[
-    (14, Fault::KillContainer),
-    (5, Fault::CrashAgent),
-    (3, Fault::RestartAgent),
-    (3, Fault::Reboot),
-    (6, Fault::Cut),
-    (3, Fault::CutOneWay),
-    (8, Fault::ResetStream),
-    (6, Fault::CrashLeader),
-    (4, Fault::CutLeader),
-    (2, Fault::CrashFollower),
-    (3, Fault::EngineAway),
-    (3, Fault::EngineFails),
-    (2, Fault::EngineSlow),
-    (2, Fault::RegistryAway),
-    (1, Fault::LoseCheckpoint),
-    (1, Fault::CrashEverything),
+pub const ALL: &[(u64, SimFault)] = &[
+    (14, SimFault::KillContainer),
+    (5, SimFault::CrashAgent),
+    (3, SimFault::RestartAgent),
+    (3, SimFault::Reboot),
+    (6, SimFault::Cut),
+    (3, SimFault::CutOneWay),
+    (8, SimFault::ResetStream),
+    (6, SimFault::CrashLeader),
+    (4, SimFault::CutLeader),
+    (2, SimFault::CrashFollower),
+    (3, SimFault::EngineAway),
+    (3, SimFault::EngineFails),
+    (2, SimFault::EngineSlow),
+    (2, SimFault::RegistryAway),
+    (1, SimFault::LoseCheckpoint),
+    (1, SimFault::CrashEverything),
 ];
 
 /// Faults that must not affect any container: masters and agents die, and streams break.
-pub const CONTROL_PLANE: &[(u64, Fault)] = &[
-    (5, Fault::RestartAgent),
-    (5, Fault::ResetStream),
-    (5, Fault::CrashLeader),
-    (4, Fault::CutLeader),
-    (2, Fault::CrashFollower),
+pub const CONTROL_PLANE: &[(u64, SimFault)] = &[
+    (5, SimFault::RestartAgent),
+    (5, SimFault::ResetStream),
+    (5, SimFault::CrashLeader),
+    (4, SimFault::CutLeader),
+    (2, SimFault::CrashFollower),
 ];
 
-impl World {
+impl SimCluster {
     pub(super) fn fault_turn(&mut self) {
         if self.calm {
             return;
         }
         let faults = self.faults;
         if let Some(fault) = self.dice.weighted(faults) {
-            self.strike(fault);
+            self.inject_sim_fault(fault);
         }
         let mean = self.fault_every;
-        self.after(mean / 4, 2 * mean, Event::Fault);
+        self.after(mean / 4, 2 * mean, SimEvent::Fault);
     }
 
-    pub(super) fn strike(&mut self, fault: Fault) {
+    pub(super) fn inject_sim_fault(&mut self, fault: SimFault) {
         let node = self.dice.index(self.nodes.len());
         let name = self.nodes[node].name.clone();
         self.note(format!("FAULT {fault:?} ({name} if it is a node's)"));
         self.struck += 1;
         match fault {
-            Fault::KillContainer => self.kill_container(node),
-            Fault::CrashAgent => {
+            SimFault::KillContainer => self.kill_container(node),
+            SimFault::CrashAgent => {
                 self.crash_agent(node);
-                self.after(100, 9_000, Event::AgentStarts { node });
+                self.after(100, 9_000, SimEvent::AgentStarts { node });
             }
-            Fault::RestartAgent => {
+            SimFault::RestartAgent => {
                 self.crash_agent(node);
-                self.after(100, 1_000, Event::AgentStarts { node });
+                self.after(100, 1_000, SimEvent::AgentStarts { node });
             }
-            Fault::Reboot => self.reboot(node),
-            Fault::Cut | Fault::CutOneWay => self.cut(node, fault),
-            Fault::ResetStream => self.reset_stream(node),
-            Fault::CrashLeader => {
+            SimFault::Reboot => self.reboot(node),
+            SimFault::Cut | SimFault::CutOneWay => self.cut(node, fault),
+            SimFault::ResetStream => self.reset_stream(node),
+            SimFault::CrashLeader => {
                 if let Some(leader) = self.raft.leader {
                     self.crash_master(leader);
                 }
             }
-            Fault::CutLeader => {
+            SimFault::CutLeader => {
                 if let Some(leader) = self.raft.leader {
                     self.cut_master(leader);
                     // Agents alternate between the real leader and a master that still believes it is the leader.
                     for _ in 0..4 {
-                        self.after(500, 7_000, Event::StreamResets);
+                        self.after(500, 7_000, SimEvent::StreamResets);
                     }
                 }
             }
-            Fault::CrashFollower => {
+            SimFault::CrashFollower => {
                 let master = self.any_master();
                 if self.raft.leader != Some(master) {
                     self.crash_master(master);
                 }
             }
-            Fault::EngineAway | Fault::EngineFails | Fault::EngineSlow | Fault::RegistryAway => {
-                self.trouble_engine(node, fault);
+            SimFault::EngineAway | SimFault::EngineFails | SimFault::EngineSlow | SimFault::RegistryAway => {
+                self.inject_engine_fault(node, fault);
             }
-            Fault::LoseCheckpoint => {
+            SimFault::LoseCheckpoint => {
                 self.crash_agent(node);
                 self.nodes[node].checkpoint = Default::default();
                 self.nodes[node].obeyed = 0;
-                self.after(100, 5_000, Event::AgentStarts { node });
+                self.after(100, 5_000, SimEvent::AgentStarts { node });
             }
-            Fault::CrashEverything => {
+            SimFault::CrashEverything => {
                 (0..self.masters.len()).for_each(|master| self.crash_master(master));
                 for node in 0..self.nodes.len() {
                     self.crash_agent(node);
-                    self.after(100, 9_000, Event::AgentStarts { node });
+                    self.after(100, 9_000, SimEvent::AgentStarts { node });
                 }
             }
         }
@@ -149,7 +149,7 @@ impl World {
         self.nodes[node].powered = false;
         self.crash_agent(node);
         self.nodes[node].engine.power_cut(now);
-        self.after(500, 40_000, Event::NodeBoots { node });
+        self.after(500, 40_000, SimEvent::NodeBoots { node });
     }
 
     pub(super) fn boot(&mut self, node: usize) {
@@ -157,13 +157,13 @@ impl World {
         self.start_agent(node);
     }
 
-    fn cut(&mut self, node: usize, fault: Fault) {
+    fn cut(&mut self, node: usize, fault: SimFault) {
         let one_way = self.dice.index(2);
         for way in 0..2 {
-            self.nodes[node].cut[way] |= fault == Fault::Cut || way == one_way;
+            self.nodes[node].cut[way] |= fault == SimFault::Cut || way == one_way;
         }
         let most = if self.dice.percent(60) { 5_000 } else { 45_000 };
-        self.after(100, most, Event::NodeHeals { node });
+        self.after(100, most, SimEvent::NodeHeals { node });
     }
 
     pub(super) fn reset_stream(&mut self, node: usize) {
@@ -172,21 +172,21 @@ impl World {
         else {
             return;
         };
-        self.send(stream, Direction::ToMaster, Message::Closed);
-        self.send(stream, Direction::ToAgent, Message::Closed);
+        self.send(stream, Direction::ToMaster, SimMessage::Closed);
+        self.send(stream, Direction::ToAgent, SimMessage::Closed);
         self.network.break_lane(stream, Direction::ToMaster);
         self.network.break_lane(stream, Direction::ToAgent);
     }
 
-    fn trouble_engine(&mut self, node: usize, fault: Fault) {
+    fn inject_engine_fault(&mut self, node: usize, fault: SimFault) {
         let engine = &mut self.nodes[node].engine;
         match fault {
-            Fault::EngineAway => engine.unavailable = true,
-            Fault::EngineFails => engine.failing = 40,
-            Fault::EngineSlow => engine.slow = true,
+            SimFault::EngineAway => engine.unavailable = true,
+            SimFault::EngineFails => engine.failing = 40,
+            SimFault::EngineSlow => engine.slow = true,
             _ => engine.registry_away = true,
         }
-        self.after(200, 20_000, Event::EngineHeals { node });
+        self.after(200, 20_000, SimEvent::EngineHeals { node });
     }
 
     pub(super) fn heal_engine(&mut self, node: usize) {
@@ -212,8 +212,8 @@ impl World {
             self.heal_engine(node);
             self.boot(node);
         }
-        self.after(0, 1, Event::Activate);
-        self.after(1_000, 1_001, Event::Look4Peace);
+        self.after(0, 1, SimEvent::Activate);
+        self.after(1_000, 1_001, SimEvent::Look4Peace);
     }
 
     /// The user activates drained and paused nodes, one at a time.
@@ -232,7 +232,7 @@ impl World {
         let due = self.suspend_one();
         let bad = self.repair_one();
         if closed.is_some() || due || bad || self.user.open.is_some() {
-            self.after(200, 201, Event::Activate);
+            self.after(200, 201, SimEvent::Activate);
         }
     }
 

@@ -4,23 +4,23 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use skein_agent_core::{Action, RuntimeError, Success};
+use skein_agent_core::{ActionOutput, EngineAction, RuntimeError};
 use skein_common::{
     InstanceId, Revision, Timestamp,
-    instance::{Desired, Instance, News, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, ReportedStatus, Slot},
     node::{Availability, Liveness},
-    service::{JobPhase, Mode, RestartCondition, ServiceSpec},
+    service::{JobPhase, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_consensus::raft::digest::digest;
-use skein_master_planner::orchestrator::{self, Planned, Scope};
+use skein_master_planner::orchestrator::{self, PlanScope, PlannerOutput};
 use skein_master_state::{
-    Applied, ClusterState, Command, CommandKind,
+    AppliedCommand, ClusterState, Command, CommandKind,
     command::{Actor, DesiredChange, LivenessChange, Plan},
     invariant,
-    state::{Change, Service},
+    state::{Service, StateChange},
 };
 
-use super::{STAYS, World, autoscale::is_same, reload, rules, user::is_bad};
+use super::{STAYS, SimCluster, autoscale::is_same, reload, rules, user::is_bad};
 
 /// Time without heartbeats after which a master declares a node down (`LivenessConfig::default`).
 const DOWN_AFTER: u64 = 10_000;
@@ -29,14 +29,19 @@ const LATE_AFTER: u64 = 6_000;
 /// Phrases in explanations which mean that no node has capacity, however long the instance waits.
 const NO_ROOM: [&str; 5] = ["insufficient", "port", "reserved for", "already", "local volumes"];
 
-impl World {
-    pub(super) fn check_commit(&mut self, before: &ClusterState, command: &Command, applied: &Applied) {
-        let of_jobs = self.broken_jobs(before, command, applied);
-        let of_scaling = self.broken_scaling(before, command, applied);
+impl SimCluster {
+    pub(super) fn check_commit(
+        &mut self,
+        before: &ClusterState,
+        command: &Command,
+        applied: &AppliedCommand,
+    ) {
+        let of_jobs = self.job_violation(before, command, applied);
+        let of_scaling = self.scaling_violation(before, command, applied);
         let now = self.now;
         for change in &applied.changes {
-            if let Change::Instance { instance, .. } = change
-                && instance.desired > Desired::Run
+            if let StateChange::Instance { instance, .. } = change
+                && instance.desired > DesiredState::Run
             {
                 self.stop_wished.entry(instance.id).or_insert(now);
             }
@@ -72,10 +77,12 @@ impl World {
     fn forgotten_writes(&self) -> Option<String> {
         let state = &self.raft.state;
         let known = |name: &str| state.service_by_name(name).filter(|service| !service.deleting);
-        for (name, spec) in self.user.expected.iter().filter(|(name, _)| !self.user.doubts(name)) {
+        for (name, spec) in
+            self.user.expected.iter().filter(|(name, _)| !self.user.has_command_in_flight(name))
+        {
             match known(name) {
                 None => return Some(format!("service {name} was acknowledged and is gone")),
-                Some(service) if !is_same(&service.spec, spec) && !went_back(state, service, spec) => {
+                Some(service) if !is_same(&service.spec, spec) && !was_rolled_back(state, service, spec) => {
                     return Some(format!("service {name} differs from what was acknowledged"));
                 }
                 Some(_) => {}
@@ -83,7 +90,9 @@ impl World {
         }
         let extra = state.services().filter(|service| !service.deleting).find(|service| {
             let name = &service.spec.name;
-            service.owner.is_none() && !self.user.expected.contains_key(name) && !self.user.doubts(name)
+            service.owner.is_none()
+                && !self.user.expected.contains_key(name)
+                && !self.user.has_command_in_flight(name)
         });
         extra.map(|service| format!("service {} was never asked for, or deleted", service.spec.name))
     }
@@ -91,7 +100,11 @@ impl World {
     /// Checks that a node is declared down only after its heartbeat timeout, or after the grace period of a new leader.
     /// What counts is what the leader knew when it decided. A heartbeat that arrives during the commit affects only the
     /// next verdict.
-    pub(super) fn rash_verdicts(&self, master: usize, verdicts: &[LivenessChange]) -> Option<String> {
+    pub(super) fn premature_down_verdicts(
+        &self,
+        master: usize,
+        verdicts: &[LivenessChange],
+    ) -> Option<String> {
         let leader = self.masters[master].leads.as_ref()?;
         let down = verdicts.iter().filter(|verdict| verdict.liveness == Liveness::Down);
         for verdict in down {
@@ -108,8 +121,9 @@ impl World {
 
     /// Checks that a running process is stopped only because the committed state requires it, never because a master or
     /// an agent died or a stream broke.
-    pub(super) fn check_action(&mut self, node: usize, action: &Action) {
-        let (Action::Stop { instance, container, .. } | Action::Remove { instance, container }) = action
+    pub(super) fn check_action(&mut self, node: usize, action: &EngineAction) {
+        let (EngineAction::Stop { instance, container, .. } | EngineAction::Remove { instance, container }) =
+            action
         else {
             return self.check_start(node, action);
         };
@@ -121,14 +135,14 @@ impl World {
         let healthy = !matches!(
             target.status,
             skein_agent_core::ContainerStatus::Running {
-                health: skein_agent_core::Health::Unhealthy { .. },
+                health: skein_agent_core::ContainerHealth::Unhealthy { .. },
                 ..
             }
         );
         let Some(known) = self.raft.state.instance(*instance) else { return };
         // The agent saw this container before its late start. It replaces such a container, because it may start again
         // at any time.
-        let is_remade = matches!(action, Action::Remove { .. }) && self.late_starts.contains(container);
+        let is_remade = matches!(action, EngineAction::Remove { .. }) && self.late_starts.contains(container);
         let wanted = known.is_live() && known.node == Some(self.nodes[node].id);
         if wanted
             && healthy
@@ -142,8 +156,8 @@ impl World {
     }
 
     /// Checks that a slot has at most one process, unless one of its instances was lost with its node.
-    fn check_start(&mut self, node: usize, action: &Action) {
-        let Action::Start { instance, container } = action else { return };
+    fn check_start(&mut self, node: usize, action: &EngineAction) {
+        let EngineAction::Start { instance, container } = action else { return };
         if !self.nodes[node].engine.containers.contains_key(container) {
             return;
         }
@@ -168,26 +182,27 @@ impl World {
     }
 
     /// Returns what has not converged after the faults have ended.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn convergence_blocker(&self) -> Option<String> {
         let Some(leader) = self.raft.leader else { return Some("no leader".to_owned()) };
         if self.user.open.is_some() {
             return Some("a user waits for an answer".to_owned());
         }
         let state = &self.raft.state;
-        let nodes = self.nodes.iter().enumerate().find_map(|(index, _)| self.unrest_of_node(index));
-        let services = || state.services().find_map(|service| self.unrest_of_service(service));
+        let nodes = self.nodes.iter().enumerate().find_map(|(index, _)| self.unconverged_node(index));
+        let services = || state.services().find_map(|service| self.unconverged_service(service));
         let now = self.master_time(leader);
         let waits = |i: &&Arc<Instance>| i.node.is_none() && i.not_before > now;
         let backoff = state.instances().find(waits).map(|i| format!("{} waits", state.instance_name(i)));
-        let instances =
-            || backoff.or_else(|| state.instances().find_map(|instance| unrest_of_instance(state, instance)));
+        let instances = || {
+            backoff.or_else(|| state.instances().find_map(|instance| unconverged_instance(state, instance)))
+        };
         let missing = || {
             let gone = self.user.expected.keys().find(|name| state.service_by_name(name).is_none());
             gone.map(|name| format!("service {name} is missing"))
         };
-        let plan = || unrest_to_come(state, now);
-        let balancers = (0..self.nodes.len()).find_map(|node| self.unrest_of_balancer(node));
-        let scaling = || self.unrest_of_scaling(now);
+        let plan = || pending_planner_work(state, now);
+        let balancers = (0..self.nodes.len()).find_map(|node| self.unconverged_balancer(node));
+        let scaling = || self.unconverged_scaling(now);
         nodes
             .or(balancers)
             .or_else(scaling)
@@ -197,7 +212,7 @@ impl World {
             .or_else(plan)
     }
 
-    fn unrest_of_node(&self, index: usize) -> Option<String> {
+    fn unconverged_node(&self, index: usize) -> Option<String> {
         let (node, state) = (&self.nodes[index], &self.raft.state);
         let Some(known) = state.node(node.id) else {
             return Some(format!("{} is not registered", node.name));
@@ -212,22 +227,22 @@ impl World {
                 return Some(format!("{}: container {} is leaked", node.name, container.id));
             };
             let current = instance.is_live() && container.attempt == instance.observed.progress.attempt;
-            if running && !current && !self.goes_on_failing(instance) {
+            if running && !current && !self.fails_until_replaced(instance) {
                 return Some(format!("{}: container {} runs and is not wanted", node.name, container.id));
             }
         }
-        for instance in state.instances_on(node.id).filter(|instance| !self.goes_on_failing(instance)) {
-            let told = agent.core.news(instance.id).map(|news| match news {
+        for instance in state.instances_on(node.id).filter(|instance| !self.fails_until_replaced(instance)) {
+            let told = agent.core.status_report(instance.id).map(|news| match news {
                 // The result may be lost with a checkpoint, but not the fact that the instance ended.
-                News::Observed(observed) => {
+                ReportedStatus::Observed(observed) => {
                     let (known, progress) = (instance.observed.progress, observed.progress);
                     observed.clock() == instance.observed.clock()
                         || (progress.phase.is_terminal() && known.phase.is_terminal())
                 }
-                News::Gone => false,
+                ReportedStatus::Gone => false,
             });
             if told != Some(true) {
-                let news = agent.core.news(instance.id);
+                let news = agent.core.status_report(instance.id);
                 return Some(format!("{} and the masters disagree on {instance:?}: {news:?}", node.name));
             }
             let runs = node.engine.running().any(|container| container.instance == instance.id);
@@ -240,12 +255,12 @@ impl World {
 
     /// Returns whether the instance fails until it is replaced. The replacement may wait for capacity or for another
     /// service, so the instance never reaches a stable state.
-    pub(super) fn goes_on_failing(&self, instance: &Instance) -> bool {
+    pub(super) fn fails_until_replaced(&self, instance: &Instance) -> bool {
         let spec = self.raft.state.spec_of(instance);
         instance.is_live() && spec.is_some_and(|spec| is_bad(&spec.container.image))
     }
 
-    fn unrest_of_service(&self, service: &Service) -> Option<String> {
+    fn unconverged_service(&self, service: &Service) -> Option<String> {
         let (state, spec) = (&self.raft.state, &service.spec);
         if service.deleting {
             return Some(format!("service {} is still being deleted", spec.name));
@@ -255,7 +270,7 @@ impl World {
             return missing.is_none().then(|| format!("service {} still waits", spec.name));
         }
         if spec.mode.is_job() {
-            return unrest_of_job(state, service);
+            return unconverged_job(state, service);
         }
         // An instance that waits for its backoff also mentions the previous error, such as a port.
         let mut placeable =
@@ -263,7 +278,9 @@ impl World {
         let crowded =
             placeable.any(|instance| NO_ROOM.iter().any(|reason| instance.explanation.contains(reason)));
         let mut held = 0;
-        for instance in state.instances_of(service.id).filter(|instance| instance.desired == Desired::Run) {
+        for instance in
+            state.instances_of(service.id).filter(|instance| instance.desired == DesiredState::Run)
+        {
             held += 1;
             let phase = instance.observed.progress.phase;
             // The replacement of an instance with a bad image may not fit on any node, and then the instance keeps
@@ -271,7 +288,7 @@ impl World {
             let fails = state.spec_of(instance).is_some_and(|spec| is_bad(&spec.container.image));
             let fine = instance.is_ready()
                 || is_completed(instance, spec)
-                || (crowded && (fails || phase == Phase::Pending));
+                || (crowded && (fails || phase == InstancePhase::Pending));
             if !fine {
                 return Some(format!(
                     "{} is {phase}: {}",
@@ -284,9 +301,9 @@ impl World {
             }
         }
         let wanted = match spec.mode {
-            Mode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
+            ServiceMode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
             // Jobs do not get here.
-            Mode::Global | Mode::Job { .. } | Mode::GlobalJob => self.nodes.len(),
+            ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => self.nodes.len(),
         };
         // With start-first, a new instance that does not fit stays pending while the old one runs.
         let beside = state.instances_of(service.id).filter(|i| {
@@ -319,11 +336,11 @@ impl World {
 }
 
 /// Returns what the planner would still do now, or within the time for which the cluster must stay converged.
-fn unrest_to_come(state: &ClusterState, now: Timestamp) -> Option<String> {
+fn pending_planner_work(state: &ClusterState, now: Timestamp) -> Option<String> {
     let (mut state, mut now, end) = (state.clone(), now, now + Duration::from_millis(STAYS));
     loop {
         let mut ids = || InstanceId::from_random(1);
-        let Planned { mut plan, wake_at } = orchestrator::plan(&state, &Scope::All, now, &mut ids);
+        let PlannerOutput { mut plan, wake_at } = orchestrator::plan(&state, &PlanScope::All, now, &mut ids);
         // Explanations are ignored. The slow full pass that refreshes them is not simulated, because it would hide a
         // missed decision.
         plan.explain.clear();
@@ -358,7 +375,7 @@ fn stale_verdicts(
 }
 
 /// Checks that a job finishes, successfully or not. Schedules have been suspended by then.
-fn unrest_of_job(state: &ClusterState, service: &Service) -> Option<String> {
+fn unconverged_job(state: &ClusterState, service: &Service) -> Option<String> {
     let name = &service.spec.name;
     // An instance that waits for its backoff will run, but one that waits for capacity may wait forever.
     let is_crowded_out = |i: &Instance| i.is_live() && i.node.is_none() && i.not_before <= state.time();
@@ -374,33 +391,33 @@ fn unrest_of_job(state: &ClusterState, service: &Service) -> Option<String> {
     is_due.then(|| format!("job {name} goes on for ever"))
 }
 
-fn unrest_of_instance(state: &ClusterState, instance: &Instance) -> Option<String> {
+fn unconverged_instance(state: &ClusterState, instance: &Instance) -> Option<String> {
     let name = state.instance_name(instance);
     let ended = instance.observed.progress.phase.is_terminal();
     match instance.desired {
         _ if instance.lost => Some(format!("{name} ({}) is still lost", instance.id)),
-        Desired::Remove => Some(format!("{name} ({}) is still to be removed", instance.id)),
-        Desired::Stop if !ended => Some(format!("{name} ({}) is still to be stopped", instance.id)),
-        Desired::Run | Desired::Stop => None,
+        DesiredState::Remove => Some(format!("{name} ({}) is still to be removed", instance.id)),
+        DesiredState::Stop if !ended => Some(format!("{name} ({}) is still to be stopped", instance.id)),
+        DesiredState::Run | DesiredState::Stop => None,
     }
 }
 
 fn is_completed(instance: &Instance, spec: &ServiceSpec) -> bool {
     let phase = instance.observed.progress.phase;
-    if rules::is_given_up(instance, spec) {
+    if rules::is_out_of_restarts(instance, spec) {
         return true;
     }
     match spec.restart.condition {
         RestartCondition::Any => false,
         RestartCondition::OnFailure => {
-            phase == Phase::Stopped && instance.observed.exit_code.unwrap_or(0) == 0
+            phase == InstancePhase::Stopped && instance.observed.exit_code.unwrap_or(0) == 0
         }
-        RestartCondition::None => matches!(phase, Phase::Stopped | Phase::Failed),
+        RestartCondition::None => matches!(phase, InstancePhase::Stopped | InstancePhase::Failed),
     }
 }
 
 /// Returns whether a rollback replaced the acknowledged spec. The number of replicas is not part of a rollback.
-fn went_back(state: &ClusterState, service: &Service, acknowledged: &ServiceSpec) -> bool {
+fn was_rolled_back(state: &ClusterState, service: &Service, acknowledged: &ServiceSpec) -> bool {
     let is_rollback = service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback);
     let kept = service.kept.iter().filter_map(|generation| state.spec(service.id, *generation));
     let mut same = kept.map(|kept| ServiceSpec { mode: acknowledged.mode, ..ServiceSpec::clone(kept) });
@@ -410,7 +427,7 @@ fn went_back(state: &ClusterState, service: &Service, acknowledged: &ServiceSpec
 
 /// Checks that a plan stops a live, placed instance only for a reason that is visible in the state.
 #[must_use]
-pub fn baseless_ends(before: &ClusterState, plan: &Plan) -> Option<String> {
+pub fn unjustified_stops(before: &ClusterState, plan: &Plan) -> Option<String> {
     plan.desire.iter().find_map(|change| {
         let instance = before.instance(change.instance)?;
         let touched = instance.is_live() && instance.node.is_some();
@@ -428,11 +445,13 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
     if node.is_some_and(|node| !node.satisfies(&service.spec.placement.constraints)) {
         return true;
     }
-    let held =
-        state.instances_of(service.id).filter(|other| other.desired == Desired::Run && !other.lost).count();
+    let held = state
+        .instances_of(service.id)
+        .filter(|other| other.desired == DesiredState::Run && !other.lost)
+        .count();
     let too_many = match service.spec.mode {
-        Mode::Replicated { replicas } => held > usize::try_from(replicas).unwrap_or(usize::MAX),
-        Mode::Global | Mode::Job { .. } | Mode::GlobalJob => false,
+        ServiceMode::Replicated { replicas } => held > usize::try_from(replicas).unwrap_or(usize::MAX),
+        ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => false,
     };
     // The instance was started alongside another one, or the replacement that runs alongside it is Ready.
     let pair = state.instances_in(instance.service, instance.slot).any(|other| {
@@ -440,7 +459,7 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
         other.is_live() && (successor || instance.beside == Some(other.id))
     });
     // The scheduler's tests check which instance preempts it.
-    let gives_way = change.reason.starts_with("gives way to ") && change.desired == Desired::Stop;
+    let gives_way = change.reason.starts_with("gives way to ") && change.desired == DesiredState::Stop;
     let moves = state.settings().rebalance.is_some() && change.reason.starts_with("moves to node ");
     if gives_way || moves {
         return !change.lost;
@@ -463,7 +482,7 @@ pub fn disruption(before: &ClusterState, plan: &Plan, now: Timestamp) -> Option<
     let mut after = before.clone();
     after.apply(Revision(before.revision().0 + 1), &command);
     before.services().find_map(|service| {
-        let Mode::Replicated { replicas } = service.spec.mode else { return None };
+        let ServiceMode::Replicated { replicas } = service.spec.mode else { return None };
         // If instances may exit on their own, an empty slot is not a disruption.
         if service.spec.restart.condition != RestartCondition::Any {
             return None;
@@ -496,32 +515,32 @@ fn is_forced(state: &ClusterState, service: &Service, slot: Slot) -> bool {
 }
 
 #[must_use]
-pub fn tell(action: &Action) -> String {
+pub fn format_action(action: &EngineAction) -> String {
     match action {
-        Action::Pull { image } => format!("pull {image}"),
-        Action::Create { assignment, attempt, .. } => {
+        EngineAction::Pull { image } => format!("pull {image}"),
+        EngineAction::Create { assignment, attempt, .. } => {
             format!(
                 "create {}.{} {} attempt {attempt}",
                 assignment.service_name, assignment.slot, assignment.instance
             )
         }
-        Action::Start { container, .. } => format!("start {container}"),
-        Action::Stop { container, .. } => format!("stop {container}"),
-        Action::Remove { container, .. } => format!("remove {container}"),
+        EngineAction::Start { container, .. } => format!("start {container}"),
+        EngineAction::Stop { container, .. } => format!("stop {container}"),
+        EngineAction::Remove { container, .. } => format!("remove {container}"),
     }
 }
 
 #[must_use]
-pub fn tell_end(outcome: &Result<Success, RuntimeError>) -> String {
+pub fn format_action_result(outcome: &Result<ActionOutput, RuntimeError>) -> String {
     match outcome {
-        Ok(Success::Created(id)) => format!("created {id}"),
-        Ok(Success::Done) => "done".to_owned(),
+        Ok(ActionOutput::Created(id)) => format!("created {id}"),
+        Ok(ActionOutput::Done) => "done".to_owned(),
         Err(error) => error.to_string(),
     }
 }
 
 #[must_use]
-pub fn tell_command(command: &Command, applied: &Applied) -> String {
+pub fn format_applied_command(command: &Command, applied: &AppliedCommand) -> String {
     let mut text = format!("{:?}", command.kind);
     if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } = &command.kind {
         text = format!("put service {} {:?} {:?}", spec.name, spec.mode, spec.container.command);

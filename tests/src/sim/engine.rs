@@ -1,16 +1,18 @@
 //! A model of a container engine. Its containers outlive the agent, and it can be slow, return errors, or stop
 //! responding.
 //!
-//! Invariant: a container changes only through [`Engine::perform`], [`Engine::exit`] and [`Engine::power_cut`]. Names
+//! Invariant: a container changes only through [`SimEngine::perform`], [`SimEngine::exit`] and [`SimEngine::power_cut`]. Names
 //! are unique, so a repeated `Create` finds the first container.
 //! See `node` for the duration of each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_agent_core::{Action, ContainerStatus, Health, Interruption, RuntimeError, SeenContainer, Success};
+use skein_agent_core::{
+    ActionOutput, ContainerHealth, ContainerStatus, EngineAction, Interruption, RuntimeError, SeenContainer,
+};
 use skein_common::{InstanceId, Timestamp, assignment::Assignment, instance::PortBinding, service::Protocol};
 
-use super::dice::Dice;
+use super::rng::SimRng;
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
 pub const REMOTE_IMAGE: &str = "remote:1";
@@ -22,7 +24,7 @@ pub const CRASHING_IMAGE: &str = "crashing:1";
 pub const CHECKED_IMAGE: &str = "checked:1";
 
 #[derive(Debug, Default)]
-pub struct Engine {
+pub struct SimEngine {
     pub containers: BTreeMap<String, SeenContainer>,
     pulled: BTreeSet<String>,
     /// Containers with a health check.
@@ -38,49 +40,51 @@ pub struct Engine {
     pub slow: bool,
 }
 
-impl Engine {
+impl SimEngine {
     /// # Errors
     /// The errors that a real engine returns.
     pub fn perform(
         &mut self,
-        action: &Action,
+        action: &EngineAction,
         now: Timestamp,
-        dice: &mut Dice,
-    ) -> Result<Success, RuntimeError> {
+        dice: &mut SimRng,
+    ) -> Result<ActionOutput, RuntimeError> {
         if self.unavailable {
             return Err(RuntimeError::Unavailable("connection refused".to_owned()));
         }
-        if let Action::Start { container, .. } = action
+        if let EngineAction::Start { container, .. } = action
             && self.containers.get(container).is_some_and(|known| known.status.is_running())
         {
             // The container is already in this state, so the step cannot fail (Docker returns 304).
-            return Ok(Success::Done);
+            return Ok(ActionOutput::Done);
         }
         if self.failing > 0 && dice.percent(self.failing) {
             return Err(refusal(action, dice));
         }
         match action {
-            Action::Pull { image } => self.pull(image),
-            Action::Create { assignment, attempt, exposed, .. } => self.create(assignment, *attempt, exposed),
-            Action::Start { container, .. } => self.start(container, now),
-            Action::Stop { container, .. } => {
-                self.exit(container, 143, now);
-                Ok(Success::Done)
+            EngineAction::Pull { image } => self.pull(image),
+            EngineAction::Create { assignment, attempt, exposed, .. } => {
+                self.create(assignment, *attempt, exposed)
             }
-            Action::Remove { container, .. } => {
+            EngineAction::Start { container, .. } => self.start(container, now),
+            EngineAction::Stop { container, .. } => {
+                self.exit(container, 143, now);
+                Ok(ActionOutput::Done)
+            }
+            EngineAction::Remove { container, .. } => {
                 self.containers.remove(container);
-                Ok(Success::Done)
+                Ok(ActionOutput::Done)
             }
         }
     }
 
-    fn pull(&mut self, image: &str) -> Result<Success, RuntimeError> {
+    fn pull(&mut self, image: &str) -> Result<ActionOutput, RuntimeError> {
         if self.registry_away || image == ABSENT_IMAGE {
             let (image, reason) = (image.to_owned(), "the registry does not answer".to_owned());
             return Err(RuntimeError::Image { image, reason });
         }
         self.pulled.insert(image.to_owned());
-        Ok(Success::Done)
+        Ok(ActionOutput::Done)
     }
 
     fn create(
@@ -88,7 +92,7 @@ impl Engine {
         assignment: &Assignment,
         attempt: u32,
         exposed: &[PortBinding],
-    ) -> Result<Success, RuntimeError> {
+    ) -> Result<ActionOutput, RuntimeError> {
         let (instance, image) = (assignment.instance, assignment.container.image.as_str());
         if matches!(image, REMOTE_IMAGE | ABSENT_IMAGE) && !self.pulled.contains(image) {
             let (image, reason) = (image.to_owned(), "no such image".to_owned());
@@ -97,7 +101,7 @@ impl Engine {
         let known =
             self.containers.values().find(|known| (known.instance, known.attempt) == (instance, attempt));
         if let Some(known) = known {
-            return Ok(Success::Created(known.id.clone()));
+            return Ok(ActionOutput::Created(known.id.clone()));
         }
         self.created += 1;
         let id = format!("{instance}-{attempt}-{}", self.created);
@@ -121,7 +125,7 @@ impl Engine {
             ports,
         };
         self.containers.insert(id.clone(), container);
-        Ok(Success::Created(id))
+        Ok(ActionOutput::Created(id))
     }
 
     /// Reuses the port of the previous container, unless another container has it now.
@@ -140,13 +144,13 @@ impl Engine {
         wished.first().copied().filter(is_free).unwrap_or(next)
     }
 
-    fn start(&mut self, id: &str, now: Timestamp) -> Result<Success, RuntimeError> {
-        let health = if self.has_check(id) { Health::Starting } else { Health::Unchecked };
+    fn start(&mut self, id: &str, now: Timestamp) -> Result<ActionOutput, RuntimeError> {
+        let health = if self.has_check(id) { ContainerHealth::Starting } else { ContainerHealth::Unchecked };
         let container = self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;
         if !container.status.is_running() {
             container.status = ContainerStatus::Running { health, started_at: now };
         }
-        Ok(Success::Done)
+        Ok(ActionOutput::Done)
     }
 
     #[must_use]
@@ -197,7 +201,7 @@ impl Engine {
     }
 
     /// Records the result of a health check.
-    pub fn check_health(&mut self, id: &str, health: Health) {
+    pub fn check_health(&mut self, id: &str, health: ContainerHealth) {
         if let Some(ContainerStatus::Running { health: known, .. }) =
             self.containers.get_mut(id).map(|container| &mut container.status)
         {
@@ -206,12 +210,12 @@ impl Engine {
     }
 }
 
-fn refusal(action: &Action, dice: &mut Dice) -> RuntimeError {
+fn refusal(action: &EngineAction, dice: &mut SimRng) -> RuntimeError {
     let rejected = || RuntimeError::Rejected("port is already allocated".to_owned());
     let failed = || RuntimeError::Failed("the engine had an accident".to_owned());
     match action {
-        Action::Create { .. } | Action::Start { .. } if dice.percent(20) => rejected(),
-        Action::Pull { .. } | Action::Create { .. } | Action::Start { .. } => failed(),
-        Action::Stop { .. } | Action::Remove { .. } => failed(),
+        EngineAction::Create { .. } | EngineAction::Start { .. } if dice.percent(20) => rejected(),
+        EngineAction::Pull { .. } | EngineAction::Create { .. } | EngineAction::Start { .. } => failed(),
+        EngineAction::Stop { .. } | EngineAction::Remove { .. } => failed(),
     }
 }

@@ -12,15 +12,15 @@ use std::{
 
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
-    instance::{Desired, Phase, Slot},
+    instance::{DesiredState, InstancePhase, Slot},
     service::{
-        Calendar, Concurrency, ContainerSpec, Generation, MissedRuns, Mode, RestartCondition, Schedule,
-        ServiceSpec,
+        ConcurrencyPolicy, ContainerSpec, CronCalendar, Generation, MissedRuns, RestartCondition, Schedule,
+        ServiceMode, ServiceSpec,
     },
 };
-use skein_master_state::{Applied, ClusterState, Command, CommandKind, state::Change};
+use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, state::StateChange};
 
-use super::{Event, World, user::UserCommand};
+use super::{SimCluster, SimEvent, user::UserCommand};
 
 const NAMES: [&str; 3] = ["batch", "nightly", "ring"];
 /// Allows for differences between the masters' clocks, and for the time that a plan needs to commit.
@@ -28,21 +28,21 @@ const PATIENCE: Duration = Duration::from_secs(12);
 
 /// What the checks know about jobs in addition to the cluster state.
 #[derive(Debug, Default)]
-pub struct Jobs {
+pub struct JobLedger {
     /// Runs that were created for due times.
     due: BTreeSet<(ServiceId, Timestamp)>,
     /// Slots that have completed.
     done: BTreeMap<(ServiceId, Generation, Slot), InstanceId>,
 }
 
-impl World {
-    pub(super) fn think_of_jobs(&mut self) -> Option<UserCommand> {
+impl SimCluster {
+    pub(super) fn draw_job_command(&mut self) -> Option<UserCommand> {
         if self.jobs.is_none() || !self.dice.percent(40) {
             return None;
         }
         let name = NAMES[self.dice.index(NAMES.len())];
         let Some(known) = self.user.expected.get(name).cloned() else {
-            return Some(UserCommand::Create(self.imagine_job(name)));
+            return Some(UserCommand::Create(self.draw_job_spec(name)));
         };
         let name = name.to_owned();
         Some(match self.dice.range(0..100) {
@@ -63,22 +63,22 @@ impl World {
         })
     }
 
-    fn imagine_job(&mut self, name: &str) -> Arc<ServiceSpec> {
+    fn draw_job_spec(&mut self, name: &str) -> Arc<ServiceSpec> {
         let completions = u32::try_from(self.dice.range(1..5)).unwrap_or(1);
         let parallelism = if name == "ring" { 0 } else { u32::try_from(self.dice.range(0..3)).unwrap_or(0) };
         let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("plain:1") };
         let mut spec = ServiceSpec::new(name, container);
-        spec.mode = Mode::Job { completions, parallelism };
+        spec.mode = ServiceMode::Job { completions, parallelism };
         spec.restart.condition =
             if self.dice.percent(50) { RestartCondition::OnFailure } else { RestartCondition::None };
         spec.job.backoff_limit = 4;
         spec.job.gang = name == "ring";
         spec.resources.reservation.cpu_millis = 100;
         if name == "batch" && self.mixed && self.dice.percent(30) {
-            spec.mode = Mode::GlobalJob;
+            spec.mode = ServiceMode::GlobalJob;
         }
         if name == "nightly" {
-            let policies = [Concurrency::Allow, Concurrency::Forbid, Concurrency::Replace];
+            let policies = [ConcurrencyPolicy::Allow, ConcurrencyPolicy::Forbid, ConcurrencyPolicy::Replace];
             let skip = self.dice.percent(30);
             spec.schedule = Some(Schedule {
                 concurrency: policies[self.dice.index(policies.len())],
@@ -108,7 +108,7 @@ impl World {
         let known = self.jobs.as_ref().and_then(|_| self.raft.state.instance(instance));
         let spec = known.and_then(|instance| self.raft.state.spec_of(instance));
         if spec.is_some_and(|spec| spec.mode.is_job()) {
-            self.after(200, 9_000, Event::JobEnds { node, container });
+            self.after(200, 9_000, SimEvent::JobEnds { node, container });
         }
     }
 
@@ -122,20 +122,20 @@ impl World {
         self.notify(node, instance, container.to_owned());
     }
 
-    pub(super) fn broken_jobs(
+    pub(super) fn job_violation(
         &mut self,
         before: &ClusterState,
         command: &Command,
-        applied: &Applied,
+        applied: &AppliedCommand,
     ) -> Option<String> {
         let mut jobs = self.jobs.take()?;
         let broken = jobs.run_twice(before, command, applied).or_else(|| jobs.done_again(before, applied));
         self.jobs = Some(jobs);
-        broken.or_else(|| self.forgotten_time())
+        broken.or_else(|| self.missed_due_time())
     }
 
     /// Checks that an established leader has decided on every past due time.
-    fn forgotten_time(&self) -> Option<String> {
+    fn missed_due_time(&self) -> Option<String> {
         let leader = self.raft.leader?;
         let since = self.masters[leader].leads.as_ref()?.since;
         let now = self.master_time(leader).max(self.raft.state.time());
@@ -144,17 +144,22 @@ impl World {
         }
         self.raft.state.services().filter(|service| !service.deleting).find_map(|service| {
             let schedule = service.spec.schedule.as_ref().filter(|schedule| !schedule.suspend)?;
-            let due = Calendar::of(schedule).ok()?.after(service.schedule?.decided())?;
+            let due = CronCalendar::of(schedule).ok()?.after(service.schedule?.decided())?;
             (due + PATIENCE < now).then(|| format!("{} was due at {due} and it is {now}", service.spec.name))
         })
     }
 }
 
-impl Jobs {
-    fn run_twice(&mut self, before: &ClusterState, command: &Command, applied: &Applied) -> Option<String> {
+impl JobLedger {
+    fn run_twice(
+        &mut self,
+        before: &ClusterState,
+        command: &Command,
+        applied: &AppliedCommand,
+    ) -> Option<String> {
         let CommandKind::Plan(plan) = &command.kind else { return None };
         applied.changes.iter().find_map(|change| {
-            let Change::Service { service, .. } = change else { return None };
+            let StateChange::Service { service, .. } = change else { return None };
             let due = (service.owner?, service.scheduled_for?);
             let is_new = before.service(service.id).is_none();
             let by_time = plan.schedules.iter().any(|step| step.run == service.id);
@@ -163,21 +168,21 @@ impl Jobs {
         })
     }
 
-    fn done_again(&mut self, before: &ClusterState, applied: &Applied) -> Option<String> {
+    fn done_again(&mut self, before: &ClusterState, applied: &AppliedCommand) -> Option<String> {
         for change in &applied.changes {
             // A node that joins again after it was deleted is a new node, without a record of completed slots.
-            if let Change::Node { node, deleted: true } = change {
+            if let StateChange::Node { node, deleted: true } = change {
                 self.done.retain(|(_, _, slot), _| *slot != Slot::Node(node.id));
             }
         }
         applied.changes.iter().find_map(|change| {
-            let Change::Instance { instance, deleted: false } = change else { return None };
+            let StateChange::Instance { instance, deleted: false } = change else { return None };
             let run = before.service(instance.service)?.job.as_ref()?;
             let key = (instance.service, instance.generation, instance.slot);
             let observed = &instance.observed;
-            let done = observed.progress.phase == Phase::Stopped && observed.exit_code == Some(0);
+            let done = observed.progress.phase == InstancePhase::Stopped && observed.exit_code == Some(0);
             if done
-                && instance.desired == Desired::Run
+                && instance.desired == DesiredState::Run
                 && !instance.lost
                 && run.generation == instance.generation
             {

@@ -17,21 +17,21 @@ use skein_common::{
 use skein_master_autoscaler::Autoscaler;
 use skein_master_planner::{
     liveness::{FailureDetector, LivenessConfig},
-    orchestrator::{self, Scope},
+    orchestrator::{self, PlanScope},
 };
 use skein_master_state::{
-    Applied, ClusterState, Command, CommandKind, Level,
-    assignment_sync::{SentAssignments, concerned},
-    command::{Actor, LivenessChange, Report},
-    drain::Drains,
-    endpoints::{EndpointBook, ToldEndpoints},
-    state::Change,
+    AppliedCommand, ClusterState, Command, CommandKind, FeatureLevel,
+    assignment_sync::{SentAssignments, affected_instances},
+    command::{Actor, AgentInstanceReport, LivenessChange},
+    drain::ConnectionDrains,
+    endpoints::{EndpointBook, SentEndpoints},
+    state::StateChange,
 };
 
 use super::{
-    Event, World, check,
-    network::{Direction, Message, StreamId},
-    raft::Origin,
+    SimCluster, SimEvent, check,
+    network::{Direction, SimMessage, StreamId},
+    raft::ProposalOrigin,
     rules,
 };
 
@@ -39,21 +39,21 @@ const SILENCE: u64 = 6_000;
 const TICK: u64 = 500;
 
 #[derive(Debug)]
-pub struct Leader {
+pub struct SimLeader {
     pub term: u64,
     /// Start of the term, used to check its verdicts on nodes.
     pub since: u64,
     /// The last state that it applied. It no longer changes once the master is cut off.
     pub(super) state: ClusterState,
-    pub(super) sessions: BTreeMap<usize, Session>,
+    pub(super) sessions: BTreeMap<usize, SimSession>,
     pub(super) book: EndpointBook,
-    pub(super) drains: Drains,
+    pub(super) drains: ConnectionDrains,
     /// Instances that balancers no longer use, so that they may be stopped.
     pub(super) released: BTreeSet<InstanceId>,
     /// Latest entry of the endpoint book that sessions were notified of.
     pub(super) number: u64,
     /// Changes that the dispatcher has not processed yet.
-    feed: Vec<Change>,
+    feed: Vec<StateChange>,
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
     liveness: FailureDetector,
     pub(super) autoscaler: Autoscaler,
@@ -61,18 +61,18 @@ pub struct Leader {
     pub heard: BTreeMap<NodeId, u64>,
     /// Nodes that were late when the term began.
     pub late: BTreeSet<NodeId>,
-    scope: Scope,
+    scope: PlanScope,
     planning: bool,
-    reports: Vec<Report>,
+    reports: Vec<AgentInstanceReport>,
     reporting: bool,
     judging: bool,
 }
 
 #[derive(Debug)]
-pub struct Session {
+pub struct SimSession {
     pub(super) stream: StreamId,
     pub(super) balances: bool,
-    pub(super) told_endpoints: ToldEndpoints,
+    pub(super) told_endpoints: SentEndpoints,
     pub(super) heard_number: u64,
     /// Instances for which its balancer last reported requests in flight.
     pub(super) busy: BTreeSet<InstanceId>,
@@ -85,7 +85,7 @@ pub struct Session {
     inbox: BTreeSet<InstanceId>,
 }
 
-impl World {
+impl SimCluster {
     pub(super) fn master_time(&self, master: usize) -> Timestamp {
         self.wall(self.master_skew[master])
     }
@@ -94,7 +94,7 @@ impl World {
         Command { request: None, at: self.master_time(master), actor, kind }
     }
 
-    pub(super) fn leader(&mut self, master: usize, term: u64) -> Option<&mut Leader> {
+    pub(super) fn leader(&mut self, master: usize, term: u64) -> Option<&mut SimLeader> {
         self.masters[master].leads.as_deref_mut().filter(|leader| leader.term == term)
     }
 
@@ -105,13 +105,13 @@ impl World {
         let liveness = FailureDetector::new(LivenessConfig::default(), now, state.nodes().map(Arc::as_ref));
         let late =
             state.nodes().filter(|node| node.liveness == Liveness::Unknown).map(|node| node.id).collect();
-        self.masters[master].leads = Some(Box::new(Leader {
+        self.masters[master].leads = Some(Box::new(SimLeader {
             term,
             since: self.now,
             state,
             sessions: BTreeMap::new(),
             book: EndpointBook::default(),
-            drains: Drains::default(),
+            drains: ConnectionDrains::default(),
             released: BTreeSet::new(),
             number: 0,
             feed: Vec::new(),
@@ -120,7 +120,7 @@ impl World {
             autoscaler: Autoscaler::default(),
             heard: BTreeMap::new(),
             late,
-            scope: Scope::All,
+            scope: PlanScope::All,
             planning: false,
             reports: Vec::new(),
             reporting: false,
@@ -131,19 +131,19 @@ impl World {
             let form = self.command(
                 master,
                 Actor::Controller("bootstrap".to_owned()),
-                CommandKind::FormCluster { id, level: Level::NEWEST },
+                CommandKind::FormCluster { id, level: FeatureLevel::NEWEST },
             );
-            self.propose(master, term, form, Origin::Nobody);
+            self.propose(master, term, form, ProposalOrigin::Nobody);
         }
-        self.after(TICK, TICK + 1, Event::Tick { master, term });
+        self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
         if self.mixed {
-            self.after(0, 5_000, Event::Scale { master, term });
+            self.after(0, 5_000, SimEvent::Scale { master, term });
         }
         self.look_at_all_endpoints(master, term);
         self.plan(master, term);
     }
 
-    pub(super) fn committed(&mut self, origin: Origin, applied: Applied) {
+    pub(super) fn committed(&mut self, origin: ProposalOrigin, applied: AppliedCommand) {
         let Some(master) = self.raft.leader else { return };
         let (term, state) = (self.raft.term, self.raft.state.clone());
         if let Some(leader) = self.leader(master, term) {
@@ -153,14 +153,16 @@ impl World {
         let Some(leader) = self.leader(master, term) else { return };
         applied.changes.iter().for_each(|change| leader.scope.add(change));
         match origin {
-            Origin::Nobody => {}
-            Origin::Planner => leader.planning = false,
-            Origin::Reports => leader.reporting = false,
-            Origin::Judge => leader.judging = false,
-            Origin::Registration { stream } => self.registered(master, term, stream, applied.outcome.is_ok()),
-            Origin::User { sequence } => self.user_answered(sequence, applied.outcome),
+            ProposalOrigin::Nobody => {}
+            ProposalOrigin::Planner => leader.planning = false,
+            ProposalOrigin::Reports => leader.reporting = false,
+            ProposalOrigin::Judge => leader.judging = false,
+            ProposalOrigin::Registration { stream } => {
+                self.registered(master, term, stream, applied.outcome.is_ok())
+            }
+            ProposalOrigin::User { sequence } => self.user_answered(sequence, applied.outcome),
         }
-        self.end_sessions_of_strangers(master, term);
+        self.close_removed_node_sessions(master, term);
         self.plan(master, term);
         self.pass_on_reports(master, term);
     }
@@ -177,17 +179,17 @@ impl World {
         let planned = orchestrator::plan(&leader.state, &scope, now, &mut ids);
         let empty = planned.plan.is_empty();
         leader.planning = !empty;
-        let baseless = check::baseless_ends(&leader.state, &planned.plan)
+        let baseless = check::unjustified_stops(&leader.state, &planned.plan)
             .or_else(|| check::disruption(&leader.state, &planned.plan, now))
             .or_else(|| rules::released_too_early(&leader.state, &planned.plan))
-            .or_else(|| rules::hurried(&leader.state, &planned.plan, now));
+            .or_else(|| rules::premature_rollout_step(&leader.state, &planned.plan, now));
         self.dice = dice;
         if let Some(baseless) = baseless {
             self.fail(baseless);
         }
         if let Some(at) = planned.wake_at {
             let wait = at.unix_ms().saturating_sub(now.unix_ms());
-            self.after(wait, wait + 1, Event::PlanAll { master, term });
+            self.after(wait, wait + 1, SimEvent::PlanAll { master, term });
         }
         if !empty {
             let plan = self.command(
@@ -195,27 +197,27 @@ impl World {
                 Actor::Controller("planner".to_owned()),
                 CommandKind::Plan(planned.plan),
             );
-            self.propose(master, term, plan, Origin::Planner);
-            self.lose_answer(master, term);
+            self.propose(master, term, plan, ProposalOrigin::Planner);
+            self.lose_commit_result(master, term);
         }
     }
 
     /// Simulates a plan whose commit is uncertain. The planner examines everything again, and the first plan may be
     /// committed before or after the second.
-    fn lose_answer(&mut self, master: usize, term: u64) {
+    fn lose_commit_result(&mut self, master: usize, term: u64) {
         if !self.mixed || self.calm || !self.dice.percent(4) {
             return;
         }
         if let Some(leader) = self.leader(master, term) {
             leader.planning = false;
-            leader.scope = Scope::All;
+            leader.scope = PlanScope::All;
         }
-        self.after(1, 12, Event::PlanAll { master, term });
+        self.after(1, 12, SimEvent::PlanAll { master, term });
     }
 
     pub(super) fn plan_all(&mut self, master: usize, term: u64) {
         if let Some(leader) = self.leader(master, term) {
-            leader.scope = Scope::All;
+            leader.scope = PlanScope::All;
             self.plan(master, term);
         }
     }
@@ -226,11 +228,11 @@ impl World {
         let silent: Vec<_> =
             leader.sessions.values().filter(|s| now - s.heard > SILENCE).map(|s| s.stream).collect();
         silent.into_iter().for_each(|stream| self.end_session(master, stream));
-        self.judge(master, term);
-        self.after(TICK, TICK + 1, Event::Tick { master, term });
+        self.evaluate_liveness(master, term);
+        self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
     }
 
-    fn judge(&mut self, master: usize, term: u64) {
+    fn evaluate_liveness(&mut self, master: usize, term: u64) {
         let now = Duration::from_millis(self.now);
         let Some(leader) = self.leader(master, term).filter(|leader| !leader.judging) else { return };
         let verdicts: Vec<LivenessChange> = leader.liveness.judge(&leader.state, now).verdicts;
@@ -238,66 +240,66 @@ impl World {
             return;
         }
         leader.judging = true;
-        if let Some(rash) = self.rash_verdicts(master, &verdicts) {
+        if let Some(rash) = self.premature_down_verdicts(master, &verdicts) {
             self.fail(rash);
         }
         let actor = Actor::Controller("liveness".to_owned());
         let command = self.command(master, actor, CommandKind::JudgeNodes { verdicts });
-        self.propose(master, term, command, Origin::Judge);
+        self.propose(master, term, command, ProposalOrigin::Judge);
     }
 
-    pub(super) fn master_receives(&mut self, stream: StreamId, message: Message) {
+    pub(super) fn master_receives(&mut self, stream: StreamId, message: SimMessage) {
         let Some((node, master)) = self.network.streams.get(&stream).map(|known| (known.node, known.master))
         else {
             return;
         };
         if !self.masters[master].up {
             // The connection is refused, unless the agent has just closed it itself.
-            if !matches!(message, Message::Closed) {
-                self.send(stream, Direction::ToAgent, Message::Closed);
+            if !matches!(message, SimMessage::Closed) {
+                self.send(stream, Direction::ToAgent, SimMessage::Closed);
             }
             return;
         }
         let Some(term) = self.masters[master].leads.as_ref().map(|leader| leader.term) else {
             let leader = self.raft.leader;
-            if !matches!(message, Message::Closed) {
-                self.send(stream, Direction::ToAgent, Message::Redirect { leader });
+            if !matches!(message, SimMessage::Closed) {
+                self.send(stream, Direction::ToAgent, SimMessage::Redirect { leader });
             }
             return;
         };
         match message {
-            Message::Hello { incarnation, term: obeyed, held } => {
+            SimMessage::Hello { incarnation, term: obeyed, held } => {
                 // The agent must not rely on this check, so it happens only sometimes.
                 if obeyed > term && self.dice.percent(50) {
-                    return self.send(stream, Direction::ToAgent, Message::Closed);
+                    return self.send(stream, Direction::ToAgent, SimMessage::Closed);
                 }
                 self.register(master, term, stream, (incarnation, held));
             }
-            Message::Closed => self.forget_session(master, stream),
-            Message::Heartbeat => {
+            SimMessage::Closed => self.forget_session(master, stream),
+            SimMessage::Heartbeat => {
                 if self.in_session(master, node, stream) {
-                    self.hear(master, node);
-                    self.send(stream, Direction::ToAgent, Message::HeartbeatAnswer);
+                    self.record_node_contact(master, node);
+                    self.send(stream, Direction::ToAgent, SimMessage::HeartbeatAnswer);
                 }
             }
-            Message::Report(reports) => {
+            SimMessage::Report(reports) => {
                 if self.in_session(master, node, stream) {
-                    self.hear(master, node);
+                    self.record_node_contact(master, node);
                     self.collect(master, term, node, reports);
                 }
             }
-            Message::Resync => self.resync(master, term, node, stream),
-            Message::EndpointsApplied { generation, busy } => {
+            SimMessage::Resync => self.resync(master, term, node, stream),
+            SimMessage::EndpointsApplied { generation, busy } => {
                 if self.in_session(master, node, stream) {
-                    self.hear(master, node);
-                    self.balancer_said(master, node, generation, busy);
+                    self.record_node_contact(master, node);
+                    self.on_endpoints_applied(master, node, generation, busy);
                 }
             }
-            Message::Welcome { .. }
-            | Message::Redirect { .. }
-            | Message::HeartbeatAnswer
-            | Message::Endpoints(_)
-            | Message::Assign(_) => {}
+            SimMessage::Welcome { .. }
+            | SimMessage::Redirect { .. }
+            | SimMessage::HeartbeatAnswer
+            | SimMessage::Endpoints(_)
+            | SimMessage::Assign(_) => {}
         }
     }
 
@@ -309,11 +311,11 @@ impl World {
         true
     }
 
-    fn hear(&mut self, master: usize, node: usize) {
+    fn record_node_contact(&mut self, master: usize, node: usize) {
         let (id, now) = (self.nodes[node].id, self.now);
         if let Some(leader) = &mut self.masters[master].leads {
             leader.heard.insert(id, now);
-            leader.liveness.heard(id, Duration::from_millis(now));
+            leader.liveness.record_heartbeat(id, Duration::from_millis(now));
         }
     }
 
@@ -335,7 +337,7 @@ impl World {
         }
         let kind = CommandKind::RegisterNode { id, description, incarnation, replaces: None };
         let command = self.command(master, Actor::Agent(id), kind);
-        self.propose(master, term, command, Origin::Registration { stream });
+        self.propose(master, term, command, ProposalOrigin::Registration { stream });
     }
 
     fn registered(&mut self, master: usize, term: u64, stream: StreamId, accepted: bool) {
@@ -345,15 +347,15 @@ impl World {
         let Some(leader) = self.leader(master, term) else { return };
         let Some(held) = leader.hellos.remove(&stream) else { return };
         if !accepted {
-            return self.send(stream, Direction::ToAgent, Message::Closed);
+            return self.send(stream, Direction::ToAgent, SimMessage::Closed);
         }
-        self.hear(master, node);
+        self.record_node_contact(master, node);
         let Some(leader) = self.leader(master, term) else { return };
         let mut told = SentAssignments::new(id, term);
-        let update = told.everything(&leader.state, &leader.drains);
-        let mut told_endpoints = ToldEndpoints::new(term);
-        let endpoints = balances.then(|| told_endpoints.everything(&leader.book, BTreeMap::new()));
-        let session = Session {
+        let update = told.full_update(&leader.state, &leader.drains);
+        let mut told_endpoints = SentEndpoints::new(term);
+        let endpoints = balances.then(|| told_endpoints.full_update(&leader.book, BTreeMap::new()));
+        let session = SimSession {
             stream,
             balances,
             told_endpoints,
@@ -366,10 +368,10 @@ impl World {
         };
         let before = leader.sessions.insert(node, session);
         if let Some(before) = before.filter(|before| before.stream != stream) {
-            self.send(before.stream, Direction::ToAgent, Message::Closed);
+            self.send(before.stream, Direction::ToAgent, SimMessage::Closed);
         }
         self.collect(master, term, node, held);
-        self.send(stream, Direction::ToAgent, Message::Welcome { term });
+        self.send(stream, Direction::ToAgent, SimMessage::Welcome { term });
         self.send_told(master, stream, Some(update), endpoints);
     }
 
@@ -379,9 +381,9 @@ impl World {
         }
         let Some(leader) = self.leader(master, term) else { return };
         let Some(session) = leader.sessions.get_mut(&node) else { return };
-        let update = session.told.everything(&leader.state, &leader.drains);
+        let update = session.told.full_update(&leader.state, &leader.drains);
         let endpoints =
-            session.balances.then(|| session.told_endpoints.everything(&leader.book, BTreeMap::new()));
+            session.balances.then(|| session.told_endpoints.full_update(&leader.book, BTreeMap::new()));
         self.send_told(master, stream, Some(update), endpoints);
     }
 
@@ -394,17 +396,18 @@ impl World {
     ) {
         if let Some(update) = update {
             self.check_stops(master, &update);
-            self.send(stream, Direction::ToAgent, Message::Assign(update));
+            self.send(stream, Direction::ToAgent, SimMessage::Assign(update));
         }
         if let Some(update) = endpoints {
-            self.send(stream, Direction::ToAgent, Message::Endpoints(update));
+            self.send(stream, Direction::ToAgent, SimMessage::Endpoints(update));
         }
     }
 
     fn collect(&mut self, master: usize, term: u64, node: usize, reports: Vec<InstanceReport>) {
         let id = self.nodes[node].id;
         let Some(leader) = self.leader(master, term) else { return };
-        let reports = reports.into_iter().map(|r| Report { node: id, instance: r.instance, news: r.news });
+        let reports =
+            reports.into_iter().map(|r| AgentInstanceReport { node: id, instance: r.instance, news: r.news });
         leader.reports.extend(reports);
         self.pass_on_reports(master, term);
     }
@@ -419,12 +422,12 @@ impl World {
         let reports = std::mem::take(&mut leader.reports);
         let actor = Actor::Controller("reports".to_owned());
         let command = self.command(master, actor, CommandKind::Observe { reports });
-        self.propose(master, term, command, Origin::Reports);
+        self.propose(master, term, command, ProposalOrigin::Reports);
     }
 
     /// Passes applied changes to the dispatcher after a short delay, as the real feed does. Without balancers, stops do
     /// not wait.
-    fn feed(&mut self, master: usize, term: u64, changes: &[Change]) {
+    fn feed(&mut self, master: usize, term: u64, changes: &[StateChange]) {
         if !self.mixed {
             self.dispatch_endpoints(master, term, changes);
             return self.dispatch(master, term, changes);
@@ -433,7 +436,7 @@ impl World {
         let is_first = leader.feed.is_empty();
         leader.feed.extend_from_slice(changes);
         if is_first && !changes.is_empty() {
-            self.after(0, 20, Event::Feed { master, term });
+            self.after(0, 20, SimEvent::Feed { master, term });
         }
     }
 
@@ -441,22 +444,22 @@ impl World {
         let Some(leader) = self.leader(master, term) else { return };
         let changes = std::mem::take(&mut leader.feed);
         self.dispatch_endpoints(master, term, &changes);
-        for (node, instance) in concerned(changes.iter()) {
+        for (node, instance) in affected_instances(changes.iter()) {
             if let Some(node) = self.nodes.iter().position(|known| known.id == node) {
-                self.after(0, 8, Event::Inbox { master, term, node, instance });
+                self.after(0, 8, SimEvent::Inbox { master, term, node, instance });
             }
         }
     }
 
     /// Passes changes to the affected sessions. Each session gets them after its own short delay, as from the real
     /// feed.
-    fn dispatch(&mut self, master: usize, term: u64, changes: &[Change]) {
+    fn dispatch(&mut self, master: usize, term: u64, changes: &[StateChange]) {
         for change in changes {
-            let Change::Instance { instance, .. } = change else { continue };
+            let StateChange::Instance { instance, .. } = change else { continue };
             let node = instance.node.and_then(|id| self.nodes.iter().position(|node| node.id == id));
             if let Some(node) = node {
                 let instance = instance.id;
-                self.after(0, 8, Event::Inbox { master, term, node, instance });
+                self.after(0, 8, SimEvent::Inbox { master, term, node, instance });
             }
         }
     }
@@ -467,12 +470,12 @@ impl World {
             && session.inbox.insert(instance)
             && session.inbox.len() == 1
         {
-            self.after(0, 4, Event::Tell { master, term, node });
+            self.after(0, 4, SimEvent::Tell { master, term, node });
         }
     }
 
     /// The session reads the current state, which may be newer than the changes in its inbox.
-    pub(super) fn tell(&mut self, master: usize, term: u64, node: usize) {
+    pub(super) fn send_session_updates(&mut self, master: usize, term: u64, node: usize) {
         let Some(leader) = self.leader(master, term) else { return };
         let Some(session) = leader.sessions.get_mut(&node) else { return };
         let inbox = std::mem::take(&mut session.inbox);
@@ -485,7 +488,7 @@ impl World {
     }
 
     /// Closes the sessions of nodes that were removed by force. Such a node must register again.
-    fn end_sessions_of_strangers(&mut self, master: usize, term: u64) {
+    fn close_removed_node_sessions(&mut self, master: usize, term: u64) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let Some(leader) = self.leader(master, term) else { return };
         let unknown = leader.sessions.iter().filter(|(node, _)| leader.state.node(ids[**node]).is_none());
@@ -495,7 +498,7 @@ impl World {
 
     fn end_session(&mut self, master: usize, stream: StreamId) {
         self.forget_session(master, stream);
-        self.send(stream, Direction::ToAgent, Message::Closed);
+        self.send(stream, Direction::ToAgent, SimMessage::Closed);
     }
 
     fn forget_session(&mut self, master: usize, stream: StreamId) {
@@ -504,7 +507,7 @@ impl World {
             let (sessions, drains) = (&mut leader.sessions, &mut leader.drains);
             sessions.retain(|node, session| {
                 if session.stream == stream {
-                    drains.lost(ids[*node]);
+                    drains.balancer_disconnected(ids[*node]);
                 }
                 session.stream != stream
             });
@@ -517,7 +520,7 @@ impl World {
         let streams: Vec<_> =
             self.network.streams.iter().filter(|(_, s)| s.master == master).map(|(id, _)| *id).collect();
         for stream in streams {
-            self.send(stream, Direction::ToAgent, Message::Closed);
+            self.send(stream, Direction::ToAgent, SimMessage::Closed);
         }
     }
 }

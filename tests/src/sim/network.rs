@@ -10,7 +10,7 @@ use skein_common::{
     InstanceId, assignment::AssignmentUpdate, endpoint::EndpointsUpdate, instance::InstanceReport,
 };
 
-use super::dice::Dice;
+use super::rng::SimRng;
 
 pub type StreamId = u64;
 
@@ -22,7 +22,7 @@ pub enum Direction {
 }
 
 #[derive(Debug, Clone)]
-pub enum Message {
+pub enum SimMessage {
     Hello {
         incarnation: u64,
         term: u64,
@@ -49,31 +49,31 @@ pub enum Message {
 }
 
 #[derive(Debug)]
-pub struct Stream {
+pub struct SimStream {
     pub node: usize,
     /// The incarnation of the agent that opened the stream.
     pub life: u64,
     pub master: usize,
-    lanes: [Lane; 2],
+    lanes: [StreamHalf; 2],
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct StreamHalf {
     /// No message is delivered before this time.
     last: u64,
     broken: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Network {
-    pub streams: BTreeMap<StreamId, Stream>,
+pub struct SimNetwork {
+    pub streams: BTreeMap<StreamId, SimStream>,
     opened: StreamId,
     pub hostile: bool,
     /// Maximum latency of a message in milliseconds.
     pub latency: u64,
 }
 
-impl Network {
+impl SimNetwork {
     #[must_use]
     pub fn new(hostile: bool, latency: u64) -> Self {
         Self { hostile, latency, ..Self::default() }
@@ -81,7 +81,7 @@ impl Network {
 
     pub fn open(&mut self, node: usize, life: u64, master: usize) -> StreamId {
         self.opened += 1;
-        self.streams.insert(self.opened, Stream { node, life, master, lanes: Default::default() });
+        self.streams.insert(self.opened, SimStream { node, life, master, lanes: Default::default() });
         self.opened
     }
 
@@ -92,7 +92,7 @@ impl Network {
     }
 
     /// Returns the delivery times of a message that is sent now: none, one or two.
-    pub fn deliveries(&mut self, stream: StreamId, way: Direction, now: u64, dice: &mut Dice) -> Vec<u64> {
+    pub fn deliveries(&mut self, stream: StreamId, way: Direction, now: u64, dice: &mut SimRng) -> Vec<u64> {
         let (hostile, latency) = (self.hostile, self.latency);
         let Some(stream) = self.streams.get_mut(&stream) else { return Vec::new() };
         let lane = &mut stream.lanes[way as usize];

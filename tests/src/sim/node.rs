@@ -8,23 +8,24 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_agent_core::{
-    Action, Checkpoint, ContainerCheck, ContainerList, ContainerStatus, Finished, Health, NodeState,
-    ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, Sequence, Success, UpdateOutcome,
+    ActionOutput, AgentCheckpoint, ContainerCheck, ContainerHealth, ContainerList, ContainerStatus,
+    EngineAction, FinishedAction, NodeState, ObservationSequence, ProbeOutcome, ProbeResult, ProbeRun,
+    RuntimeError, UpdateOutcome,
 };
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{InstanceReport, News, Progress},
+    instance::{AttemptProgress, InstanceReport, ReportedStatus},
     node::NodeDescription,
     service::ProbeKind,
 };
 
 use super::{
-    Event, World,
-    balancers::Balancer,
+    SimCluster, SimEvent,
+    balancers::SimBalancer,
     check,
-    engine::Engine,
-    network::{Direction, Message, StreamId},
+    engine::SimEngine,
+    network::{Direction, SimMessage, StreamId},
     reload,
 };
 
@@ -34,7 +35,7 @@ const RELIST: u64 = 30_000;
 const MASTERS: u64 = 3;
 
 #[derive(Debug)]
-pub struct Node {
+pub struct SimNode {
     pub id: NodeId,
     pub name: String,
     pub description: Arc<NodeDescription>,
@@ -43,20 +44,20 @@ pub struct Node {
     pub powered: bool,
     /// Whether messages in each direction are blocked.
     pub cut: [bool; 2],
-    pub engine: Engine,
+    pub engine: SimEngine,
     /// Number of starts of the agent. Results of actions from an earlier incarnation are dropped.
     pub life: u64,
-    pub agent: Option<Agent>,
-    pub checkpoint: Checkpoint,
+    pub agent: Option<SimAgent>,
+    pub checkpoint: AgentCheckpoint,
     /// The highest term that the agent has accepted, as observed from outside.
     pub obeyed: u64,
 }
 
 #[derive(Debug)]
-pub struct Agent {
+pub struct SimAgent {
     pub core: NodeState,
     sequence: u64,
-    pub stream: Option<Open>,
+    pub stream: Option<OpenAgentStream>,
     hint: Option<usize>,
     /// Instances that changed since the Hello and were not reported yet, because a report must not arrive before the
     /// Welcome.
@@ -65,11 +66,11 @@ pub struct Agent {
     storing: bool,
     /// When the next wake-up is scheduled, in real time. Without this, probes would schedule more and more of them.
     waking: Option<u64>,
-    pub balancer: Balancer,
+    pub balancer: SimBalancer,
 }
 
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenAgentStream {
     pub id: StreamId,
     pub welcomed: bool,
     heard: u64,
@@ -77,21 +78,21 @@ pub struct Open {
     generation: Option<u64>,
 }
 
-impl Agent {
-    fn draw(&mut self) -> Sequence {
+impl SimAgent {
+    fn draw(&mut self) -> ObservationSequence {
         self.sequence += 1;
-        Sequence(self.sequence)
+        ObservationSequence(self.sequence)
     }
 }
 
-impl World {
+impl SimCluster {
     /// Returns the time on the clock of a node.
     pub(super) fn node_time(&self, node: usize) -> Timestamp {
         self.wall(self.nodes[node].skew)
     }
 
     /// Returns the agent unless it has restarted since that incarnation.
-    pub(super) fn agent(&mut self, node: usize, life: u64) -> Option<&mut Agent> {
+    pub(super) fn agent(&mut self, node: usize, life: u64) -> Option<&mut SimAgent> {
         let node = &mut self.nodes[node];
         if node.life == life { node.agent.as_mut() } else { None }
     }
@@ -105,7 +106,7 @@ impl World {
         node.life += 1;
         let life = node.life;
         let core = NodeState::restore(reload::checkpoint(&node.checkpoint), now);
-        node.agent = Some(Agent {
+        node.agent = Some(SimAgent {
             core,
             sequence: 0,
             stream: None,
@@ -113,19 +114,19 @@ impl World {
             untold: BTreeSet::new(),
             storing: false,
             waking: None,
-            balancer: Balancer::default(),
+            balancer: SimBalancer::default(),
         });
         self.note(format!("{} agent starts", self.nodes[index].name));
-        self.after(0, 20, Event::Relist { node: index, life });
-        self.after(0, 300, Event::Dial { node: index, life });
-        self.after(0, HEARTBEAT, Event::Beat { node: index, life });
+        self.after(0, 20, SimEvent::Relist { node: index, life });
+        self.after(0, 300, SimEvent::Dial { node: index, life });
+        self.after(0, HEARTBEAT, SimEvent::Beat { node: index, life });
     }
 
     pub(super) fn crash_agent(&mut self, node: usize) {
         let Some(agent) = self.nodes[node].agent.take() else { return };
         self.nodes[node].life += 1;
         if let Some(open) = agent.stream.filter(|_| self.nodes[node].powered) {
-            self.send(open.id, Direction::ToMaster, Message::Closed);
+            self.send(open.id, Direction::ToMaster, SimMessage::Closed);
         }
     }
 
@@ -138,22 +139,24 @@ impl World {
         // Everything that is reported must be on disk first.
         self.store(node, life);
         let Some(agent) = self.agent(node, life) else { return };
-        agent.stream = Some(Open { id, welcomed: false, heard, generation: None });
+        agent.stream = Some(OpenAgentStream { id, welcomed: false, heard, generation: None });
         agent.untold.clear();
         let term = agent.core.assignments().term();
         let held: Vec<InstanceId> = agent.core.held().collect();
         let held = held
             .into_iter()
-            .filter_map(|instance| Some(InstanceReport { instance, news: agent.core.news(instance)? }))
+            .filter_map(|instance| {
+                Some(InstanceReport { instance, news: agent.core.status_report(instance)? })
+            })
             .collect();
-        self.send(id, Direction::ToMaster, Message::Hello { incarnation, term, held });
+        self.send(id, Direction::ToMaster, SimMessage::Hello { incarnation, term, held });
     }
 
     /// Closes the stream, and reconnects after a short delay.
     pub(super) fn hang_up(&mut self, node: usize, life: u64) {
         let Some(open) = self.agent(node, life).and_then(|agent| agent.stream.take()) else { return };
-        self.send(open.id, Direction::ToMaster, Message::Closed);
-        self.after(10, 1_500, Event::Dial { node, life });
+        self.send(open.id, Direction::ToMaster, SimMessage::Closed);
+        self.after(10, 1_500, SimEvent::Dial { node, life });
     }
 
     pub(super) fn beat(&mut self, node: usize, life: u64) {
@@ -162,13 +165,13 @@ impl World {
         let open = agent.stream.as_ref().map(|open| (open.id, open.welcomed, now - open.heard > SILENCE));
         match open {
             Some((_, _, true)) => self.hang_up(node, life),
-            Some((id, true, false)) => self.send(id, Direction::ToMaster, Message::Heartbeat),
+            Some((id, true, false)) => self.send(id, Direction::ToMaster, SimMessage::Heartbeat),
             Some((_, false, false)) | None => {}
         }
-        self.after(HEARTBEAT, HEARTBEAT + 1, Event::Beat { node, life });
+        self.after(HEARTBEAT, HEARTBEAT + 1, SimEvent::Beat { node, life });
     }
 
-    pub(super) fn agent_receives(&mut self, stream: StreamId, message: Message) {
+    pub(super) fn agent_receives(&mut self, stream: StreamId, message: SimMessage) {
         let Some((node, life)) = self.network.streams.get(&stream).map(|known| (known.node, known.life))
         else {
             return;
@@ -179,26 +182,26 @@ impl World {
         open.heard = now;
         match message {
             // A duplicate Welcome is ignored.
-            Message::Welcome { .. } if open.welcomed => {}
-            Message::Welcome { term } => self.welcomed(node, life, term),
-            Message::Redirect { leader } => {
+            SimMessage::Welcome { .. } if open.welcomed => {}
+            SimMessage::Welcome { term } => self.welcomed(node, life, term),
+            SimMessage::Redirect { leader } => {
                 if let Some(agent) = self.agent(node, life) {
                     agent.hint = leader;
                 }
                 self.hang_up(node, life);
             }
             // The first message of a leader must be Welcome.
-            Message::Assign(_) if !open.welcomed => self.hang_up(node, life),
-            Message::Assign(update) => self.assigned(node, life, stream, update),
-            Message::Endpoints(_) if !open.welcomed => self.hang_up(node, life),
-            Message::Endpoints(update) => self.told_endpoints(node, life, stream, update),
-            Message::Closed => self.hang_up(node, life),
-            Message::HeartbeatAnswer => {}
-            Message::Hello { .. }
-            | Message::Heartbeat
-            | Message::Report(_)
-            | Message::Resync
-            | Message::EndpointsApplied { .. } => {}
+            SimMessage::Assign(_) if !open.welcomed => self.hang_up(node, life),
+            SimMessage::Assign(update) => self.assigned(node, life, stream, update),
+            SimMessage::Endpoints(_) if !open.welcomed => self.hang_up(node, life),
+            SimMessage::Endpoints(update) => self.on_endpoints_received(node, life, stream, update),
+            SimMessage::Closed => self.hang_up(node, life),
+            SimMessage::HeartbeatAnswer => {}
+            SimMessage::Hello { .. }
+            | SimMessage::Heartbeat
+            | SimMessage::Report(_)
+            | SimMessage::Resync
+            | SimMessage::EndpointsApplied { .. } => {}
         }
     }
 
@@ -211,13 +214,13 @@ impl World {
         if let Some(open) = &mut agent.stream {
             open.welcomed = true;
         }
-        self.obeys(node, term);
+        self.record_accepted_term(node, term);
         self.begin_balancing(node, life);
         self.store(node, life);
         self.turn(node, life);
     }
 
-    fn obeys(&mut self, node: usize, term: u64) {
+    fn record_accepted_term(&mut self, node: usize, term: u64) {
         let known = self.nodes[node].obeyed;
         if term < known {
             self.fail(format!("{} obeys term {term} after {known}", self.nodes[node].name));
@@ -238,12 +241,12 @@ impl World {
                     let name = &self.nodes[node].name;
                     self.fail(format!("{name} obeys generation {generation} after {before}"));
                 }
-                self.obeys(node, term);
+                self.record_accepted_term(node, term);
                 self.turn(node, life);
             }
             UpdateOutcome::Known => {}
             UpdateOutcome::LowerTerm { .. } => self.hang_up(node, life),
-            UpdateOutcome::Gap { .. } => self.send(stream, Direction::ToMaster, Message::Resync),
+            UpdateOutcome::Gap { .. } => self.send(stream, Direction::ToMaster, SimMessage::Resync),
         }
     }
 
@@ -259,12 +262,14 @@ impl World {
     pub(super) fn turn(&mut self, node: usize, life: u64) {
         let now = self.node_time(node);
         let Some(agent) = self.agent(node, life) else { return };
-        agent.core.set_alone(!agent.stream.as_ref().is_some_and(|open| open.welcomed));
+        agent.core.set_disconnected(!agent.stream.as_ref().is_some_and(|open| open.welcomed));
         let plan = agent.core.reconcile(now);
         agent.untold.extend(&plan.changed);
         let stream = agent.stream.as_ref().filter(|open| open.welcomed).map(|open| open.id);
         let told = if stream.is_some() { std::mem::take(&mut agent.untold) } else { BTreeSet::new() };
-        let news = |instance: InstanceId| Some(InstanceReport { instance, news: agent.core.news(instance)? });
+        let news = |instance: InstanceId| {
+            Some(InstanceReport { instance, news: agent.core.status_report(instance)? })
+        };
         let news: Vec<_> = told.into_iter().filter_map(news).collect();
         let storing = std::mem::replace(&mut agent.storing, true);
         let checkpoint = &self.nodes[node].checkpoint;
@@ -272,10 +277,10 @@ impl World {
         if insists {
             self.store(node, life);
         } else if !storing {
-            self.after(1, 300, Event::Store { node, life });
+            self.after(1, 300, SimEvent::Store { node, life });
         }
         if let Some(stream) = stream.filter(|_| !news.is_empty()) {
-            self.send(stream, Direction::ToMaster, Message::Report(news));
+            self.send(stream, Direction::ToMaster, SimMessage::Report(news));
         }
         for action in plan.actions {
             self.begin(node, life, action);
@@ -288,7 +293,7 @@ impl World {
         let Some(agent) = self.agent(node, life) else { return };
         if agent.waking.is_none_or(|known| known < truth || known > truth + wait) {
             agent.waking = Some(truth + wait);
-            self.after(wait, wait + 1, Event::Wake { node, life });
+            self.after(wait, wait + 1, SimEvent::Wake { node, life });
         }
     }
 
@@ -316,7 +321,7 @@ impl World {
             self.unhealthy.insert(container.clone());
         }
         let result = ProbeResult { instance, container, kind, outcome };
-        self.after(1, 900, Event::Probed { node, life, result });
+        self.after(1, 900, SimEvent::Probed { node, life, result });
     }
 
     pub(super) fn probed(&mut self, node: usize, life: u64, result: ProbeResult) {
@@ -326,24 +331,24 @@ impl World {
         self.turn(node, life);
     }
 
-    fn begin(&mut self, node: usize, life: u64, action: Action) {
+    fn begin(&mut self, node: usize, life: u64, action: EngineAction) {
         let slow = if self.nodes[node].engine.slow { 40 } else { 1 };
         let most = match &action {
-            Action::Pull { .. } => 3_000,
-            Action::Create { .. } | Action::Start { .. } => 120,
-            Action::Stop { grace, .. } => u64::try_from(grace.as_millis()).unwrap_or(10_000),
-            Action::Remove { .. } => 60,
+            EngineAction::Pull { .. } => 3_000,
+            EngineAction::Create { .. } | EngineAction::Start { .. } => 120,
+            EngineAction::Stop { grace, .. } => u64::try_from(grace.as_millis()).unwrap_or(10_000),
+            EngineAction::Remove { .. } => 60,
         };
-        self.after(5, most * slow, Event::Effect { node, life, action });
+        self.after(5, most * slow, SimEvent::Effect { node, life, action });
     }
 
     /// Lets an action take effect in the engine, whether or not the agent that requested it is still alive.
-    pub(super) fn take_effect(&mut self, node: usize, life: u64, action: Action) {
+    pub(super) fn take_effect(&mut self, node: usize, life: u64, action: EngineAction) {
         if !self.nodes[node].powered {
             return;
         }
         self.check_action(node, &action);
-        if let Action::Start { container, .. } = &action
+        if let EngineAction::Start { container, .. } = &action
             && self.nodes[node].life != life
         {
             self.late_starts.insert(container.clone());
@@ -353,52 +358,53 @@ impl World {
         self.note(format!(
             "{} {} → {}",
             self.nodes[node].name,
-            check::tell(&action),
-            check::tell_end(&outcome)
+            check::format_action(&action),
+            check::format_action_result(&outcome)
         ));
-        if let (Action::Start { container, .. }, Ok(_)) = (&action, &outcome)
+        if let (EngineAction::Start { container, .. }, Ok(_)) = (&action, &outcome)
             && self.nodes[node].engine.has_check(container)
         {
             let container = container.clone();
-            self.after(200, 4_000, Event::HealthCheck { node, container });
+            self.after(200, 4_000, SimEvent::HealthCheck { node, container });
         }
-        if let (Action::Start { container, instance }, Ok(_)) = (&action, &outcome) {
+        if let (EngineAction::Start { container, instance }, Ok(_)) = (&action, &outcome) {
             self.begin_job(node, *instance, container.clone());
             if self.nodes[node].engine.is_crashing(container) {
-                self.after(50, 3_000, Event::CrashOnStart { node, container: container.clone() });
+                self.after(50, 3_000, SimEvent::CrashOnStart { node, container: container.clone() });
             }
         }
         let touched = match (&action, &outcome) {
-            (Action::Create { .. }, Ok(Success::Created(id))) => Some(id.clone()),
-            (Action::Start { container, .. } | Action::Stop { container, .. }, Ok(_)) => {
+            (EngineAction::Create { .. }, Ok(ActionOutput::Created(id))) => Some(id.clone()),
+            (EngineAction::Start { container, .. } | EngineAction::Stop { container, .. }, Ok(_)) => {
                 Some(container.clone())
             }
-            (Action::Remove { container, .. }, Ok(_)) => Some(container.clone()),
+            (EngineAction::Remove { container, .. }, Ok(_)) => Some(container.clone()),
             _ => None,
         };
         if let Some((instance, container)) = action.instance().zip(touched) {
             self.notify(node, instance, container);
         }
-        self.after(0, 15, Event::Answer { node, life, action, outcome });
+        self.after(0, 15, SimEvent::Answer { node, life, action, outcome });
     }
 
     pub(super) fn answered(
         &mut self,
         node: usize,
         life: u64,
-        action: Action,
-        outcome: Result<Success, RuntimeError>,
+        action: EngineAction,
+        outcome: Result<ActionOutput, RuntimeError>,
     ) {
         let Some(agent) = self.agent(node, life) else { return };
         let at = agent.draw();
         let glance = match (&action, &outcome) {
-            (Action::Start { instance, container } | Action::Stop { instance, container, .. }, Ok(_)) => {
-                self.glance(node, life, *instance, container)
-            }
+            (
+                EngineAction::Start { instance, container } | EngineAction::Stop { instance, container, .. },
+                Ok(_),
+            ) => self.inspect_sim_container(node, life, *instance, container),
             _ => None,
         };
-        let finished = Box::new(Finished { action, at, outcome, look: None });
-        self.after(0, 15, Event::Finish { node, life, glance, finished });
+        let finished = Box::new(FinishedAction { action, at, outcome, look: None });
+        self.after(0, 15, SimEvent::Finish { node, life, glance, finished });
     }
 
     pub(super) fn finished(
@@ -406,19 +412,19 @@ impl World {
         node: usize,
         life: u64,
         glance: Option<ContainerCheck>,
-        finished: Finished,
+        finished: FinishedAction,
     ) {
         let now = self.node_time(node);
         let Some(agent) = self.agent(node, life) else { return };
         if let Some(glance) = glance {
-            agent.core.glance(glance);
+            agent.core.observe_container(glance);
         }
         agent.core.finish(finished, now);
         self.turn(node, life);
     }
 
     /// Returns the current state of one container, or `None` if the engine does not respond.
-    fn glance(
+    fn inspect_sim_container(
         &mut self,
         node: usize,
         life: u64,
@@ -432,14 +438,14 @@ impl World {
     }
 
     pub(super) fn look_at(&mut self, node: usize, life: u64, instance: InstanceId, container: &str) {
-        if let Some(glance) = self.glance(node, life, instance, container) {
-            self.after(0, 15, Event::Glanced { node, life, glance });
+        if let Some(glance) = self.inspect_sim_container(node, life, instance, container) {
+            self.after(0, 15, SimEvent::Glanced { node, life, glance });
         }
     }
 
-    pub(super) fn glanced(&mut self, node: usize, life: u64, glance: ContainerCheck) {
+    pub(super) fn on_container_inspected(&mut self, node: usize, life: u64, glance: ContainerCheck) {
         let Some(agent) = self.agent(node, life) else { return };
-        agent.core.glance(glance);
+        agent.core.observe_container(glance);
         self.turn(node, life);
     }
 
@@ -449,15 +455,15 @@ impl World {
         let at = agent.draw();
         let engine = &self.nodes[node].engine;
         if engine.unavailable {
-            return self.after(300, 700, Event::List { node, life });
+            return self.after(300, 700, SimEvent::List { node, life });
         }
         let look = ContainerList { at, only: None, containers: engine.list(None) };
-        self.after(0, 15, Event::Listed { node, life, look });
+        self.after(0, 15, SimEvent::Listed { node, life, look });
     }
 
     pub(super) fn listed(&mut self, node: usize, life: u64, look: ContainerList) {
         let Some(agent) = self.agent(node, life) else { return };
-        agent.core.look(look);
+        agent.core.observe_containers(look);
         self.turn(node, life);
     }
 
@@ -465,7 +471,7 @@ impl World {
     pub(super) fn relist(&mut self, node: usize, life: u64) {
         if self.agent(node, life).is_some() {
             self.list(node, life);
-            self.after(RELIST, RELIST + 1, Event::Relist { node, life });
+            self.after(RELIST, RELIST + 1, SimEvent::Relist { node, life });
         }
     }
 
@@ -473,7 +479,7 @@ impl World {
     pub(super) fn notify(&mut self, node: usize, instance: InstanceId, container: String) {
         let life = self.nodes[node].life;
         if self.calm || !self.dice.percent(2) {
-            self.after(0, 40, Event::LookAt { node, life, instance, container });
+            self.after(0, 40, SimEvent::LookAt { node, life, instance, container });
         }
     }
 
@@ -498,7 +504,11 @@ impl World {
 
     pub(super) fn check_health(&mut self, node: usize, container: &str) {
         let unhealthy = !self.calm && self.dice.percent(8);
-        let health = if unhealthy { Health::Unhealthy { output: "503".to_owned() } } else { Health::Healthy };
+        let health = if unhealthy {
+            ContainerHealth::Unhealthy { output: "503".to_owned() }
+        } else {
+            ContainerHealth::Healthy
+        };
         if unhealthy {
             self.unhealthy.insert(container.to_owned());
         }
@@ -518,13 +528,13 @@ impl World {
 }
 
 /// Returns whether an agent that restarts from its checkpoint would reach this report again.
-fn is_repeatable(checkpoint: &Checkpoint, report: &InstanceReport) -> bool {
+fn is_repeatable(checkpoint: &AgentCheckpoint, report: &InstanceReport) -> bool {
     match &report.news {
-        News::Observed(observed) => {
-            let Progress { attempt, phase } = observed.progress;
+        ReportedStatus::Observed(observed) => {
+            let AttemptProgress { attempt, phase } = observed.progress;
             let known = checkpoint.records.get(&report.instance).map_or(1, |record| record.attempt());
             !phase.is_terminal() && attempt <= known
         }
-        News::Gone => false,
+        ReportedStatus::Gone => false,
     }
 }

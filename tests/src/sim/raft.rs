@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 
 use skein_common::Revision;
 use skein_master_state::{
-    Applied, ClusterState, Command, CommandKind, command::DesiredChange, state::Change,
+    AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
 };
 
-use super::{Event, World, check, masters::Leader, network::StreamId, reload};
+use super::{SimCluster, SimEvent, check, masters::SimLeader, network::StreamId, reload};
 
 /// The part of the simulation that waits for the result of a proposal.
 #[derive(Debug, Clone)]
-pub enum Origin {
+pub enum ProposalOrigin {
     Nobody,
     Planner,
     Reports,
@@ -28,11 +28,11 @@ pub enum Origin {
 pub struct Proposal {
     id: u64,
     pub command: Command,
-    pub origin: Origin,
+    pub origin: ProposalOrigin,
 }
 
 #[derive(Debug, Default)]
-pub struct Raft {
+pub struct SimRaft {
     pub term: u64,
     /// The master that can currently commit.
     pub leader: Option<usize>,
@@ -45,17 +45,23 @@ pub struct Raft {
 
 /// One master process.
 #[derive(Debug, Default)]
-pub struct Master {
+pub struct SimMaster {
     pub up: bool,
     /// Whether it is cut off from the other masters. Agents and users may still reach it.
     pub cut: bool,
     /// Set while the master is the leader, or has not learned yet that it was replaced.
-    pub leads: Option<Box<Leader>>,
+    pub leads: Option<Box<SimLeader>>,
 }
 
-impl World {
+impl SimCluster {
     /// Proposes a command. Returns false if this master can no longer commit, and the proposal is then lost.
-    pub(super) fn propose(&mut self, master: usize, term: u64, command: Command, origin: Origin) -> bool {
+    pub(super) fn propose(
+        &mut self,
+        master: usize,
+        term: u64,
+        command: Command,
+        origin: ProposalOrigin,
+    ) -> bool {
         if self.raft.leader != Some(master) || self.raft.term != term {
             return false;
         }
@@ -67,7 +73,7 @@ impl World {
         raft.commits_at = raft.commits_at.max(self.now + latency);
         let (id, at) = (raft.proposed, raft.commits_at);
         raft.in_flight.push_back(Proposal { id, command, origin });
-        self.at(at, Event::Commit { id });
+        self.at(at, SimEvent::Commit { id });
         true
     }
 
@@ -82,11 +88,11 @@ impl World {
         }
     }
 
-    fn apply(&mut self, command: Command) -> Applied {
+    fn apply(&mut self, command: Command) -> AppliedCommand {
         let revision = Revision(self.raft.state.revision().0 + 1);
         let before = self.raft.state.clone();
         let applied = self.raft.state.apply(revision, &command);
-        self.note(format!("{revision} {}", check::tell_command(&command, &applied)));
+        self.note(format!("{revision} {}", check::format_applied_command(&command, &applied)));
         self.commits += 1;
         self.count(&command, &applied);
         self.check_commit(&before, &command, &applied);
@@ -95,9 +101,9 @@ impl World {
     }
 
     /// Counts events and planned actions, because a seed tests only what happens in it.
-    fn count(&mut self, command: &Command, applied: &Applied) {
+    fn count(&mut self, command: &Command, applied: &AppliedCommand) {
         let events = applied.changes.iter().filter_map(|change| match change {
-            Change::Event(event) => Some(&*event.reason),
+            StateChange::Event(event) => Some(&*event.reason),
             _ => None,
         });
         let changes = match &command.kind {
@@ -120,7 +126,7 @@ impl World {
         let survive = self.dice.index(self.raft.in_flight.len() + 1);
         let lost = self.raft.in_flight.split_off(survive);
         self.note(format!("m{master} deposed: {survive} proposals survive, {} do not", lost.len()));
-        self.after(600, 1_800, Event::Elect { term: self.raft.term });
+        self.after(600, 1_800, SimEvent::Elect { term: self.raft.term });
     }
 
     pub(super) fn elect(&mut self, term: u64) {
@@ -131,7 +137,7 @@ impl World {
             (0..self.masters.len()).filter(|m| self.masters[*m].up && !self.masters[*m].cut).collect();
         let winner = self.dice.pick(&able).filter(|_| able.len() * 2 > self.masters.len());
         let Some(winner) = winner else {
-            return self.after(300, 900, Event::Elect { term });
+            return self.after(300, 900, SimEvent::Elect { term });
         };
         self.raft.term += self.dice.range(1..3);
         for proposal in std::mem::take(&mut self.raft.in_flight) {
@@ -154,12 +160,12 @@ impl World {
         if !self.masters[master].up {
             return;
         }
-        self.masters[master] = Master { up: false, cut: self.masters[master].cut, leads: None };
+        self.masters[master] = SimMaster { up: false, cut: self.masters[master].cut, leads: None };
         if self.raft.leader == Some(master) {
             self.depose();
         }
         self.close_streams_of(master);
-        self.after(500, 8_000, Event::MasterStarts { master });
+        self.after(500, 8_000, SimEvent::MasterStarts { master });
     }
 
     /// Cuts a master off from the other masters. It may continue to act as the leader for a while, without being able
@@ -168,9 +174,9 @@ impl World {
         self.masters[master].cut = true;
         if self.raft.leader == Some(master) {
             self.depose();
-            self.after(800, 8_000, Event::StepDown { master, term: self.raft.term });
+            self.after(800, 8_000, SimEvent::StepDown { master, term: self.raft.term });
         }
-        self.after(1_000, 12_000, Event::MasterHeals { master });
+        self.after(1_000, 12_000, SimEvent::MasterHeals { master });
     }
 
     pub(super) fn step_down(&mut self, master: usize, term: u64) {

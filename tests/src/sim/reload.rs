@@ -5,7 +5,7 @@
     reason = "a value that cannot be stored or loaded is a bug, which ends the test"
 )]
 
-use skein_agent_core::Checkpoint;
+use skein_agent_core::AgentCheckpoint;
 use skein_master_state::{ClusterState, Command};
 
 pub(super) fn state(state: &ClusterState) -> ClusterState {
@@ -19,7 +19,7 @@ pub(super) fn command(command: &Command) -> Command {
     Command::from_bytes(&bytes).expect("a written command is read")
 }
 
-pub(super) fn checkpoint(checkpoint: &Checkpoint) -> Checkpoint {
+pub(super) fn checkpoint(checkpoint: &AgentCheckpoint) -> AgentCheckpoint {
     let bytes = checkpoint.to_bytes().expect("a checkpoint is written");
-    Checkpoint::from_bytes(&bytes).expect("a written checkpoint is read")
+    AgentCheckpoint::from_bytes(&bytes).expect("a written checkpoint is read")
 }

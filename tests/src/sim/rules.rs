@@ -8,10 +8,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     Timestamp,
-    instance::{Desired, Instance, Phase},
+    instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
     rollout::RolloutPhase,
-    service::{Concurrency, Dependency, DependencyCondition, JobPhase, Mode, ServiceSpec},
+    service::{ConcurrencyPolicy, Dependency, DependencyCondition, JobPhase, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{ClusterState, command::Plan, state::Service};
 
@@ -24,16 +24,16 @@ pub fn broken(before: &ClusterState, after: &ClusterState) -> Option<String> {
             forgotten_restarts(old.map(AsRef::as_ref), new)
                 .or_else(|| of_another_generation(before, after, old.is_none().then_some(new)))
                 .or_else(|| placed_while_waiting(after, old.is_none_or(|old| old.node.is_none()), new))
-                .or_else(|| beside_the_run_it_replaces(after, old.is_none_or(|old| old.node.is_none()), new))
+                .or_else(|| overlaps_replaced_run(after, old.is_none_or(|old| old.node.is_none()), new))
         })
-        .or_else(|| after.services().find_map(|service| torn(before, after, service)))
+        .or_else(|| after.services().find_map(|service| partially_placed_gang(before, after, service)))
         .or_else(|| after.nodes().find_map(|node| balanced_although_down(after, node)))
 }
 
 /// Checks that a gang starts together: if none of its instances was placed or done before, either all or none are
 /// placed.
-fn torn(before: &ClusterState, after: &ClusterState, service: &Service) -> Option<String> {
-    let Mode::Job { completions, .. } = service.spec.mode else { return None };
+fn partially_placed_gang(before: &ClusterState, after: &ClusterState, service: &Service) -> Option<String> {
+    let ServiceMode::Job { completions, .. } = service.spec.mode else { return None };
     if !service.spec.job.gang {
         return None;
     }
@@ -64,7 +64,7 @@ fn balanced_although_down(state: &ClusterState, node: &Node) -> Option<String> {
 }
 
 /// Checks that with `concurrency: replace` the next run starts only after the last one has stopped.
-fn beside_the_run_it_replaces(state: &ClusterState, was_unplaced: bool, new: &Instance) -> Option<String> {
+fn overlaps_replaced_run(state: &ClusterState, was_unplaced: bool, new: &Instance) -> Option<String> {
     let run = state.service(new.service).filter(|_| was_unplaced && new.node.is_some())?;
     let schedule = state.service(run.owner?)?.spec.schedule.as_ref()?;
     let is_replaced =
@@ -72,15 +72,15 @@ fn beside_the_run_it_replaces(state: &ClusterState, was_unplaced: bool, new: &In
     let mut replaced = state.services().filter(is_replaced).flat_map(|other| state.instances_of(other.id));
     let running =
         replaced.find(|i| !i.lost && i.node.is_some() && !i.observed.progress.phase.is_terminal())?;
-    (schedule.concurrency == Concurrency::Replace)
+    (schedule.concurrency == ConcurrencyPolicy::Replace)
         .then(|| format!("{} begins although {} of the last run has not stopped", new.id, running.id))
 }
 
 /// Returns whether the agent has used up the restarts of the instance. Only an update makes the slot run again.
-pub fn is_given_up(instance: &Instance, spec: &ServiceSpec) -> bool {
+pub fn is_out_of_restarts(instance: &Instance, spec: &ServiceSpec) -> bool {
     let restarts = instance.observed.failed_attempts();
     !spec.mode.is_job()
-        && instance.observed.progress.phase == Phase::Failed
+        && instance.observed.progress.phase == InstancePhase::Failed
         && !instance.observed.container_id.is_empty()
         && spec.restart.max_attempts.is_some_and(|limit| restarts >= limit)
 }
@@ -90,14 +90,17 @@ pub fn stranded(state: &ClusterState, service: &Service, now: Timestamp) -> u32 
     let long = Duration::from_secs(10);
     let stranded = state.instances_of(service.id).filter(|i| {
         let waits = i.is_live() && i.node.is_none() && i.created_at.max(i.not_before) + long <= now;
-        waits || state.spec_of(i).is_some_and(|spec| i.desired == Desired::Run && is_given_up(i, spec))
+        waits
+            || state
+                .spec_of(i)
+                .is_some_and(|spec| i.desired == DesiredState::Run && is_out_of_restarts(i, spec))
     });
     u32::try_from(stranded.count()).unwrap_or(u32::MAX)
 }
 
 /// Returns a rollout step that replaces an old instance before the latest one has been Ready for the monitoring time.
 /// Instances that the same plan stops, as when the service is scaled down, are not monitored any more.
-pub fn hurried(state: &ClusterState, plan: &Plan, now: Timestamp) -> Option<String> {
+pub fn premature_rollout_step(state: &ClusterState, plan: &Plan, now: Timestamp) -> Option<String> {
     plan.create.iter().find_map(|new| {
         let service = state.service(new.service)?;
         let rollout = service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running)?;
@@ -168,10 +171,13 @@ fn is_met(state: &ClusterState, dependency: &Dependency) -> bool {
     let Some(service) = named.filter(|service| !service.deleting) else { return false };
     let wanted: Vec<_> = state
         .instances()
-        .filter(|i| i.service == service.id && i.desired == Desired::Run && !i.lost && state.is_current(i))
+        .filter(|i| {
+            i.service == service.id && i.desired == DesiredState::Run && !i.lost && state.is_current(i)
+        })
         .collect();
-    let ended_well =
-        |i: &Instance| i.observed.progress.phase == Phase::Stopped && i.observed.exit_code.unwrap_or(0) == 0;
+    let ended_well = |i: &Instance| {
+        i.observed.progress.phase == InstancePhase::Stopped && i.observed.exit_code.unwrap_or(0) == 0
+    };
     let is_complete = service.job.as_ref().map(|run| run.phase == JobPhase::Completed);
     match (dependency.condition, is_complete) {
         (DependencyCondition::CompletedSuccessfully, complete) => complete == Some(true),
@@ -179,14 +185,16 @@ fn is_met(state: &ClusterState, dependency: &Dependency) -> bool {
         (DependencyCondition::Healthy, None) => {
             let ready = wanted.iter().filter(|i| i.is_ready() || ended_well(i)).count();
             match service.spec.mode {
-                Mode::Replicated { replicas } => ready >= replicas as usize,
-                Mode::Global | Mode::GlobalJob | Mode::Job { .. } => ready >= wanted.len().max(1),
+                ServiceMode::Replicated { replicas } => ready >= replicas as usize,
+                ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
+                    ready >= wanted.len().max(1)
+                }
             }
         }
         (DependencyCondition::Started, complete) => {
             let begun = |i: &Instance| i.observed.progress.phase.is_running() || ended_well(i);
             complete == Some(true)
-                || service.spec.mode == (Mode::Replicated { replicas: 0 })
+                || service.spec.mode == (ServiceMode::Replicated { replicas: 0 })
                 || wanted.iter().any(|i| begun(i))
         }
     }

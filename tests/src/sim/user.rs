@@ -13,20 +13,20 @@ use skein_common::{
     placement::{DEFAULT_PRIORITY, GenericRequest},
     rollout::RolloutControl,
     service::{
-        ContainerSpec, Dependency, DependencyCondition, Disruption, FailureAction, Mode, Mount, MountKind,
-        MountOptions, PortSpec, Probe, ProbeTest, Probes, Protocol, Publish, RestartCondition, RestartPolicy,
-        ServiceSpec, UpdateOrder, UpdatePolicy,
+        ContainerSpec, Dependency, DependencyCondition, DisruptionBudget, FailureAction, Mount, MountKind,
+        MountOptions, PortPublishing, PortSpec, Probe, ProbeTest, Probes, Protocol, RestartCondition,
+        RestartPolicy, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
     },
 };
 use skein_master_state::{
-    Command, CommandKind, Outcome, Rejection,
+    Command, CommandKind, CommandOutcome, Rejection,
     command::{Actor, RequestKey},
 };
 
 use super::{
-    Event, World,
+    SimCluster, SimEvent,
     engine::{ABSENT_IMAGE, CHECKED_IMAGE, CRASHING_IMAGE, REMOTE_IMAGE},
-    raft::Origin,
+    raft::ProposalOrigin,
 };
 
 const NAMES: [&str; 5] = ["web", "api", "db", "log", "job"];
@@ -97,7 +97,7 @@ pub struct PendingCommand {
 }
 
 #[derive(Debug, Default)]
-pub struct User {
+pub struct SimUser {
     pub open: Option<PendingCommand>,
     asked: u64,
     pub answered: u64,
@@ -127,21 +127,21 @@ impl UserCommand {
     }
 }
 
-impl User {
+impl SimUser {
     /// Returns whether a command in flight affects this service, so that its state is unknown.
-    pub fn doubts(&self, name: &str) -> bool {
+    pub fn has_command_in_flight(&self, name: &str) -> bool {
         self.open.as_ref().is_some_and(|asked| asked.command.service() == Some(name))
     }
 }
 
-impl World {
+impl SimCluster {
     pub(super) fn user_turn(&mut self) {
         if self.user.open.is_none() && !self.user.silent {
-            let command = self.think();
+            let command = self.draw_user_command();
             self.ask(command);
         }
         if !self.calm {
-            self.after(300, 6_000, Event::UserTurn);
+            self.after(300, 6_000, SimEvent::UserTurn);
         }
     }
 
@@ -157,19 +157,19 @@ impl World {
     pub(super) fn user_tries(&mut self, sequence: u64) {
         let Some(asked) = self.user.open.as_mut().filter(|asked| asked.sequence == sequence) else { return };
         asked.tries += 1;
-        self.after(1_000, 3_000, Event::UserTries { sequence });
+        self.after(1_000, 3_000, SimEvent::UserTries { sequence });
         let claims: Vec<_> = (0..self.masters.len()).filter(|m| self.masters[*m].leads.is_some()).collect();
         let Some(master) = self.dice.pick(&claims) else { return };
-        self.after(1, 20, Event::UserArrives { sequence, master });
+        self.after(1, 20, SimEvent::UserArrives { sequence, master });
     }
 
     pub(super) fn user_arrives(&mut self, sequence: u64, master: usize) {
         let Some(asked) = self.user.open.clone().filter(|asked| asked.sequence == sequence) else { return };
         let Some(term) = self.masters[master].leads.as_ref().map(|leader| leader.term) else { return };
-        let Some(kind) = self.translate(&asked) else { return self.conclude(sequence, None) };
+        let Some(kind) = self.translate(&asked) else { return self.record_command_outcome(sequence, None) };
         let request = Some(RequestKey { id: format!("user-{sequence}"), fingerprint: sequence });
         let command = Command { request, at: self.master_time(master), actor: Actor::User, kind };
-        self.propose(master, term, command, Origin::User { sequence });
+        self.propose(master, term, command, ProposalOrigin::User { sequence });
     }
 
     /// Converts the command for the core. Returns `None` if the service or node does not exist.
@@ -247,14 +247,14 @@ impl World {
         })
     }
 
-    pub(super) fn user_answered(&mut self, sequence: u64, outcome: Result<Outcome, Rejection>) {
+    pub(super) fn user_answered(&mut self, sequence: u64, outcome: Result<CommandOutcome, Rejection>) {
         // The response may be lost, but not forever.
         if self.calm || !self.dice.percent(8) {
-            self.conclude(sequence, Some(outcome));
+            self.record_command_outcome(sequence, Some(outcome));
         }
     }
 
-    fn conclude(&mut self, sequence: u64, outcome: Option<Result<Outcome, Rejection>>) {
+    fn record_command_outcome(&mut self, sequence: u64, outcome: Option<Result<CommandOutcome, Rejection>>) {
         let Some(asked) = self.user.open.take_if(|asked| asked.sequence == sequence) else { return };
         self.user.answered += 1;
         if !matches!(outcome, Some(Ok(_))) {
@@ -267,7 +267,7 @@ impl World {
             }
             UserCommand::Scale { name, replicas } => {
                 if let Some(spec) = expected.get_mut(&name) {
-                    Arc::make_mut(spec).mode = Mode::Replicated { replicas };
+                    Arc::make_mut(spec).mode = ServiceMode::Replicated { replicas };
                 }
             }
             UserCommand::Suspend { name, suspend } => {
@@ -297,29 +297,29 @@ impl World {
         }
     }
 
-    fn think(&mut self) -> UserCommand {
-        if let Some(command) = self.think_of_jobs().or_else(|| self.think_of_scaling()) {
+    fn draw_user_command(&mut self) -> UserCommand {
+        if let Some(command) = self.draw_job_command().or_else(|| self.draw_scaling_command()) {
             return command;
         }
         if self.mixed && self.dice.percent(12) {
-            return self.think_of_control();
+            return self.draw_control_command();
         }
         let name = NAMES[self.dice.index(NAMES.len())];
         let node = self.dice.index(self.nodes.len());
         let Some(known) = self.user.expected.get(name).cloned() else {
             return if self.dice.percent(85) {
-                UserCommand::Create(self.imagine(name))
+                UserCommand::Create(self.draw_service_spec(name))
             } else {
                 self.drain(node)
             };
         };
         match self.dice.range(0..100) {
             0..35 => match known.mode {
-                Mode::Replicated { .. } => {
+                ServiceMode::Replicated { .. } => {
                     let replicas = u32::try_from(self.dice.range(0..MOST_REPLICAS + 1)).unwrap_or(1);
                     UserCommand::Scale { name: name.to_owned(), replicas }
                 }
-                Mode::Global | Mode::Job { .. } | Mode::GlobalJob => {
+                ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => {
                     UserCommand::Delete { name: name.to_owned() }
                 }
             },
@@ -343,7 +343,7 @@ impl World {
         }
     }
 
-    fn think_of_control(&mut self) -> UserCommand {
+    fn draw_control_command(&mut self) -> UserCommand {
         let node = self.dice.index(self.nodes.len());
         if self.dice.percent(25) {
             return UserCommand::DrainWithin { node, seconds: self.dice.range(2..30) };
@@ -413,7 +413,7 @@ impl World {
                 read_only: false,
                 options: MountOptions::default(),
             }),
-            "api" if self.dice.percent(40) => spec.disruption = Some(Disruption::MaxUnavailable(0)),
+            "api" if self.dice.percent(40) => spec.disruption = Some(DisruptionBudget::MaxUnavailable(0)),
             "web" if self.dice.percent(30) => spec.placement.max_replicas_per_node = Some(2),
             _ => {}
         }
@@ -428,7 +428,7 @@ impl World {
         self.dice.weighted(&images).unwrap_or("plain:1").to_owned()
     }
 
-    fn imagine(&mut self, name: &str) -> Arc<ServiceSpec> {
+    fn draw_service_spec(&mut self, name: &str) -> Arc<ServiceSpec> {
         let replicas = u32::try_from(self.dice.range(0..MOST_REPLICAS + 1)).unwrap_or(1);
         let global = name == "log" && self.dice.percent(60);
         let restarts =
@@ -440,13 +440,13 @@ impl World {
         };
         let zoned = !global && name == "db";
         let port = match name {
-            "job" if self.dice.percent(50) => Some(Publish::Host { port: 9000 }),
-            "web" => Some(Publish::Ingress { port: Some(80) }),
-            "api" => Some(Publish::Ingress { port: None }),
+            "job" if self.dice.percent(50) => Some(PortPublishing::Host { port: 9000 }),
+            "web" => Some(PortPublishing::Ingress { port: Some(80) }),
+            "api" => Some(PortPublishing::Ingress { port: None }),
             _ => None,
         };
         let mut spec = ServiceSpec {
-            mode: if global { Mode::Global } else { Mode::Replicated { replicas } },
+            mode: if global { ServiceMode::Global } else { ServiceMode::Replicated { replicas } },
             restart: RestartPolicy {
                 condition,
                 delay: self.dice.percent(30).then(|| Duration::from_millis(500)),
@@ -477,8 +477,8 @@ impl World {
         if zoned && let Ok(constraint) = "node.labels.zone != b".parse() {
             spec.placement.constraints.push(constraint);
         }
-        if spec.ports.is_empty() && matches!(port, Some(Publish::Host { .. })) {
-            spec.mode = Mode::Replicated { replicas: replicas.min(1) };
+        if spec.ports.is_empty() && matches!(port, Some(PortPublishing::Host { .. })) {
+            spec.mode = ServiceMode::Replicated { replicas: replicas.min(1) };
         }
         spec.ports.extend(port.map(|publish| PortSpec {
             container_port: 80,

@@ -9,7 +9,7 @@ use anyhow::Result;
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{BUSY, STILL};
-use crate::{deployment::Deployment, docker::Container, wait};
+use crate::{deployment::Deployment, docker::InspectedContainer, wait};
 
 const SERVICE_NAME: &str = "io.skein.service-name";
 const INSTANCE: &str = "io.skein.instance";
@@ -17,20 +17,20 @@ const INSTANCE: &str = "io.skein.instance";
 const LONGEST_ABSENCE_MS: u64 = 3_000;
 const LONGEST_PAUSE_MS: u64 = 5_000;
 
-pub struct Faults {
+pub struct SoakFaultInjector {
     random: StdRng,
     /// Containers of `still` by instance, which must not change.
-    expected: BTreeMap<String, Container>,
+    expected: BTreeMap<String, InspectedContainer>,
 }
 
-impl Faults {
+impl SoakFaultInjector {
     pub async fn new(random: StdRng, cluster: &Deployment) -> Result<Self> {
         let expected = running(cluster, STILL).await?.into_iter().map(|c| (c.label(INSTANCE).to_owned(), c));
         Ok(Self { random, expected: expected.collect() })
     }
 
     /// Injects one fault, repairs it, and lets the cluster run for a while. Returns a description of the fault.
-    pub async fn strike(&mut self, cluster: &Deployment) -> Result<String> {
+    pub async fn inject_random_fault(&mut self, cluster: &Deployment) -> Result<String> {
         let done = match self.random.random_range(0..12) {
             0..=2 => self.kill_leader(cluster).await?,
             3 => self.kill_master(cluster).await?,
@@ -134,7 +134,7 @@ impl Faults {
     }
 }
 
-pub async fn running(cluster: &Deployment, service: &str) -> Result<Vec<Container>> {
+pub async fn running(cluster: &Deployment, service: &str) -> Result<Vec<InspectedContainer>> {
     let mut all = cluster.containers().await?;
     all.retain(|container| container.label(SERVICE_NAME) == service);
     Ok(all)

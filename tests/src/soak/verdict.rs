@@ -13,13 +13,13 @@ use anyhow::{Context as _, Result};
 use super::{
     BUSY, LIMIT, STILL, STILL_REPLICAS,
     fault::running,
-    writer::{Change, Outcome, Write},
+    writer::{SoakOperation, SoakWrite, SoakWriteOutcome},
 };
 use crate::{deployment::Deployment, wait};
 
 /// The events and violations of a run.
 #[derive(Debug)]
-pub struct Report {
+pub struct SoakReport {
     seed: u64,
     faults: BTreeMap<String, usize>,
     breaches: Vec<String>,
@@ -31,7 +31,7 @@ pub struct Report {
     warnings: usize,
 }
 
-impl Report {
+impl SoakReport {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -52,7 +52,7 @@ impl Report {
         self.breaches.is_empty() && self.healed_in.is_some()
     }
 
-    pub(super) fn struck(&mut self, done: &str) {
+    pub(super) fn record_fault(&mut self, done: &str) {
         let kind = done.split(':').next().unwrap_or(done).to_owned();
         *self.faults.entry(kind).or_default() += 1;
     }
@@ -68,8 +68,8 @@ impl Report {
         self.healing_since = Some(now);
     }
 
-    pub(super) fn written(&mut self, history: &[Write]) {
-        let acknowledged = |write: &&Write| matches!(write.outcome, Outcome::Acknowledged(_));
+    pub(super) fn written(&mut self, history: &[SoakWrite]) {
+        let acknowledged = |write: &&SoakWrite| matches!(write.outcome, SoakWriteOutcome::Acknowledged(_));
         self.acknowledged = history.iter().filter(acknowledged).count();
         self.unknown = history.len() - self.acknowledged;
         self.slowest = history.iter().map(|write| write.took).max().unwrap_or_default();
@@ -91,7 +91,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SoakReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nsoak, seed {}", self.seed)?;
         for (kind, count) in &self.faults {
@@ -114,7 +114,7 @@ impl fmt::Display for Report {
 }
 
 /// Waits until the cluster has recovered, then compares its state with the acknowledged writes.
-pub async fn heal(cluster: &Deployment, history: &[Write], report: &mut Report) -> Result<()> {
+pub async fn heal(cluster: &Deployment, history: &[SoakWrite], report: &mut SoakReport) -> Result<()> {
     cluster.leader().await?;
     cluster.all_nodes_ready().await?;
     let busy = cluster.client.service(BUSY).await?;
@@ -135,11 +135,11 @@ pub async fn heal(cluster: &Deployment, history: &[Write], report: &mut Report) 
 
 /// Checks that the number of replicas is the last acknowledged one, unless the outcome of a later write is unknown, and
 /// that the revisions of acknowledgements increase.
-fn check_scales(history: &[Write], replicas: u32) -> Vec<String> {
+fn check_scales(history: &[SoakWrite], replicas: u32) -> Vec<String> {
     let mut breaches = Vec::new();
     let mut last = 0;
     for write in history {
-        if let Outcome::Acknowledged(revision) = write.outcome {
+        if let SoakWriteOutcome::Acknowledged(revision) = write.outcome {
             if revision <= last {
                 breaches.push(format!("{:?} was acknowledged at {revision} after {last}", write.change));
             }
@@ -148,9 +148,9 @@ fn check_scales(history: &[Write], replicas: u32) -> Vec<String> {
     }
     let mut possible = BTreeSet::new();
     for write in history.iter().rev() {
-        if let Change::Scale(number) = write.change {
+        if let SoakOperation::Scale(number) = write.change {
             possible.insert(number);
-            if matches!(write.outcome, Outcome::Acknowledged(_)) {
+            if matches!(write.outcome, SoakWriteOutcome::Acknowledged(_)) {
                 break;
             }
         }
@@ -161,10 +161,12 @@ fn check_scales(history: &[Write], replicas: u32) -> Vec<String> {
     breaches
 }
 
-async fn check_marks(cluster: &Deployment, history: &[Write]) -> Result<Vec<String>> {
+async fn check_marks(cluster: &Deployment, history: &[SoakWrite]) -> Result<Vec<String>> {
     let mut breaches = Vec::new();
     for write in history {
-        let (Change::Mark(name), Outcome::Acknowledged(revision)) = (&write.change, &write.outcome) else {
+        let (SoakOperation::Mark(name), SoakWriteOutcome::Acknowledged(revision)) =
+            (&write.change, &write.outcome)
+        else {
             continue;
         };
         match cluster.client.service(name).await {
@@ -213,7 +215,7 @@ async fn compare(cluster: &Deployment) -> Result<Vec<String>> {
 }
 
 /// Deletes the services, and checks that nothing is left.
-pub async fn remove(cluster: &Deployment, report: &mut Report) -> Result<()> {
+pub async fn remove(cluster: &Deployment, report: &mut SoakReport) -> Result<()> {
     for service in [STILL, BUSY] {
         cluster.client.delete(service).await?;
     }

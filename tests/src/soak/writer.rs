@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::BUSY;
-use crate::{client::Client, spec::service, wait};
+use crate::{client::RetryingClient, spec::service, wait};
 
 const MOST_REPLICAS: u32 = 8;
 const PAUSE: Duration = Duration::from_millis(250);
@@ -25,7 +25,7 @@ const MARK_EVERY: u64 = 5;
 
 /// A write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum SoakOperation {
     Scale(u32),
     /// Creates a service without instances, with this name.
     Mark(String),
@@ -33,49 +33,49 @@ pub enum Change {
 
 /// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SoakWriteOutcome {
     /// Acknowledged, with the revision in the response.
     Acknowledged(u64),
     Unknown(String),
 }
 
 #[derive(Debug, Clone)]
-pub struct Write {
-    pub change: Change,
-    pub outcome: Outcome,
+pub struct SoakWrite {
+    pub change: SoakOperation,
+    pub outcome: SoakWriteOutcome,
     pub took: Duration,
 }
 
 /// The running write loop.
 #[derive(Debug)]
-pub struct Writer {
+pub struct SoakWriter {
     stop: CancellationToken,
-    task: JoinHandle<Vec<Write>>,
+    task: JoinHandle<Vec<SoakWrite>>,
 }
 
-impl Writer {
+impl SoakWriter {
     /// Stops the loop after the current write.
-    pub async fn stop(self) -> Result<Vec<Write>> {
+    pub async fn stop(self) -> Result<Vec<SoakWrite>> {
         self.stop.cancel();
         self.task.await.context("the writer")
     }
 }
 
-pub fn start(client: Arc<Client>, seed: u64) -> Writer {
+pub fn start(client: Arc<RetryingClient>, seed: u64) -> SoakWriter {
     let stop = CancellationToken::new();
     let (stopped, mut random) = (stop.clone(), StdRng::seed_from_u64(seed.wrapping_add(1)));
     let task = tokio::spawn(async move {
         let (mut history, mut replicas) = (Vec::new(), 3);
         for number in 1_u64.. {
             let change = if number % MARK_EVERY == 0 {
-                Change::Mark(format!("mark-{number}"))
+                SoakOperation::Mark(format!("mark-{number}"))
             } else {
                 replicas = another(&mut random, replicas);
-                Change::Scale(replicas)
+                SoakOperation::Scale(replicas)
             };
             let start = Instant::now();
             let outcome = write(&client, &change).await;
-            history.push(Write { change, outcome, took: start.elapsed() });
+            history.push(SoakWrite { change, outcome, took: start.elapsed() });
             tokio::select! {
                 () = stopped.cancelled() => break,
                 () = wait::let_pass(PAUSE) => {}
@@ -83,7 +83,7 @@ pub fn start(client: Arc<Client>, seed: u64) -> Writer {
         }
         history
     });
-    Writer { stop, task }
+    SoakWriter { stop, task }
 }
 
 /// Returns a different number of replicas, because an equal spec would not be written.
@@ -92,13 +92,13 @@ fn another(random: &mut StdRng, replicas: u32) -> u32 {
     if drawn >= replicas { drawn + 1 } else { drawn }
 }
 
-async fn write(client: &Client, change: &Change) -> Outcome {
+async fn write(client: &RetryingClient, change: &SoakOperation) -> SoakWriteOutcome {
     let answer: Result<Service, _> = match change {
-        Change::Scale(replicas) => client.scale(BUSY, *replicas).await,
-        Change::Mark(name) => client.apply(service(name).replicas(0)).await,
+        SoakOperation::Scale(replicas) => client.scale(BUSY, *replicas).await,
+        SoakOperation::Mark(name) => client.apply(service(name).replicas(0)).await,
     };
     match answer {
-        Ok(service) => Outcome::Acknowledged(service.modified_revision),
-        Err(status) => Outcome::Unknown(format!("{:?} {}", status.code(), status.message())),
+        Ok(service) => SoakWriteOutcome::Acknowledged(service.modified_revision),
+        Err(status) => SoakWriteOutcome::Unknown(format!("{:?} {}", status.code(), status.message())),
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http, tools, wait, warnings,
 };
 use tokio::{
@@ -28,17 +28,17 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Long enough for a new leader to record and evaluate twice.
 const QUIET: Duration = Duration::from_secs(35);
 
-pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> {
-    let options = Options { master: "node-down-after = '3s'", ..Options::default() };
+pub async fn node_down_alert_fires_and_resolves_exactly_once() -> Result<()> {
+    let options = DeploymentSetup { master: "node-down-after = '3s'", ..DeploymentSetup::default() };
     let cluster = Deployment::start(3, 3, &options).await?;
-    let hook = Hook::start(&cluster.machines.test_address()).await?;
+    let hook = RecordingWebhook::start(&cluster.machines.test_address()).await?;
     let alertmanager = Alertmanager::start(cluster.directory(), &cluster.machines.test_address()).await?;
     let file = cluster.directory().join("alerts.yaml");
     fs::write(&file, config(&hook.url, &alertmanager.url()))?;
     let file = file.display().to_string();
     cluster.skein(&["alert", "apply", "-f", &file]).await?;
     cluster.skein(&["alert", "test", "hook"]).await?;
-    ensure!(hook.told("SkeinTest", "", "firing") == 1);
+    ensure!(hook.notification_count("SkeinTest", "", "firing") == 1);
     refused(&cluster).await?;
 
     let number = |cluster: &Deployment, name: &str| {
@@ -58,7 +58,8 @@ pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> 
     cluster.leader().await?;
     cluster.masters[leader].start().await?;
     wait::throughout("told once", QUIET, async || {
-        let told = hook.told("NodeDown", "n2", "firing") + hook.told("NodeDown", "n2", "resolved");
+        let told = hook.notification_count("NodeDown", "n2", "firing")
+            + hook.notification_count("NodeDown", "n2", "resolved");
         wait::expect(told == 1, || format!("told {told} times: {:?}", hook.all()))
     })
     .await?;
@@ -70,7 +71,7 @@ pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> 
     cluster.agents[n1].kill().await?;
     until_n1(&cluster, "is listed as silenced", |listed| listed.contains("firing, silenced")).await?;
     cluster.agents[n1].start().await?;
-    ensure!(hook.told("NodeDown", "n1", "firing") == 0);
+    ensure!(hook.notification_count("NodeDown", "n1", "firing") == 0);
 
     // The alert for n2 is resolved while the webhook is down.
     hook.is_down.store(true, Ordering::Relaxed);
@@ -81,18 +82,21 @@ pub async fn a_node_that_goes_is_told_once_and_so_is_its_return() -> Result<()> 
         wait::expect(rules.contains("HTTP status 503"), || rules)
     })
     .await?;
-    ensure!(hook.told("NodeDown", "n2", "resolved") == 0);
+    ensure!(hook.notification_count("NodeDown", "n2", "resolved") == 0);
     hook.is_down.store(false, Ordering::Relaxed);
     hook.until("NodeDown", "n2", "resolved").await?;
     // The alert for n1 fires until the next recording, and would be sent without the silence.
     until_n1(&cluster, "is no longer listed as down", |listed| !listed.contains("firing")).await?;
     cluster.skein(&["alert", "silence", "expire", made.trim()]).await?;
     wait::throughout("resolved once", Duration::from_secs(5), async || {
-        let told = hook.told("NodeDown", "n2", "resolved");
+        let told = hook.notification_count("NodeDown", "n2", "resolved");
         wait::expect(told == 1, || format!("told {told} times: {:?}", hook.all()))
     })
     .await?;
-    ensure!(hook.told("NodeDown", "n2", "firing") == 1 && hook.told("NodeDown", "n1", "firing") == 0);
+    ensure!(
+        hook.notification_count("NodeDown", "n2", "firing") == 1
+            && hook.notification_count("NodeDown", "n1", "firing") == 0
+    );
     let events = cluster.skein(&["events", "-n", "1000"]).await?;
     let count = |reason: &str| {
         events.lines().filter(|line| line.contains(reason) && line.contains("NodeDown (node=n2)")).count()
@@ -146,13 +150,13 @@ async fn refused(cluster: &Deployment) -> Result<()> {
 }
 
 /// A webhook that records its notifications, or responds with 503.
-struct Hook {
+struct RecordingWebhook {
     url: String,
     taken: Arc<Mutex<Vec<Value>>>,
     is_down: Arc<AtomicBool>,
 }
 
-impl Hook {
+impl RecordingWebhook {
     async fn start(host: &str) -> Result<Self> {
         let listener = TcpListener::bind((host, 0)).await?;
         let url = format!("http://{}/hook", listener.local_addr()?);
@@ -192,7 +196,7 @@ impl Hook {
     }
 
     /// Returns how often the webhook was notified of this alert with this status.
-    fn told(&self, alert: &str, node: &str, status: &str) -> usize {
+    fn notification_count(&self, alert: &str, node: &str, status: &str) -> usize {
         let all = self.all();
         let alerts = all.iter().flat_map(|message| message["alerts"].as_array().into_iter().flatten());
         let is_it = |one: &&Value| {
@@ -205,7 +209,7 @@ impl Hook {
 
     async fn until(&self, alert: &str, node: &str, status: &str) -> Result<()> {
         wait::until(&format!("{alert} of {node} is told as {status}"), LIMIT, async || {
-            wait::expect(self.told(alert, node, status) > 0, || format!("{:?}", self.all()))
+            wait::expect(self.notification_count(alert, node, status) > 0, || format!("{:?}", self.all()))
         })
         .await
     }

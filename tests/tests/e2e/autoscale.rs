@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skein_proto::v1::{self, ListDecisionsRequest, autoscale_service_client::AutoscaleServiceClient};
 use skein_tests::{
-    deployment::{Deployment, Options},
-    traffic::{Shape, Traffic},
+    deployment::{Deployment, DeploymentSetup},
+    traffic::{Traffic, TrafficShape},
     wait, warnings,
 };
 use tokio::{
@@ -24,11 +24,11 @@ const LIMIT: Duration = Duration::from_secs(60);
 const SHRINKS_WITHIN: Duration = Duration::from_secs(120);
 const WEB: &str = "autoscale_web";
 const RARE: &str = "autoscale_rare";
-const CALM: Shape = Shape { kept: 3, per_second: 15, fresh_per_second: 2 };
-const BUSY: Shape = Shape { kept: 9, per_second: 140, fresh_per_second: 5 };
+const CALM: TrafficShape = TrafficShape { kept: 3, per_second: 15, fresh_per_second: 2 };
+const BUSY: TrafficShape = TrafficShape { kept: 9, per_second: 140, fresh_per_second: 5 };
 
 async fn start(masters: usize) -> Result<(Deployment, Vec<String>)> {
-    let cluster = Deployment::start(masters, 3, &Options::default()).await?;
+    let cluster = Deployment::start(masters, 3, &DeploymentSetup::default()).await?;
     let file = cluster.example("autoscale.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "autoscale"]).await?;
     let edges = cluster.published(8088).await?;
@@ -42,7 +42,7 @@ async fn replicas(cluster: &Deployment, service: &str) -> Result<(u32, u32), Str
 }
 
 /// Waits until the service's desired and ready instance counts meet the condition.
-async fn stands(
+async fn wait_for_replicas(
     cluster: &Deployment,
     service: &str,
     limit: Duration,
@@ -91,12 +91,12 @@ async fn end(cluster: Deployment) -> Result<()> {
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
+pub async fn tenfold_load_scales_up_and_back_down() -> Result<()> {
     let (cluster, edges) = start(1).await?;
     let calm = Traffic::start(&edges, CALM);
-    stands(&cluster, WEB, LIMIT, |desired, ready| desired == 1 && ready == 1).await?;
+    wait_for_replicas(&cluster, WEB, LIMIT, |desired, ready| desired == 1 && ready == 1).await?;
     let (busy, began) = (Traffic::start(&edges, BUSY), Instant::now());
-    stands(&cluster, WEB, LIMIT, |desired, ready| desired >= 7 && ready >= 7).await?;
+    wait_for_replicas(&cluster, WEB, LIMIT, |desired, ready| desired >= 7 && ready >= 7).await?;
     println!("enough were ready {:.1?} after the step", began.elapsed());
     let status = cluster.skein(&["autoscale", "status", WEB]).await?;
     ensure!(status.contains("requests") && status.contains(WEB), "{status}");
@@ -105,7 +105,7 @@ pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
     let events = cluster.skein(&["events"]).await?;
     ensure!(events.contains("ServiceScaled"), "{events}");
     let (busy, ended) = (busy.stop().await, Instant::now());
-    stands(&cluster, WEB, SHRINKS_WITHIN, |desired, ready| desired == 1 && ready == 1).await?;
+    wait_for_replicas(&cluster, WEB, SHRINKS_WITHIN, |desired, ready| desired == 1 && ready == 1).await?;
     println!("one was left {:.1?} after the end", ended.elapsed());
     let calm = calm.stop().await;
     for counts in [&busy, &calm] {
@@ -119,19 +119,19 @@ pub async fn ten_times_the_load_is_served_and_let_go() -> Result<()> {
     end(cluster).await
 }
 
-pub async fn a_leader_that_dies_while_it_grows_or_shrinks_leaves_it_to_the_next() -> Result<()> {
+pub async fn a_leader_failover_does_not_interrupt_scaling() -> Result<()> {
     let (cluster, edges) = start(3).await?;
     let calm = Traffic::start(&edges, CALM);
     let busy = Traffic::start(&edges, BUSY);
-    stands(&cluster, WEB, LIMIT, |desired, _| desired > 1).await?;
+    wait_for_replicas(&cluster, WEB, LIMIT, |desired, _| desired > 1).await?;
     kill_leader(&cluster).await?;
-    stands(&cluster, WEB, LIMIT, |desired, ready| desired >= 7 && ready >= 7).await?;
+    wait_for_replicas(&cluster, WEB, LIMIT, |desired, ready| desired >= 7 && ready >= 7).await?;
     let busy = busy.stop().await;
     kill_leader(&cluster).await?;
     let before = decisions(&cluster, WEB).await?;
-    stands(&cluster, WEB, SHRINKS_WITHIN, |desired, _| desired < 7).await?;
+    wait_for_replicas(&cluster, WEB, SHRINKS_WITHIN, |desired, _| desired < 7).await?;
     kill_leader(&cluster).await?;
-    stands(&cluster, WEB, SHRINKS_WITHIN, |desired, ready| desired == 1 && ready == 1).await?;
+    wait_for_replicas(&cluster, WEB, SHRINKS_WITHIN, |desired, ready| desired == 1 && ready == 1).await?;
     let calm = calm.stop().await;
     for counts in [&busy, &calm] {
         ensure!(counts.failed == 0, "{counts:#?}");
@@ -153,16 +153,17 @@ async fn kill_leader(cluster: &Deployment) -> Result<()> {
     cluster.all_nodes_ready().await
 }
 
-pub async fn what_nobody_asks_for_sleeps_and_wakes_for_a_request() -> Result<()> {
+pub async fn an_idle_service_scales_to_zero_and_wakes_on_request() -> Result<()> {
     let (cluster, edges) = start(1).await?;
     let edge = edges[0].replace(":8088", ":8089");
     for round in 0..2 {
-        stands(&cluster, RARE, SHRINKS_WITHIN, |desired, ready| desired == 0 && ready == 0).await?;
+        wait_for_replicas(&cluster, RARE, SHRINKS_WITHIN, |desired, ready| desired == 0 && ready == 0)
+            .await?;
         let asked = Instant::now();
         let answer = timeout(LIMIT, ask(&edge)).await??;
         println!("round {round}: a sleeping service answered after {:.1?}", asked.elapsed());
         ensure!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-        stands(&cluster, RARE, LIMIT, |desired, _| desired >= 1).await?;
+        wait_for_replicas(&cluster, RARE, LIMIT, |desired, _| desired >= 1).await?;
     }
     let changes = decisions(&cluster, RARE).await?;
     check_chain(&changes)?;

@@ -14,7 +14,7 @@ use skein_proto::{
     v1::{Service, ServiceSpec, UpdateServiceRequest},
 };
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     machines::SHARED,
     spec::service,
     wait,
@@ -30,7 +30,7 @@ const JUMP: Duration = Duration::from_secs(2);
 const LABEL: &str = "value";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &Options { secured: true, ..Options::default() }).await
+    Deployment::start(masters, agents, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await
 }
 
 /// Whether a time, as masters print it, is this many days from now.
@@ -47,7 +47,7 @@ fn changed_at(service: &Service) -> Result<String> {
     Ok(timestamp_from_wire("updated_at", at)?.to_string())
 }
 
-pub async fn a_cluster_that_was_off_for_two_years_returns_by_itself() -> Result<()> {
+pub async fn a_cluster_recovers_after_two_years_offline() -> Result<()> {
     let cluster = start(3, 2).await?;
     cluster.log_in("anna", &["--role", "operator"]).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
@@ -116,7 +116,7 @@ async fn write(cluster: &Deployment, master: usize, value: &str, request_id: &st
     answer.into_inner().service.context("a service")
 }
 
-pub async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()> {
+pub async fn requests_stay_idempotent_when_the_leader_clock_jumps() -> Result<()> {
     let cluster = start(3, 0).await?;
     let mut clocks = Vec::new();
     for master in &cluster.masters {
@@ -157,7 +157,7 @@ pub async fn a_leader_whose_clock_jumps_applies_no_request_twice() -> Result<()>
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::WRONG_CLOCKS]).await
 }
 
-pub async fn a_wrong_clock_is_named_and_only_has_to_be_corrected() -> Result<()> {
+pub async fn clock_skew_is_reported_and_recovers_once_corrected() -> Result<()> {
     /// The machine's RTC battery is dead, and the correct time arrives over the network later.
     const LONG_AGO: i32 = -9000;
     let cluster = start(1, 0).await?;

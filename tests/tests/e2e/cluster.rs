@@ -9,8 +9,8 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::Instance;
 use skein_tests::{
-    deployment::{Deployment, Options},
-    docker::{Container, Docker},
+    deployment::{Deployment, DeploymentSetup},
+    docker::{InspectedContainer, MachineDocker},
     http,
     spec::SAMPLE_IMAGE,
     status::show_instances,
@@ -33,8 +33,8 @@ services:
       replicas: 3
 "#;
 
-pub async fn a_cluster_lives_through_everything() -> Result<()> {
-    let options = Options { master: "node-down-after = '8s'", ..Options::default() };
+pub async fn a_cluster_survives_container_agent_master_and_node_failures() -> Result<()> {
+    let options = DeploymentSetup { master: "node-down-after = '8s'", ..DeploymentSetup::default() };
     let cluster = Deployment::start(3, 3, &options).await?;
     let docker = cluster.node("n1")?.docker().await?;
     let foreign = foreign_containers(docker).await?;
@@ -54,7 +54,7 @@ pub async fn a_cluster_lives_through_everything() -> Result<()> {
 }
 
 /// Starts a container without our labels, one of another cluster, and one with only some of our labels.
-async fn foreign_containers(docker: &Docker) -> Result<Vec<Container>> {
+async fn foreign_containers(docker: &MachineDocker) -> Result<Vec<InspectedContainer>> {
     let mut started = Vec::new();
     for (name, labels) in [
         ("plain", vec![]),

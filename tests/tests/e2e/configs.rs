@@ -9,7 +9,7 @@ use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     wait, warnings,
 };
 
@@ -45,8 +45,8 @@ async fn kept(cluster: &Deployment) -> Result<String> {
     Ok(found)
 }
 
-pub async fn an_edited_config_is_a_rollout_and_restarts_need_no_master() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+pub async fn config_edits_roll_out_and_restarts_work_without_masters() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let file = compose(&cluster, "colour = blue\n")?;
     let plan = cluster.skein(&["stack", "deploy", "-c", &file, "--dry-run", "app"]).await?;
     ensure!(plan.contains("config app_app-") && plan.contains("app_web would be created"), "{plan}");

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use skein_tests::{
-    continuity::{self, Step},
-    death,
-    deployment::{Deployment, Options},
-    traffic::Shape,
+    continuity::{self, ContinuityStep},
+    deployment::{Deployment, DeploymentSetup},
+    kill_latency,
+    traffic::TrafficShape,
     warnings,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
 
-pub async fn no_request_is_lost() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &Options::default()).await?;
-    let steps = Step::every(Duration::from_secs(5));
-    let shape = Shape { kept: 12, per_second: 500, fresh_per_second: 50 };
+pub async fn no_request_fails_during_service_operations() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
+    let steps = ContinuityStep::every(Duration::from_secs(5));
+    let shape = TrafficShape { kept: 12, per_second: 500, fresh_per_second: 50 };
     let (taken, all) = continuity::run(&cluster, &steps, shape).await?;
     for step in &taken {
         println!("{step:?}");
@@ -33,10 +33,11 @@ pub async fn no_request_is_lost() -> Result<()> {
 
 /// Only requests that must not be retried may fail when an instance is killed. The times are measured by `make bench
 /// ARGS=continuity`.
-pub async fn who_is_killed_takes_no_request_along() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options { metrics: true, ..Options::default() }).await?;
-    let shape = Shape { kept: 12, per_second: 500, fresh_per_second: 50 };
-    let (deaths, all) = death::measure(&cluster, 3, shape).await?;
+pub async fn killing_an_instance_fails_no_retryable_request() -> Result<()> {
+    let cluster =
+        Deployment::start(1, 3, &DeploymentSetup { metrics: true, ..DeploymentSetup::default() }).await?;
+    let shape = TrafficShape { kept: 12, per_second: 500, fresh_per_second: 50 };
+    let (deaths, all) = kill_latency::measure(&cluster, 3, shape).await?;
     for death in &deaths {
         println!(
             "last try after {:.0?} on its node, {:.0?} elsewhere; {} tries",

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use skein_agent_core::proxy_protocol;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http, wait,
 };
 use tokio::{
@@ -31,7 +31,7 @@ const FILE: &str = "services:
 ";
 
 /// Sends one request as a front load balancer does.
-async fn introduced(at: &str) -> Result<String> {
+async fn get_with_proxy_header(at: &str) -> Result<String> {
     let mut stream = TcpStream::connect(at).await?;
     stream.write_all(&proxy_protocol::header(CLIENT.parse()?, at.parse()?)).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: behind\r\nconnection: close\r\n\r\n").await?;
@@ -40,8 +40,8 @@ async fn introduced(at: &str) -> Result<String> {
     Ok(answer)
 }
 
-pub async fn a_port_of_the_node_and_a_front_balancer() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &Options::default()).await?;
+pub async fn host_mode_ports_and_proxy_protocol_work() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let file = cluster.directory().join("edge.yaml");
     std::fs::write(&file, FILE)?;
     cluster.skein(&["stack", "deploy", "-c", &file.display().to_string(), "edge"]).await?;
@@ -55,7 +55,7 @@ pub async fn a_port_of_the_node_and_a_front_balancer() -> Result<()> {
     .await?;
     let behind = format!("{}:{INGRESS}", cluster.ingresses()[0]);
     let answer = wait::until("the published port answers", LIMIT, async || {
-        introduced(&behind).await.map_err(|error| format!("{error:#}"))
+        get_with_proxy_header(&behind).await.map_err(|error| format!("{error:#}"))
     })
     .await?;
     ensure!(answer.starts_with("HTTP/1.1 200"), "{answer}");

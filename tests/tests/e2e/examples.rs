@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Desired, Instance, JobPhase, RolloutPhase};
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http,
     status::show_instances,
     wait,
@@ -40,8 +40,8 @@ fn address(instance: &Instance) -> Result<String> {
     Ok(format!("{}:{}", endpoint.address, endpoint.port))
 }
 
-pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+pub async fn jobs_complete_before_their_dependents_start() -> Result<()> {
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     let file = cluster.example("job.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "job"]).await?;
     wait::until("who needs the job waits for its end", LIMIT, async || {
@@ -73,8 +73,8 @@ pub async fn jobs_run_to_their_end_before_what_needs_them() -> Result<()> {
     end(cluster, "job").await
 }
 
-pub async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
-    let cluster = Deployment::start(1, 2, &Options::default()).await?;
+pub async fn a_scheduled_job_can_be_listed_triggered_and_suspended() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("cron.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "cron"]).await?;
     let listed = cluster.skein(&["job", "ls"]).await?;
@@ -102,8 +102,8 @@ pub async fn a_schedule_is_listed_run_by_hand_and_suspended() -> Result<()> {
     end(cluster, "cron").await
 }
 
-pub async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
-    let cluster = Deployment::start(1, 2, &Options::default()).await?;
+pub async fn probes_control_readiness_and_restarts() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("probes.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "probes"]).await?;
     let ready = cluster.ready("probes_web", 2, LIMIT).await?;
@@ -126,8 +126,8 @@ pub async fn probes_decide_who_is_ready_and_who_is_restarted() -> Result<()> {
     end(cluster, "probes").await
 }
 
-pub async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+pub async fn a_rollout_starts_with_a_canary_and_can_be_rolled_back() -> Result<()> {
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     let deploy = async |tag: &str| {
         let file = cluster.example("rollout.yaml", tag)?;
         cluster.skein(&["stack", "deploy", "-c", &file, "rollout"]).await
@@ -159,9 +159,9 @@ pub async fn a_rollout_goes_by_its_canary_and_back_on_demand() -> Result<()> {
     end(cluster, "rollout").await
 }
 
-pub async fn instances_go_where_they_are_wanted() -> Result<()> {
+pub async fn placement_follows_constraints_and_preferences() -> Result<()> {
     let agent = "resources = ['gpu=1']\ndevices = ['gpu:0=/dev/zero']";
-    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup { agent, ..DeploymentSetup::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone, "disk=ssd"]).await?;
     }
@@ -193,8 +193,8 @@ async fn placed(cluster: &Deployment, service: &str, nodes: &[&str], reason: &st
     .await
 }
 
-pub async fn what_must_be_so_is_so() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+pub async fn required_placement_rules_are_enforced() -> Result<()> {
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     for (node, labels) in
         [("n1", &["zone=a"][..]), ("n2", &["zone=b"]), ("n3", &["zone=b", "io.skein.exclusive=database"])]
     {
@@ -211,9 +211,9 @@ pub async fn what_must_be_so_is_so() -> Result<()> {
     end(cluster, "rules").await
 }
 
-pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<()> {
+pub async fn preemption_respects_the_disruption_budget() -> Result<()> {
     let agent = "resources = ['licence=1']";
-    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup { agent, ..DeploymentSetup::default() }).await?;
     let file = cluster.example("disruption.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "disruption"]).await?;
     cluster.ready("disruption_batch", 3, LIMIT).await?;
@@ -256,8 +256,8 @@ pub async fn who_matters_less_gives_way_and_never_too_many_at_once() -> Result<(
     end(cluster, "disruption").await
 }
 
-pub async fn requests_are_shared_as_it_says() -> Result<()> {
-    let cluster = Deployment::start(1, 2, &Options::default()).await?;
+pub async fn requests_are_balanced_by_the_configured_algorithm() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("balance.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "balance"]).await?;
     for (service, count) in [("balance_shop", 3), ("balance_carts", 2), ("balance_store", 2)] {
@@ -305,9 +305,9 @@ async fn who_for(edge: &str, head: &str) -> Result<String, String> {
     Ok(who["hostname"].to_string())
 }
 
-pub async fn who_is_near_answers_first() -> Result<()> {
+pub async fn balancers_prefer_the_local_node_or_zone() -> Result<()> {
     let agent = "access-log = '/var/log/skein/access.log'";
-    let cluster = Deployment::start(1, 3, &Options { agent, ..Options::default() }).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup { agent, ..DeploymentSetup::default() }).await?;
     for (node, zone) in [("n1", "zone=a"), ("n2", "zone=b"), ("n3", "zone=b")] {
         cluster.skein(&["node", "label", node, zone]).await?;
     }
@@ -344,7 +344,7 @@ pub async fn who_is_near_answers_first() -> Result<()> {
 }
 
 pub async fn a_canary_gets_its_share_until_it_is_promoted() -> Result<()> {
-    let cluster = Deployment::start(1, 2, &Options::default()).await?;
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("canary.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "canary"]).await?;
     cluster.ready("canary_web", 4, LIMIT).await?;
@@ -391,8 +391,8 @@ async fn ask(edge: &str) -> Result<String, String> {
     answer.map_err(|error| error.to_string())
 }
 
-pub async fn datagrams_reach_all_instances_through_every_node() -> Result<()> {
-    let cluster = Deployment::start(1, 2, &Options::default()).await?;
+pub async fn udp_reaches_all_instances_through_every_node() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("udp.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "udp"]).await?;
     cluster.ready("udp_echo", 2, LIMIT).await?;

@@ -8,14 +8,14 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use skein_tests::{http, machines::Machines, wait};
+use skein_tests::{http, machines::MachineSet, wait};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Makes the test below act as its own failing test: `HOW FILE`.
 const FAILURE: &str = "SKEIN_TEST_FAILURE";
 
 pub async fn a_power_loss_keeps_only_synced_writes() -> Result<()> {
-    let machine = Machines::new()?.add_without_skein("a", 1).await?;
+    let machine = MachineSet::new()?.add_without_skein("a", 1).await?;
     machine.run("echo one > synced; sync synced .; echo two > unsynced").await?;
     machine.power_off().await?;
     machine.boot().await?;
@@ -33,7 +33,7 @@ pub async fn a_power_loss_keeps_only_synced_writes() -> Result<()> {
 }
 
 pub async fn machines_are_separate_and_can_be_unplugged_and_frozen() -> Result<()> {
-    let machines = Machines::new()?;
+    let machines = MachineSet::new()?;
     let (a, b) = tokio::try_join!(machines.add_without_skein("a", 1), machines.add_without_skein("b", 2))?;
     a.load_images("sample").await?;
     a.run("docker run --detach --publish 80:8080 skein-sample:v1; touch file").await?;
@@ -81,7 +81,7 @@ pub async fn a_failed_test_leaves_nothing_behind() -> Result<()> {
 /// Leaves a frozen machine with a container, and writes the name of its set to the file.
 async fn fail(failure: &str) -> Result<()> {
     let (how, file) = failure.split_once(' ').context(FAILURE)?;
-    let machines = Machines::new()?;
+    let machines = MachineSet::new()?;
     let machine = machines.add_without_skein("a", 1).await?;
     machine.load_images("sample").await?;
     machine.run("docker run --detach skein-sample:v1").await?;

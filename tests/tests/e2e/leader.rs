@@ -20,8 +20,8 @@ use skein_proto::{
     v1::{Concurrency, JobPhase, RolloutPhase, Schedule, Service, ServiceSpec, UpdateOrder, UpdatePolicy},
 };
 use skein_tests::{
-    client::Client,
-    deployment::{Deployment, Options},
+    client::RetryingClient,
+    deployment::{Deployment, DeploymentSetup},
     spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, service},
     status::show_instances,
     wait, warnings,
@@ -47,9 +47,9 @@ fn dice() -> SmallRng {
     SmallRng::seed_from_u64(seed)
 }
 
-pub async fn killed_leaders_leave_no_trace() -> Result<()> {
+pub async fn operations_complete_exactly_once_across_leader_kills() -> Result<()> {
     let mut dice = dice();
-    let mut test = Test::start().await?;
+    let mut test = LeaderKillTest::start().await?;
     test.cluster.client.apply(scheduled("tick")).await?;
     let began = now();
     let mut spans = BTreeMap::<&str, Duration>::new();
@@ -89,15 +89,15 @@ impl Operation {
     }
 }
 
-struct Test {
+struct LeaderKillTest {
     cluster: Deployment,
     image: &'static str,
     kills: usize,
 }
 
-impl Test {
+impl LeaderKillTest {
     async fn start() -> Result<Self> {
-        let cluster = Deployment::start(3, 3, &Options::default()).await?;
+        let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
         cluster.client.apply(web(SAMPLE_IMAGE)).await?;
         cluster.ready(WEB, REPLICAS, LIMIT).await?;
         Ok(Self { cluster, image: SAMPLE_IMAGE, kills: 0 })
@@ -255,7 +255,7 @@ fn scheduled(name: &str) -> ServiceSpec {
 }
 
 /// Checks that every due time in the period has exactly one completed run. Returns their number.
-async fn check_runs(client: &Client, job: &str, began: u64, ended: u64) -> Result<usize> {
+async fn check_runs(client: &RetryingClient, job: &str, began: u64, ended: u64) -> Result<usize> {
     // Due times before the job was known to exist are not expected to have a run.
     let expected: Vec<u64> = (began / EVERY + 1..=ended / EVERY).map(|number| number * EVERY).collect();
     let (first, last) = (*expected.first().context("a due time")?, *expected.last().context("a due time")?);

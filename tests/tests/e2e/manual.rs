@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use skein_tests::{
-    client::Client,
-    docker::Container,
-    machines::{Machine, Machines, form, join},
+    client::RetryingClient,
+    docker::InspectedContainer,
+    machines::{Machine, MachineSet, form, join},
     status,
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster with the masters `m1` to `m3` at 10.0.0.1 to 10.0.0.3, and the node `n1` at 10.0.0.11.
-async fn three_masters_and_a_node(machines: &Machines) -> Result<[Machine; 4]> {
+async fn three_masters_and_a_node(machines: &MachineSet) -> Result<[Machine; 4]> {
     let add = |name, number| machines.add(name, number);
     let (m1, m2, m3, node) = tokio::try_join!(add("m1", 1), add("m2", 2), add("m3", 3), add("n1", 11))?;
     form(&[&m1, &m2, &m3]).await?;
@@ -30,8 +30,8 @@ async fn three_masters_and_a_node(machines: &Machines) -> Result<[Machine; 4]> {
     Ok([m1, m2, m3, node])
 }
 
-fn client(master: &Machine) -> Client {
-    Client::new([master.master().socket()])
+fn client(master: &Machine) -> RetryingClient {
+    RetryingClient::new([master.master().socket()])
 }
 
 /// Waits until the cluster of this master has exactly this many ready instances of a service.
@@ -39,7 +39,7 @@ async fn ready(master: &Machine, service: &str, count: usize) -> Result<()> {
     status::ready(&client(master), service, count, LIMIT).await.map(drop)
 }
 
-async fn containers(node: &Machine) -> Result<Vec<Container>> {
+async fn containers(node: &Machine) -> Result<Vec<InspectedContainer>> {
     node.docker().await?.with_labels(&[]).await
 }
 

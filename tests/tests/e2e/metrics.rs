@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http, tools, wait, warnings,
 };
 
@@ -34,8 +34,9 @@ const QUESTIONS: &[&str] = &[
     "avg by (node) (avg_over_time(kube_node_status_capacity{resource=\"memory\"}[30s]))",
 ];
 
-pub async fn a_prometheus_reads_the_whole_cluster() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options { metrics: true, ..Options::default() }).await?;
+pub async fn prometheus_scrapes_all_masters_and_agents() -> Result<()> {
+    let cluster =
+        Deployment::start(3, 2, &DeploymentSetup { metrics: true, ..DeploymentSetup::default() }).await?;
     let (masters, agents) = (cluster.master_metrics(), cluster.metrics());
     let prometheus =
         Prometheus::start(cluster.directory(), &[("masters", &masters), ("agents", &agents)]).await?;

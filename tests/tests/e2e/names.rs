@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http, wait, warnings,
 };
 
@@ -51,8 +51,8 @@ async fn answered(cluster: &Deployment, url: &str, count: usize) -> Result<BTree
     Ok(seen)
 }
 
-pub async fn services_talk_by_name_while_they_come_go_and_nobody_governs() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+pub async fn service_discovery_survives_instance_churn_and_master_outage() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let file = cluster.example("names.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "names"]).await?;
     cluster.ready("names_asker", 2, LIMIT).await?;
@@ -138,8 +138,8 @@ async fn answers(cluster: &Deployment, what: &str) -> Result<()> {
     Ok(())
 }
 
-pub async fn what_an_image_exposes_is_reached_by_name_also_after_a_restart_without_masters() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &Options::default()).await?;
+pub async fn exposed_ports_stay_reachable_by_name_after_restart_without_masters() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     deploy(&cluster, "names", UNDECLARED).await?;
     for service in ["names_asker", "names_db", "names_busy"] {
         cluster.ready(service, 1, LIMIT).await?;

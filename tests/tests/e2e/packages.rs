@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
-use skein_tests::{machines::Machines, process::binary};
+use skein_tests::{machines::MachineSet, process::binary};
 
 const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/packages/build.sh");
 /// Compression would only take time here, and the maintainer's address is that of the host that builds the package.
@@ -11,7 +11,7 @@ const IGNORED_TAGS: &str = "uses-no-compression-for-control-tarball,uses-no-comp
                             bogus-mail-host,bogus-mail-host-in-debian-changelog";
 
 pub async fn packages_install_upgrade_and_purge() -> Result<()> {
-    let machines = Machines::new()?;
+    let machines = MachineSet::new()?;
     build(&machines.shared())?;
     let machine = machines.add_without_skein("n1", 1).await?;
     machine.load_images("sample").await?;
@@ -21,7 +21,7 @@ pub async fn packages_install_upgrade_and_purge() -> Result<()> {
 }
 
 pub async fn lintian_accepts_the_package() -> Result<()> {
-    let machines = Machines::new()?;
+    let machines = MachineSet::new()?;
     build(&machines.shared())?;
     let lintian = format!("lintian --allow-root --fail-on error --suppress-tags {IGNORED_TAGS}");
     let machine = machines.add_without_skein("n1", 1).await?;

@@ -19,8 +19,8 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use skein_proto::v1;
 use skein_tests::{
-    deployment::{Deployment, Options},
-    machines::Machines,
+    deployment::{Deployment, DeploymentSetup},
+    machines::MachineSet,
     spec::service,
     wait, warnings,
     watch::{Watcher, is_ready},
@@ -32,7 +32,7 @@ use tokio::{
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The provider program on the masters, which forwards each call to [`Cloud`].
+/// The provider program on the masters, which forwards each call to [`TestCloud`].
 const PROVIDER: &str = r#"#!/bin/bash
 set -e
 exec 3<>/dev/tcp/10.0.0.254/4000
@@ -42,13 +42,13 @@ cat <&3
 
 /// Creates and deletes test machines, and counts them.
 #[derive(Default)]
-struct Cloud {
+struct TestCloud {
     created: AtomicU8,
     deleted: AtomicU8,
 }
 
-impl Cloud {
-    async fn serve(&self, machines: &Machines, listener: TcpListener) -> Result<()> {
+impl TestCloud {
+    async fn serve(&self, machines: &MachineSet, listener: TcpListener) -> Result<()> {
         let mut nodes = BTreeMap::new();
         loop {
             let (mut stream, mut line) = (BufReader::new(listener.accept().await?.0), String::new());
@@ -148,9 +148,9 @@ async fn all_gone(cluster: &Deployment) -> Result<()> {
     .await
 }
 
-pub async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<()> {
-    let options = Options { master: "provider-dir = '/mnt'", ..Options::default() };
-    let (cluster, cloud) = (Deployment::start(3, 1, &options).await?, Cloud::default());
+pub async fn a_pool_scales_up_and_down_across_leader_failovers() -> Result<()> {
+    let options = DeploymentSetup { master: "provider-dir = '/mnt'", ..DeploymentSetup::default() };
+    let (cluster, cloud) = (Deployment::start(3, 1, &options).await?, TestCloud::default());
     let listener = TcpListener::bind("10.0.0.254:4000").await?;
     tokio::select! {
         result = cloud.serve(&cluster.machines, listener) => result?,
@@ -159,7 +159,7 @@ pub async fn a_burst_gets_its_nodes_and_they_go_again_whoever_leads() -> Result<
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM]).await
 }
 
-async fn grow_and_shrink(cluster: &Deployment, cloud: &Cloud) -> Result<()> {
+async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> {
     deploy(cluster).await?;
     let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, "web");
     let begun = Instant::now();
@@ -220,7 +220,7 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &Cloud) -> Result<()> {
 
 /// Calls `examples/pools/local-pool` as a master does.
 pub async fn the_example_provider_starts_and_stops_an_agent() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &Options::default()).await?;
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let machine = cluster.node("n1")?;
     machine.write("local-pool", include_str!("../../../examples/pools/local-pool"))?;
     let call = async |action: &str| {

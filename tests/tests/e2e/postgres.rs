@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     wait, warnings,
 };
 use tokio::{
@@ -33,9 +33,9 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const MANUAL: &str = include_str!("../../../docs/volume-backups.md");
 
 /// A connection in PostgreSQL's own protocol, which is simple without a password.
-struct Session(TcpStream);
+struct PostgresConnection(TcpStream);
 
-impl Session {
+impl PostgresConnection {
     async fn open(address: &str) -> Result<Self> {
         let mut session = Self(TcpStream::connect(address).await?);
         // Version 3.0 of the protocol.
@@ -79,7 +79,7 @@ impl Session {
 }
 
 /// Adds numbered rows until the database is gone. `last` is the latest one that the database has acknowledged.
-async fn write_rows(mut database: Session, last: Arc<AtomicU32>) {
+async fn write_rows(mut database: PostgresConnection, last: Arc<AtomicU32>) {
     for number in 1.. {
         if database.ask(&format!("INSERT INTO orders VALUES ({number})")).await.is_err() {
             return;
@@ -127,15 +127,15 @@ async fn deploy(cluster: &Deployment) -> Result<()> {
     cluster.skein(&["stack", "deploy", "-c", "compose.yaml", "shop"]).await.map(drop)
 }
 
-async fn connect(address: &str) -> Result<Session> {
+async fn connect(address: &str) -> Result<PostgresConnection> {
     wait::until("the database answers", LIMIT, async || {
-        Session::open(address).await.map_err(|error| format!("{error:#}"))
+        PostgresConnection::open(address).await.map_err(|error| format!("{error:#}"))
     })
     .await
 }
 
 /// Restores deleted data while the client stays connected.
-async fn delete_and_restore(cluster: &Deployment, database: &mut Session) -> Result<()> {
+async fn delete_and_restore(cluster: &Deployment, database: &mut PostgresConnection) -> Result<()> {
     database.ask("CREATE TABLE orders (number int PRIMARY KEY)").await?;
     database.ask("INSERT INTO orders SELECT generate_series(-9, 0)").await?;
     cluster.skein(&["volume", "backup", "shop_db.1"]).await?;
@@ -146,8 +146,9 @@ async fn delete_and_restore(cluster: &Deployment, database: &mut Session) -> Res
     Ok(())
 }
 
-pub async fn a_database_continues_on_another_node_with_all_rows_of_its_backup() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options { secured: true, ..Options::default() }).await?;
+pub async fn a_database_fails_over_with_all_rows_of_its_backup() -> Result<()> {
+    let cluster =
+        Deployment::start(3, 2, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
     try_join_all(cluster.agents.iter().map(|agent| agent.machine.load_images("postgres"))).await?;
     deploy(&cluster).await?;
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;

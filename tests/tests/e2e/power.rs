@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use skein_proto::v1::Instance;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     http,
     spec::service,
     status::show_instances,
@@ -16,7 +16,7 @@ use skein_tests::{
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub async fn a_node_that_loses_power_is_replaced_and_rejoins() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     cluster.client.apply(service("web").replicas(3)).await?;
     cluster.ready("web", 3, LIMIT).await?;
     let mut others = cluster.containers().await?;
@@ -35,8 +35,12 @@ pub async fn a_node_that_loses_power_is_replaced_and_rejoins() -> Result<()> {
 
 pub async fn a_node_that_returns_in_time_restarts_its_instances_in_place() -> Result<()> {
     // A boot on a busy host can take longer than the default.
-    let cluster =
-        Deployment::start(1, 2, &Options { master: "node-down-after = '2m'", ..Options::default() }).await?;
+    let cluster = Deployment::start(
+        1,
+        2,
+        &DeploymentSetup { master: "node-down-after = '2m'", ..DeploymentSetup::default() },
+    )
+    .await?;
     cluster.client.apply(service("web").port(8080).replicas(4)).await?;
     let mut before = cluster.ready("web", 4, LIMIT).await?;
     let mut others = cluster.containers().await?;
@@ -70,7 +74,7 @@ pub async fn a_node_that_returns_in_time_restarts_its_instances_in_place() -> Re
 }
 
 pub async fn a_frozen_node_is_replaced_and_removes_its_containers_later() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     cluster.client.apply(service("web").replicas(3)).await?;
     cluster.ready("web", 3, LIMIT).await?;
 

@@ -12,7 +12,7 @@ use rustls::{
     pki_types::{CertificateDer, ServerName},
 };
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     wait, warnings,
 };
 use tokio::{
@@ -88,7 +88,12 @@ async fn plain(node: &str, host: &str, path: &str) -> Result<String> {
 }
 
 /// Waits until each node presents the certificate and routes the path to this service.
-async fn leads(nodes: &[String], trusted: &CertificateDer<'static>, path: &str, service: &str) -> Result<()> {
+async fn wait_for_route(
+    nodes: &[String],
+    trusted: &CertificateDer<'static>,
+    path: &str,
+    service: &str,
+) -> Result<()> {
     for node in nodes {
         wait::until(&format!("{node}{path} leads to {service}"), LIMIT, async || {
             let mut stream = connect(node, trusted).await.map_err(|error| format!("{error:#}"))?;
@@ -101,14 +106,14 @@ async fn leads(nodes: &[String], trusted: &CertificateDer<'static>, path: &str, 
     Ok(())
 }
 
-pub async fn services_share_a_port_and_a_new_certificate_ends_no_connection() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options::default()).await?;
+pub async fn routes_share_a_port_and_certificate_rotation_keeps_connections() -> Result<()> {
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let first = certificate(&cluster, "shop-cert").await?;
     let file = compose(&cluster, "shop-cert")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "shop"]).await?;
     let nodes = cluster.ingresses();
-    leads(&nodes, &first, "/", "shop_web").await?;
-    leads(&nodes, &first, "/slow?ms=0", "shop_api").await?;
+    wait_for_route(&nodes, &first, "/", "shop_web").await?;
+    wait_for_route(&nodes, &first, "/slow?ms=0", "shop_api").await?;
     for node in &nodes {
         let moved = plain(node, "shop.example", "/a?b").await?;
         let place = "location: https://shop.example/a?b";
@@ -132,7 +137,7 @@ pub async fn services_share_a_port_and_a_new_certificate_ends_no_connection() ->
     let second = certificate(&cluster, "shop-cert-2").await?;
     let file = compose(&cluster, "shop-cert-2")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "shop"]).await?;
-    leads(&nodes, &second, "/", "shop_web").await?;
+    wait_for_route(&nodes, &second, "/", "shop_web").await?;
     for stream in &mut open {
         let answer = ask(stream, "shop.example", "/").await?;
         ensure!(answer.starts_with("HTTP/1.1 200"), "{answer}");
@@ -148,7 +153,7 @@ pub async fn services_share_a_port_and_a_new_certificate_ends_no_connection() ->
         agent.stop().await?;
         agent.start().await?;
     }
-    leads(&nodes, &second, "/", "shop_web").await?;
+    wait_for_route(&nodes, &second, "/", "shop_web").await?;
     for master in &cluster.masters {
         master.start().await?;
     }

@@ -10,9 +10,9 @@ use std::{fs, path::Path, process::Output, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     tools,
-    traffic::{Shape, Traffic},
+    traffic::{Traffic, TrafficShape},
     wait, warnings,
     watch::{Watcher, is_ready},
 };
@@ -58,7 +58,7 @@ const AUDIT_LOG: &str = "/var/lib/skein/master/audit.jsonl";
 const GET_CALLER: &str = "skein.v1.AccessService/GetCaller";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &Options { secured: true, ..Options::default() }).await
+    Deployment::start(masters, agents, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> Result<String> {
@@ -92,7 +92,7 @@ async fn files_with(cluster: &Deployment, directories: &str, text: &str) -> Resu
 }
 
 /// Returns everything that the cluster and Docker report about the service and its secrets.
-async fn everything_told(cluster: &Deployment) -> Result<String> {
+async fn all_inspect_output(cluster: &Deployment) -> Result<String> {
     let mut told = String::new();
     for command in [
         &["events", "-n", "1000", "-o", "json"][..],
@@ -132,7 +132,7 @@ pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
         wait::expect(ready == 2, || format!("{ready} ready"))
     })
     .await?;
-    let traffic = Traffic::start(&edges, Shape { kept: 0, per_second: 0, fresh_per_second: 100 });
+    let traffic = Traffic::start(&edges, TrafficShape { kept: 0, per_second: 0, fresh_per_second: 100 });
     write(sources.path(), "password", &new)?;
     cluster.skein(&["stack", "deploy", "-c", &file, "shop"]).await?;
     reads(&cluster, "shop", "/run/secrets/password", &new).await?;
@@ -150,7 +150,7 @@ pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
     let containers = cluster.containers().await?;
     ensure!(!containers.iter().any(|one| before.contains(one)), "all are new: {now:?}");
 
-    let told = everything_told(&cluster).await?;
+    let told = all_inspect_output(&cluster).await?;
     ensure!(!told.contains(&marked), "it is told: {told}");
     let audited = files_with(&cluster, DISKS, "SecretService/SetSecret").await?;
     ensure!(audited.contains(AUDIT_LOG), "{audited:?}");
@@ -178,7 +178,7 @@ fn audited(cluster: &Deployment, user: &str) -> Vec<Value> {
         .collect()
 }
 
-pub async fn users_do_what_their_roles_permit_and_are_named() -> Result<()> {
+pub async fn roles_are_enforced_and_calls_are_audited() -> Result<()> {
     let cluster = start(3, 1).await?;
     cluster.log_in("vera", &["--role", "viewer"]).await?;
     cluster.log_in("dana", &["--role", "deployer", "--stack", "shop"]).await?;
@@ -320,7 +320,7 @@ pub async fn standard_clients_need_only_the_certificate_and_a_token() -> Result<
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
 
-pub async fn killed_processes_return_but_a_removed_node_needs_a_new_token() -> Result<()> {
+pub async fn killed_processes_rejoin_but_a_removed_node_needs_a_new_token() -> Result<()> {
     let cluster = start(3, 2).await?;
     let content = write(cluster.directory(), "token", "a token")?;
     let file = write(cluster.directory(), "compose.yaml", EXTERNAL)?;

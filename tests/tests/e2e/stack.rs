@@ -9,9 +9,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     status::show_instances,
-    traffic::{Shape, Traffic},
+    traffic::{Traffic, TrafficShape},
     wait,
     watch::{Watcher, is_ready},
 };
@@ -33,8 +33,8 @@ async fn runs(cluster: &Deployment, service: &str, image: &str, nodes: &[&str]) 
     .await
 }
 
-pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
-    let cluster = Deployment::start(1, 3, &Options::default()).await?;
+pub async fn a_stack_is_deployed_updated_drained_and_rebalanced() -> Result<()> {
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     let nodes = ["n1", "n2", "n3"];
     let first = cluster.example("shop/compose.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &first, "shop"]).await?;
@@ -43,7 +43,7 @@ pub async fn a_stack_is_deployed_rolled_drained_and_rebalanced() -> Result<()> {
     }
     let edges = cluster.published(8080).await?;
     // In mode tcp a persistent connection closes with its instance, so the test uses none.
-    let traffic = Traffic::start(&edges, Shape { kept: 0, per_second: 0, fresh_per_second: 200 });
+    let traffic = Traffic::start(&edges, TrafficShape { kept: 0, per_second: 0, fresh_per_second: 200 });
     let watcher = Watcher::start(Arc::clone(&cluster.client), 1, 0, EDGE);
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();

@@ -9,19 +9,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::PortSpec;
 use skein_tests::{
-    client::{Client, reason},
-    deployment::{Deployment, Options},
-    machines::{SHARED, Unit},
+    client::{RetryingClient, reason},
+    deployment::{Deployment, DeploymentSetup},
+    machines::{SHARED, SystemdUnit},
     process,
     spec::service,
-    traffic::{Shape, Traffic},
+    traffic::{Traffic, TrafficShape},
     wait, warnings,
-    writer::{LAST_WRITES, Writer},
+    writer::{BackgroundWriter, LAST_WRITES},
 };
 
 const LIMIT: Duration = Duration::from_secs(40);
 const PORT: u16 = 8092;
-const SHAPE: Shape = Shape { kept: 4, per_second: 100, fresh_per_second: 20 };
+const SHAPE: TrafficShape = TrafficShape { kept: 4, per_second: 100, fresh_per_second: 20 };
 const KEY: &str = "cluster.key";
 
 /// Starts a service with a published port, and clients that send requests to it on every node.
@@ -35,11 +35,11 @@ async fn serve(cluster: &Deployment) -> Result<Traffic> {
 }
 
 /// Copies the cluster key to a master, and restarts it, as the manual says.
-async fn give_key(master: &Unit) -> Result<()> {
+async fn give_key(master: &SystemdUnit) -> Result<()> {
     master.machine.run(&format!("install -o skein -m 600 {SHARED}/{KEY} /var/lib/skein/master/")).await?;
     master.stop().await?;
     master.start().await?;
-    let client = Client::new([master.socket()]);
+    let client = RetryingClient::new([master.socket()]);
     wait::until("the master follows or leads", LIMIT, async || {
         let status = client.status(0).await.map_err(|status| status.to_string())?;
         wait::expect(!status.leader.is_empty(), || format!("{status:?}"))
@@ -47,19 +47,19 @@ async fn give_key(master: &Unit) -> Result<()> {
     .await
 }
 
-async fn stop(writer: Writer) -> Result<()> {
+async fn stop(writer: BackgroundWriter) -> Result<()> {
     let (written, breaches) = writer.stop().await?;
     println!("{written} services written and read");
     ensure!(breaches.is_empty() && written >= LAST_WRITES, "{written} written; {breaches:#?}");
     Ok(())
 }
 
-pub async fn a_cluster_is_secured_and_gets_another_key_under_traffic() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &Options::default()).await?;
+pub async fn tls_migration_and_key_rotation_work_under_traffic() -> Result<()> {
+    let mut cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let plain = cluster.client.clone();
     let traffic = serve(&cluster).await?;
     let containers = cluster.containers().await?;
-    let writer = Writer::start(plain.clone(), "plain");
+    let writer = BackgroundWriter::start(plain.clone(), "plain");
 
     let made = process::run("skein-master", &["new-key", KEY], &[], cluster.directory()).await?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
@@ -70,7 +70,7 @@ pub async fn a_cluster_is_secured_and_gets_another_key_under_traffic() -> Result
     cluster.log_in("anna", &["--role", "operator"]).await?;
     stop(writer).await?;
 
-    let writer = Writer::start(cluster.client.clone(), "secured");
+    let writer = BackgroundWriter::start(cluster.client.clone(), "secured");
     wait::until("all nodes have keys, and plain text ends", LIMIT, async || {
         let ended = cluster.skein(&["cluster", "secure", "--finish"]).await;
         ended.map(drop).map_err(|error| format!("{error:#}"))

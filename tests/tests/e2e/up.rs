@@ -1,10 +1,10 @@
 //! `skein up` and `skein down`: a cluster of one machine with one command.
 
 use anyhow::{Result, ensure};
-use skein_tests::machines::Machines;
+use skein_tests::machines::MachineSet;
 
-pub async fn one_command_starts_a_secured_cluster_and_another_one_stops_it() -> Result<()> {
-    let machine = Machines::new()?.add("laptop", 1).await?;
+pub async fn up_starts_a_secured_cluster_and_down_stops_it() -> Result<()> {
+    let machine = MachineSet::new()?.add("laptop", 1).await?;
     let skein = async |arguments: &str| machine.run(&format!("skein {arguments} 2>&1")).await;
     for _ in 0..2 {
         // The second time, everything is already running.

@@ -6,7 +6,7 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    deployment::{Deployment, Options},
+    deployment::{Deployment, DeploymentSetup},
     machines::SHARED,
     wait, warnings,
 };
@@ -73,8 +73,9 @@ async fn copy_and_read(cluster: &Deployment, other: &str) -> Result<()> {
     Ok(())
 }
 
-pub async fn a_volume_comes_back_and_moves_to_another_node() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &Options { secured: true, ..Options::default() }).await?;
+pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
+    let cluster =
+        Deployment::start(3, 2, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
     let folder = cluster.directory().to_owned();
     fs::write(folder.join("compose.yaml"), COMPOSE)?;
     fs::write(folder.join("password"), "a password of the backups\n")?;

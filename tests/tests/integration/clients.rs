@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use skein_tests::{cluster::Cluster, reflection::Reflected, tools};
+use skein_tests::{cluster::InProcessCluster, reflection::ReflectionClient, tools};
 use tempfile::TempDir;
 use tokio::{process::Command, time::timeout};
 
@@ -28,12 +28,12 @@ fn workspace() -> PathBuf {
 }
 
 /// A program, and the arguments that start it.
-struct Program {
+struct ExampleClient {
     command: Vec<OsString>,
     environment: Vec<(&'static str, OsString)>,
 }
 
-impl Program {
+impl ExampleClient {
     async fn run(&self, arguments: &[&str]) -> Result<Output> {
         let (program, first) = self.command.split_first().context("a program")?;
         let mut command = Command::new(program);
@@ -67,17 +67,17 @@ async fn generate(options: &[String]) -> Result<()> {
     succeed(&mut protoc).await
 }
 
-async fn python(folder: &Path) -> Result<Program> {
+async fn python(folder: &Path) -> Result<ExampleClient> {
     let out = folder.display();
     generate(&[format!("--python_out={out}"), format!("--grpc_python_out={out}")]).await?;
     let example = workspace().join("examples/api/deploy.py");
-    Ok(Program {
+    Ok(ExampleClient {
         command: vec![tools::unpacked("python/bin/python", STEP)?.into(), example.into()],
         environment: vec![("PYTHONPATH", folder.into()), ("PYTHONDONTWRITEBYTECODE", "1".into())],
     })
 }
 
-async fn go(folder: &Path) -> Result<Program> {
+async fn go(folder: &Path) -> Result<ExampleClient> {
     let out = folder.join("src");
     std::fs::create_dir(&out)?;
     generate(&[format!("--go_out={}", out.display()), format!("--go-grpc_out={}", out.display())]).await?;
@@ -91,11 +91,11 @@ async fn go(folder: &Path) -> Result<Program> {
     build.env("GOROOT", &root).env("GOPATH", sources).env("GOCACHE", tools.join("cache"));
     build.env("GO111MODULE", "off").env("CGO_ENABLED", "0");
     succeed(&mut build).await?;
-    Ok(Program { command: vec![program.into()], environment: Vec::new() })
+    Ok(ExampleClient { command: vec![program.into()], environment: Vec::new() })
 }
 
 /// Creates a service with fields that the example does not know, and with a short monitoring time.
-async fn create(cluster: &Cluster, api: &Reflected) -> Result<()> {
+async fn create(cluster: &InProcessCluster, api: &ReflectionClient) -> Result<()> {
     let spec = json!({
         "name": "web", "aliases": ["www"], "replicated": { "replicas": 2 },
         "container": { "image": "sample:1", "environment": { "COLOUR": "blue" }, "stop_grace": "1s" },
@@ -105,16 +105,16 @@ async fn create(cluster: &Cluster, api: &Reflected) -> Result<()> {
     cluster.ready("web", 2).await.map(drop)
 }
 
-async fn deploys(program: &Program) -> Result<()> {
-    let mut cluster = Cluster::start(3, 1).await?;
+async fn deploys(program: &ExampleClient) -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 1).await?;
     let masters = (0..3).map(|index| cluster.api_address(index)).collect::<Vec<_>>().join(",");
-    create(&cluster, &Reflected::connect(&cluster.api_address(0)).await?).await?;
+    create(&cluster, &ReflectionClient::connect(&cluster.api_address(0)).await?).await?;
     let deploy = async |service: &str, image: &str| {
         let output = program.run(&[&masters, service, image]).await?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         anyhow::Ok((output.status.code(), text(&output.stdout), text(&output.stderr)))
     };
-    let spec = async |cluster: &Cluster| {
+    let spec = async |cluster: &InProcessCluster| {
         let service = cluster.client.service("web").await?;
         anyhow::Ok(service.spec.context("a spec")?)
     };
@@ -146,13 +146,13 @@ async fn deploys(program: &Program) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_python_example_deploys_and_goes_back() -> Result<()> {
+async fn the_python_example_deploys_and_rolls_back() -> Result<()> {
     let folder = TempDir::new()?;
     Box::pin(deploys(&python(folder.path()).await?)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_go_example_deploys_and_goes_back() -> Result<()> {
+async fn the_go_example_deploys_and_rolls_back() -> Result<()> {
     let folder = TempDir::new()?;
     Box::pin(deploys(&go(folder.path()).await?)).await
 }

@@ -13,7 +13,7 @@ use skein_proto::v1::{
     instance_service_client::InstanceServiceClient,
 };
 use skein_tests::{
-    client::reason, cluster::Cluster, spec::service, status::show_instances, wait, watch::is_ready,
+    client::reason, cluster::InProcessCluster, spec::service, status::show_instances, wait, watch::is_ready,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,18 +21,23 @@ use tonic::{Code, Status, Streaming, transport::Channel};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-struct Call {
+struct OpenExecCall {
     requests: mpsc::Sender<v1::ExecRequest>,
     answers: Streaming<v1::ExecResponse>,
 }
 
-async fn call(cluster: &Cluster, master: usize, target: &str, command: &[&str]) -> Result<Call, Status> {
+async fn call(
+    cluster: &InProcessCluster,
+    master: usize,
+    target: &str,
+    command: &[&str],
+) -> Result<OpenExecCall, Status> {
     start(cluster.client.instances_of(master), target, command).await
 }
 
 /// Starts a command over its own connection. Output that is not read stays in the flow-control window of that
 /// connection.
-async fn call_apart(cluster: &Cluster, master: usize, command: &[&str]) -> Result<Call> {
+async fn call_apart(cluster: &InProcessCluster, master: usize, command: &[&str]) -> Result<OpenExecCall> {
     Ok(start(cluster.client_of(master).instances_of(0), "web", command).await?)
 }
 
@@ -40,7 +45,7 @@ async fn start(
     mut client: InstanceServiceClient<Channel>,
     target: &str,
     command: &[&str],
-) -> Result<Call, Status> {
+) -> Result<OpenExecCall, Status> {
     let (requests, stream) = mpsc::channel(4);
     let start = v1::ExecStart {
         target: target.to_owned(),
@@ -54,10 +59,10 @@ async fn start(
     let mut answers = client.exec(ReceiverStream::new(stream)).await?.into_inner();
     let first = answers.message().await?.and_then(|answer| answer.message);
     assert!(matches!(first, Some(Said::Started(_))), "{first:?}");
-    Ok(Call { requests, answers })
+    Ok(OpenExecCall { requests, answers })
 }
 
-impl Call {
+impl OpenExecCall {
     async fn say(&self, wish: Input) -> Result<()> {
         let sent = self.requests.send(v1::ExecRequest { message: Some(wish) });
         tokio::time::timeout(LIMIT, sent).await?.ok().context("the call has ended")
@@ -83,7 +88,7 @@ impl Call {
     }
 }
 
-async fn commands_running(cluster: &Cluster, count: usize) -> Result<()> {
+async fn commands_running(cluster: &InProcessCluster, count: usize) -> Result<()> {
     wait::until("commands", LIMIT, async || {
         let running = cluster.engine("n1").map_err(|error| error.to_string())?.commands();
         wait::expect(running == count, || running.to_string())
@@ -92,8 +97,8 @@ async fn commands_running(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_runs_through_every_master() -> Result<()> {
-    let cluster = Cluster::start(3, 1).await?;
+async fn exec_works_through_every_master() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 1).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     let instances = cluster.ready("web", 2).await?;
     for master in 0..3 {
@@ -130,8 +135,8 @@ async fn a_command_runs_through_every_master() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn much_goes_through_and_a_slow_reader_holds_up_only_its_command() -> Result<()> {
-    let cluster = Cluster::start(3, 1).await?;
+async fn exec_streams_bulk_data_and_isolates_slow_readers() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 1).await?;
     cluster.client.apply(service("web")).await?;
     cluster.ready("web", 1).await?;
     let master = cluster.follower().await?;
@@ -195,8 +200,8 @@ async fn much_goes_through_and_a_slow_reader_holds_up_only_its_command() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_end_is_told() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+async fn exec_reports_the_reason_for_every_interruption() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     let instances = cluster.ready("web", 2).await?;
     let on_first = instances.iter().find(|one| one.node_name == "n1").context("one on n1")?;
@@ -248,7 +253,12 @@ async fn every_end_is_told() -> Result<()> {
 }
 
 /// Connects to a target other than a command. Returns the response to these bytes.
-async fn connect(cluster: &Cluster, master: usize, to: ConnectTo, bytes: &[u8]) -> Result<Vec<u8>, Status> {
+async fn connect(
+    cluster: &InProcessCluster,
+    master: usize,
+    to: ConnectTo,
+    bytes: &[u8],
+) -> Result<Vec<u8>, Status> {
     let (requests, stream) = mpsc::channel(4);
     let start = v1::ExecStart { target: "web".to_owned(), connect_to: Some(to), ..Default::default() };
     let messages =
@@ -257,7 +267,7 @@ async fn connect(cluster: &Cluster, master: usize, to: ConnectTo, bytes: &[u8]) 
         requests.try_send(v1::ExecRequest { message: Some(message) }).expect("room");
     }
     let answers = cluster.client.instances_of(master).exec(ReceiverStream::new(stream)).await?.into_inner();
-    let mut call = Call { requests, answers };
+    let mut call = OpenExecCall { requests, answers };
     let first = call.next().await?;
     assert!(matches!(first, Some(Said::Started(_))), "{first:?}");
     let (out, code) = call.end().await?;
@@ -267,7 +277,7 @@ async fn connect(cluster: &Cluster, master: usize, to: ConnectTo, bytes: &[u8]) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ports_and_files_are_reached_through_every_master() -> Result<()> {
-    let cluster = Cluster::start(3, 1).await?;
+    let cluster = InProcessCluster::start(3, 1).await?;
     cluster.client.apply(service("web")).await?;
     cluster.ready("web", 1).await?;
     for master in 0..3 {

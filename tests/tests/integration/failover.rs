@@ -16,7 +16,7 @@ use skein_proto::v1::{
 };
 use skein_tests::{
     client::reason,
-    cluster::Cluster,
+    cluster::InProcessCluster,
     spec::service,
     status::show_instances,
     wait,
@@ -29,8 +29,8 @@ const LIMIT: Duration = Duration::from_secs(20);
 const NO_LEADER_LIMIT: Duration = Duration::from_secs(4);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_writes_survive_the_leader_and_containers_do_not_notice() -> Result<()> {
-    let mut cluster = Cluster::start(3, 3).await?;
+async fn failover_keeps_acknowledged_writes_and_running_containers() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 3).await?;
     cluster.client.apply(service("web").replicas(6)).await?;
     cluster.ready("web", 6).await?;
     let before = cluster.all_containers().await?;
@@ -80,8 +80,8 @@ async fn acknowledged_writes_survive_the_leader_and_containers_do_not_notice() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scale_goes_on_under_the_next_leader() -> Result<()> {
-    let mut cluster = Cluster::start(3, 3).await?;
+async fn scaling_continues_after_failover() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 3).await?;
     let watcher = cluster.watch("web");
     cluster.client.apply(service("web").replicas(1)).await?;
     cluster.ready("web", 1).await?;
@@ -102,7 +102,7 @@ async fn a_scale_goes_on_under_the_next_leader() -> Result<()> {
 /// One restart is allowed. It was used before the leader died and the agent lost its stored state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarts_are_counted_across_leaders_and_agents() -> Result<()> {
-    let mut cluster = Cluster::start(3, 1).await?;
+    let mut cluster = InProcessCluster::start(3, 1).await?;
     let once = service("web").replicas(1).restart(RestartCondition::OnFailure, Duration::ZERO, Some(1));
     cluster.client.apply(once).await?;
     let first = cluster.ready("web", 1).await?.pop().context("an instance")?;
@@ -144,8 +144,8 @@ fn attempt_of(seen: &HistoryEntry, id: &str) -> Option<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_resumed_across_failovers_has_no_gap_and_no_repeat() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+async fn a_watch_resumed_across_failovers_has_no_gaps_or_duplicates() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     cluster.ready("web", 2).await?;
     // Each watch starts on a different master, so that every kill breaks one of them.
@@ -204,8 +204,8 @@ fn synced_at(watcher: &Watcher) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_writes_fail_fast_and_stale_reads_are_answered() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+async fn without_a_quorum_writes_fail_fast_and_stale_reads_succeed() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     let instances = cluster.ready("web", 2).await?;
     let before = cluster.all_containers().await?;
@@ -263,7 +263,7 @@ async fn without_a_quorum_writes_fail_fast_and_stale_reads_are_answered() -> Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_masters_restart_with_their_state() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     let made = cluster.client.apply(service("web").replicas(3)).await?;
     cluster.ready("web", 3).await?;
     let before = cluster.all_containers().await?;
@@ -284,7 +284,7 @@ async fn all_masters_restart_with_their_state() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_master_joins_and_one_leaves() -> Result<()> {
-    let mut cluster = Cluster::start(3, 1).await?;
+    let mut cluster = InProcessCluster::start(3, 1).await?;
     cluster.client.apply(service("web").replicas(1)).await?;
     cluster.ready("web", 1).await?;
     let fourth = cluster.add_master().await?;

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{
     self, Dependency, DependencyCondition, JobPhase, Schedule, ScheduleControl, Service, ServiceSpec,
 };
-use skein_tests::{cluster::Cluster, spec::service, wait};
+use skein_tests::{cluster::InProcessCluster, spec::service, wait};
 use tonic::Code;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ fn scheduled(name: &str, cron: &str) -> ServiceSpec {
     ServiceSpec { schedule: Some(schedule), ..service(name).job(1, 0).build() }
 }
 
-async fn runs(cluster: &Cluster, job: &str) -> Result<Vec<Service>, String> {
+async fn runs(cluster: &InProcessCluster, job: &str) -> Result<Vec<Service>, String> {
     cluster.client.runs(job).await.map_err(|status| status.to_string())
 }
 
@@ -49,7 +49,7 @@ fn is_completed(run: &Service) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
-    let mut cluster = Cluster::start(3, 1).await?;
+    let mut cluster = InProcessCluster::start(3, 1).await?;
     cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(50), 0)));
     let made = cluster.client.apply(scheduled("tick", &format!("*/{EVERY} * * * * *"))).await?;
     let next = made.schedule.and_then(|schedule| schedule.next).context("a first due time")?;
@@ -84,8 +84,8 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schedule_by_hand() -> Result<()> {
-    let cluster = Cluster::start(3, 1).await?;
+async fn a_schedule_is_validated_and_can_be_triggered_manually() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 1).await?;
     cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(50), 0)));
     let client = cluster.client.clone();
     for (cron, zone, field) in
@@ -135,8 +135,8 @@ async fn a_schedule_by_hand() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_start_in_their_order() -> Result<()> {
-    let cluster = Cluster::start(3, 2).await?;
+async fn services_start_in_dependency_order() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 2).await?;
     let client = cluster.client.clone();
     let on = |name: &str, condition: DependencyCondition| Dependency {
         service: name.to_owned(),

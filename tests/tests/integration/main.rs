@@ -7,12 +7,12 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used)] // the allowance for tests does not reach their helper functions
 
+mod binaries;
 mod clients;
 mod exec;
 mod failover;
 mod jobs;
 mod nodes;
-mod programs;
 mod rebalance;
 mod recovery;
 mod reflection;

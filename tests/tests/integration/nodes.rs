@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{self, Liveness, agent_service_client::AgentServiceClient, session_request::Message};
 use skein_tests::{
-    cluster::{Cluster, NODE_DOWN_AFTER},
+    cluster::{InProcessCluster, NODE_DOWN_AFTER},
     spec::service,
     status::{show_instances, show_nodes},
     wait,
@@ -21,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lost_node_is_replaced_and_superseded_when_it_returns() -> Result<()> {
-    let mut cluster = Cluster::start(3, 4).await?;
+    let mut cluster = InProcessCluster::start(3, 4).await?;
     let watcher = cluster.watch("web");
     cluster.client.apply(service("web").replicas(4)).await?;
     let before = cluster.ready("web", 4).await?;
@@ -67,8 +67,8 @@ async fn a_lost_node_is_replaced_and_superseded_when_it_returns() -> Result<()> 
 
 /// Losing contact with most nodes does not mean that they are down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mass_loss_is_held() -> Result<()> {
-    let mut cluster = Cluster::start(3, 6).await?;
+async fn mass_node_failure_causes_no_replacements() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 6).await?;
     cluster.client.apply(service("web").replicas(6)).await?;
     let before = cluster.ready("web", 6).await?;
     for node in ["n1", "n2", "n3", "n4"] {
@@ -94,8 +94,8 @@ async fn a_mass_loss_is_held() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_malformed_session_ends_alone() -> Result<()> {
-    let cluster = Cluster::start(3, 2).await?;
+async fn a_malformed_session_does_not_affect_other_sessions() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     cluster.ready("web", 2).await?;
     let leader = cluster.leader().await?;

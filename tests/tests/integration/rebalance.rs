@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Result, ensure};
 use skein_proto::v1::{ClusterConfig, Instance, RebalanceConfig, SchedulingConfig};
 use skein_tests::{
-    cluster::Cluster,
+    cluster::InProcessCluster,
     spec::service,
     wait,
     watch::{Watcher, is_ready},
@@ -36,7 +36,7 @@ fn by_node(instances: &[Instance]) -> BTreeMap<String, usize> {
     counts
 }
 
-async fn balanced(cluster: &Cluster) -> Result<()> {
+async fn balanced(cluster: &InProcessCluster) -> Result<()> {
     wait::until("the rebalancing has ended", LIMIT, async || {
         let config = cluster.client.cluster_config().await.map_err(|status| status.to_string())?;
         wait::expect(config.rebalance.is_none(), || format!("{:?}", config.rebalance))
@@ -45,14 +45,14 @@ async fn balanced(cluster: &Cluster) -> Result<()> {
 }
 
 /// Returns the Ready instances by the name of their slot.
-async fn holders(cluster: &Cluster) -> Result<BTreeMap<String, String>> {
+async fn holders(cluster: &InProcessCluster) -> Result<BTreeMap<String, String>> {
     let instances = cluster.ready("web", REPLICAS).await?;
     Ok(instances.into_iter().map(|instance| (instance.name, instance.id)).collect())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_goes_on_although_the_leader_dies() -> Result<()> {
-    let mut cluster = Cluster::start(3, 1).await?;
+async fn rebalancing_continues_after_failover() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 1).await?;
     cluster.client.apply(service("web").replicas(12)).await?;
     let mut before = holders(&cluster).await?;
     // Each new node requires fewer moves: 6, 4, 3, 2. The leader is killed after a different number of moves each time.
@@ -96,8 +96,8 @@ async fn it_goes_on_although_the_leader_dies() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn by_itself_when_a_node_joins() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+async fn rebalancing_starts_automatically_when_a_node_joins() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     let known = cluster.client.cluster_config().await?;
     let rebalance = RebalanceConfig { enabled: Some(true), max_moves: Some(2), ..Default::default() };
     let config = |rebalance| ClusterConfig {

@@ -9,16 +9,16 @@ use skein_proto::v1::{
     FinishRecoveryRequest, GetRecoveryRequest, RecoveryFinding, SaveBackupRequest,
     backup_service_client::BackupServiceClient,
 };
-use skein_tests::{cluster::Cluster, spec::service, wait};
+use skein_tests::{cluster::InProcessCluster, spec::service, wait};
 use tonic::{Code, Status, transport::Channel};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-fn backups(cluster: &Cluster) -> BackupServiceClient<Channel> {
+fn backups(cluster: &InProcessCluster) -> BackupServiceClient<Channel> {
     BackupServiceClient::new(cluster.client.master(0))
 }
 
-async fn save(cluster: &Cluster) -> Result<Vec<u8>> {
+async fn save(cluster: &InProcessCluster) -> Result<Vec<u8>> {
     let mut parts = backups(cluster).save_backup(SaveBackupRequest::default()).await?.into_inner();
     let mut backup = Vec::new();
     while let Some(part) = parts.message().await? {
@@ -28,7 +28,7 @@ async fn save(cluster: &Cluster) -> Result<Vec<u8>> {
 }
 
 /// Waits until `skein recovery ls` would show this.
-async fn wait_for_findings(cluster: &Cluster, expected: &[&str]) -> Result<()> {
+async fn wait_for_findings(cluster: &InProcessCluster, expected: &[&str]) -> Result<()> {
     wait::until("the agents have said what they run", LIMIT, async || {
         let answer = backups(cluster).get_recovery(GetRecoveryRequest {}).await;
         let findings = answer.map_err(|status| status.to_string())?.into_inner().findings;
@@ -43,14 +43,14 @@ fn show(finding: &RecoveryFinding) -> String {
     format!("{action} {}{}", finding.instance_name, if finding.needs_discard { " !" } else { "" })
 }
 
-async fn finish(cluster: &Cluster) -> Result<Vec<RecoveryFinding>, Status> {
+async fn finish(cluster: &InProcessCluster) -> Result<Vec<RecoveryFinding>, Status> {
     let request = FinishRecoveryRequest { discard: false };
     Ok(backups(cluster).finish_recovery(request).await?.into_inner().findings)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_that_are_newer_than_the_backup_are_adopted() -> Result<()> {
-    let mut cluster = Cluster::start(1, 2).await?;
+    let mut cluster = InProcessCluster::start(1, 2).await?;
     cluster.client.apply(service("web").port(80).replicas(1)).await?;
     cluster.ready("web", 1).await?;
     let backup = save(&cluster).await?;

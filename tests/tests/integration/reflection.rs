@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use skein_tests::{cluster::Cluster, reflection::Reflected, wait};
+use skein_tests::{cluster::InProcessCluster, reflection::ReflectionClient, wait};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// Agents use the first two. The others need a cluster key or a directory: `master/tests/cluster/` calls them.
@@ -23,27 +23,27 @@ const ELSEWHERE: [&str; 7] = [
 
 /// Returns whether `found` contains everything in `wanted`. Items of a list may be at any position, and null means
 /// absent.
-fn holds(found: &Value, wanted: &Value) -> bool {
+fn json_contains(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (Value::Object(found), Value::Object(wanted)) => {
-            wanted.iter().all(|(key, wanted)| holds(found.get(key).unwrap_or(&Value::Null), wanted))
+            wanted.iter().all(|(key, wanted)| json_contains(found.get(key).unwrap_or(&Value::Null), wanted))
         }
         (Value::Array(found), Value::Array(wanted)) => {
-            wanted.iter().all(|wanted| found.iter().any(|found| holds(found, wanted)))
+            wanted.iter().all(|wanted| found.iter().any(|found| json_contains(found, wanted)))
         }
         _ => found == wanted,
     }
 }
 
 /// The cluster, and the methods that were called so far.
-struct Caller {
-    api: Reflected,
+struct CoverageClient {
+    api: ReflectionClient,
     called: BTreeSet<String>,
     /// Number of calls with a `request_id`.
     writes: u32,
 }
 
-impl Caller {
+impl CoverageClient {
     /// Retries until there is a response, because the leader may be unknown for a moment. The response must contain
     /// `wanted`.
     async fn call(&mut self, method: &str, mut request: Value, wanted: Value) -> Result<Value> {
@@ -58,23 +58,27 @@ impl Caller {
             self.api.call(method, request.clone()).await.map_err(|status| status.to_string())
         })
         .await?;
-        ensure!(holds(&answer, &wanted), "{what}: {answer}, wanted {wanted}");
+        ensure!(json_contains(&answer, &wanted), "{what}: {answer}, wanted {wanted}");
         Ok(answer)
     }
 
     /// Retries the call until the response contains `wanted`.
-    async fn see(&mut self, method: &str, request: Value, wanted: Value) -> Result<Value> {
+    async fn call_until_match(&mut self, method: &str, request: Value, wanted: Value) -> Result<Value> {
         self.called.insert(method.to_owned());
         wait::until(&format!("{method} {request}"), LIMIT, async || {
             let answer = self.api.call(method, request.clone()).await.map_err(|status| status.to_string())?;
-            if holds(&answer, &wanted) { Ok(answer) } else { Err(format!("{answer}, wanted {wanted}")) }
+            if json_contains(&answer, &wanted) {
+                Ok(answer)
+            } else {
+                Err(format!("{answer}, wanted {wanted}"))
+            }
         })
         .await
     }
 
     async fn all_see(&mut self, calls: Vec<(&str, Value, Value)>) -> Result<()> {
         for (method, request, wanted) in calls {
-            self.see(method, request, wanted).await?;
+            self.call_until_match(method, request, wanted).await?;
         }
         Ok(())
     }
@@ -94,7 +98,7 @@ fn web(image: &str) -> Value {
     })
 }
 
-async fn services(caller: &mut Caller) -> Result<()> {
+async fn services(caller: &mut CoverageClient) -> Result<()> {
     let (one, two) = (web("skein-sample:v1"), web("skein-sample:v2"));
     caller
         .all_answer(vec![
@@ -131,7 +135,7 @@ async fn services(caller: &mut Caller) -> Result<()> {
     let control = |control: &str| json!({ "service": "web", "control": control });
     let rollout = "ServiceService/ControlRollout";
     caller
-        .see(
+        .call_until_match(
             "ServiceService/GetService",
             json!({ "service": "web" }),
             phase("ROLLOUT_PHASE_AWAITING_PROMOTION"),
@@ -141,10 +145,10 @@ async fn services(caller: &mut Caller) -> Result<()> {
     caller.call(rollout, control("ROLLOUT_CONTROL_RESUME"), json!({})).await?;
     caller.call(rollout, control("ROLLOUT_CONTROL_PROMOTE"), json!({})).await?;
     let completed = phase("ROLLOUT_PHASE_COMPLETED");
-    caller.see("ServiceService/GetService", json!({ "service": "web" }), completed).await?;
+    caller.call_until_match("ServiceService/GetService", json!({ "service": "web" }), completed).await?;
     caller.call(rollout, control("ROLLOUT_CONTROL_UNDO"), json!({})).await?;
     caller
-        .see(
+        .call_until_match(
             "ServiceService/ListServiceGenerations",
             json!({ "service": "web" }),
             json!({ "generations": [{ "generation": "3" }, { "generation": "2" }, { "generation": "1" }] }),
@@ -152,10 +156,10 @@ async fn services(caller: &mut Caller) -> Result<()> {
         .await?;
     caller.call("ServiceService/ScaleService", json!({ "service": "web", "replicas": 3 }), json!({})).await?;
     let ready = json!({ "service": { "status": { "ready": 3, "updated": 3 } } });
-    caller.see("ServiceService/GetService", json!({ "service": "web" }), ready).await.map(drop)
+    caller.call_until_match("ServiceService/GetService", json!({ "service": "web" }), ready).await.map(drop)
 }
 
-async fn jobs(caller: &mut Caller) -> Result<()> {
+async fn jobs(caller: &mut CoverageClient) -> Result<()> {
     let nightly = json!({
         "name": "nightly", "job": {}, "container": { "image": "skein-sample:v1" },
         "schedule": { "cron": "0 3 * * *", "time_zone": "Europe/Berlin" },
@@ -176,8 +180,8 @@ async fn jobs(caller: &mut Caller) -> Result<()> {
         .await
 }
 
-async fn instances(caller: &mut Caller) -> Result<()> {
-    let listed = caller.see(
+async fn instances(caller: &mut CoverageClient) -> Result<()> {
+    let listed = caller.call_until_match(
         "InstanceService/ListInstances",
         json!({ "service": "web" }),
         json!({ "instances": [{}] }),
@@ -220,7 +224,7 @@ async fn instances(caller: &mut Caller) -> Result<()> {
         .await
 }
 
-async fn nodes(caller: &mut Caller) -> Result<()> {
+async fn nodes(caller: &mut CoverageClient) -> Result<()> {
     let named = json!({ "description": { "name": "n1" } });
     let availability = |availability: &str| json!({ "node": "n2", "availability": availability });
     caller
@@ -232,15 +236,19 @@ async fn nodes(caller: &mut Caller) -> Result<()> {
         .await?;
     caller.call("NodeService/UpdateNode", availability("AVAILABILITY_DRAINED"), json!({})).await?;
     let empty = json!({ "node": { "availability": "AVAILABILITY_DRAINED", "instances": null } });
-    caller.see("NodeService/GetNode", json!({ "node": "n2" }), empty).await?;
+    caller.call_until_match("NodeService/GetNode", json!({ "node": "n2" }), empty).await?;
     caller.call("NodeService/UpdateNode", availability("AVAILABILITY_ACTIVE"), json!({})).await?;
     let moves = json!({ "moves": [{ "to_node_name": "n2" }] });
     caller
-        .see("ClusterService/Rebalance", json!({ "dry_run": true, "service": "web" }), moves.clone())
+        .call_until_match(
+            "ClusterService/Rebalance",
+            json!({ "dry_run": true, "service": "web" }),
+            moves.clone(),
+        )
         .await?;
     caller.call("ClusterService/Rebalance", json!({ "service": "web" }), moves).await?;
     let filled = json!({ "instances": [{ "node_name": "n2", "service_name": "web" }] });
-    caller.see("InstanceService/ListInstances", json!({ "node": "n2" }), filled).await?;
+    caller.call_until_match("InstanceService/ListInstances", json!({ "node": "n2" }), filled).await?;
     caller
         .all_answer(vec![
             ("ClusterService/StopRebalance", json!({}), json!({})),
@@ -253,7 +261,7 @@ async fn nodes(caller: &mut Caller) -> Result<()> {
         .await
 }
 
-async fn settings(caller: &mut Caller) -> Result<()> {
+async fn settings(caller: &mut CoverageClient) -> Result<()> {
     let scheduling = json!({ "scheduling": { "strategy": "STRATEGY_BINPACK" } });
     let later = "2026-01-01T00:00:00Z";
     let policy = json!({ "max": 9, "targets": { "cpu_percent": 50 } });
@@ -307,7 +315,7 @@ async fn settings(caller: &mut Caller) -> Result<()> {
         .await
 }
 
-async fn alerts_and_pools(caller: &mut Caller) -> Result<()> {
+async fn alerts_and_pools(caller: &mut CoverageClient) -> Result<()> {
     let config = json!({ "config": {
         "route": { "receiver": "nobody" },
         "receivers": [{ "name": "nobody", "webhook": { "url": "http://127.0.0.1:1/" }, "timeout": "1s" }],
@@ -342,10 +350,10 @@ async fn alerts_and_pools(caller: &mut Caller) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method_can_be_called_with_json() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     let follower = cluster.follower().await?;
-    let api = Reflected::connect(&cluster.api_address(follower)).await?;
-    let mut caller = Caller { api, called: BTreeSet::new(), writes: 0 };
+    let api = ReflectionClient::connect(&cluster.api_address(follower)).await?;
+    let mut caller = CoverageClient { api, called: BTreeSet::new(), writes: 0 };
     let name = cluster.master_name(follower);
     caller.call("ClusterService/GetStatus", json!({}), json!({ "name": name })).await?;
     services(&mut caller).await?;

@@ -12,9 +12,9 @@ use skein_proto::v1::{
     UpdatePolicy, probe::Test, service_spec::Disruption,
 };
 use skein_tests::{
-    client::Client,
-    cluster::Cluster,
-    spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, Spec, service},
+    client::RetryingClient,
+    cluster::InProcessCluster,
+    spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, TestSpecBuilder, service},
     wait,
     watch::{Watcher, is_ready},
 };
@@ -34,7 +34,7 @@ async fn seen(watcher: &Watcher, count: usize) -> Result<()> {
     .await
 }
 
-async fn phase(client: &Client, wanted: RolloutPhase) -> Result<()> {
+async fn phase(client: &RetryingClient, wanted: RolloutPhase) -> Result<()> {
     wait::until("the rollout gets there", LIMIT, async || {
         let service = client.service("web").await.map_err(|status| status.to_string())?;
         let rollout = service.rollout.unwrap_or_default();
@@ -43,20 +43,20 @@ async fn phase(client: &Client, wanted: RolloutPhase) -> Result<()> {
     .await
 }
 
-async fn current(client: &Client) -> Result<usize> {
+async fn current(client: &RetryingClient) -> Result<usize> {
     let service = client.service("web").await?;
     let instances = client.instances("web").await?;
     let ready = instances.iter().filter(|instance| is_ready(instance));
     Ok(ready.filter(|instance| service.current_generations.contains(&instance.generation)).count())
 }
 
-fn web(image: &str, update: UpdatePolicy) -> Spec {
+fn web(image: &str, update: UpdatePolicy) -> TestSpecBuilder {
     service("web").replicas(6).image(image).update(update)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_first_loses_nobody_although_the_leader_dies() -> Result<()> {
-    let mut cluster = Cluster::start(3, 3).await?;
+async fn start_first_keeps_all_replicas_ready_across_failover() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 3).await?;
     let update = UpdatePolicy { order: UpdateOrder::StartFirst.into(), parallelism: Some(2), ..policy() };
     cluster.client.apply(web(SAMPLE_IMAGE, update)).await?;
     cluster.ready("web", 6).await?;
@@ -85,10 +85,10 @@ fn check() -> Probe {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_are_replaced_while_all_but_a_few_pass_their_checks() -> Result<()> {
+async fn a_large_rollout_with_probes_respects_max_unavailable() -> Result<()> {
     const REPLICAS: u32 = 50;
     const MAX_UNAVAILABLE: u32 = 2;
-    let cluster = Cluster::start(3, 3).await?;
+    let cluster = InProcessCluster::start(3, 3).await?;
     let update = UpdatePolicy { order: UpdateOrder::StartFirst.into(), parallelism: Some(5), ..policy() };
     let web = |image| {
         let mut spec = service("web").replicas(REPLICAS).image(image).update(update).build();
@@ -111,8 +111,8 @@ async fn fifty_are_replaced_while_all_but_a_few_pass_their_checks() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_spec_goes_back_by_itself() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+async fn a_bad_spec_is_rolled_back_automatically() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 3).await?;
     let update = UpdatePolicy { failure_action: FailureAction::Rollback.into(), ..policy() };
     cluster.client.apply(web(SAMPLE_IMAGE, update)).await?;
     let before = cluster.ready("web", 6).await?;
@@ -142,8 +142,8 @@ async fn a_bad_spec_goes_back_by_itself() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_hold_promote_and_undo() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+async fn users_can_pause_promote_and_roll_back() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 3).await?;
     let update = UpdatePolicy { canary: 1, ..policy() };
     cluster.client.apply(web(SAMPLE_IMAGE, update)).await?;
     cluster.ready("web", 6).await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Availability, Desired, JobPhase, Phase, RestartCondition, ServiceSpec};
 use skein_tests::{
-    cluster::Cluster,
+    cluster::InProcessCluster,
     spec::{SAMPLE_IMAGE_NEXT, service},
     wait,
     watch::is_ready,
@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_is_deployed_scaled_and_deleted() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+    let cluster = InProcessCluster::start(3, 3).await?;
     let watcher = cluster.watch("");
     let made = cluster.client.apply(service("web").replicas(3).port(8080)).await?;
     ensure!(made.generation == 1, "{made:?}");
@@ -53,7 +53,7 @@ async fn a_service_is_deployed_scaled_and_deleted() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_update_stops_one_instance_at_a_time() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+    let cluster = InProcessCluster::start(3, 3).await?;
     cluster.client.apply(service("web").replicas(4)).await?;
     let before = cluster.ready("web", 4).await?;
     let watcher = cluster.watch("web");
@@ -95,7 +95,7 @@ async fn an_update_stops_one_instance_at_a_time() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_global_service_follows_the_nodes() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("log").global()).await?;
     cluster.ready("log", 2).await?;
     cluster.add_agent(&[]).await?;
@@ -113,8 +113,8 @@ async fn a_global_service_follows_the_nodes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ended_container_is_restarted_in_place_by_policy() -> Result<()> {
-    let cluster = Cluster::start(3, 2).await?;
+async fn an_exited_container_is_restarted_in_place_by_policy() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     let before = cluster.ready("web", 2).await?;
     let victim = before.first().context("an instance")?;
@@ -138,8 +138,8 @@ async fn an_ended_container_is_restarted_in_place_by_policy() -> Result<()> {
 /// An instance that exits with code 1 is restarted until its attempts are used up. Then it stays stopped, as in Swarm,
 /// until the service is updated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_instance_that_used_up_its_attempts_waits_for_an_update() -> Result<()> {
-    let cluster = Cluster::start(3, 2).await?;
+async fn an_instance_with_exhausted_restarts_waits_for_an_update() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 2).await?;
     let policy = service("web").replicas(1).restart(RestartCondition::OnFailure, Duration::ZERO, Some(1));
     cluster.client.apply(policy.clone()).await?;
     let first = cluster.ready("web", 1).await?.pop().context("an instance")?;
@@ -177,8 +177,8 @@ async fn an_instance_that_used_up_its_attempts_waits_for_an_update() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_gives_everything_away() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+async fn draining_moves_all_instances_off_the_node() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 3).await?;
     cluster.client.apply(service("web").replicas(6)).await?;
     cluster.ready("web", 6).await?;
     cluster.client.set_availability("n2", Availability::Drained).await?;
@@ -202,8 +202,8 @@ async fn a_drained_node_gives_everything_away() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pending_instance_says_why() -> Result<()> {
-    let cluster = Cluster::start(3, 3).await?;
+async fn a_pending_instance_reports_the_reason() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 3).await?;
     cluster.client.set_availability("n1", Availability::Drained).await?;
     cluster.client.apply(service("huge").replicas(1).reserve_memory_mib(64 * 1024 * 1024)).await?;
     let explanation = wait::until("an explanation", LIMIT, async || {
@@ -226,9 +226,9 @@ async fn a_pending_instance_says_why() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_gets_a_typed_answer() -> Result<()> {
+async fn invalid_input_returns_a_typed_error() -> Result<()> {
     use tonic_types::StatusExt as _;
-    let cluster = Cluster::start(3, 1).await?;
+    let cluster = InProcessCluster::start(3, 1).await?;
     let mut spec: ServiceSpec = service("-bad name").constraint("node.colour ~ red").into();
     spec.container.as_mut().context("a container")?.image = String::new();
     let refused = cluster.client.apply(spec).await.expect_err("three bad fields");
@@ -263,8 +263,8 @@ async fn bad_input_gets_a_typed_answer() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_runs_to_completion_although_the_leader_dies() -> Result<()> {
-    let mut cluster = Cluster::start(3, 2).await?;
+async fn a_job_runs_to_completion_across_failover() -> Result<()> {
+    let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("sum").job(3, 1)).await?;
     let mut ended = std::collections::BTreeSet::new();
     for round in 0..3 {
@@ -297,8 +297,8 @@ async fn a_job_runs_to_completion_although_the_leader_dies() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_foresees_what_an_apply_does() -> Result<()> {
-    let cluster = Cluster::start(3, 2).await?;
+async fn plan_predicts_the_result_of_apply() -> Result<()> {
+    let cluster = InProcessCluster::start(3, 2).await?;
     let spec = || service("web").replicas(3).build();
     let plan = cluster.client.plan(vec![spec()], "").await?;
     let placed = plan.instances.iter().filter(|one| !one.to_node_name.is_empty() && one.reason.is_empty());

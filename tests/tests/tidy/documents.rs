@@ -41,7 +41,7 @@ fn the_readme_stays_short() {
 }
 
 #[test]
-fn lines_of_documents_fit_a_screen() {
+fn document_lines_stay_within_the_length_limit() {
     let width = |line: &str| {
         let targets: usize = between(line, "](", ")").iter().map(|target| target.chars().count()).sum();
         line.chars().count() - targets
@@ -88,7 +88,7 @@ fn resolved(from: &str, target: &str) -> PathBuf {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn document_links_are_valid() {
     let root = workspace();
     let mut breaches = Vec::new();
     for file in documents() {
@@ -112,7 +112,7 @@ fn links_lead_somewhere() {
 }
 
 #[test]
-fn pages_that_the_text_names_are_there() {
+fn referenced_pages_exist() {
     let root = workspace();
     let mut breaches = Vec::new();
     for file in sources() {
@@ -130,10 +130,12 @@ fn pages_that_the_text_names_are_there() {
 
 /// These programs also read settings from other sources, so only their flags are checked.
 #[test]
-fn commands_of_masters_and_agents_can_be_typed() {
+fn documented_master_and_agent_commands_parse() {
     type Parse = fn(&ShownCommand) -> Option<String>;
-    let master: Parse = |shown| Some(skein_master::config::Task::parse(shown.with_help()).err()?.to_string());
-    let agent: Parse = |shown| Some(skein_agent::config::Task::parse(shown.with_help()).err()?.to_string());
+    let master: Parse =
+        |shown| Some(skein_master::config::MasterInvocation::parse(shown.with_help()).err()?.to_string());
+    let agent: Parse =
+        |shown| Some(skein_agent::config::AgentCommand::parse(shown.with_help()).err()?.to_string());
     let mut breaches = Vec::new();
     for (program, parse) in [("skein-master", master), ("skein-agent", agent)] {
         let commands = commands::of_program(program);
@@ -151,8 +153,8 @@ fn refused(text: &str) -> Vec<String> {
     let is = |key: &str| text.lines().any(|line| line.starts_with(key));
     let said = |found: Vec<compose::Diagnostic>| found.iter().map(ToString::to_string).collect();
     if is("services:") {
-        let input = compose::Input {
-            files: &[compose::Source { name: "compose.yaml".to_owned(), text: text.to_owned() }],
+        let input = compose::ComposeInput {
+            files: &[compose::ComposeSource { name: "compose.yaml".to_owned(), text: text.to_owned() }],
             folder: Path::new("/srv/shop"),
             stack: None,
             environment: &BTreeMap::new(),
@@ -173,7 +175,7 @@ fn refused(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn files_in_documents_are_accepted() {
+fn documented_compose_files_are_valid() {
     let mut breaches = Vec::new();
     for file in documents().into_iter().filter(|file| file.path != SECTIONS_ONLY) {
         for block in parts(&file.text).0.iter().filter(|block| block.language == "yaml") {
@@ -197,8 +199,8 @@ fn page(name: &str) -> String {
 #[test]
 fn the_settings_page_has_every_flag() {
     let text = page("settings.md");
-    let master = skein_master::config::Task::parse(["skein-master", "run", "--help"]).map(|_| ());
-    let agent = skein_agent::config::Task::parse(["skein-agent", "run", "--help"]).map(|_| ());
+    let master = skein_master::config::MasterInvocation::parse(["skein-master", "run", "--help"]).map(|_| ());
+    let agent = skein_agent::config::AgentCommand::parse(["skein-agent", "run", "--help"]).map(|_| ());
     let mut missing = Vec::new();
     for (heading, help) in [
         ("## Master", master.expect_err("help").to_string()),

@@ -14,16 +14,16 @@ use super::check;
 const ROOT: &str = "the root file";
 
 /// The modules that each module uses, with a file that shows the use.
-type Uses = BTreeMap<String, BTreeMap<String, String>>;
+type ImportGraph = BTreeMap<String, BTreeMap<String, String>>;
 
 #[test]
-fn modules_do_not_import_each_other_in_a_circle() {
+fn modules_have_no_import_cycles() {
     let files = sources();
     let mut breaches = Vec::new();
     let crates: Vec<_> = files.iter().filter_map(|file| file.path.strip_suffix("/Cargo.toml")).collect();
     assert!(crates.contains(&"master/planner"), "the crates are found: {crates:?}");
     for name in crates {
-        let found = Crate::read(name, &files);
+        let found = CrateModules::read(name, &files);
         let declares_files = found.root.lines().any(|line| line.contains("mod ") && line.ends_with(';'));
         assert_eq!(!found.files.is_empty(), declares_files, "the modules of {name} are found");
         let uses = found.uses();
@@ -32,7 +32,7 @@ fn modules_do_not_import_each_other_in_a_circle() {
     check("move what both sides need into a module below both", breaches);
 }
 
-struct Crate<'a> {
+struct CrateModules<'a> {
     /// The top-level modules, without those that only tests have.
     modules: BTreeSet<&'a str>,
     /// Names that the root file re-exports, and the modules that define them.
@@ -42,7 +42,7 @@ struct Crate<'a> {
     files: Vec<(Vec<&'a str>, &'a SourceFile)>,
 }
 
-impl<'a> Crate<'a> {
+impl<'a> CrateModules<'a> {
     fn read(name: &str, files: &'a [SourceFile]) -> Self {
         let folder = format!("{name}/src/");
         let inside = files.iter().filter_map(|file| Some((file.path.strip_prefix(&folder)?, file)));
@@ -85,8 +85,8 @@ impl<'a> Crate<'a> {
         Some(module.copied().unwrap_or(ROOT))
     }
 
-    fn uses(&self) -> Uses {
-        let mut uses = Uses::new();
+    fn uses(&self) -> ImportGraph {
+        let mut uses = ImportGraph::new();
         let mut add = |from: &str, to: &str, file: &str| {
             if from != to {
                 uses.entry(from.to_owned()).or_default().entry(to.to_owned()).or_insert(file.to_owned());
@@ -198,7 +198,7 @@ fn flatten(prefix: &[String], tree: &str, found: &mut Vec<Vec<String>>) {
 }
 
 /// Returns the shortest cycle through each module, each cycle once.
-fn cycles(uses: &Uses) -> BTreeSet<String> {
+fn cycles(uses: &ImportGraph) -> BTreeSet<String> {
     let mut found = BTreeMap::new();
     for start in uses.keys() {
         let mut ways = VecDeque::from([vec![start]]);
@@ -218,14 +218,14 @@ fn cycles(uses: &Uses) -> BTreeSet<String> {
     found.into_values().collect()
 }
 
-fn shown(uses: &Uses, way: &[&String]) -> String {
+fn shown(uses: &ImportGraph, way: &[&String]) -> String {
     let steps = way.iter().zip(way.iter().cycle().skip(1));
     let steps = steps.map(|(from, to)| format!("{from} uses {to} ({})", uses[*from][*to]));
     steps.collect::<Vec<_>>().join(", ")
 }
 
 #[test]
-fn a_circle_is_found_with_the_files_that_close_it() {
+fn an_import_cycle_is_reported_with_its_files() {
     let file = |path: &str, text: &str| SourceFile { path: format!("x/src/{path}"), text: text.to_owned() };
     let root = "mod a;\nmod b;\nmod c;\n#[cfg(test)]\nmod testing;\n\npub use b::{B, other::Thing};\n";
     let mut files = vec![
@@ -236,7 +236,7 @@ fn a_circle_is_found_with_the_files_that_close_it() {
         file("testing.rs", "use crate::a::A;\n"),
     ];
     let found =
-        |files: &[SourceFile]| cycles(&Crate::read("x", files).uses()).into_iter().collect::<Vec<_>>();
+        |files: &[SourceFile]| cycles(&CrateModules::read("x", files).uses()).into_iter().collect::<Vec<_>>();
     assert_eq!(found(&files), Vec::<String>::new());
     files.push(file("c/deep.rs", "fn f() -> crate::a::A {}\n"));
     let wider = "b uses c (x/src/b/inner.rs), c uses a (x/src/c/deep.rs), a uses b (x/src/a.rs)";

@@ -30,7 +30,6 @@ const ALLOWED: &[&str] = &["--folder", "string folder =", "audit-strangers", "gi
 
 /// Paths that users do not read, or that still have to be reworded.
 const EXEMPT: &[&str] = &[
-    "docs/design/",
     "proto/external/",
     "agent/src/runtime/fake",
     // These strings become part of the replicated state, in which masters of all versions must agree.

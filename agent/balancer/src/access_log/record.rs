@@ -8,10 +8,10 @@ use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 use hyper::{HeaderMap, Version, header};
 use serde::Serialize;
 use skein_common::{InstanceId, Timestamp};
-use skein_shell::clock::now;
+use skein_os::clock::now;
 
 use super::AccessLog;
-use crate::{headers, request_body::Upload};
+use crate::{headers, request_body::RequestUpload};
 
 /// Maximum length of a field. Paths and user agents can be as long as a whole request head.
 const FIELD_MAX: usize = 2048;
@@ -20,7 +20,7 @@ const REQUEST_ID: &str = "x-request-id";
 
 /// The log entry of a request, a TCP connection or a UDP session.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct AccessLogRecord {
     log: AccessLog,
     at: Timestamp,
     began: Instant,
@@ -28,7 +28,7 @@ pub(crate) struct Record {
     protocol: &'static str,
     client: SocketAddr,
     /// `None` = it is not an HTTP request.
-    pub(crate) request: Option<Request>,
+    pub(crate) request: Option<LoggedRequest>,
     pub(crate) status: Option<u16>,
     pub(crate) upstream: Option<(InstanceId, SocketAddr)>,
     /// Attempts after the first.
@@ -41,7 +41,7 @@ pub(crate) struct Record {
 
 /// The part that only HTTP requests have.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct LoggedRequest {
     tls: bool,
     version: Version,
     method: String,
@@ -52,12 +52,12 @@ pub(crate) struct Request {
     trace: Option<String>,
     id: Option<String>,
     /// Its body, which counts the bytes received.
-    pub(crate) upload: Option<Rc<Upload>>,
+    pub(crate) upload: Option<Rc<RequestUpload>>,
 }
 
 /// The line as it is serialized.
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct AccessLogLine<'a> {
     /// When the request began.
     time: String,
     service: &'a str,
@@ -94,40 +94,40 @@ struct Line<'a> {
     request_id: Option<&'a str>,
 }
 
-impl Request {
+impl LoggedRequest {
     pub(crate) fn of<B>(request: &hyper::Request<B>, tls: bool) -> Self {
         let headers = request.headers();
         let named = headers::host(request).ok().flatten();
         Self {
             tls,
             version: request.version(),
-            method: cut(request.method().as_str()),
-            host: named.map(cut),
-            path: cut(request.uri().path_and_query().map_or("/", |path| path.as_str())),
-            user_agent: text(headers, header::USER_AGENT.as_str()),
-            referer: text(headers, header::REFERER.as_str()),
-            trace: headers.get(TRACE_PARENT).and_then(|value| trace(value.to_str().ok()?)),
-            id: text(headers, REQUEST_ID),
+            method: truncate_field(request.method().as_str()),
+            host: named.map(truncate_field),
+            path: truncate_field(request.uri().path_and_query().map_or("/", |path| path.as_str())),
+            user_agent: header_field(headers, header::USER_AGENT.as_str()),
+            referer: header_field(headers, header::REFERER.as_str()),
+            trace: headers.get(TRACE_PARENT).and_then(|value| parse_trace_id(value.to_str().ok()?)),
+            id: header_field(headers, REQUEST_ID),
             upload: None,
         }
     }
 }
 
 /// Returns the trace id, the second field of a W3C `traceparent` header.
-fn trace(parent: &str) -> Option<String> {
+fn parse_trace_id(parent: &str) -> Option<String> {
     let id = parent.split('-').nth(1)?;
     (id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| id.to_owned())
 }
 
-fn text(headers: &HeaderMap, name: &str) -> Option<String> {
-    Some(cut(&String::from_utf8_lossy(headers.get(name)?.as_bytes())))
+fn header_field(headers: &HeaderMap, name: &str) -> Option<String> {
+    Some(truncate_field(&String::from_utf8_lossy(headers.get(name)?.as_bytes())))
 }
 
-fn cut(text: &str) -> String {
+fn truncate_field(text: &str) -> String {
     text[..text.floor_char_boundary(FIELD_MAX)].to_owned()
 }
 
-impl Record {
+impl AccessLogRecord {
     pub(crate) fn begin(
         log: &AccessLog,
         service: &str,
@@ -159,10 +159,10 @@ impl Record {
         self.sent.set(self.sent.get() + bytes as u64);
     }
 
-    fn line(&self) -> Line<'_> {
+    fn line(&self) -> AccessLogLine<'_> {
         let request = self.request.as_ref();
         let body = request.and_then(|request| request.upload.as_ref()).map_or(0, |upload| upload.bytes());
-        Line {
+        AccessLogLine {
             time: self.at.to_string(),
             service: &self.service,
             protocol: request.map_or(self.protocol, |request| version(request.version)),
@@ -195,7 +195,7 @@ const fn version(version: Version) -> &'static str {
     }
 }
 
-impl Drop for Record {
+impl Drop for AccessLogRecord {
     fn drop(&mut self) {
         // The line contains only strings and numbers, so serialization cannot fail.
         if let Ok(line) = serde_json::to_vec(&self.line()) {

@@ -27,16 +27,16 @@ async fn wait_for(path: &Path, text: &str) -> String {
 }
 
 #[test]
-fn what_finds_no_room_is_counted() {
+fn lines_are_counted_as_dropped_when_the_queue_is_full() {
     let (log, written, dropped) = AccessLog::memory(2);
     for _ in 0..5 {
-        drop(Record::begin(&log, "web", "tcp", client()));
+        drop(AccessLogRecord::begin(&log, "web", "tcp", client()));
     }
     assert_eq!((written.try_iter().count(), dropped.load(Relaxed)), (2, 3));
 }
 
 #[tokio::test]
-async fn a_file_that_is_moved_is_made_anew_and_tells_what_was_dropped() {
+async fn rotated_file_is_recreated_and_reports_dropped_lines() {
     let folder = tempfile::tempdir().unwrap();
     let (path, moved) = (folder.path().join("access.log"), folder.path().join("access.log.1"));
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
@@ -64,7 +64,7 @@ async fn a_file_that_is_moved_is_made_anew_and_tells_what_was_dropped() {
 }
 
 #[test]
-fn a_line_is_bounded_whatever_a_client_sends() {
+fn line_length_is_bounded_for_any_client_input() {
     let (log, written, _) = AccessLog::memory(1);
     let long = "\u{e9}".repeat(40_000);
     let request = hyper::Request::get(format!("/{}", "x".repeat(60_000)))
@@ -73,8 +73,8 @@ fn a_line_is_bounded_whatever_a_client_sends() {
         .header("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
         .body(())
         .unwrap();
-    let mut record = Record::begin(&log, "web", "http", client());
-    record.request = Some(Request::of(&request, true));
+    let mut record = AccessLogRecord::begin(&log, "web", "http", client());
+    record.request = Some(LoggedRequest::of(&request, true));
     drop(record);
     let line = written.try_recv().unwrap();
     assert!(line.len() < 8 << 10, "{} bytes", line.len());

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_shell::clock::now;
+use skein_os::clock::now;
 use tokio_util::sync::CancellationToken;
 
 use super::AccessLogTarget;
@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 64 << 10;
 
-pub(super) struct Writer {
+pub(super) struct AccessLogWriter {
     target: AccessLogTarget,
     out: Box<dyn Write + Send>,
     /// Device and inode of the open file.
@@ -38,7 +38,7 @@ pub(super) struct Writer {
     is_failing: bool,
 }
 
-impl Writer {
+impl AccessLogWriter {
     pub(super) fn open(
         target: AccessLogTarget,
         lines: Receiver<Vec<u8>>,
@@ -63,9 +63,9 @@ impl Writer {
             while let Ok(line) = self.lines.try_recv() {
                 self.write(&line);
             }
-            self.look();
+            self.report_drops_and_reopen();
             let flushed = self.out.flush();
-            self.note(flushed);
+            self.record_write_result(flushed);
             if is_over {
                 return;
             }
@@ -77,10 +77,10 @@ impl Writer {
         if written.is_err() {
             self.dropped.fetch_add(1, Relaxed);
         }
-        self.note(written);
+        self.record_write_result(written);
     }
 
-    fn note(&mut self, done: io::Result<()>) {
+    fn record_write_result(&mut self, done: io::Result<()>) {
         let Err(error) = done else { return self.is_failing = false };
         if !std::mem::replace(&mut self.is_failing, true) {
             let error = &error as &dyn std::error::Error;
@@ -89,7 +89,7 @@ impl Writer {
     }
 
     /// Reports dropped lines, and opens the file again if it was moved or removed.
-    fn look(&mut self) {
+    fn report_drops_and_reopen(&mut self) {
         if self.looked.elapsed() < LOOK_EVERY {
             return;
         }
@@ -106,15 +106,15 @@ impl Writer {
         let flushed = self.out.flush();
         match file(path) {
             Ok((out, opened)) => (self.out, self.opened) = (out, opened),
-            Err(error) => self.note(Err(error)),
+            Err(error) => self.record_write_result(Err(error)),
         }
-        self.note(flushed);
+        self.record_write_result(flushed);
     }
 }
 
-type Opened = (Box<dyn Write + Send>, Option<(u64, u64)>);
+type OpenedLogFile = (Box<dyn Write + Send>, Option<(u64, u64)>);
 
-fn file(path: &Path) -> io::Result<Opened> {
+fn file(path: &Path) -> io::Result<OpenedLogFile> {
     let file: File = OpenOptions::new().create(true).append(true).open(PathBuf::from(path))?;
     let opened = identity(&file.metadata()?);
     Ok((Box::new(BufWriter::with_capacity(BUFFER_BYTES, file)), Some(opened)))

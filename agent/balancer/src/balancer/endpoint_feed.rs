@@ -19,13 +19,13 @@ use super::AppliedEndpoints;
 
 #[derive(Debug, Default)]
 pub(super) struct EndpointFeed {
-    newest: Mutex<Newest>,
+    newest: Mutex<EndpointFeedState>,
     changed: Notify,
     applied: watch::Sender<AppliedEndpoints>,
 }
 
 #[derive(Debug, Default)]
-struct Newest {
+struct EndpointFeedState {
     table: EndpointTable,
     /// The number of sessions so far.
     session: u64,
@@ -35,13 +35,13 @@ struct Newest {
 
 /// A table, and the session that sent it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Snapshot {
+pub(super) struct EndpointSnapshot {
     pub(super) table: EndpointTable,
     session: u64,
 }
 
 impl EndpointFeed {
-    fn lock(&self) -> MutexGuard<'_, Newest> {
+    fn lock(&self) -> MutexGuard<'_, EndpointFeedState> {
         self.newest.lock()
     }
 
@@ -63,7 +63,7 @@ impl EndpointFeed {
         let told: Vec<ServiceId> = update.services.iter().map(|service| service.service).collect();
         let verdict = newest.table.apply(update);
         if verdict == UpdateOutcome::Accepted {
-            newest.note_refused(is_everything, &told, refused);
+            newest.log_rejected_services(is_everything, &told, refused);
             self.changed.notify_one();
         }
         verdict
@@ -74,13 +74,13 @@ impl EndpointFeed {
         self.changed.notified().await;
     }
 
-    pub(super) fn newest(&self) -> Snapshot {
+    pub(super) fn newest(&self) -> EndpointSnapshot {
         let newest = self.lock();
-        Snapshot { table: newest.table.clone(), session: newest.session }
+        EndpointSnapshot { table: newest.table.clone(), session: newest.session }
     }
 
     /// Reports that new requests use this table, and that these removed instances still have requests in flight.
-    pub(super) fn publish(&self, snapshot: &Snapshot, busy: Vec<InstanceId>) {
+    pub(super) fn publish(&self, snapshot: &EndpointSnapshot, busy: Vec<InstanceId>) {
         let newest = self.lock();
         let generation = if snapshot.session == newest.session { snapshot.table.generation() } else { 0 };
         let now = AppliedEndpoints { generation, busy };
@@ -92,8 +92,13 @@ impl EndpointFeed {
     }
 }
 
-impl Newest {
-    fn note_refused(&mut self, is_everything: bool, told: &[ServiceId], refused: Vec<RefusedEndpoints>) {
+impl EndpointFeedState {
+    fn log_rejected_services(
+        &mut self,
+        is_everything: bool,
+        told: &[ServiceId],
+        refused: Vec<RefusedEndpoints>,
+    ) {
         let known = self.refused.clone();
         self.refused.retain(|service, _| !is_everything && !told.contains(service));
         for RefusedEndpoints { service, name, reason } in refused {
@@ -126,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_goes_on_while_the_balancer_is_busy() {
+    async fn session_is_not_blocked_by_a_busy_balancer() {
         let feed = EndpointFeed::default();
         feed.begin_session();
         let applied = feed.applied();
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_leader_is_not_told_of_what_the_last_one_said() {
+    async fn new_session_ignores_generations_of_the_previous_leader() {
         let feed = EndpointFeed::default();
         feed.begin_session();
         feed.apply(everything(7));

@@ -31,12 +31,12 @@ const FRESH_FOR: Duration = Duration::from_secs(30);
 const AT_ONCE: usize = 8;
 
 /// A name and its addresses.
-type Found = (String, Vec<IpAddr>);
+type HostLookupResult = (String, Vec<IpAddr>);
 
 #[derive(Debug)]
 pub(super) struct HostNames {
     known: BTreeMap<String, HostName>,
-    asked: JoinSet<Found>,
+    asked: JoinSet<HostLookupResult>,
     permits: Arc<Semaphore>,
 }
 
@@ -58,7 +58,7 @@ impl Default for HostNames {
 impl HostNames {
     /// Resolves the `hosts` that are due, and drops all names that are not in `hosts`. Returns when the next lookup is
     /// due.
-    pub(super) async fn learn(&mut self, hosts: impl Iterator<Item = &str>) -> Option<Instant> {
+    pub(super) async fn refresh_due_hosts(&mut self, hosts: impl Iterator<Item = &str>) -> Option<Instant> {
         let names: BTreeSet<&str> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
         self.known.retain(|name, _| names.contains(name.as_str()));
         let now = Instant::now();
@@ -81,7 +81,7 @@ impl HostNames {
                 && let Some(Ok(found)) = self.asked.join_next().await
             {
                 fresh.remove(found.0.as_str());
-                note(&mut self.known, found);
+                record_lookup(&mut self.known, found);
             }
         };
         // Later results are returned by `changed`.
@@ -93,7 +93,7 @@ impl HostNames {
     /// Returns when a lookup has changed an address.
     pub(super) async fn changed(&mut self) {
         while let Some(found) = self.asked.join_next().await {
-            if found.is_ok_and(|found| note(&mut self.known, found)) {
+            if found.is_ok_and(|found| record_lookup(&mut self.known, found)) {
                 return;
             }
         }
@@ -107,7 +107,7 @@ impl HostNames {
 }
 
 /// Records the result of a lookup. Returns whether the address has changed.
-fn note(all: &mut BTreeMap<String, HostName>, (name, found): Found) -> bool {
+fn record_lookup(all: &mut BTreeMap<String, HostName>, (name, found): HostLookupResult) -> bool {
     let Some(known) = all.get_mut(&name) else { return false };
     let is_missed = found.is_empty();
     if is_missed && !known.is_missed {
@@ -122,7 +122,7 @@ fn note(all: &mut BTreeMap<String, HostName>, (name, found): Found) -> bool {
     known.address != before
 }
 
-async fn look_up(name: String, permits: Arc<Semaphore>) -> Found {
+async fn look_up(name: String, permits: Arc<Semaphore>) -> HostLookupResult {
     let _permit = permits.acquire_owned().await;
     let found = net::lookup_host((name.as_str(), 0)).await;
     let addresses = found.into_iter().flatten().map(|address| address.ip()).collect();
@@ -134,16 +134,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_name_is_waited_for_and_only_names_are_asked_for() {
+    async fn first_lookup_is_awaited_and_ip_addresses_are_not_resolved() {
         let mut hosts = HostNames::default();
-        assert_eq!(hosts.learn(["192.0.2.1", "::1"].into_iter()).await, None, "no name among them");
+        assert_eq!(
+            hosts.refresh_due_hosts(["192.0.2.1", "::1"].into_iter()).await,
+            None,
+            "no name among them"
+        );
         assert_eq!(hosts.address("192.0.2.1"), Some([192, 0, 2, 1].into()));
-        let due = hosts.learn(["localhost"].into_iter()).await;
+        let due = hosts.refresh_due_hosts(["localhost"].into_iter()).await;
         assert!(hosts.address("localhost").is_some_and(|address| address.is_loopback()));
         assert!(due.is_some(), "it is asked for again");
         hosts.known.get_mut("localhost").unwrap().address = Some([192, 0, 2, 2].into());
         hosts.known.get_mut("localhost").unwrap().due = Some(Instant::now());
-        let due = hosts.learn(["localhost"].into_iter()).await;
+        let due = hosts.refresh_due_hosts(["localhost"].into_iter()).await;
         assert!(due.is_some(), "while it is being asked for, too");
         assert_eq!(hosts.address("localhost"), Some([192, 0, 2, 2].into()), "nobody waits for a known one");
         hosts.changed().await;
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_stays_while_the_name_has_it_or_nobody_answers() {
+    fn address_is_kept_while_still_listed_or_when_the_lookup_fails() {
         let [old, new, six]: [IpAddr; 3] =
             ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|a| a.parse().unwrap());
         let mut known = BTreeMap::from([("n1".to_owned(), HostName::default())]);
@@ -163,9 +167,9 @@ mod tests {
             (vec![new], Some(new), true),
             (vec![six], Some(six), true),
         ] {
-            assert_eq!(note(&mut known, ("n1".to_owned(), found.clone())), changes, "{found:?}");
+            assert_eq!(record_lookup(&mut known, ("n1".to_owned(), found.clone())), changes, "{found:?}");
             assert_eq!(known["n1"].address, address, "{found:?}");
         }
-        assert!(!note(&mut known, ("n2".to_owned(), vec![old])), "it is no node any more");
+        assert!(!record_lookup(&mut known, ("n2".to_owned(), vec![old])), "it is no node any more");
     }
 }

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_named_with_the_next_command() {
+    fn port_in_use_warning_suggests_a_command() {
         let taken = warning(80, "Address already in use (os error 98)");
         assert!(taken.contains("another process") && taken.contains("ss -lnptu 'sport = :80'"), "{taken}");
         let refused = warning(80, "Permission denied (os error 13)");

@@ -25,7 +25,7 @@ impl Balancer {
             std::mem::take(&mut self.datagrams).into_iter().partition(|(key, _)| wanted.contains(key));
         self.datagrams = kept;
         for served in gone.into_values() {
-            self.leaving.extend(served.service_port.leave());
+            self.leaving.extend(served.service_port.remove_all_endpoints());
         }
         for service in services {
             for port in ports(service) {
@@ -33,13 +33,13 @@ impl Balancer {
                 let new = || ServedPort::new(service, &self.signals);
                 let served = self.datagrams.entry(key(service, port)).or_insert_with(new);
                 self.leaving.extend(served.service_port.update(&service.policy, &endpoints));
-                self.receive(service, port).await;
+                self.open_udp_port(service, port).await;
             }
         }
     }
 
     /// Opens the published port if it is not open yet.
-    async fn receive(&mut self, service: &ServiceEndpoints, port: &BalancedPort) {
+    async fn open_udp_port(&mut self, service: &ServiceEndpoints, port: &BalancedPort) {
         let key = key(service, port);
         let closed = self.datagrams.get(&key).filter(|served| served.listening.is_none());
         let (Some(published), Some(service_port)) =
@@ -53,7 +53,7 @@ impl Balancer {
             Err(error) => Err(error),
         };
         let Some(served) = self.datagrams.get_mut(&key) else { return };
-        if !served.opened(opened, &service.name, port, self.config.ingress) {
+        if !served.record_listen_result(opened, &service.name, port, self.config.ingress) {
             self.retry_at = Some(Instant::now() + TRY_AGAIN);
         }
     }

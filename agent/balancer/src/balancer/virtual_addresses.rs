@@ -19,7 +19,7 @@ use super::{Balancer, OpenPort, PortOwner, ServicePort, TRY_AGAIN};
 use crate::service_names::ServiceNames;
 
 /// A port of a service's containers.
-type Key = (ServiceId, u16, Protocol);
+type VirtualPortKey = (ServiceId, u16, Protocol);
 
 /// The address to listen on, and the port whose endpoints serve it.
 type VirtualPort = (Ipv4Addr, Arc<ServicePort>);
@@ -29,8 +29,9 @@ impl Balancer {
     pub(super) async fn serve_names(&mut self, services: &[Arc<ServiceEndpoints>]) {
         let Some(mut virtual_addresses) = self.virtual_addresses.take() else { return };
         let virtual_ports = self.virtual_ports(services);
-        let mut is_complete = virtual_addresses.keep(services, &virtual_ports, self.told.table.is_synced());
-        for (key, (address, service_port)) in virtual_addresses.wanted(virtual_ports) {
+        let mut is_complete =
+            virtual_addresses.sync_addresses(services, &virtual_ports, self.told.table.is_synced());
+        for (key, (address, service_port)) in virtual_addresses.unopened_ports(virtual_ports) {
             let at = SocketAddr::new(address.into(), key.1);
             let listened = match (self.threads(), key.2) {
                 (Ok(threads), Protocol::Tcp) => {
@@ -39,17 +40,17 @@ impl Balancer {
                 (Ok(threads), Protocol::Udp) => threads.receive(at, &service_port).await,
                 (Err(error), _) => Err(error),
             };
-            is_complete &= virtual_addresses.note(key, (address, service_port), listened);
+            is_complete &= virtual_addresses.record_listen_result(key, (address, service_port), listened);
         }
         if !is_complete {
             self.retry_at = Some(Instant::now() + TRY_AGAIN);
         }
-        virtual_addresses.answer(services);
+        virtual_addresses.publish_names(services);
         self.virtual_addresses = Some(virtual_addresses);
     }
 
     /// If a container port is published twice, the first one also serves the virtual address.
-    fn virtual_ports(&self, services: &[Arc<ServiceEndpoints>]) -> BTreeMap<Key, VirtualPort> {
+    fn virtual_ports(&self, services: &[Arc<ServiceEndpoints>]) -> BTreeMap<VirtualPortKey, VirtualPort> {
         let addresses: BTreeMap<ServiceId, Ipv4Addr> = addresses(services).collect();
         let connections = self.served.iter().map(|served| (served, Protocol::Tcp));
         let datagrams = self.datagrams.iter().map(|served| (served, Protocol::Udp));
@@ -73,8 +74,8 @@ pub(super) struct VirtualAddresses {
     names: ServiceNames,
     /// The name server's own address, which belongs to no service.
     server: Option<Ipv4Addr>,
-    listening: BTreeMap<Key, (VirtualPort, OpenPort)>,
-    troubles: BTreeMap<Key, String>,
+    listening: BTreeMap<VirtualPortKey, (VirtualPort, OpenPort)>,
+    troubles: BTreeMap<VirtualPortKey, String>,
     addresses: BTreeMap<ServiceId, Ipv4Addr>,
     trouble: String,
     /// Whether the addresses left behind by an earlier run have been removed.
@@ -97,10 +98,10 @@ impl VirtualAddresses {
     }
 
     /// Adds and removes addresses so that exactly these services have one. Returns whether all steps succeeded.
-    fn keep(
+    fn sync_addresses(
         &mut self,
         services: &[Arc<ServiceEndpoints>],
-        virtual_ports: &BTreeMap<Key, VirtualPort>,
+        virtual_ports: &BTreeMap<VirtualPortKey, VirtualPort>,
         is_synced: bool,
     ) -> bool {
         let wanted: BTreeMap<ServiceId, Ipv4Addr> = addresses(services).collect();
@@ -118,11 +119,11 @@ impl VirtualAddresses {
             self.is_clean = done.is_ok();
         }
         for gone in self.addresses.values().filter(|address| !kept.contains(address)) {
-            done = done.and(self.names.loopback.release(*gone));
+            done = done.and(self.names.loopback.remove_address(*gone));
         }
         self.addresses.clear();
         for (service, address) in wanted {
-            match self.names.loopback.hold(address) {
+            match self.names.loopback.add_address(address) {
                 Ok(()) => drop(self.addresses.insert(service, address)),
                 Err(error) => done = Err(error),
             }
@@ -139,21 +140,30 @@ impl VirtualAddresses {
     }
 
     fn clean(&self, kept: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
-        let held = self.names.loopback.held()?;
+        let held = self.names.loopback.own_addresses()?;
         held.into_iter().filter(|address| !kept.contains(address)).try_for_each(|address| {
             tracing::info!(%address, "removed an unused virtual address");
-            self.names.loopback.release(address)
+            self.names.loopback.remove_address(address)
         })
     }
 
     /// Returns the ports that still need a listener.
-    fn wanted(&self, virtual_ports: BTreeMap<Key, VirtualPort>) -> Vec<(Key, VirtualPort)> {
-        let is_there = |key: &Key| self.addresses.contains_key(&key.0) && !self.listening.contains_key(key);
+    fn unopened_ports(
+        &self,
+        virtual_ports: BTreeMap<VirtualPortKey, VirtualPort>,
+    ) -> Vec<(VirtualPortKey, VirtualPort)> {
+        let is_there =
+            |key: &VirtualPortKey| self.addresses.contains_key(&key.0) && !self.listening.contains_key(key);
         virtual_ports.into_iter().filter(|(key, _)| is_there(key)).collect()
     }
 
     /// Records whether a port could be opened, and returns it.
-    fn note(&mut self, key: Key, virtual_port: VirtualPort, listened: io::Result<OpenPort>) -> bool {
+    fn record_listen_result(
+        &mut self,
+        key: VirtualPortKey,
+        virtual_port: VirtualPort,
+        listened: io::Result<OpenPort>,
+    ) -> bool {
         let error = match listened {
             Ok(listening) => {
                 self.troubles.remove(&key);
@@ -172,7 +182,7 @@ impl VirtualAddresses {
     }
 
     /// Publishes the names of these services to the name server.
-    fn answer(&self, services: &[Arc<ServiceEndpoints>]) {
+    fn publish_names(&self, services: &[Arc<ServiceEndpoints>]) {
         let zone = self.names.zone.load().succeed(services, self.began.elapsed());
         self.names.zone.store(Arc::new(zone));
     }

@@ -26,7 +26,10 @@ async fn idle(
     time: Duration,
 ) -> TcpStream {
     let (connected, accepted) = tokio::join!(connect_http1(*address), listener.accept());
-    pool.give_back(*address, RequestSender::Http1(connected.unwrap_or_else(|_| panic!("no connection"))));
+    pool.return_connection(
+        *address,
+        RequestSender::Http1(connected.unwrap_or_else(|_| panic!("no connection"))),
+    );
     let mut idle = pool.idle.borrow_mut();
     let (_, since) = idle.get_mut(address).unwrap().waiting.last_mut().unwrap();
     *since -= time;
@@ -34,7 +37,7 @@ async fn idle(
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_sent_again_gets_no_old_connection() {
+async fn non_retryable_request_does_not_reuse_a_long_idle_connection() {
     let (pool, server) = (ConnectionPool::default(), listen().await);
     let _old = idle(&pool, &server, Duration::from_secs(2)).await;
     assert!(pool.take(server.1, false, !IS_HARMLESS).is_none());
@@ -46,7 +49,7 @@ async fn a_request_that_cannot_be_sent_again_gets_no_old_connection() {
 }
 
 #[tokio::test]
-async fn how_long_a_server_waits_is_learned() {
+async fn pool_learns_the_server_idle_timeout() {
     let (pool, server) = (ConnectionPool::default(), listen().await);
     let time = Duration::from_millis(400);
     let closed = idle(&pool, &server, time).await;
@@ -65,7 +68,7 @@ async fn how_long_a_server_waits_is_learned() {
 }
 
 #[tokio::test]
-async fn a_request_does_not_wait_for_a_full_server_when_a_connection_is_given_back() {
+async fn returned_connection_is_used_while_the_accept_queue_is_full() {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
     // One connection can wait to be accepted, and the kernel drops the others.
@@ -78,7 +81,7 @@ async fn a_request_does_not_wait_for_a_full_server_when_a_connection_is_given_ba
     let limit = Duration::from_secs(5);
     let connecting = pool.connect(address, false, !IS_HARMLESS, limit);
     let busy = RequestSender::Http1(busy.unwrap_or_else(|_| panic!("no connection")));
-    let (connected, ()) = tokio::join!(connecting, async { pool.give_back(address, busy) });
+    let (connected, ()) = tokio::join!(connecting, async { pool.return_connection(address, busy) });
     assert!(connected.is_ok(), "it has waited for {limit:?}");
     assert!(pool.take(address, false, IS_HARMLESS).is_none(), "the connection is in use");
 }
@@ -98,7 +101,7 @@ async fn kinds(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_silent_call_is_not_pinged() {
+async fn idle_http2_stream_gets_no_keep_alive_pings() {
     const PING: u8 = 6;
     let request = || {
         let mut request = Request::new(RequestBody::Empty);

@@ -21,7 +21,7 @@ const IFA_LABEL: u16 = 3;
 
 /// The netlink message type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum AddressMessageKind {
     New = 20,
     Delete = 21,
     Get = 22,
@@ -42,7 +42,7 @@ impl AddressMessage {
     /// A request for the addresses of all interfaces.
     pub const fn all() -> Self {
         Self {
-            kind: Kind::Get as u16,
+            kind: AddressMessageKind::Get as u16,
             prefix_length: 0,
             scope: 0,
             interface: 0,
@@ -52,7 +52,7 @@ impl AddressMessage {
     }
 
     /// Adds or removes a single address that is not visible outside this machine.
-    pub fn of_machine(kind: Kind, interface: u32, address: Ipv4Addr, label: &str) -> Self {
+    pub fn of_machine(kind: AddressMessageKind, interface: u32, address: Ipv4Addr, label: &str) -> Self {
         let (address, label) = (Some(address), label.to_owned());
         Self { kind: kind as u16, prefix_length: 32, scope: RT_SCOPE_HOST, interface, address, label }
     }
@@ -129,14 +129,14 @@ mod tests {
 
     fn header() -> NetlinkHeader {
         let mut header = NetlinkHeader::default();
-        header.message_type = Kind::New as u16;
+        header.message_type = AddressMessageKind::New as u16;
         header
     }
 
     #[test]
-    fn a_message_is_written_as_the_kernel_reads_it() {
+    fn message_encoding_matches_the_kernel_format() {
         let address = Ipv4Addr::new(198, 51, 100, 77);
-        let message = AddressMessage::of_machine(Kind::New, 1, address, "lo:a");
+        let message = AddressMessage::of_machine(AddressMessageKind::New, 1, address, "lo:a");
         let mut bytes = vec![0xff; message.buffer_len()];
         message.serialize(&mut bytes);
         let number = |number: u16| number.to_ne_bytes();
@@ -155,8 +155,8 @@ mod tests {
     }
 
     #[test]
-    fn damaged_messages_are_errors() {
-        let message = AddressMessage::of_machine(Kind::New, 1, Ipv4Addr::LOCALHOST, "lo");
+    fn corrupt_messages_are_errors() {
+        let message = AddressMessage::of_machine(AddressMessageKind::New, 1, Ipv4Addr::LOCALHOST, "lo");
         let mut bytes = vec![0; message.buffer_len()];
         message.serialize(&mut bytes);
         for length in (0..HEAD).chain([HEAD + 1, HEAD + 6]) {

@@ -3,14 +3,14 @@
 use std::{net::Ipv4Addr, sync::mpsc::Receiver, time::Duration};
 
 use serde_json::{Value, json};
-use skein_common::service::{Algorithm, BalancePolicy};
+use skein_common::service::{BalancePolicy, BalancingAlgorithm};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UdpSocket,
     time,
 };
 
-use super::{Rig, TestEndpoint, http, udp};
+use super::{TestBalancer, TestEndpoint, http, udp};
 use crate::AccessLog;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -29,7 +29,12 @@ async fn line(lines: &Receiver<Vec<u8>>) -> Value {
 }
 
 fn logged(policy: BalancePolicy) -> BalancePolicy {
-    BalancePolicy { access_log: true, algorithm: Algorithm::RoundRobin, slow_start: Duration::ZERO, ..policy }
+    BalancePolicy {
+        access_log: true,
+        algorithm: BalancingAlgorithm::RoundRobin,
+        slow_start: Duration::ZERO,
+        ..policy
+    }
 }
 
 fn assert_has(line: &Value, expected: &Value) {
@@ -39,13 +44,13 @@ fn assert_has(line: &Value, expected: &Value) {
 }
 
 #[tokio::test]
-async fn each_request_is_a_line_with_what_became_of_it() {
+async fn each_request_is_logged_with_its_outcome() {
     let (log, lines, _) = AccessLog::memory(64);
     let (one, two) = (TestEndpoint::start(1).await, TestEndpoint::start(2).await);
-    let mut rig = Rig::logged(logged(http()), &[&one], log).await;
+    let mut rig = TestBalancer::logged(logged(http()), &[&one], log).await;
     let request = "POST /echo?a=b HTTP/1.1\r\nhost: web:80\r\nuser-agent: curl/8\r\nx-request-id: r1\r\ncontent-length: 5\r\n\
                    traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\nconnection: close\r\n\r\nhello";
-    assert_eq!(rig.ask(request).await.0, 200);
+    assert_eq!(rig.send_raw_request(request).await.0, 200);
     let said = line(&lines).await;
     assert_has(
         &said,
@@ -92,10 +97,10 @@ async fn each_request_is_a_line_with_what_became_of_it() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_is_a_line_at_its_end() {
+async fn upgraded_connection_is_logged_when_it_closes() {
     let (log, lines, _) = AccessLog::memory(64);
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::logged(logged(http()), &[&one], log).await;
+    let rig = TestBalancer::logged(logged(http()), &[&one], log).await;
     let mut stream = rig.connect().await;
     let request = b"GET /upgrade HTTP/1.1\r\nhost: web\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request).await.unwrap();
@@ -115,10 +120,10 @@ async fn an_upgraded_connection_is_a_line_at_its_end() {
 }
 
 #[tokio::test]
-async fn each_connection_and_each_source_of_datagrams_is_a_line() {
+async fn each_tcp_connection_and_udp_session_is_logged() {
     let (log, lines, _) = AccessLog::memory(64);
     let one = TestEndpoint::start(1).await;
-    let mut rig = Rig::logged(logged(BalancePolicy::default()), &[&one], log).await;
+    let mut rig = TestBalancer::logged(logged(BalancePolicy::default()), &[&one], log).await;
     assert_eq!(rig.get("/who").await.0, 200);
     let said = line(&lines).await;
     assert_has(&said, &json!({ "protocol": "tcp", "upstream": one.address.to_string(), "retries": 0 }));

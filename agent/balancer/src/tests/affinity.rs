@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use skein_common::service::{Algorithm, BalanceMode, BalancePolicy};
+use skein_common::service::{BalanceMode, BalancePolicy, BalancingAlgorithm};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Rig, endpoint::TestEndpoint, http};
+use super::{TestBalancer, endpoint::TestEndpoint, http};
 
-impl Rig {
+impl TestBalancer {
     /// Sends a GET with this cookie. Returns the whole response and the instance that gave it.
     async fn with_cookie(&self, cookie: &str) -> (String, String) {
         let mut stream = self.connect().await;
@@ -30,16 +30,16 @@ fn cookie(answer: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_cookie_leads_back_until_the_instance_leaves() {
+async fn cookie_affinity_lasts_until_the_instance_is_removed() {
     let endpoints =
         [TestEndpoint::start(1).await, TestEndpoint::start(2).await, TestEndpoint::start(3).await];
     let all: Vec<&TestEndpoint> = endpoints.iter().collect();
     let policy = BalancePolicy {
-        algorithm: Algorithm::RoundRobin,
+        algorithm: BalancingAlgorithm::RoundRobin,
         affinity: Some(Duration::from_secs(600)),
         ..http()
     };
-    let mut rig = Rig::start(policy, &all).await;
+    let mut rig = TestBalancer::start(policy, &all).await;
     let (answer, first) = rig.with_cookie("skein-web=nonsense").await;
     let held = cookie(&answer);
     assert!(held.starts_with("skein-web="), "{held}");
@@ -61,17 +61,17 @@ async fn a_cookie_leads_back_until_the_instance_leaves() {
 }
 
 #[tokio::test]
-async fn an_address_leads_back_in_mode_tcp() {
+async fn tcp_affinity_uses_the_client_address() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
     let policy = BalancePolicy {
         mode: BalanceMode::Tcp,
-        algorithm: Algorithm::RoundRobin,
+        algorithm: BalancingAlgorithm::RoundRobin,
         affinity: Some(Duration::from_secs(600)),
         slow_start: Duration::ZERO,
         ..BalancePolicy::default()
     };
-    let mut rig = Rig::start(policy, &[&one, &two]).await;
-    let seen = async |rig: &Rig| {
+    let mut rig = TestBalancer::start(policy, &[&one, &two]).await;
+    let seen = async |rig: &TestBalancer| {
         let mut seen = BTreeSet::new();
         for _ in 0..6 {
             seen.insert(rig.get("/who").await.1);

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Rig, TestEndpoint, http, tls};
+use super::{TestBalancer, TestEndpoint, http, tls};
 
 #[tokio::test]
-async fn bad_requests_get_the_right_status_and_reach_nobody() {
+async fn malformed_requests_are_rejected_and_not_forwarded() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let large = format!("GET / HTTP/1.1\r\nhost: web\r\nx: {}\r\n\r\n", "y".repeat(1 << 20));
     for (request, status) in [
         ("\x16\x03\x01\x02\x00garbage\r\n\r\n", 400),
@@ -23,12 +23,12 @@ async fn bad_requests_get_the_right_status_and_reach_nobody() {
         // Starts like the HTTP/2 preface, but is invalid.
         ("PRI * HTTP/2.0\r\n\r\nXX\r\n\r\n", 400),
     ] {
-        assert_eq!(rig.ask(request).await.0, status, "{request:.40}");
+        assert_eq!(rig.send_raw_request(request).await.0, status, "{request:.40}");
     }
     let tunnel = "GET /headers HTTP/1.1\r\nhost: web\r\nconnection: upgrade, http2-settings, close\r\nupgrade: h2c\r\n\
                   http2-settings: AAMAAABkAAQAAP__\r\n\r\n";
     // The connection may close before the response is read, because the client is still sending.
-    let (status, _) = rig.ask(&large).await;
+    let (status, _) = rig.send_raw_request(&large).await;
     assert!([0, 431].contains(&status), "{status}");
     // Garbage after the HTTP/2 preface closes the connection.
     let mut stream = rig.connect().await;
@@ -37,16 +37,16 @@ async fn bad_requests_get_the_right_status_and_reach_nobody() {
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
     assert_eq!(one.served(), 0);
-    let (status, headers) = rig.ask(tunnel).await;
+    let (status, headers) = rig.send_raw_request(tunnel).await;
     assert_eq!(status, 200, "the endpoint is not asked for a tunnel");
     assert!(!headers.contains("upgrade") && !headers.contains("http2-settings"), "{headers}");
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn a_head_that_never_ends_is_given_up() {
+async fn incomplete_request_head_times_out() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let (began, mut waiting) = (Instant::now(), Vec::new());
     for begun in [&b"GET / HT"[..], b"GET / HTTP/1.1\r\nhost: web\r\nx: y", b"PRI * HTTP/2.0\r\n", b""] {
         let mut stream = rig.connect().await;
@@ -64,12 +64,12 @@ async fn a_head_that_never_ends_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_connection_on_which_nothing_moves_is_ended() {
+async fn idle_connection_is_closed() {
     let one = TestEndpoint::start(1).await;
     let mut policy = http();
     policy.timeouts.idle = Duration::from_millis(200);
     policy.timeouts.request = Duration::from_millis(200);
-    let rig = Rig::start(policy, &[&one]).await;
+    let rig = TestBalancer::start(policy, &[&one]).await;
     let mut upload = rig.connect().await;
     upload.write_all(b"POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: 4\r\n\r\nab").await.unwrap();
     let mut upgraded = rig.connect().await;
@@ -83,9 +83,9 @@ async fn a_connection_on_which_nothing_moves_is_ended() {
 }
 
 #[tokio::test]
-async fn connections_that_are_reset_or_stay_half_open_harm_nobody() {
+async fn reset_and_half_open_connections_do_not_affect_other_clients() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let mut open = Vec::new();
     for round in 0..600 {
         let mut stream = rig.connect().await;
@@ -108,7 +108,7 @@ async fn connections_that_are_reset_or_stay_half_open_harm_nobody() {
 }
 
 #[tokio::test]
-async fn tls_garbage_and_handshakes_that_never_end_are_given_up() {
+async fn invalid_and_stalled_tls_handshakes_are_closed() {
     let one = TestEndpoint::start(1).await;
     let rig = tls::rig(&[("shop.example", &one)]).await;
     let began = Instant::now();

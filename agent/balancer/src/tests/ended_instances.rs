@@ -3,22 +3,23 @@
 use skein_agent_core::HeldInstances;
 use skein_common::{
     Timestamp,
-    instance::{News, Observed, Phase, Progress},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
 };
 use tokio::sync::watch;
 
-use super::{Rig, TestEndpoint, http};
+use super::{TestBalancer, TestEndpoint, http};
 
-fn holding(endpoint: &TestEndpoint, attempt: u32, phase: Phase) -> HeldInstances {
-    let news = News::Observed(Observed::of(Progress { attempt, phase }, Timestamp::default()));
+fn holding(endpoint: &TestEndpoint, attempt: u32, phase: InstancePhase) -> HeldInstances {
+    let news =
+        ReportedStatus::Observed(ObservedState::of(AttemptProgress { attempt, phase }, Timestamp::default()));
     HeldInstances { news: [(endpoint.instance, news)].into_iter().collect(), ..HeldInstances::default() }
 }
 
 #[tokio::test]
-async fn who_ended_here_gets_nothing_until_it_runs_again() {
+async fn exited_local_instance_gets_no_requests_until_it_runs_again() {
     let (mine, other) = (TestEndpoint::start(1).await, TestEndpoint::start(2).await);
-    let (holds, holdings) = watch::channel(holding(&mine, 1, Phase::Ready));
-    let rig = Rig::holding(http(), &[&mine, &other], holdings).await;
+    let (holds, holdings) = watch::channel(holding(&mine, 1, InstancePhase::Ready));
+    let rig = TestBalancer::holding(http(), &[&mine, &other], holdings).await;
     // Waits until both instances have responded, or until one has responded many times and the other never.
     let settles = async |both: bool| {
         let mut alone = 0;
@@ -35,12 +36,12 @@ async fn who_ended_here_gets_nothing_until_it_runs_again() {
     };
     settles(true).await;
     for (attempt, phase, is_asked) in [
-        (1, Phase::Failed, false),
-        (2, Phase::Running, false),
-        (2, Phase::Ready, true),
-        (2, Phase::Stopping, false),
-        (3, Phase::Assigned, false),
-        (3, Phase::Ready, true),
+        (1, InstancePhase::Failed, false),
+        (2, InstancePhase::Running, false),
+        (2, InstancePhase::Ready, true),
+        (2, InstancePhase::Stopping, false),
+        (3, InstancePhase::Assigned, false),
+        (3, InstancePhase::Ready, true),
     ] {
         holds.send_replace(holding(&mine, attempt, phase));
         settles(is_asked).await;

@@ -119,7 +119,7 @@ async fn serve(
     number: u64,
     served: Arc<AtomicU64>,
     mut request: Request<Incoming>,
-) -> Result<Response<Body>, Break> {
+) -> Result<Response<Body>, AbortConnection> {
     served.fetch_add(1, SeqCst);
     let text = |text: String| Response::new(Either::Left(Full::from(text)));
     match request.uri().path() {
@@ -130,7 +130,7 @@ async fn serve(
         "/echo" => Ok(Response::new(Either::Right(Either::Left(request.into_body())))),
         "/read" => match request.body_mut().collect().await {
             Ok(_) => Ok(text("read".to_owned())),
-            Err(_) => Err(Break),
+            Err(_) => Err(AbortConnection),
         },
         "/unwell-on-1" if number == 1 => {
             let mut response = text("unwell".to_owned());
@@ -141,7 +141,7 @@ async fn serve(
         "/large" => Ok(Response::new(Either::Left(Full::from(Bytes::from_static(&LARGE))))),
         "/break-on-1" if number == 1 => {
             let _ = request.body_mut().collect().await;
-            Err(Break)
+            Err(AbortConnection)
         }
         "/upgrade" => {
             tokio::spawn(echo(hyper::upgrade::on(&mut request)));
@@ -166,9 +166,9 @@ async fn echo(upgrade: hyper::upgrade::OnUpgrade) {
 /// Closes the connection instead of responding.
 #[derive(Debug, thiserror::Error)]
 #[error("breaks on demand")]
-struct Break;
+struct AbortConnection;
 
-impl From<Infallible> for Break {
+impl From<Infallible> for AbortConnection {
     fn from(never: Infallible) -> Self {
         match never {}
     }
@@ -193,7 +193,7 @@ pub async fn hammer(port: u16, done: CancellationToken) -> (u64, u64) {
 }
 
 /// Sends requests on one connection until `done`. Returns how many were answered.
-pub async fn keep_asking(port: u16, done: CancellationToken) -> std::io::Result<u64> {
+pub async fn send_keep_alive_requests(port: u16, done: CancellationToken) -> std::io::Result<u64> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
     let mut answered = 0;
     while !done.is_cancelled() {
@@ -208,9 +208,9 @@ async fn ask(stream: &mut TcpStream) -> std::io::Result<u16> {
 }
 
 /// A client's connection that is kept open for several requests.
-pub struct Kept(TcpStream);
+pub struct KeepAliveClient(TcpStream);
 
-impl Kept {
+impl KeepAliveClient {
     pub async fn connect(port: u16) -> Self {
         Self(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap())
     }

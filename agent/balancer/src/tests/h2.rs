@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, Response as HttpResponse, body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use skein_common::service::{Algorithm, BalancePolicy, Upstream};
+use skein_common::service::{BalancePolicy, BalancingAlgorithm, UpstreamProtocol};
 use skein_proto::v1::{
     self,
     agent_service_client::AgentServiceClient,
@@ -29,21 +29,21 @@ use tonic::{
     transport::{Channel, Endpoint, Server},
 };
 
-use super::{Rig, TestEndpoint, http};
+use super::{TestBalancer, TestEndpoint, http};
 
 /// Responds with its number, counts calls and echoes streams.
-struct Echo {
+struct EchoService {
     number: u64,
     calls: Arc<AtomicU64>,
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type GrpcResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl AgentService for Echo {
-    type SessionStream = Answers<v1::SessionResponse>;
-    type ServeExecStream = Answers<v1::ServeExecResponse>;
-    type ServeVolumeTaskStream = Answers<v1::ServeVolumeTaskResponse>;
+impl AgentService for EchoService {
+    type SessionStream = GrpcResponseStream<v1::SessionResponse>;
+    type ServeExecStream = GrpcResponseStream<v1::ServeExecResponse>;
+    type ServeVolumeTaskStream = GrpcResponseStream<v1::ServeVolumeTaskResponse>;
 
     async fn session(
         &self,
@@ -99,17 +99,17 @@ async fn grpc(number: u64) -> (TestEndpoint, Arc<AtomicU64>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let endpoint = TestEndpoint::at(number, listener.local_addr().unwrap());
     let calls = Arc::<AtomicU64>::default();
-    let service = AgentServiceServer::new(Echo { number, calls: Arc::clone(&calls) });
+    let service = AgentServiceServer::new(EchoService { number, calls: Arc::clone(&calls) });
     let server = Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener));
     tokio::spawn(server);
     (endpoint, calls)
 }
 
 fn h2c() -> BalancePolicy {
-    BalancePolicy { upstream: Upstream::H2c, algorithm: Algorithm::RoundRobin, ..http() }
+    BalancePolicy { upstream: UpstreamProtocol::H2c, algorithm: BalancingAlgorithm::RoundRobin, ..http() }
 }
 
-async fn client(rig: &Rig) -> AgentServiceClient<Channel> {
+async fn client(rig: &TestBalancer) -> AgentServiceClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", rig.port)).unwrap();
     AgentServiceClient::new(endpoint.connect().await.unwrap())
 }
@@ -120,9 +120,9 @@ async fn who(client: &mut AgentServiceClient<Channel>) -> Result<String, Status>
 }
 
 #[tokio::test]
-async fn calls_on_one_connection_are_shared_among_instances() {
+async fn calls_on_one_connection_are_balanced_across_instances() {
     let ((one, first), (two, second)) = (grpc(1).await, grpc(2).await);
-    let rig = Rig::start(h2c(), &[&one, &two]).await;
+    let rig = TestBalancer::start(h2c(), &[&one, &two]).await;
     let mut client = client(&rig).await;
     for _ in 0..10 {
         who(&mut client).await.unwrap();
@@ -147,9 +147,9 @@ async fn calls_on_one_connection_are_shared_among_instances() {
 }
 
 #[tokio::test]
-async fn streams_pass_both_ways_and_a_drain_waits_for_them() {
+async fn bidirectional_streams_are_proxied_and_delay_a_drain() {
     let ((one, first), (two, _)) = (grpc(1).await, grpc(2).await);
-    let mut rig = Rig::start(h2c(), &[&one]).await;
+    let mut rig = TestBalancer::start(h2c(), &[&one]).await;
     let mut client = client(&rig).await;
     let parts = (0..50).map(|_| v1::PushLogsRequest::default()).collect::<Vec<_>>();
     client.push_logs(tokio_stream::iter(parts)).await.unwrap();
@@ -176,12 +176,12 @@ async fn streams_pass_both_ways_and_a_drain_waits_for_them() {
 }
 
 #[tokio::test]
-async fn who_gives_up_a_request_frees_its_instance() {
+async fn cancelled_request_releases_its_instance() {
     let (one, two) = (TestEndpoint::start(1).await, TestEndpoint::start_h2(2).await);
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let mut applied = rig.handle.begin_session().await;
     let mut sender = http2(rig.port).await;
-    for (endpoint, upstream) in [(&one, Upstream::Http1), (&two, Upstream::H2c)] {
+    for (endpoint, upstream) in [(&one, UpstreamProtocol::Http1), (&two, UpstreamProtocol::H2c)] {
         rig.policy.upstream = upstream;
         rig.serve(&[endpoint]).await;
         let asking = tokio::spawn(sender.send_request(request("/hang")));
@@ -199,11 +199,11 @@ async fn who_gives_up_a_request_frees_its_instance() {
 }
 
 #[tokio::test]
-async fn without_instances_a_call_is_told_so_in_its_own_words() {
+async fn call_without_instances_gets_a_grpc_status() {
     let (one, _) = grpc(1).await;
     let mut policy = h2c();
     policy.timeouts.connect = std::time::Duration::from_millis(50);
-    let mut rig = Rig::start(policy, &[]).await;
+    let mut rig = TestBalancer::start(policy, &[]).await;
     let mut client = client(&rig).await;
     let refused = who(&mut client).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "skein: web: no instance is ready"));
@@ -233,9 +233,9 @@ fn request(path: &str) -> Request<Empty<Bytes>> {
 }
 
 #[tokio::test]
-async fn each_side_speaks_its_own_version() {
+async fn client_and_instance_may_use_different_http_versions() {
     let (one, two) = (TestEndpoint::start(1).await, TestEndpoint::start_h2(2).await);
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let mut sender = http2(rig.port).await;
     let mut asked = request("/headers");
     asked.headers_mut().append("cookie", "a=1".parse().unwrap());
@@ -253,7 +253,7 @@ async fn each_side_speaks_its_own_version() {
     }
     assert!(!headers.contains("te: "), "{headers}");
 
-    rig.policy.upstream = Upstream::H2c;
+    rig.policy.upstream = UpstreamProtocol::H2c;
     rig.serve(&[&two]).await;
     let (status, headers) = rig.get("/headers").await;
     assert_eq!(status, 200);
@@ -264,16 +264,16 @@ async fn each_side_speaks_its_own_version() {
         "POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     );
-    let (status, echoed) = rig.ask(&post).await;
+    let (status, echoed) = rig.send_raw_request(&post).await;
     assert_eq!((status, echoed.matches('x').count()), (200, body.len()));
     rig.stop().await;
 }
 
 /// All of them share one connection to the instance.
 #[tokio::test]
-async fn clients_that_do_not_read_are_in_nobodys_way() {
+async fn stalled_clients_do_not_block_other_clients() {
     let one = TestEndpoint::start_h2(1).await;
-    let rig = Rig::start(h2c(), &[&one]).await;
+    let rig = TestBalancer::start(h2c(), &[&one]).await;
     let mut silent = Vec::new();
     for _ in 0..8 {
         let mut stream = rig.connect().await;
@@ -293,9 +293,9 @@ async fn clients_that_do_not_read_are_in_nobodys_way() {
 }
 
 #[tokio::test]
-async fn a_flood_of_resets_harms_nobody_else() {
+async fn stream_reset_flood_does_not_affect_other_clients() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     for _ in 0..3 {
         let mut sender = http2(rig.port).await;
         for _ in 0..2_000 {
@@ -313,9 +313,9 @@ async fn a_flood_of_resets_harms_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_given_up_says_goodbye_and_ends_what_is_under_way() {
+async fn closed_port_sends_goaway_and_finishes_open_streams() {
     let ((one, _), (two, _)) = (grpc(1).await, grpc(2).await);
-    let mut rig = Rig::start(h2c(), &[&one]).await;
+    let mut rig = TestBalancer::start(h2c(), &[&one]).await;
     let mut client = client(&rig).await;
     let (messages, outgoing) = mpsc::channel(1);
     messages.send(v1::ServeExecRequest::default()).await.unwrap();
@@ -349,12 +349,12 @@ async fn a_port_that_is_given_up_says_goodbye_and_ends_what_is_under_way() {
 
 /// RFC 8441: a client that is not told that WebSockets over HTTP/2 are supported uses HTTP/1.1.
 #[tokio::test]
-async fn a_tunnel_over_http2_is_not_offered() {
+async fn extended_connect_is_not_advertised() {
     use tokio::io::AsyncReadExt;
     const SETTINGS: u8 = 4;
     const ENABLE_CONNECT_PROTOCOL: u16 = 8;
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let mut stream = rig.connect().await;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let mut head = [0; 9];

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    load::OutCause,
+    load::EjectionCause,
     service::{ActiveCheck, BalancePolicy},
 };
 
-use super::{Rig, endpoint::TestEndpoint, http};
+use super::{TestBalancer, endpoint::TestEndpoint, http};
 
 fn checked(path: Option<&str>) -> BalancePolicy {
     let check = ActiveCheck {
@@ -21,11 +21,11 @@ fn checked(path: Option<&str>) -> BalancePolicy {
 }
 
 /// Waits until health checks have ejected this many endpoints.
-async fn out(rig: &Rig, wanted: usize) {
+async fn out(rig: &TestBalancer, wanted: usize) {
     let is_out = || {
         let report = rig.handle.meter().read();
         let all = report.iter().flat_map(|port| &port.instances);
-        all.filter(|one| one.out.is_some_and(|out| out.cause == OutCause::Check)).count()
+        all.filter(|one| one.out.is_some_and(|out| out.cause == EjectionCause::Check)).count()
     };
     while is_out() != wanted {
         tokio::task::yield_now().await;
@@ -33,10 +33,10 @@ async fn out(rig: &Rig, wanted: usize) {
 }
 
 #[tokio::test]
-async fn who_fails_its_checks_gets_no_request() {
+async fn unhealthy_endpoint_receives_no_requests() {
     let one = TestEndpoint::start(1).await;
     let mut two = TestEndpoint::start(2).await;
-    let mut rig = Rig::start(checked(None), &[&one, &two]).await;
+    let mut rig = TestBalancer::start(checked(None), &[&one, &two]).await;
     two.kill().await;
     out(&rig, 1).await;
     let report = rig.handle.meter().report(Timestamp::from_unix_ms(1));
@@ -56,13 +56,13 @@ async fn who_fails_its_checks_gets_no_request() {
 }
 
 #[tokio::test]
-async fn a_path_must_answer_well_and_half_stay() {
+async fn http_check_ejects_failing_endpoints_but_never_the_last() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let rig = Rig::start(checked(Some("/unwell-on-1")), &[&one, &two]).await;
+    let rig = TestBalancer::start(checked(Some("/unwell-on-1")), &[&one, &two]).await;
     out(&rig, 1).await;
     assert_eq!(rig.get("/who").await, (200, "2".to_owned()));
     rig.stop().await;
-    let rig = Rig::start(checked(Some("/unwell-on-1")), &[&one]).await;
+    let rig = TestBalancer::start(checked(Some("/unwell-on-1")), &[&one]).await;
     let before = one.served();
     while one.served() < before + 10 {
         tokio::task::yield_now().await;
@@ -78,8 +78,8 @@ async fn a_request_is_held_until_the_first_instance_is_there() {
     policy.timeouts.connect = Duration::from_millis(1);
     policy.timeouts.hold = Some(Duration::from_secs(60));
     policy.limits.pending = 2;
-    let mut rig = Rig::start(policy, &[]).await;
-    let waiting = |rig: &Rig| rig.handle.meter().read()[0].front.waiting;
+    let mut rig = TestBalancer::start(policy, &[]).await;
+    let waiting = |rig: &TestBalancer| rig.handle.meter().read()[0].front.waiting;
     let port = rig.port;
     let held: Vec<_> = (0..2).map(|_| tokio::spawn(super::get_from(port, "/who"))).collect();
     while waiting(&rig) < 2 {

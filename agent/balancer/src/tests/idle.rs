@@ -8,8 +8,8 @@ use tokio::{
 };
 
 use super::{
-    Rig, TestEndpoint,
-    endpoint::{Kept, answered},
+    TestBalancer, TestEndpoint,
+    endpoint::{KeepAliveClient, answered},
     http,
 };
 
@@ -24,20 +24,20 @@ fn memory() -> u64 {
 }
 
 #[tokio::test]
-async fn idle_connections_cost_little() {
+async fn idle_connections_use_little_memory() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     // Warm up, so that one-time allocations are not measured.
     let mut warm = Vec::new();
     for _ in 0..100 {
-        let mut kept = Kept::connect(rig.port).await;
+        let mut kept = KeepAliveClient::connect(rig.port).await;
         assert_eq!(kept.get("web", "/who").await.0, 200);
         warm.push(kept);
     }
     let before = memory();
     let mut open = Vec::new();
     for _ in 0..MANY {
-        let mut kept = Kept::connect(rig.port).await;
+        let mut kept = KeepAliveClient::connect(rig.port).await;
         assert_eq!(kept.get("web", "/who").await.0, 200);
         open.push(kept);
     }
@@ -49,9 +49,9 @@ async fn idle_connections_cost_little() {
 }
 
 #[tokio::test]
-async fn a_head_in_pieces_over_a_connection_that_rested_is_read_whole() {
+async fn fragmented_head_is_parsed_after_an_idle_period() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let mut stream = rig.connect().await;
     for _ in 0..5 {
         assert_eq!(answered(&mut stream, "web", "/who").await.unwrap(), (200, "1".to_owned()));
@@ -70,9 +70,9 @@ async fn a_head_in_pieces_over_a_connection_that_rested_is_read_whole() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_gets_all_of_its_answer() {
+async fn slow_reader_receives_the_whole_response() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let mut stream = rig.connect().await;
     let body = "x".repeat(8 << 20);
     let head = format!(
@@ -102,9 +102,9 @@ async fn a_slow_reader_gets_all_of_its_answer() {
 }
 
 #[tokio::test]
-async fn a_flood_of_resets_leaves_nothing_behind() {
+async fn connection_reset_flood_leaks_nothing() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     for round in 0..600 {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, rig.port)).await.unwrap();
         match round % 3 {

@@ -4,14 +4,14 @@ use std::{pin::pin, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    load::{Counts, Endings, InstanceLoad, LoadReport, OutCause},
-    service::{Algorithm, BalanceMode, BalancePolicy, Ejection},
+    load::{EjectionCause, InstanceLoad, LoadReport, RequestCounts, ResultCounts},
+    service::{BalanceMode, BalancePolicy, BalancingAlgorithm, EjectionPolicy},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Rig, endpoint::TestEndpoint, http, instance};
+use super::{TestBalancer, endpoint::TestEndpoint, http, instance};
 
-impl Rig {
+impl TestBalancer {
     pub(super) fn report(&self) -> LoadReport {
         self.handle.meter().report(Timestamp::from_unix_ms(1))
     }
@@ -34,13 +34,13 @@ fn only(report: &LoadReport) -> &InstanceLoad {
 #[tokio::test]
 async fn requests_bytes_and_latencies_are_reported_once() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     assert_eq!(rig.report().ports, [], "a port that had nothing is not named");
     let post =
         "POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: 10\r\nconnection: close\r\n\r\n0123456789";
-    assert_eq!(rig.ask(post).await.0, 200);
+    assert_eq!(rig.send_raw_request(post).await.0, 200);
     assert_eq!(rig.get("/who").await.0, 200);
-    let mut seen = Counts::default();
+    let mut seen = RequestCounts::default();
     let mut connections = 0;
     while connections < 2 || seen.endings.ok < 2 {
         for port in rig.report().ports {
@@ -49,16 +49,16 @@ async fn requests_bytes_and_latencies_are_reported_once() {
         }
     }
     assert_eq!((seen.tries, seen.retries, seen.bytes_in, seen.bytes_out), (2, 0, 10, 11));
-    assert_eq!(seen.endings, Endings { ok: 2, ..Endings::default() });
+    assert_eq!(seen.endings, ResultCounts { ok: 2, ..ResultCounts::default() });
     assert_eq!(seen.latencies.count(), 2);
     assert!(seen.latencies.quantile(1.0).unwrap() < Duration::from_secs(5));
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_a_gauge() {
+async fn in_flight_requests_are_reported_as_a_gauge() {
     let one = TestEndpoint::start(1).await;
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let mut stream = rig.connect().await;
     stream.write_all(b"GET /hang HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();
     while one.served() < 1 {
@@ -84,15 +84,15 @@ async fn what_is_under_way_is_a_gauge() {
 }
 
 #[tokio::test]
-async fn failures_have_a_class_and_retries_are_told_apart() {
+async fn failures_are_classified_and_retries_are_counted_separately() {
     let [breaking, good] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
     let mut gone = TestEndpoint::start(3).await;
     gone.kill().await;
     // One endpoint is ejected for a long time after its first failure. The other stays, because at most half may be
     // ejected.
-    let ejection = Ejection { failures: 1, ..Ejection::default() };
-    let policy = BalancePolicy { algorithm: Algorithm::RoundRobin, ejection, ..http() };
-    let rig = Rig::start(policy, &[&breaking, &good, &gone]).await;
+    let ejection = EjectionPolicy { failures: 1, ..EjectionPolicy::default() };
+    let policy = BalancePolicy { algorithm: BalancingAlgorithm::RoundRobin, ejection, ..http() };
+    let rig = TestBalancer::start(policy, &[&breaking, &good, &gone]).await;
     for _ in 0..16 {
         assert_eq!(rig.get("/who").await.0, 200);
     }
@@ -108,7 +108,7 @@ async fn failures_have_a_class_and_retries_are_told_apart() {
     assert_eq!(good.out, None);
     assert!(breaking.counts.endings.broken > 0, "{breaking:?}");
     assert_eq!((gone.counts.endings.unreachable, gone.counts.ejections), (1, 1));
-    assert_eq!(gone.out.unwrap().cause, OutCause::Unreachable);
+    assert_eq!(gone.out.unwrap().cause, EjectionCause::Unreachable);
     let tries = breaking.counts.tries + good.counts.tries + gone.counts.tries;
     let retries = breaking.counts.retries + good.counts.retries + gone.counts.retries;
     assert_eq!(tries - retries, 18, "one first try a request");
@@ -120,14 +120,14 @@ async fn connections_are_counted_in_mode_tcp() {
     let one = TestEndpoint::start(1).await;
     let policy =
         BalancePolicy { mode: BalanceMode::Tcp, slow_start: Duration::ZERO, ..BalancePolicy::default() };
-    let rig = Rig::start(policy, &[&one]).await;
+    let rig = TestBalancer::start(policy, &[&one]).await;
     let request = b"GET /who HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
     let mut stream = rig.connect().await;
     stream.write_all(request).await.unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     drop(stream);
-    let (mut seen, mut in_flight) = (Counts::default(), 1);
+    let (mut seen, mut in_flight) = (RequestCounts::default(), 1);
     while in_flight > 0 {
         let report = rig.report();
         in_flight = report.ports.iter().flat_map(|port| &port.instances).map(|load| load.in_flight).sum();
@@ -139,10 +139,10 @@ async fn connections_are_counted_in_mode_tcp() {
 }
 
 #[tokio::test]
-async fn who_waits_and_who_is_refused_is_demand() {
+async fn waiting_and_rejected_requests_count_as_demand() {
     let mut policy = http();
     policy.timeouts.connect = Duration::from_secs(2);
-    let rig = Rig::start(policy, &[]).await;
+    let rig = TestBalancer::start(policy, &[]).await;
     let waiting = async {
         while rig.report().ports.iter().all(|port| port.front.waiting == 0) {
             tokio::task::yield_now().await;

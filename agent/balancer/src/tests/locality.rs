@@ -2,10 +2,10 @@
 
 use skein_common::{
     endpoint::EndpointPlace,
-    service::{BalancePolicy, Prefer},
+    service::{BalancePolicy, LocalityPreference},
 };
 
-use super::{Rig, TestEndpoint, http, node};
+use super::{TestBalancer, TestEndpoint, http, node};
 
 fn placed(mut endpoint: TestEndpoint, at: u64, zone: &str) -> TestEndpoint {
     endpoint.place = Some(EndpointPlace { node: node(at), zone: zone.to_owned() });
@@ -13,7 +13,7 @@ fn placed(mut endpoint: TestEndpoint, at: u64, zone: &str) -> TestEndpoint {
 }
 
 /// Returns the instances that answer ten requests.
-async fn answers(rig: &Rig) -> String {
+async fn answers(rig: &TestBalancer) -> String {
     let mut seen = String::new();
     for _ in 0..10 {
         seen += &rig.get("/who").await.1;
@@ -22,11 +22,11 @@ async fn answers(rig: &Rig) -> String {
 }
 
 #[tokio::test]
-async fn an_instance_of_this_node_is_asked_first() {
+async fn local_instance_is_preferred() {
     let mut here = placed(TestEndpoint::start(1).await, 1, "");
     let there = placed(TestEndpoint::start(2).await, 2, "");
-    let policy = BalancePolicy { prefer: Some(Prefer::LocalNode), ..http() };
-    let mut rig = Rig::start(policy, &[&here, &there]).await;
+    let policy = BalancePolicy { prefer: Some(LocalityPreference::LocalNode), ..http() };
+    let mut rig = TestBalancer::start(policy, &[&here, &there]).await;
     assert_eq!(answers(&rig).await, "1111111111");
     here.kill().await;
     assert_eq!(answers(&rig).await, "2222222222", "nobody is lost with it");
@@ -36,12 +36,12 @@ async fn an_instance_of_this_node_is_asked_first() {
 }
 
 #[tokio::test]
-async fn a_zone_is_a_label_of_the_node_that_masters_tell() {
+async fn zone_preference_uses_the_node_label_from_the_masters() {
     let one = placed(TestEndpoint::start(1).await, 2, "a");
     let two = placed(TestEndpoint::start(2).await, 3, "b");
     let nowhere = placed(TestEndpoint::start(3).await, 4, "");
-    let prefer = Some(Prefer::SameZone { label: "rack".to_owned() });
-    let mut rig = Rig::start(BalancePolicy { prefer, ..http() }, &[]).await;
+    let prefer = Some(LocalityPreference::SameZone { label: "rack".to_owned() });
+    let mut rig = TestBalancer::start(BalancePolicy { prefer, ..http() }, &[]).await;
     for (zone, expected) in [("a", "1111111111"), ("b", "2222222222")] {
         let mut update = rig.update(&[&one, &two, &nowhere]);
         update.labels = Some([("rack".to_owned(), zone.to_owned())].into());

@@ -7,7 +7,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Rig, TestEndpoint, http};
+use super::{TestBalancer, TestEndpoint, http};
 
 const FROM: &str = "203.0.113.7:4711";
 const TO: &str = "192.0.2.1:80";
@@ -17,7 +17,7 @@ fn introduced(request: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_instance_is_told_for_whom_a_connection_is() {
+async fn instance_receives_the_client_address_in_a_proxy_header() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = TestEndpoint::at(1, listener.local_addr().unwrap());
     let policy = BalancePolicy {
@@ -26,7 +26,7 @@ async fn an_instance_is_told_for_whom_a_connection_is() {
         proxy_from: vec!["127.0.0.0/8".parse().unwrap()],
         ..BalancePolicy::default()
     };
-    let rig = Rig::start(policy, &[&at]).await;
+    let rig = TestBalancer::start(policy, &[&at]).await;
     let mut client = rig.connect().await;
     client.write_all(&introduced(b"hello")).await.unwrap();
     let (mut instance, _) = listener.accept().await.unwrap();
@@ -43,11 +43,11 @@ async fn an_instance_is_told_for_whom_a_connection_is() {
 }
 
 #[tokio::test]
-async fn who_is_trusted_is_believed_and_must_speak() {
+async fn trusted_proxy_must_send_a_proxy_header_which_is_honored() {
     let one = TestEndpoint::start(1).await;
     let mut policy = http();
     policy.proxy_from = vec!["127.0.0.1".parse().unwrap()];
-    let mut rig = Rig::start(policy, &[&one]).await;
+    let mut rig = TestBalancer::start(policy, &[&one]).await;
     let request = b"GET /headers HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n";
     let asked = |bytes: Vec<u8>| {
         let connecting = rig.connect();

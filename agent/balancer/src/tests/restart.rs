@@ -13,7 +13,7 @@ use std::{
 };
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use skein_shell::systemd::ServiceManager;
+use skein_os::systemd::ServiceManager;
 use socket2::Socket;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -23,7 +23,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Rig, TestEndpoint, free_port, get_from, http,
+    TestBalancer, TestEndpoint, free_port, get_from, http,
     udp::{ask, echo, serve},
 };
 use crate::{ProxyConfig, socket_store::SocketStore};
@@ -31,13 +31,13 @@ use crate::{ProxyConfig, socket_store::SocketStore};
 const SOON: Duration = Duration::from_secs(20);
 
 /// Stands in for systemd, and keeps the sockets that the balancer stores.
-struct Manager {
+struct FakeSystemd {
     name: String,
     socket: UnixDatagram,
     stored: Vec<(String, OwnedFd)>,
 }
 
-impl Manager {
+impl FakeSystemd {
     async fn start() -> Self {
         // Unique on this machine while the test runs.
         let name = format!("skein-test-restart-{}-{}", std::process::id(), free_port().await);
@@ -98,10 +98,14 @@ async fn visit(port: u16, done: CancellationToken) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connection_is_refused_while_the_balancer_restarts() {
-    let (one, mut manager, port) = (TestEndpoint::start(1).await, Manager::start().await, free_port().await);
-    let start = async |manager: &mut Manager, count| {
+    let (one, mut manager, port) =
+        (TestEndpoint::start(1).await, FakeSystemd::start().await, free_port().await);
+    let start = async |manager: &mut FakeSystemd, count| {
         let sockets = manager.sockets();
-        Rig::begin_at(port, threads(count), http(), &[&one], |balancer| balancer.with_sockets(sockets)).await
+        TestBalancer::begin_at(port, threads(count), http(), &[&one], |balancer| {
+            balancer.with_sockets(sockets)
+        })
+        .await
     };
     let mut rig = start(&mut manager, 2).await;
     let done = CancellationToken::new();
@@ -127,17 +131,18 @@ async fn no_connection_is_refused_while_the_balancer_restarts() {
 
 #[tokio::test]
 async fn a_port_that_is_not_published_any_more_is_closed() {
-    let (one, mut manager, port) = (TestEndpoint::start(1).await, Manager::start().await, free_port().await);
+    let (one, mut manager, port) =
+        (TestEndpoint::start(1).await, FakeSystemd::start().await, free_port().await);
     for is_restarted in [false, true] {
         let sockets = manager.sockets();
         let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
-        let mut rig = Rig::begin_at(port, threads(2), http(), &[&one], with).await;
+        let mut rig = TestBalancer::begin_at(port, threads(2), http(), &[&one], with).await;
         assert_eq!(manager.names().len(), 2);
         if is_restarted {
             rig.stop().await;
             let sockets = manager.sockets();
             let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
-            rig = Rig::begin_at(free_port().await, threads(2), http(), &[&one], with).await;
+            rig = TestBalancer::begin_at(free_port().await, threads(2), http(), &[&one], with).await;
         } else {
             rig.port = free_port().await;
             rig.serve(&[&one]).await;
@@ -150,11 +155,11 @@ async fn a_port_that_is_not_published_any_more_is_closed() {
 }
 
 #[tokio::test]
-async fn datagrams_wait_for_the_next_balancer() {
-    let ((one, serving), mut manager) = (echo(1).await, Manager::start().await);
+async fn datagrams_are_queued_during_a_balancer_restart() {
+    let ((one, serving), mut manager) = (echo(1).await, FakeSystemd::start().await);
     let sockets = manager.sockets();
     let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
-    let mut rig = Rig::begin_idle(free_port().await, threads(2), http(), with);
+    let mut rig = TestBalancer::begin_idle(free_port().await, threads(2), http(), with);
     serve(&mut rig, &[&one]).await;
     let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     client.connect((Ipv4Addr::LOCALHOST, rig.port)).await.unwrap();
@@ -164,7 +169,7 @@ async fn datagrams_wait_for_the_next_balancer() {
     client.send(b"b").await.unwrap();
     let sockets = manager.sockets();
     let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
-    let mut rig = Rig::begin_idle(port, threads(2), http(), with);
+    let mut rig = TestBalancer::begin_idle(port, threads(2), http(), with);
     serve(&mut rig, &[&one]).await;
     let mut answer = [0; 3];
     while answer != *b"1:b" {
@@ -175,9 +180,9 @@ async fn datagrams_wait_for_the_next_balancer() {
 }
 
 #[tokio::test]
-async fn a_stopping_balancer_finishes_open_requests_and_asks_clients_to_connect_again() {
+async fn shutdown_finishes_open_requests_and_closes_connections() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(http(), &[&one]).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
     let (mut busy, mut idle) = (rig.connect().await, rig.connect().await);
     // The response proves that the connection was accepted. Otherwise it would be reset with the listening socket.
     idle.write_all(b"GET /who HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();

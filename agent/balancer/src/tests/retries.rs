@@ -2,25 +2,25 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use skein_common::service::{Algorithm, BalancePolicy, Upstream};
+use skein_common::service::{BalancePolicy, BalancingAlgorithm, UpstreamProtocol};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
 
-use super::{Rig, TestEndpoint, http};
+use super::{TestBalancer, TestEndpoint, http};
 
 const SOON: Duration = Duration::from_secs(20);
 
-fn in_turn(upstream: Upstream) -> BalancePolicy {
-    BalancePolicy { algorithm: Algorithm::RoundRobin, upstream, ..http() }
+fn in_turn(upstream: UpstreamProtocol) -> BalancePolicy {
+    BalancePolicy { algorithm: BalancingAlgorithm::RoundRobin, upstream, ..http() }
 }
 
 #[tokio::test]
-async fn an_instance_that_resets_a_request_is_not_asked_for_ever() {
+async fn retries_are_bounded_when_an_instance_resets_requests() {
     let [breaking, good] = [TestEndpoint::start_h2(1).await, TestEndpoint::start_h2(2).await];
-    let mut rig = Rig::start(in_turn(Upstream::H2c), &[&breaking]).await;
+    let mut rig = TestBalancer::start(in_turn(UpstreamProtocol::H2c), &[&breaking]).await;
     // From now on there are shared connections.
     for _ in 0..8 {
         assert_eq!(rig.get("/who").await.0, 200);
@@ -36,9 +36,9 @@ async fn an_instance_that_resets_a_request_is_not_asked_for_ever() {
 }
 
 #[tokio::test]
-async fn a_request_that_breaks_connections_does_not_break_them_all() {
+async fn failing_request_does_not_exhaust_the_connection_pool() {
     let breaking = TestEndpoint::start(1).await;
-    let rig = Rig::start(in_turn(Upstream::Http1), &[&breaking]).await;
+    let rig = TestBalancer::start(in_turn(UpstreamProtocol::Http1), &[&breaking]).await;
     // Many concurrent requests, so that many idle connections remain.
     let mut open = Vec::new();
     for _ in 0..24 {
@@ -78,7 +78,7 @@ async fn frame(stream: &mut TcpStream) -> (u8, u8, u8, Vec<u8>) {
 }
 
 /// Speaks just enough HTTP/2 to reject its first request and echo the body of the next one.
-async fn says_no_first(listener: TcpListener, no: &[u8]) {
+async fn reject_first_request(listener: TcpListener, no: &[u8]) {
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
     let (mut refused, mut old) = (None, Vec::new());
@@ -111,13 +111,13 @@ async fn says_no_first(listener: TcpListener, no: &[u8]) {
 }
 
 #[tokio::test]
-async fn what_an_instance_has_not_looked_at_is_sent_again_with_its_body() {
+async fn unprocessed_request_is_retried_with_its_body() {
     for no in [GOAWAY, REFUSED] {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let at = TestEndpoint::at(1, listener.local_addr().unwrap());
-        let serving = tokio::spawn(says_no_first(listener, no));
-        let rig = Rig::start(in_turn(Upstream::H2c), &[&at]).await;
-        let answer = timeout(SOON, rig.ask(POST)).await.unwrap();
+        let serving = tokio::spawn(reject_first_request(listener, no));
+        let rig = TestBalancer::start(in_turn(UpstreamProtocol::H2c), &[&at]).await;
+        let answer = timeout(SOON, rig.send_raw_request(POST)).await.unwrap();
         assert_eq!((answer.0, answer.1.contains("hello")), (200, true), "{answer:?}");
         serving.abort();
         rig.stop().await;

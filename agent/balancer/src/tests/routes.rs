@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use skein_common::service::Route;
 
-use super::{FetchCertificate, Rig, TestEndpoint, free_port};
+use super::{FetchCertificate, TestBalancer, TestEndpoint, free_port};
 
 /// There are no certificates.
 pub(super) fn none() -> FetchCertificate {
@@ -14,15 +14,15 @@ pub(super) fn route(host: &str, path: &str, listen: u16) -> Route {
     Route { host: host.to_owned(), path: path.to_owned(), port: 80, listen, tls: None, request_timeout: None }
 }
 
-async fn ask(rig: &Rig, host: &str, path: &str) -> (u16, String) {
-    rig.ask(&format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")).await
+async fn ask(rig: &TestBalancer, host: &str, path: &str) -> (u16, String) {
+    rig.send_raw_request(&format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")).await
 }
 
 #[tokio::test]
-async fn hosts_and_paths_lead_to_their_services() {
+async fn requests_are_routed_by_host_and_path() {
     let [shop, api, other] =
         [TestEndpoint::start(1).await, TestEndpoint::start(2).await, TestEndpoint::start(3).await];
-    let mut rig = Rig::bare(none()).await;
+    let mut rig = TestBalancer::bare(none()).await;
     let (port, second) = (rig.port, free_port().await);
     rig.route(&[
         ("shop", &shop, vec![route("shop.example", "/", port), route("", "/", second)]),
@@ -44,7 +44,7 @@ async fn hosts_and_paths_lead_to_their_services() {
         assert_eq!(ask(&rig, host, path).await, expected, "{host}{path}");
     }
     // Each request on a connection is routed individually, so a route change does not need a new connection.
-    let mut kept = super::endpoint::Kept::connect(port).await;
+    let mut kept = super::endpoint::KeepAliveClient::connect(port).await;
     assert_eq!(kept.get("shop.example", "/api").await, said("2"));
     rig.route(&[("shop", &shop, vec![route("shop.example", "/", port)]), ("other", &other, Vec::new())])
         .await;

@@ -7,24 +7,25 @@ use skein_common::{ConfigId, ServiceId, endpoint::RefusedEndpoints};
 use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Rig, TestEndpoint, get_from, http};
+use super::{TestBalancer, TestEndpoint, get_from, http};
 use crate::{Balancer, ProxyConfig, SavedEndpoints};
 
 #[tokio::test]
-async fn what_masters_said_last_is_served_by_the_next_run() {
+async fn saved_endpoints_are_served_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let memory = SavedEndpoints::new(folder.path());
     assert!(memory.load().is_none());
     let one = TestEndpoint::start(1).await;
     let rig =
-        Rig::begin(http(), &[&one], |balancer| balancer.with_saved_endpoints(memory.clone(), None)).await;
+        TestBalancer::begin(http(), &[&one], |balancer| balancer.with_saved_endpoints(memory.clone(), None))
+            .await;
     let port = rig.port;
     rig.stop().await;
     // Its threads exit shortly afterwards, and accept connections until then.
     while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok() {
         tokio::task::yield_now().await;
     }
-    memory.keep(ConfigId::from_random(1), Bytes::from_static(b"pem")).await;
+    memory.save_certificate(ConfigId::from_random(1), Bytes::from_static(b"pem")).await;
     assert_eq!(memory.certificate(ConfigId::from_random(1)).await.as_deref(), Some(&b"pem"[..]));
 
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -51,9 +52,9 @@ async fn what_masters_said_last_is_served_by_the_next_run() {
 }
 
 #[tokio::test]
-async fn nonsense_about_a_service_changes_nothing_of_it() {
+async fn invalid_update_keeps_the_previous_endpoints() {
     let one = TestEndpoint::start(1).await;
-    let mut rig = Rig::start(http(), &[&one]).await;
+    let mut rig = TestBalancer::start(http(), &[&one]).await;
     let mut update = rig.update(&[]);
     update.services.clear();
     update.refused = vec![RefusedEndpoints {

@@ -10,16 +10,16 @@ use std::{
     time::Duration,
 };
 
-use skein_agent_core::balance::Endpoint;
-use skein_common::service::{Algorithm, BalancePolicy};
+use skein_agent_core::balance::ResolvedEndpoint;
+use skein_common::service::{BalancePolicy, BalancingAlgorithm};
 
 use super::{
-    super::service_port::{EndpointHint, ServicePort, Signals},
+    super::service_port::{EndpointHint, PortSignals, ServicePort},
     instance,
 };
 
-fn endpoint(number: u64) -> Endpoint {
-    Endpoint {
+fn endpoint(number: u64) -> ResolvedEndpoint {
+    ResolvedEndpoint {
         instance: instance(number),
         address: (Ipv4Addr::LOCALHOST, 9).into(),
         weight: 100,
@@ -28,14 +28,18 @@ fn endpoint(number: u64) -> Endpoint {
 }
 
 fn policy() -> BalancePolicy {
-    BalancePolicy { slow_start: Duration::ZERO, algorithm: Algorithm::RoundRobin, ..BalancePolicy::default() }
+    BalancePolicy {
+        slow_start: Duration::ZERO,
+        algorithm: BalancingAlgorithm::RoundRobin,
+        ..BalancePolicy::default()
+    }
 }
 
 /// A thread has loaded the endpoints and is preempted before it takes a lease. In the meantime the control task removes
 /// the endpoint, sees no request in flight, and reports this to the masters.
 #[test]
-fn who_looked_before_a_change_takes_from_what_holds_after_it() {
-    let port = Arc::new(ServicePort::new("web".to_owned(), policy(), Signals::default()));
+fn lease_from_a_stale_state_uses_the_new_endpoints() {
+    let port = Arc::new(ServicePort::new("web".to_owned(), policy(), PortSignals::default()));
     port.update(&policy(), &[endpoint(1)]);
     let old = port.state();
     let left = port.update(&policy(), &[endpoint(2)]);
@@ -47,8 +51,8 @@ fn who_looked_before_a_change_takes_from_what_holds_after_it() {
 
 /// The same under load: an endpoint that was removed without requests in flight never gets one again.
 #[test]
-fn an_endpoint_that_is_said_to_be_free_stays_free() {
-    let port = Arc::new(ServicePort::new("web".to_owned(), policy(), Signals::default()));
+fn drained_endpoint_is_never_leased_again() {
+    let port = Arc::new(ServicePort::new("web".to_owned(), policy(), PortSignals::default()));
     port.update(&policy(), &[endpoint(1)]);
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use skein_common::{
-    load::{Counts, Endings},
+    load::{RequestCounts, ResultCounts},
     service::{BalanceMode, BalancePolicy},
 };
 use tokio::{
@@ -14,8 +14,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Rig, TestEndpoint,
-    endpoint::{Kept, keep_asking},
+    TestBalancer, TestEndpoint,
+    endpoint::{KeepAliveClient, send_keep_alive_requests},
 };
 
 const SOON: Duration = Duration::from_secs(20);
@@ -27,8 +27,8 @@ fn tcp() -> BalancePolicy {
 #[tokio::test]
 async fn the_next_request_goes_to_another_instance_when_one_leaves() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let mut rig = Rig::start(tcp(), &[&one]).await;
-    let mut kept = Kept::connect(rig.port).await;
+    let mut rig = TestBalancer::start(tcp(), &[&one]).await;
+    let mut kept = KeepAliveClient::connect(rig.port).await;
     assert_eq!(kept.get("web", "/who").await, (200, "1".to_owned()));
     let mut applied = rig.handle.begin_session().await;
     rig.serve(&[&two]).await;
@@ -41,9 +41,9 @@ async fn the_next_request_goes_to_another_instance_when_one_leaves() {
 }
 
 #[tokio::test]
-async fn a_request_under_way_is_finished_where_it_began() {
+async fn in_flight_request_finishes_on_its_original_instance() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let mut rig = Rig::start(tcp(), &[&one]).await;
+    let mut rig = TestBalancer::start(tcp(), &[&one]).await;
     let mut stream = rig.connect().await;
     let begun = b"POST /echo HTTP/1.1\r\nhost: web\r\ncontent-length: 4\r\n\r\nab";
     stream.write_all(begun).await.unwrap();
@@ -65,14 +65,14 @@ async fn a_request_under_way_is_finished_where_it_began() {
 }
 
 #[tokio::test]
-async fn who_waits_to_be_greeted_is_greeted_by_another_instance() {
+async fn server_first_connection_moves_to_another_instance() {
     let listeners = [
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await,
     ];
     let [first, second] = listeners.map(Result::unwrap);
     let at = |number, listener: &TcpListener| TestEndpoint::at(number, listener.local_addr().unwrap());
-    let mut rig = Rig::start(tcp(), &[&at(1, &first)]).await;
+    let mut rig = TestBalancer::start(tcp(), &[&at(1, &first)]).await;
     let mut client = rig.connect().await;
     let _silent = first.accept().await.unwrap();
     rig.serve(&[&at(2, &second)]).await;
@@ -85,9 +85,9 @@ async fn who_waits_to_be_greeted_is_greeted_by_another_instance() {
 }
 
 #[tokio::test]
-async fn another_protocol_stays_with_its_instance() {
+async fn non_http_connection_stays_with_its_instance() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let mut rig = Rig::start(tcp(), &[&one]).await;
+    let mut rig = TestBalancer::start(tcp(), &[&one]).await;
     let mut stream = rig.connect().await;
     let request = b"GET /upgrade HTTP/1.1\r\nhost: web\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request).await.unwrap();
@@ -111,12 +111,13 @@ async fn another_protocol_stays_with_its_instance() {
 
 /// As in a rollout: each instance is removed, and killed as soon as no request uses it.
 #[tokio::test]
-async fn no_request_on_a_kept_connection_is_lost_while_instances_are_replaced() {
+async fn keep_alive_requests_are_not_lost_during_a_rollout() {
     let mut old = TestEndpoint::start(1).await;
-    let mut rig = Rig::start(tcp(), &[&old]).await;
+    let mut rig = TestBalancer::start(tcp(), &[&old]).await;
     let mut applied = rig.handle.begin_session().await;
     let done = CancellationToken::new();
-    let clients: Vec<_> = (0..8).map(|_| tokio::spawn(keep_asking(rig.port, done.clone()))).collect();
+    let clients: Vec<_> =
+        (0..8).map(|_| tokio::spawn(send_keep_alive_requests(rig.port, done.clone()))).collect();
     for number in 2..20 {
         while old.served() < 50 {
             tokio::task::yield_now().await;
@@ -135,7 +136,7 @@ async fn no_request_on_a_kept_connection_is_lost_while_instances_are_replaced() 
     rig.stop().await;
 }
 
-async fn counted(rig: &Rig, until: impl Fn(&Counts) -> bool) -> Counts {
+async fn counted(rig: &TestBalancer, until: impl Fn(&RequestCounts) -> bool) -> RequestCounts {
     let counting = async {
         loop {
             let measured = rig.handle.meter().read();
@@ -150,16 +151,16 @@ async fn counted(rig: &Rig, until: impl Fn(&Counts) -> bool) -> Counts {
 }
 
 #[tokio::test]
-async fn requests_are_counted_where_http_is_spoken() {
+async fn http_requests_are_counted_in_tcp_mode() {
     let one = TestEndpoint::start(1).await;
-    let rig = Rig::start(tcp(), &[&one]).await;
-    let mut kept = Kept::connect(rig.port).await;
+    let rig = TestBalancer::start(tcp(), &[&one]).await;
+    let mut kept = KeepAliveClient::connect(rig.port).await;
     for path in ["/who", "/unwell-on-1", "/who"] {
         kept.get("web", path).await;
     }
     let counts = counted(&rig, |counts| counts.endings.all() == 3).await;
     assert_eq!((counts.tries, counts.latencies.count()), (3, 3));
-    assert_eq!(counts.endings, Endings { ok: 2, server_errors: 1, ..Endings::default() });
+    assert_eq!(counts.endings, ResultCounts { ok: 2, server_errors: 1, ..ResultCounts::default() });
     drop(kept);
     // A connection with another protocol, or without any data, counts as one request.
     let mut stream = rig.connect().await;

@@ -19,15 +19,15 @@ use skein_common::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::{FetchCertificate, Rig, TestEndpoint, endpoint::answered, free_port, routes::route};
+use super::{FetchCertificate, TestBalancer, TestEndpoint, endpoint::answered, free_port, routes::route};
 
 /// The configs that the leader has, and the certificates that clients trust.
 #[derive(Clone, Default)]
-struct Shelf {
+struct TestCertificateStore {
     contents: Arc<Mutex<BTreeMap<ConfigId, Bytes>>>,
 }
 
-impl Shelf {
+impl TestCertificateStore {
     /// Adds a certificate for these names, with its key.
     fn put(&self, id: u64, names: &[&str]) -> CertificateDer<'static> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -56,9 +56,9 @@ fn with_tls(route: Route, id: u64, redirect_from: Option<u16>) -> Route {
 }
 
 /// One service for each host, on one port with TLS.
-pub(super) async fn rig(hosts: &[(&str, &TestEndpoint)]) -> Rig {
-    let shelf = Shelf::default();
-    let mut rig = Rig::bare(shelf.fetch()).await;
+pub(super) async fn rig(hosts: &[(&str, &TestEndpoint)]) -> TestBalancer {
+    let shelf = TestCertificateStore::default();
+    let mut rig = TestBalancer::bare(shelf.fetch()).await;
     let mut services = Vec::new();
     for (position, (host, at)) in hosts.iter().enumerate() {
         let id = position as u64 + 1;
@@ -72,13 +72,13 @@ pub(super) async fn rig(hosts: &[(&str, &TestEndpoint)]) -> Rig {
     rig
 }
 
-async fn dial(rig: &Rig, host: &str, alpn: &[&[u8]]) -> Option<TlsStream<TcpStream>> {
+async fn dial(rig: &TestBalancer, host: &str, alpn: &[&[u8]]) -> Option<TlsStream<TcpStream>> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Any))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         .with_no_client_auth();
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     let name = ServerName::try_from(host.to_owned()).unwrap();
@@ -87,7 +87,11 @@ async fn dial(rig: &Rig, host: &str, alpn: &[&[u8]]) -> Option<TlsStream<TcpStre
 }
 
 /// Returns the certificate that the port presented, and the response to one request.
-pub(super) async fn ask(rig: &Rig, host: &str, path: &str) -> (CertificateDer<'static>, (u16, String)) {
+pub(super) async fn ask(
+    rig: &TestBalancer,
+    host: &str,
+    path: &str,
+) -> (CertificateDer<'static>, (u16, String)) {
     let mut stream = dial(rig, host, &[b"http/1.1"]).await.unwrap();
     let shown = shown(&stream);
     let answer = answered(&mut stream, host, path).await.unwrap();
@@ -99,11 +103,11 @@ fn shown(stream: &TlsStream<TcpStream>) -> CertificateDer<'static> {
 }
 
 #[tokio::test]
-async fn each_name_has_its_certificate_and_a_new_one_breaks_no_connection() {
+async fn certificates_are_selected_by_sni_and_rotate_without_disconnects() {
     let [shop, blog] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
-    let shelf = Shelf::default();
+    let shelf = TestCertificateStore::default();
     let (first, second) = (shelf.put(1, &["shop.example"]), shelf.put(2, &["*.blog.example"]));
-    let mut rig = Rig::bare(shelf.fetch()).await;
+    let mut rig = TestBalancer::bare(shelf.fetch()).await;
     let (port, plain) = (rig.port, free_port().await);
     let blog_route = || vec![with_tls(route("*.blog.example", "/", port), 2, None)];
     let shop_route = |id| vec![with_tls(route("shop.example", "/", port), id, Some(plain))];
@@ -121,7 +125,8 @@ async fn each_name_has_its_certificate_and_a_new_one_breaks_no_connection() {
 
     // Without TLS there is a redirect.
     rig.port = plain;
-    let (status, _) = rig.ask("GET /a?b HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n").await;
+    let (status, _) =
+        rig.send_raw_request("GET /a?b HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n").await;
     assert_eq!(status, 308);
     rig.port = port;
 
@@ -145,7 +150,7 @@ async fn each_name_has_its_certificate_and_a_new_one_breaks_no_connection() {
 }
 
 #[tokio::test]
-async fn http2_is_agreed_upon_in_the_handshake() {
+async fn http2_is_negotiated_with_alpn() {
     use bytes::Bytes;
     use http_body_util::{BodyExt, Empty};
     let one = TestEndpoint::start(1).await;
@@ -166,9 +171,9 @@ async fn http2_is_agreed_upon_in_the_handshake() {
 
 /// Accepts any certificate; the test compares it.
 #[derive(Debug)]
-struct Any;
+struct AcceptAnyCertificate;
 
-impl rustls::client::danger::ServerCertVerifier for Any {
+impl rustls::client::danger::ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

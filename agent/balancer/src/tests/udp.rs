@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use skein_common::service::{Algorithm, BalanceMode, BalancePolicy, Protocol};
+use skein_common::service::{BalanceMode, BalancePolicy, BalancingAlgorithm, Protocol};
 use tokio::{net::UdpSocket, task::JoinHandle, time};
 
-use super::{Rig, TestEndpoint};
+use super::{TestBalancer, TestEndpoint};
 
 /// Timeout for a reply on the same machine.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -20,7 +20,7 @@ fn policy() -> BalancePolicy {
     let slow_start = Duration::ZERO;
     BalancePolicy {
         mode: BalanceMode::Tcp,
-        algorithm: Algorithm::RoundRobin,
+        algorithm: BalancingAlgorithm::RoundRobin,
         slow_start,
         ..BalancePolicy::default()
     }
@@ -43,13 +43,13 @@ pub async fn echo(number: u64) -> (TestEndpoint, JoinHandle<()>) {
 }
 
 /// Replaces the endpoints of the UDP port.
-pub async fn serve(rig: &mut Rig, endpoints: &[&TestEndpoint]) {
+pub async fn serve(rig: &mut TestBalancer, endpoints: &[&TestEndpoint]) {
     let mut update = rig.update(endpoints);
     update.services[0].ports[0].protocol = Protocol::Udp;
     rig.handle.apply_fully(update).await.unwrap();
 }
 
-async fn client(rig: &Rig) -> UdpSocket {
+async fn client(rig: &TestBalancer) -> UdpSocket {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     socket.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, rig.port))).await.unwrap();
     socket
@@ -76,7 +76,7 @@ async fn ask_every(pause: Duration, client: &UdpSocket, text: &str) -> String {
 #[tokio::test]
 async fn a_source_stays_with_its_endpoint() {
     let ((one, _one), (two, _two)) = (echo(1).await, echo(2).await);
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     serve(&mut rig, &[&one, &two]).await;
     let mut all = BTreeSet::new();
     for _ in 0..4 {
@@ -94,7 +94,7 @@ async fn a_source_stays_with_its_endpoint() {
 #[tokio::test]
 async fn the_first_datagram_of_a_source_is_not_lost() {
     let (one, _one) = echo(1).await;
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     serve(&mut rig, &[&one]).await;
     let client = client(&rig).await;
     client.send(b"once").await.unwrap();
@@ -104,9 +104,9 @@ async fn the_first_datagram_of_a_source_is_not_lost() {
 }
 
 #[tokio::test]
-async fn who_leaves_gets_no_more_and_its_lease_ends() {
+async fn removed_endpoint_gets_no_datagrams_and_its_lease_is_released() {
     let ((one, _one), (two, _two)) = (echo(1).await, echo(2).await);
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     serve(&mut rig, &[&one]).await;
     let client = client(&rig).await;
     assert_eq!(ask(&client, "a").await, "1:a");
@@ -120,12 +120,12 @@ async fn who_leaves_gets_no_more_and_its_lease_ends() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_not_there_is_passed_over() {
+async fn endpoint_that_is_not_listening_is_skipped() {
     let (two, _two) = echo(2).await;
     let (gone, serving) = echo(1).await;
     serving.abort();
     let _ = serving.await;
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     serve(&mut rig, &[&gone, &two]).await;
     for _ in 0..3 {
         // Some datagrams are lost there. Each client makes only one request, so a late reply does no harm.
@@ -135,9 +135,9 @@ async fn an_endpoint_that_is_not_there_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_port_is_given_up_with_its_service() {
+async fn port_is_closed_when_its_service_is_removed() {
     let (one, _one) = echo(1).await;
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     serve(&mut rig, &[&one]).await;
     assert_eq!(ask(&client(&rig).await, "x").await, "1:x");
     let mut update = rig.update(&[]);
@@ -156,7 +156,7 @@ async fn a_port_is_given_up_with_its_service() {
 async fn with_affinity_a_source_keeps_its_endpoint_by_its_address() {
     let ((one, _one), (two, _two)) = (echo(1).await, echo(2).await);
     let policy = BalancePolicy { affinity: Some(Duration::from_secs(60)), ..policy() };
-    let mut rig = Rig::start(policy, &[]).await;
+    let mut rig = TestBalancer::start(policy, &[]).await;
     serve(&mut rig, &[&one, &two]).await;
     let first = ask(&client(&rig).await, "x").await;
     for _ in 0..5 {
@@ -169,9 +169,9 @@ async fn with_affinity_a_source_keeps_its_endpoint_by_its_address() {
 }
 
 #[tokio::test]
-async fn a_port_of_both_protocols_tells_both_loads() {
+async fn tcp_and_udp_load_of_one_port_are_both_reported() {
     let ((one, _one), stream) = (echo(1).await, TestEndpoint::start(2).await);
-    let mut rig = Rig::start(policy(), &[]).await;
+    let mut rig = TestBalancer::start(policy(), &[]).await;
     let mut update = rig.update(&[&stream]);
     let mut datagrams = rig.update(&[&one]).services.remove(0).ports.remove(0);
     datagrams.protocol = Protocol::Udp;

@@ -9,12 +9,12 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use skein_common::{
     InstanceId,
     random::{SplitMix64, mix},
-    service::Algorithm,
+    service::BalancingAlgorithm,
 };
 
 use super::{
-    endpoint_load::NotTaken,
-    endpoint_set::{EndpointSet, Lease, Member},
+    endpoint_load::LeaseError,
+    endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember},
 };
 
 /// Random draws before all endpoints are examined.
@@ -38,7 +38,7 @@ pub struct EndpointRequest<'a> {
     pub now: Duration,
     /// The key for consistent hashing; `None` = the request has none.
     pub key: Option<u64>,
-    /// The endpoint that the client used before, as [`Lease::mark`]; chosen if it is available.
+    /// The endpoint that the client used before, as [`EndpointLease::mark`]; chosen if it is available.
     pub previous: Option<u64>,
     /// Instances on which this request has failed.
     pub tried: &'a [InstanceId],
@@ -48,7 +48,7 @@ pub struct EndpointRequest<'a> {
 
 /// Which endpoints are candidates for a selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Among {
+enum CandidateFilter {
     Near,
     Far,
     All,
@@ -73,17 +73,17 @@ impl EndpointSet {
     /// [`NoEndpoint`] if none is available, or if this set is outdated.
     pub fn choose(
         &self,
-        algorithm: &Algorithm,
+        algorithm: &BalancingAlgorithm,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
-    ) -> Result<Lease, NoEndpoint> {
+    ) -> Result<EndpointLease, NoEndpoint> {
         // Other threads may take the chosen endpoint's last free slot. After a few attempts, report all as busy.
         for _ in 0..RACES {
             let Some(index) = self.pick(algorithm, request, random) else { break };
             match self.lease(index, request.limit, !request.tried.is_empty()) {
                 Ok(lease) => return Ok(lease),
-                Err(NotTaken::Full) => {}
-                Err(NotTaken::Closed) => return Err(NoEndpoint::Superseded),
+                Err(LeaseError::Full) => {}
+                Err(LeaseError::Closed) => return Err(NoEndpoint::Superseded),
             }
         }
         let is_served = self.members.iter().any(|member| member.endpoint.weight > 0);
@@ -92,43 +92,43 @@ impl EndpointSet {
 
     fn pick(
         &self,
-        algorithm: &Algorithm,
+        algorithm: &BalancingAlgorithm,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
     ) -> Option<usize> {
         if let Some(index) = self.previous(request) {
             return Some(index);
         }
-        let first = if self.prefers_near(request) { Among::Near } else { Among::Far };
+        let first = if self.prefers_near(request) { CandidateFilter::Near } else { CandidateFilter::Far };
         self.pick_among(first, algorithm, request, random)
-            .or_else(|| self.pick_among(Among::All, algorithm, request, random))
+            .or_else(|| self.pick_among(CandidateFilter::All, algorithm, request, random))
             .or_else(|| self.last_resort(request, random))
     }
 
     fn pick_among(
         &self,
-        among: Among,
-        algorithm: &Algorithm,
+        among: CandidateFilter,
+        algorithm: &BalancingAlgorithm,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
     ) -> Option<usize> {
         match algorithm {
-            Algorithm::RoundRobin => self.next_in_turn(among, request),
-            Algorithm::Random => self.draw(among, request, random),
-            Algorithm::LeastRequests => self.less_loaded(among, request, random),
-            Algorithm::Adaptive => self.quickest_cold(among, request, random),
-            Algorithm::ConsistentHash { .. } => match request.key {
-                Some(key) => self.owner(key, among, request),
+            BalancingAlgorithm::RoundRobin => self.next_round_robin(among, request),
+            BalancingAlgorithm::Random => self.draw(among, request, random),
+            BalancingAlgorithm::LeastRequests => self.less_loaded(among, request, random),
+            BalancingAlgorithm::Adaptive => self.quickest_cold(among, request, random),
+            BalancingAlgorithm::ConsistentHash { .. } => match request.key {
+                Some(key) => self.rendezvous_pick(key, among, request),
                 None => self.draw(among, request, random),
             },
         }
     }
 
-    fn positions(&self, among: Among) -> &[usize] {
+    fn positions(&self, among: CandidateFilter) -> &[usize] {
         match among {
-            Among::Near => &self.near,
-            Among::Far => &self.far,
-            Among::All => &self.all,
+            CandidateFilter::Near => &self.near,
+            CandidateFilter::Far => &self.far,
+            CandidateFilter::All => &self.all,
         }
     }
 
@@ -139,28 +139,33 @@ impl EndpointSet {
         self.is_open(&self.members[index], request).then_some(index)
     }
 
-    pub(super) fn is_open(&self, member: &Member, request: &EndpointRequest<'_>) -> bool {
-        has_room(member, request) && !member.load.is_out(request.now)
+    pub(super) fn is_open(&self, member: &EndpointSetMember, request: &EndpointRequest<'_>) -> bool {
+        has_capacity(member, request) && !member.load.is_out(request.now)
     }
 
     fn open<'s>(
         &'s self,
-        among: Among,
+        among: CandidateFilter,
         request: &'s EndpointRequest<'_>,
-    ) -> impl Iterator<Item = (usize, &'s Member)> {
+    ) -> impl Iterator<Item = (usize, &'s EndpointSetMember)> {
         let members = self.positions(among).iter().map(|index| (*index, &self.members[*index]));
         members.filter(|(_, member)| self.is_open(member, request))
     }
 
     /// Falls back to ejected endpoints, which are better than none.
     fn last_resort(&self, request: &EndpointRequest<'_>, random: &mut SplitMix64) -> Option<usize> {
-        let count = self.members.iter().filter(|member| has_room(member, request)).count();
+        let count = self.members.iter().filter(|member| has_capacity(member, request)).count();
         let nth = usize::try_from(random.below(count as u64)).unwrap_or(0);
-        (0..self.members.len()).filter(|index| has_room(&self.members[*index], request)).nth(nth)
+        (0..self.members.len()).filter(|index| has_capacity(&self.members[*index], request)).nth(nth)
     }
 
     /// Draws by weight; each draw is independent.
-    fn draw(&self, among: Among, request: &EndpointRequest<'_>, random: &mut SplitMix64) -> Option<usize> {
+    fn draw(
+        &self,
+        among: CandidateFilter,
+        request: &EndpointRequest<'_>,
+        random: &mut SplitMix64,
+    ) -> Option<usize> {
         let positions = self.positions(among);
         if positions.is_empty() {
             return None;
@@ -187,7 +192,7 @@ impl EndpointSet {
 
     fn less_loaded(
         &self,
-        among: Among,
+        among: CandidateFilter,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
     ) -> Option<usize> {
@@ -200,7 +205,7 @@ impl EndpointSet {
     /// their weights.
     fn is_less_loaded(&self, one: usize, other: usize, now: Duration) -> bool {
         let (one, other) = (&self.members[one], &self.members[other]);
-        let load = |member: &Member| u64::from(member.load.in_flight());
+        let load = |member: &EndpointSetMember| u64::from(member.load.in_flight());
         load(one).saturating_mul(self.weight(other, now)) < load(other).saturating_mul(self.weight(one, now))
     }
 
@@ -208,7 +213,7 @@ impl EndpointSet {
     fn another(
         &self,
         known: &[usize],
-        among: Among,
+        among: CandidateFilter,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
     ) -> Option<usize> {
@@ -217,7 +222,7 @@ impl EndpointSet {
 
     fn quickest_cold(
         &self,
-        among: Among,
+        among: CandidateFilter,
         request: &EndpointRequest<'_>,
         random: &mut SplitMix64,
     ) -> Option<usize> {
@@ -225,7 +230,7 @@ impl EndpointSet {
         for count in 1..CANDIDATES {
             drawn[count] = self.another(&drawn[..count], among, request, random).unwrap_or(drawn[0]);
         }
-        let hot_above = self.learn_hot(&drawn);
+        let hot_above = self.update_hot_threshold(&drawn);
         let is_cold = |index: &usize| per_mille(self.members[*index].load.in_flight()) <= hot_above;
         let cold = drawn.iter().copied().filter(is_cold);
         cold.min_by_key(|index| self.members[*index].load.latency(request.now)).or_else(|| {
@@ -237,7 +242,7 @@ impl EndpointSet {
 
     /// Updates the estimate of the quantile with the endpoints that were drawn (stochastic approximation, Robbins and
     /// Monro).
-    fn learn_hot(&self, drawn: &[usize]) -> u32 {
+    fn update_hot_threshold(&self, drawn: &[usize]) -> u32 {
         let mut hot = self.hot_above.load(Relaxed);
         for index in drawn {
             let step = hot.saturating_add(1_000) / HOT_STEPS;
@@ -252,7 +257,7 @@ impl EndpointSet {
 
     /// Smooth weighted round robin: every endpoint gains its weight as credit, and the one with the most credit is
     /// chosen and pays for all.
-    fn next_in_turn(&self, among: Among, request: &EndpointRequest<'_>) -> Option<usize> {
+    fn next_round_robin(&self, among: CandidateFilter, request: &EndpointRequest<'_>) -> Option<usize> {
         let mut credit = self.credit();
         let (mut total, mut richest) = (0, None);
         for (index, member) in self.open(among, request) {
@@ -271,17 +276,22 @@ impl EndpointSet {
 
     /// Weighted rendezvous hashing (Thaler and Ravishankar): when an endpoint is removed, only its own keys move. An
     /// endpoint above its bounded share of the requests in flight is skipped.
-    fn owner(&self, key: u64, among: Among, request: &EndpointRequest<'_>) -> Option<usize> {
+    fn rendezvous_pick(
+        &self,
+        key: u64,
+        among: CandidateFilter,
+        request: &EndpointRequest<'_>,
+    ) -> Option<usize> {
         let now = request.now;
         let (in_flight, weights) =
             self.open(among, request).fold((1, 0), |(in_flight, weights), (_, member)| {
                 (in_flight + u64::from(member.load.in_flight()), weights + self.weight(member, now))
             });
-        let bound = |member: &Member| {
+        let bound = |member: &EndpointSetMember| {
             let share = self.weight(member, now) as f64 / (weights.max(1)) as f64;
             (BOUND * in_flight as f64 * share).ceil()
         };
-        let rank = |member: &Member| {
+        let rank = |member: &EndpointSetMember| {
             let uniform = (mix(key ^ member.seed) >> 11) as f64 / (1u64 << 53) as f64;
             -(self.weight(member, now) as f64) / uniform.ln()
         };
@@ -293,7 +303,7 @@ impl EndpointSet {
     }
 }
 
-fn has_room(member: &Member, request: &EndpointRequest<'_>) -> bool {
+fn has_capacity(member: &EndpointSetMember, request: &EndpointRequest<'_>) -> bool {
     member.endpoint.weight > 0
         && member.load.in_flight() < request.limit
         && !request.tried.contains(&member.endpoint.instance)

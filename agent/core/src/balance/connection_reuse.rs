@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_below_what_the_server_waits() {
+    fn limit_stays_below_the_server_idle_timeout() {
         let ms = Duration::from_millis;
         let mut limit = IdleLimit::default();
         assert!(limit.allows(ms(999)) && !limit.allows(ms(1_000)));
@@ -65,7 +65,7 @@ mod tests {
         /// A server closes connections after `timeout`. Once a connection was found closed soon after that, no
         /// connection that the server has closed is allowed, whatever is observed later.
         #[test]
-        fn no_closed_connection_is_taken(timeout in 1u64..2_000, looks in prop::collection::vec(0u64..4_000, 0..50)) {
+        fn closed_connection_is_never_reused(timeout in 1u64..2_000, looks in prop::collection::vec(0u64..4_000, 0..50)) {
             let ms = Duration::from_millis;
             let mut limit = IdleLimit::default();
             limit.was_closed(ms(timeout));

@@ -12,11 +12,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_common::load::{BUCKETS, Counts, Endings, Latencies, bucket_of};
+use skein_common::load::{BUCKETS, LatencyHistogram, RequestCounts, ResultCounts, bucket_of};
 
 /// Whether the result of a request counts against the endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum EndpointVerdict {
     Success,
     /// No connection, no response in time, a broken connection, or status 502, 503 or 504.
     Failure,
@@ -26,7 +26,7 @@ pub enum Outcome {
 
 /// The result of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum AttemptResult {
     /// With this HTTP status.
     Answered(u16),
     /// The connection is open. What it carries is counted later, by [`Load::count`](super::Load::count).
@@ -43,22 +43,24 @@ pub enum Ending {
     Abandoned,
 }
 
-impl Ending {
+impl AttemptResult {
     /// What this result implies about the endpoint. 502, 503 and 504 mean that it cannot serve requests; other error
     /// statuses count as normal responses.
     #[must_use]
-    pub const fn outcome(self) -> Outcome {
+    pub const fn outcome(self) -> EndpointVerdict {
         match self {
-            Self::Answered(502..=504) | Self::Unreachable | Self::Late | Self::Broken => Outcome::Failure,
-            Self::Answered(_) | Self::Reached | Self::Connected => Outcome::Success,
-            Self::Abandoned => Outcome::Unknown,
+            Self::Answered(502..=504) | Self::Unreachable | Self::Late | Self::Broken => {
+                EndpointVerdict::Failure
+            }
+            Self::Answered(_) | Self::Reached | Self::Connected => EndpointVerdict::Success,
+            Self::Abandoned => EndpointVerdict::Unknown,
         }
     }
 }
 
 /// Counters of one endpoint.
 #[derive(Debug, Default)]
-pub(super) struct Meter {
+pub(super) struct EndpointCounters {
     tries: AtomicU64,
     retries: AtomicU64,
     ok: AtomicU64,
@@ -75,10 +77,10 @@ pub(super) struct Meter {
     /// Allocated with the first response, because most endpoints get no requests from most nodes.
     latencies: OnceLock<Box<[AtomicU64]>>,
     /// The counts at the last report.
-    told: Mutex<Counts>,
+    told: Mutex<RequestCounts>,
 }
 
-impl Meter {
+impl EndpointCounters {
     pub(super) fn tried(&self, again: bool) {
         self.tries.fetch_add(1, Relaxed);
         if again {
@@ -90,19 +92,19 @@ impl Meter {
         self.tries.load(Relaxed)
     }
 
-    pub(super) fn ended(&self, ending: Ending, took: Duration) {
+    pub(super) fn ended(&self, ending: AttemptResult, took: Duration) {
         let counter = match ending {
-            Ending::Reached => return,
-            Ending::Answered(500..) => &self.server_errors,
-            Ending::Answered(400..) => &self.client_errors,
-            Ending::Answered(_) | Ending::Connected => &self.ok,
-            Ending::Unreachable => &self.unreachable,
-            Ending::Late => &self.late,
-            Ending::Broken => &self.broken,
-            Ending::Abandoned => &self.abandoned,
+            AttemptResult::Reached => return,
+            AttemptResult::Answered(500..) => &self.server_errors,
+            AttemptResult::Answered(400..) => &self.client_errors,
+            AttemptResult::Answered(_) | AttemptResult::Connected => &self.ok,
+            AttemptResult::Unreachable => &self.unreachable,
+            AttemptResult::Late => &self.late,
+            AttemptResult::Broken => &self.broken,
+            AttemptResult::Abandoned => &self.abandoned,
         };
         counter.fetch_add(1, Relaxed);
-        if matches!(ending, Ending::Answered(_) | Ending::Connected) {
+        if matches!(ending, AttemptResult::Answered(_) | AttemptResult::Connected) {
             let buckets = self.latencies.get_or_init(|| (0..BUCKETS).map(|_| AtomicU64::new(0)).collect());
             buckets[bucket_of(took)].fetch_add(1, Relaxed);
             self.latency_sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
@@ -126,13 +128,13 @@ impl Meter {
     }
 
     /// Returns the counts since the endpoint was added.
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn counts(&self) -> RequestCounts {
         let buckets = self.latencies.get().map(AsRef::as_ref).unwrap_or_default();
         let latencies = buckets.iter().map(|count| count.load(Relaxed)).enumerate();
-        Counts {
+        RequestCounts {
             tries: self.tries.load(Relaxed),
             retries: self.retries.load(Relaxed),
-            endings: Endings {
+            endings: ResultCounts {
                 ok: self.ok.load(Relaxed),
                 client_errors: self.client_errors.load(Relaxed),
                 server_errors: self.server_errors.load(Relaxed),
@@ -144,12 +146,12 @@ impl Meter {
             bytes_in: self.bytes_in.load(Relaxed),
             bytes_out: self.bytes_out.load(Relaxed),
             ejections: self.ejections.load(Relaxed),
-            latencies: Latencies::from_counts(latencies),
+            latencies: LatencyHistogram::from_counts(latencies),
         }
     }
 
     /// Returns the counts since the last call.
-    pub(super) fn take_new_counts(&self) -> Counts {
+    pub(super) fn take_new_counts(&self) -> RequestCounts {
         let mut told = self.told.lock();
         let counts = self.counts();
         let news = counts.since(&told);

@@ -9,49 +9,62 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::service::Ejection;
+use skein_common::service::EjectionPolicy;
 
 use super::{
-    counters::Ending,
-    endpoint_failures::Reaction,
-    endpoint_load::Load,
-    endpoint_set::{Endpoint, EndpointSet, Lease, Member},
+    counters::AttemptResult,
+    endpoint_failures::EjectionAction,
+    endpoint_load::EndpointLoad,
+    endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember, ResolvedEndpoint},
 };
 
 impl EndpointSet {
     /// Records the result of a request, and ejects the endpoint if it fails too often. Returns whether this call
     /// ejected it.
-    pub fn note(&self, lease: &Lease, ending: Ending, took: Duration, now: Duration, rule: Ejection) -> bool {
+    pub fn record_result(
+        &self,
+        lease: &EndpointLease,
+        ending: AttemptResult,
+        took: Duration,
+        now: Duration,
+        rule: EjectionPolicy,
+    ) -> bool {
         let load = lease.load();
-        let reaction = load.note(ending, took, now, rule);
-        if reaction == Reaction::None {
+        let reaction = load.record_result(ending, took, now, rule);
+        if reaction == EjectionAction::None {
             return false;
         }
         // Serialized, or two concurrent ejections could together exceed the limit.
         let _turn = self.credit();
-        if load.failures.is_ejected(now) || !self.can_spare(load, now) {
+        if load.failures.is_ejected(now) || !self.can_eject(load, now) {
             return false;
         }
-        let is_ejected = reaction == Reaction::Eject;
+        let is_ejected = reaction == EjectionAction::Eject;
         if is_ejected {
             load.meter.ejected();
             load.failures.eject(now, rule);
         } else {
-            load.failures.rest(now);
+            load.failures.start_cooldown(now);
         }
         is_ejected
     }
 
     /// Records the result of a health check. `rows`: how many consecutive failures eject an endpoint, and how many
     /// successes readmit it. Returns the endpoint if this result ejected or readmitted it.
-    pub fn checked(&self, index: usize, is_well: bool, rows: (u32, u32), now: Duration) -> Option<Endpoint> {
+    pub fn record_health_check(
+        &self,
+        index: usize,
+        is_well: bool,
+        rows: (u32, u32),
+        now: Duration,
+    ) -> Option<ResolvedEndpoint> {
         let member = self.members.get(index)?;
         let failures = &member.load.failures;
         if !failures.check(is_well, rows) {
             return None;
         }
         let _turn = self.credit();
-        if !is_well && !failures.is_out(now) && !self.can_spare(&member.load, now) {
+        if !is_well && !failures.is_out(now) && !self.can_eject(&member.load, now) {
             return None;
         }
         failures.set_fails_checks(!is_well);
@@ -59,7 +72,7 @@ impl EndpointSet {
     }
 
     /// Whether this endpoint can be ejected without exceeding half of all endpoints.
-    fn can_spare(&self, load: &Arc<Load>, now: Duration) -> bool {
+    fn can_eject(&self, load: &Arc<EndpointLoad>, now: Duration) -> bool {
         let others = self.members.iter().filter(|member| !Arc::ptr_eq(&member.load, load));
         (others.filter(|member| member.load.is_out(now)).count() + 1) * 2 <= self.members.len()
     }
@@ -77,7 +90,8 @@ impl EndpointSet {
 
     /// After endpoints are removed, more than half of the rest may be ejected. This readmits the excess.
     pub(super) fn readmit_beyond_half(&self, now: Duration) {
-        let out: Vec<&Member> = self.members.iter().filter(|member| member.load.is_out(now)).collect();
+        let out: Vec<&EndpointSetMember> =
+            self.members.iter().filter(|member| member.load.is_out(now)).collect();
         for member in out.iter().skip(self.members.len() / 2) {
             member.load.failures.readmit();
         }

@@ -6,11 +6,11 @@ use std::{
 };
 
 use skein_common::{
-    load::{Out, OutCause},
-    service::Ejection,
+    load::{EjectionCause, EjectionStatus},
+    service::EjectionPolicy,
 };
 
-use super::counters::Ending;
+use super::counters::AttemptResult;
 
 /// The cooldown of an endpoint that broke or did not accept a connection. nginx waits ten seconds after the first
 /// failure (`max_fails=1`). A killed process is therefore rarely tried before the leader removes it.
@@ -20,7 +20,7 @@ const FORGIVEN_AFTER: u64 = 10;
 
 /// The failures of one endpoint.
 #[derive(Debug, Default)]
-pub(super) struct Failures {
+pub(super) struct EjectionState {
     /// The cause of the last failure, as [`cause_code`].
     last_cause: AtomicU8,
     in_row: AtomicU32,
@@ -36,22 +36,22 @@ pub(super) struct Failures {
 
 /// The action to take after a request, provided that enough other endpoints remain in rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reaction {
+pub(super) enum EjectionAction {
     None,
     Rest,
     Eject,
 }
 
-impl Failures {
+impl EjectionState {
     /// Why the endpoint is out of rotation, and for how long.
-    pub(super) fn out(&self, now: Duration) -> Option<Out> {
+    pub(super) fn out(&self, now: Duration) -> Option<EjectionStatus> {
         if self.fails_checks.load(Relaxed) {
-            return Some(Out { cause: OutCause::Check, remaining: Duration::ZERO });
+            return Some(EjectionStatus { cause: EjectionCause::Check, remaining: Duration::ZERO });
         }
         let until = self.ejected_until_ms.load(Relaxed).max(self.rests_until_ms.load(Relaxed));
         let remaining = until.saturating_sub(millis(now));
         let cause = cause_of(self.last_cause.load(Relaxed));
-        (remaining > 0).then(|| Out { cause, remaining: Duration::from_millis(remaining) })
+        (remaining > 0).then(|| EjectionStatus { cause, remaining: Duration::from_millis(remaining) })
     }
 
     pub(super) fn is_out(&self, now: Duration) -> bool {
@@ -72,26 +72,31 @@ impl Failures {
         }
     }
 
-    pub(super) fn failed(&self, ending: Ending, now: Duration, rule: Ejection) -> Reaction {
+    pub(super) fn failed(
+        &self,
+        ending: AttemptResult,
+        now: Duration,
+        rule: EjectionPolicy,
+    ) -> EjectionAction {
         self.last_cause.store(cause_code(ending), Relaxed);
         let row = self.in_row.fetch_add(1, Relaxed).saturating_add(1);
         let rested = self.rests_until_ms.load(Relaxed);
         let is_again = rested > 0 && rested <= millis(now);
         match ending {
-            _ if rule.failures == 0 => Reaction::None,
-            _ if row >= rule.failures => Reaction::Eject,
-            Ending::Unreachable | Ending::Broken if is_again => Reaction::Eject,
-            Ending::Unreachable | Ending::Broken => Reaction::Rest,
-            _ => Reaction::None,
+            _ if rule.failures == 0 => EjectionAction::None,
+            _ if row >= rule.failures => EjectionAction::Eject,
+            AttemptResult::Unreachable | AttemptResult::Broken if is_again => EjectionAction::Eject,
+            AttemptResult::Unreachable | AttemptResult::Broken => EjectionAction::Rest,
+            _ => EjectionAction::None,
         }
     }
 
-    pub(super) fn rest(&self, now: Duration) {
+    pub(super) fn start_cooldown(&self, now: Duration) {
         self.rests_until_ms.store(millis(now + REST), Relaxed);
     }
 
     /// The n-th ejection lasts n times the policy's time.
-    pub(super) fn eject(&self, now: Duration, rule: Ejection) {
+    pub(super) fn eject(&self, now: Duration, rule: EjectionPolicy) {
         let (now_ms, back_ms) = (millis(now), self.ejected_until_ms.load(Relaxed));
         let before = self.ejections.load(Relaxed);
         let good_for = u64::from(before).saturating_mul(millis(rule.time)).saturating_mul(FORGIVEN_AFTER);
@@ -127,21 +132,24 @@ impl Failures {
     }
 }
 
-const fn cause_code(ending: Ending) -> u8 {
+const fn cause_code(ending: AttemptResult) -> u8 {
     match ending {
-        Ending::Unreachable => 1,
-        Ending::Late => 2,
-        Ending::Broken => 3,
-        Ending::Answered(_) | Ending::Reached | Ending::Connected | Ending::Abandoned => 0,
+        AttemptResult::Unreachable => 1,
+        AttemptResult::Late => 2,
+        AttemptResult::Broken => 3,
+        AttemptResult::Answered(_)
+        | AttemptResult::Reached
+        | AttemptResult::Connected
+        | AttemptResult::Abandoned => 0,
     }
 }
 
-const fn cause_of(code: u8) -> OutCause {
+const fn cause_of(code: u8) -> EjectionCause {
     match code {
-        1 => OutCause::Unreachable,
-        2 => OutCause::Late,
-        3 => OutCause::Broken,
-        _ => OutCause::ServerErrors,
+        1 => EjectionCause::Unreachable,
+        2 => EjectionCause::Late,
+        3 => EjectionCause::Broken,
+        _ => EjectionCause::ServerErrors,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The load on one endpoint as observed by this node: the number of requests in flight, and the response latency.
 //!
 //! Invariant: the lease count is exact. It shares an atomic word with the endpoint's closed flag, so no lease can be
-//! acquired after [`Load::close`] has returned, and a count of zero then stays zero.
+//! acquired after [`EndpointLoad::close`] has returned, and a count of zero then stays zero.
 
 use std::{
     sync::atomic::{
@@ -12,16 +12,16 @@ use std::{
 };
 
 use skein_common::{
-    load::{Counts, Out},
-    service::Ejection,
+    load::{EjectionStatus, RequestCounts},
+    service::EjectionPolicy,
 };
 
 use super::{
-    counters::{Ending, Meter, Outcome},
-    endpoint_failures::{Failures, Reaction, millis},
+    counters::{AttemptResult, EndpointCounters, EndpointVerdict},
+    endpoint_failures::{EjectionAction, EjectionState, millis},
 };
 
-/// The bit of [`Load::leases`] that forbids new leases.
+/// The bit of [`EndpointLoad::leases`] that forbids new leases.
 const CLOSED: u32 = 1 << 31;
 
 /// The latency recorded for a failure. Otherwise an endpoint that fails immediately would appear to be the fastest.
@@ -32,24 +32,24 @@ const SMOOTHING: u64 = 8;
 const HALVED_AFTER_MS: u64 = 5_000;
 /// Live counters of one endpoint, shared by all threads and all sets that contain it.
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct EndpointLoad {
     /// The number of leases, and the bit [`CLOSED`].
     leases: AtomicU32,
-    pub(super) meter: Meter,
-    pub(super) failures: Failures,
+    pub(super) meter: EndpointCounters,
+    pub(super) failures: EjectionState,
     latency_us: AtomicU64,
     latency_at_ms: AtomicU64,
 }
 
 /// Why a lease could not be acquired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotTaken {
+pub(super) enum LeaseError {
     Full,
     /// The endpoint was removed.
     Closed,
 }
 
-impl Load {
+impl EndpointLoad {
     #[must_use]
     pub fn in_flight(&self) -> u32 {
         self.leases.load(Acquire) & !CLOSED
@@ -62,15 +62,17 @@ impl Load {
     }
 
     /// Takes a lease unless there are `limit` already.
-    pub(super) fn take(&self, limit: u32) -> Result<(), NotTaken> {
+    pub(super) fn take(&self, limit: u32) -> Result<(), LeaseError> {
         let limit = limit.min(CLOSED - 1);
         let one_more = |leases| (leases < limit).then_some(leases + 1);
         // Acquire: a thread that finds the endpoint closed also finds the new set without it.
         let taken = self.leases.fetch_update(AcqRel, Acquire, one_more);
-        taken.map(drop).map_err(|leases| if leases & CLOSED == 0 { NotTaken::Full } else { NotTaken::Closed })
+        taken
+            .map(drop)
+            .map_err(|leases| if leases & CLOSED == 0 { LeaseError::Full } else { LeaseError::Closed })
     }
 
-    pub(super) fn give_back(&self) {
+    pub(super) fn release_lease(&self) {
         self.leases.fetch_sub(1, AcqRel);
     }
 
@@ -96,19 +98,19 @@ impl Load {
     }
 
     /// Counts a further request on a connection of mode `tcp`. The connection itself counts as the first.
-    pub fn asked_again(&self) {
+    pub fn count_next_request(&self) {
         self.meter.tried(false);
     }
 
-    /// Counts the result of a request on a connection that was recorded as [`Ending::Reached`]. This does not affect
+    /// Counts the result of a request on a connection that was recorded as [`AttemptResult::Reached`]. This does not affect
     /// ejection.
-    pub fn count(&self, ending: Ending, took: Duration) {
+    pub fn count(&self, ending: AttemptResult, took: Duration) {
         self.meter.ended(ending, took);
     }
 
     /// Returns all counts.
     #[must_use]
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> RequestCounts {
         self.meter.counts()
     }
 
@@ -120,7 +122,7 @@ impl Load {
 
     /// Returns the counts since the last call. Only one caller may use it.
     #[must_use]
-    pub fn take_new_counts(&self) -> Counts {
+    pub fn take_new_counts(&self) -> RequestCounts {
         self.meter.take_new_counts()
     }
 
@@ -134,7 +136,7 @@ impl Load {
 
     /// Returns why the endpoint is out of rotation, and for how long.
     #[must_use]
-    pub fn out(&self, now: Duration) -> Option<Out> {
+    pub fn out(&self, now: Duration) -> Option<EjectionStatus> {
         self.failures.out(now)
     }
 
@@ -145,16 +147,22 @@ impl Load {
     }
 
     /// Records the result of a request.
-    pub(super) fn note(&self, ending: Ending, took: Duration, now: Duration, rule: Ejection) -> Reaction {
+    pub(super) fn record_result(
+        &self,
+        ending: AttemptResult,
+        took: Duration,
+        now: Duration,
+        rule: EjectionPolicy,
+    ) -> EjectionAction {
         self.meter.ended(ending, took);
         match ending.outcome() {
-            Outcome::Unknown => Reaction::None,
-            Outcome::Success => {
+            EndpointVerdict::Unknown => EjectionAction::None,
+            EndpointVerdict::Success => {
                 self.failures.succeeded();
                 self.sample(took, now);
-                Reaction::None
+                EjectionAction::None
             }
-            Outcome::Failure => {
+            EndpointVerdict::Failure => {
                 self.sample(took.max(FAILED_LATENCY), now);
                 self.failures.failed(ending, now, rule)
             }

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{InstanceId, random::mix};
 
-use super::endpoint_load::{Load, NotTaken};
+use super::endpoint_load::{EndpointLoad, LeaseError};
 
 /// Slow start: the share of a new endpoint begins at this many thousandths of its weight.
 const RAMP_FROM: u64 = 100;
@@ -21,7 +21,7 @@ const RAMP_FULL: u64 = 1_000;
 
 /// One ready instance, as the leader sent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct ResolvedEndpoint {
     pub instance: InstanceId,
     pub address: SocketAddr,
     /// Its share is its weight divided by the sum of all weights; zero = no new requests.
@@ -32,9 +32,9 @@ pub struct Endpoint {
 
 /// An endpoint and its counters on this node.
 #[derive(Debug)]
-pub struct Member {
-    pub endpoint: Endpoint,
-    pub load: Arc<Load>,
+pub struct EndpointSetMember {
+    pub endpoint: ResolvedEndpoint,
+    pub load: Arc<EndpointLoad>,
     /// When it was added to a set that was not empty. Slow start begins then; `None` = no slow start.
     joined: Option<Duration>,
     pub(super) seed: u64,
@@ -42,7 +42,7 @@ pub struct Member {
 
 #[derive(Debug, Default)]
 pub struct EndpointSet {
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<EndpointSetMember>,
     slow_start: Duration,
     /// The end of the last slow start.
     ramp_until: Duration,
@@ -60,23 +60,26 @@ pub struct EndpointSet {
 
 /// One endpoint, used by one request.
 #[derive(Debug)]
-pub struct Lease {
-    pub endpoint: Endpoint,
-    load: Arc<Load>,
+pub struct EndpointLease {
+    pub endpoint: ResolvedEndpoint,
+    load: Arc<EndpointLoad>,
 }
 
 impl EndpointSet {
     /// Returns the next set. Remaining endpoints keep their counters, and new ones begin in slow start.
     #[must_use]
-    pub fn succeed(&self, endpoints: &[Endpoint], slow_start: Duration, now: Duration) -> Self {
+    pub fn succeed(&self, endpoints: &[ResolvedEndpoint], slow_start: Duration, now: Duration) -> Self {
         let is_warm = !self.members.is_empty();
-        let known = positions(self.members.iter().map(Member::key), endpoints.iter().map(Endpoint::key));
-        let members: Vec<Member> = endpoints
+        let known = positions(
+            self.members.iter().map(EndpointSetMember::key),
+            endpoints.iter().map(ResolvedEndpoint::key),
+        );
+        let members: Vec<EndpointSetMember> = endpoints
             .iter()
             .zip(known)
             .map(|(endpoint, known)| {
                 let known = known.map(|position| &self.members[position]);
-                Member::succeed(known, *endpoint, is_warm.then_some(now))
+                EndpointSetMember::succeed(known, *endpoint, is_warm.then_some(now))
             })
             .collect();
         let (mut near, mut far): (Vec<usize>, Vec<usize>) =
@@ -102,20 +105,23 @@ impl EndpointSet {
     }
 
     /// Returns the endpoints that are not in the next set.
-    pub fn departed(&self, next: &Self) -> impl Iterator<Item = &Member> {
-        let kept = positions(next.members.iter().map(Member::key), self.members.iter().map(Member::key));
+    pub fn departed(&self, next: &Self) -> impl Iterator<Item = &EndpointSetMember> {
+        let kept = positions(
+            next.members.iter().map(EndpointSetMember::key),
+            self.members.iter().map(EndpointSetMember::key),
+        );
         self.members.iter().zip(kept).filter(|(_, kept)| kept.is_none()).map(|(member, _)| member)
     }
 
     #[must_use]
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[EndpointSetMember] {
         &self.members
     }
 
     /// Returns the member's weight at this time, in thousandths. During slow start it grows from a tenth to the
     /// whole.
     #[must_use]
-    pub fn weight(&self, member: &Member, now: Duration) -> u64 {
+    pub fn weight(&self, member: &EndpointSetMember, now: Duration) -> u64 {
         let full = u64::from(member.endpoint.weight);
         let Some(joined) = member.joined.filter(|_| now < self.ramp_until) else { return full * RAMP_FULL };
         let done = now.saturating_sub(joined).as_micros().saturating_mul(u128::from(RAMP_FULL))
@@ -132,28 +138,28 @@ impl EndpointSet {
         self.credit.lock()
     }
 
-    pub(super) fn lease(&self, index: usize, limit: u32, again: bool) -> Result<Lease, NotTaken> {
+    pub(super) fn lease(&self, index: usize, limit: u32, again: bool) -> Result<EndpointLease, LeaseError> {
         let member = &self.members[index];
         member.load.take(limit)?;
         member.load.meter.tried(again);
-        Ok(Lease { endpoint: member.endpoint, load: Arc::clone(&member.load) })
+        Ok(EndpointLease { endpoint: member.endpoint, load: Arc::clone(&member.load) })
     }
 }
 
-impl Endpoint {
+impl ResolvedEndpoint {
     /// An instance whose address changes counts as a new endpoint.
     const fn key(&self) -> (InstanceId, SocketAddr) {
         (self.instance, self.address)
     }
 }
 
-impl Member {
+impl EndpointSetMember {
     const fn key(&self) -> (InstanceId, SocketAddr) {
         self.endpoint.key()
     }
 
     /// Takes over the counters if the endpoint is known. `joins`: when slow start begins for a new one.
-    fn succeed(known: Option<&Self>, endpoint: Endpoint, joins: Option<Duration>) -> Self {
+    fn succeed(known: Option<&Self>, endpoint: ResolvedEndpoint, joins: Option<Duration>) -> Self {
         match known {
             Some(known) => {
                 Self { endpoint, load: Arc::clone(&known.load), joined: known.joined, seed: known.seed }
@@ -172,7 +178,7 @@ fn positions<K: Ord>(known: impl Iterator<Item = K>, wanted: impl Iterator<Item 
     wanted.map(|key| known.get(&key).copied()).collect()
 }
 
-impl Lease {
+impl EndpointLease {
     /// A number that identifies the endpoint without revealing its id. It is the same on every node.
     #[must_use]
     pub fn mark(&self) -> u64 {
@@ -180,14 +186,14 @@ impl Lease {
     }
 
     #[must_use]
-    pub const fn load(&self) -> &Arc<Load> {
+    pub const fn load(&self) -> &Arc<EndpointLoad> {
         &self.load
     }
 }
 
-impl Drop for Lease {
+impl Drop for EndpointLease {
     fn drop(&mut self) {
-        self.load.give_back();
+        self.load.release_lease();
     }
 }
 
@@ -202,15 +208,15 @@ mod tests {
     }
 
     #[derive(PartialEq, Eq)]
-    struct Counted(u64);
+    struct ComparisonCounter(u64);
 
-    impl PartialOrd for Counted {
+    impl PartialOrd for ComparisonCounter {
         fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
             Some(self.cmp(other))
         }
     }
 
-    impl Ord for Counted {
+    impl Ord for ComparisonCounter {
         fn cmp(&self, other: &Self) -> Ordering {
             COMPARED.set(COMPARED.get() + 1);
             self.0.cmp(&other.0)
@@ -218,10 +224,10 @@ mod tests {
     }
 
     #[test]
-    fn a_change_costs_about_as_much_for_each_endpoint_however_many_there_are() {
+    fn update_cost_per_endpoint_is_nearly_constant() {
         let compared = |count: u64| {
             COMPARED.set(0);
-            let found = positions((0..count).map(Counted), (1..=count).map(Counted));
+            let found = positions((0..count).map(ComparisonCounter), (1..=count).map(ComparisonCounter));
             assert_eq!((found[0], found[found.len() - 1]), (Some(1), None));
             COMPARED.get()
         };
@@ -230,19 +236,19 @@ mod tests {
     }
 
     #[test]
-    fn who_moves_to_another_address_departs() {
-        let endpoint = |instance, port| Endpoint {
+    fn address_change_counts_as_removal() {
+        let endpoint = |instance, port| ResolvedEndpoint {
             instance: InstanceId::from_random(instance),
             address: ([127, 0, 0, 1], port).into(),
             weight: 100,
             is_near: false,
         };
-        let succeed = |set: &EndpointSet, endpoints: &[Endpoint]| {
+        let succeed = |set: &EndpointSet, endpoints: &[ResolvedEndpoint]| {
             set.succeed(endpoints, Duration::ZERO, Duration::ZERO)
         };
         let before = succeed(&EndpointSet::default(), &[endpoint(1, 1), endpoint(2, 2), endpoint(3, 3)]);
         let next = succeed(&before, &[endpoint(4, 4), endpoint(2, 5), endpoint(3, 3)]);
-        let departed: Vec<Endpoint> = before.departed(&next).map(|member| member.endpoint).collect();
+        let departed: Vec<ResolvedEndpoint> = before.departed(&next).map(|member| member.endpoint).collect();
         assert_eq!(departed, [endpoint(1, 1), endpoint(2, 2)]);
         assert!(Arc::ptr_eq(&before.members[2].load, &next.members[2].load));
         assert!(!Arc::ptr_eq(&before.members[1].load, &next.members[1].load));

@@ -9,17 +9,17 @@
 
 /// Maximum length of a fragmented line. Most servers reject longer ones.
 const MAX_LINE: usize = 16 << 10;
-/// Maximum number of pipelined requests. Each takes one bit in [`Requests::heads`].
+/// Maximum number of pipelined requests. Each takes one bit in [`Http1Tracker::heads`].
 const MAX_PIPELINED: u32 = 64;
 /// The longest registered method has 17 letters (IANA, HTTP Method Registry).
 const MAX_METHOD: usize = 24;
 
 /// The requests of one connection.
 #[derive(Debug, Default)]
-pub struct Requests {
-    protocol: Protocol,
-    from_client: Direction,
-    from_instance: Direction,
+pub struct Http1Tracker {
+    protocol: DetectedProtocol,
+    from_client: DirectionParser,
+    from_instance: DirectionParser,
     /// Requests without a final response.
     open: u32,
     /// One bit per open request, oldest in the lowest bit. It is set for HEAD, whose response has no body.
@@ -29,7 +29,7 @@ pub struct Requests {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Protocol {
+enum DetectedProtocol {
     /// The client has sent nothing yet.
     #[default]
     Unknown,
@@ -38,16 +38,16 @@ enum Protocol {
 }
 
 #[derive(Debug, Default)]
-struct Direction {
-    message: Message,
+struct DirectionParser {
+    message: MessageFraming,
     /// The start of an incomplete line.
     unfinished: Vec<u8>,
 }
 
 /// The parser's position in the current message, and the body framing declared by its head.
 #[derive(Debug, Default)]
-struct Message {
-    part: Part,
+struct MessageFraming {
+    part: MessagePart,
     length: Option<u64>,
     is_chunked: bool,
     /// The message has no body regardless of its headers: an interim response, 204, 304, or a response to HEAD.
@@ -58,7 +58,7 @@ struct Message {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Part {
+enum MessagePart {
     /// Before or within the first line.
     #[default]
     Start,
@@ -75,24 +75,24 @@ enum Part {
 
 /// The stream is not, or is no longer, HTTP/1.1.
 #[derive(Debug)]
-struct Opaque;
+struct NotHttp1;
 
-impl Requests {
+impl Http1Tracker {
     /// Parses bytes sent by the client, and returns the number of requests that start in them.
     pub fn client_sent(&mut self, bytes: &[u8]) -> u32 {
         match self.protocol {
-            Protocol::Opaque => return 0,
-            Protocol::Unknown if self.from_client.unfinished.is_empty() && !may_be_request(bytes) => {
-                self.give_up();
+            DetectedProtocol::Opaque => return 0,
+            DetectedProtocol::Unknown if self.from_client.unfinished.is_empty() && !may_be_request(bytes) => {
+                self.mark_opaque();
                 return 0;
             }
-            Protocol::Unknown | Protocol::Http1 => {}
+            DetectedProtocol::Unknown | DetectedProtocol::Http1 => {}
         }
         let before = self.open;
         let read = self.read_requests(bytes);
         let begun = self.open - before;
         if read.is_err() {
-            self.give_up();
+            self.mark_opaque();
         }
         begun
     }
@@ -100,16 +100,17 @@ impl Requests {
     /// Parses bytes sent by the instance, and calls `answered` with the status of each final response that starts in
     /// them.
     pub fn instance_sent(&mut self, bytes: &[u8], answered: impl FnMut(u16)) {
-        if self.protocol != Protocol::Opaque && self.read_answers(bytes, answered).is_err() {
-            self.give_up();
+        if self.protocol != DetectedProtocol::Opaque && self.read_responses(bytes, answered).is_err() {
+            self.mark_opaque();
         }
     }
 
     /// Whether no request is in flight and the connection can carry another one.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let is_at_start = |side: &Direction| side.message.part == Part::Start && side.unfinished.is_empty();
-        self.protocol != Protocol::Opaque
+        let is_at_start =
+            |side: &DirectionParser| side.message.part == MessagePart::Start && side.unfinished.is_empty();
+        self.protocol != DetectedProtocol::Opaque
             && !self.is_last
             && self.open == 0
             && is_at_start(&self.from_client)
@@ -119,7 +120,7 @@ impl Requests {
     /// Whether at least one request has started.
     #[must_use]
     pub fn is_http(&self) -> bool {
-        self.protocol == Protocol::Http1
+        self.protocol == DetectedProtocol::Http1
     }
 
     /// The number of requests without a final response.
@@ -131,73 +132,75 @@ impl Requests {
     /// Whether the connection carries another protocol, so that only the connection itself can be counted.
     #[must_use]
     pub fn is_opaque(&self) -> bool {
-        self.protocol == Protocol::Opaque
+        self.protocol == DetectedProtocol::Opaque
     }
 
-    fn give_up(&mut self) {
-        *self = Self { protocol: Protocol::Opaque, ..Self::default() };
+    fn mark_opaque(&mut self) {
+        *self = Self { protocol: DetectedProtocol::Opaque, ..Self::default() };
     }
 
-    fn read_requests(&mut self, mut bytes: &[u8]) -> Result<(), Opaque> {
+    fn read_requests(&mut self, mut bytes: &[u8]) -> Result<(), NotHttp1> {
         while !bytes.is_empty() {
-            let Direction { message, unfinished } = &mut self.from_client;
+            let DirectionParser { message, unfinished } = &mut self.from_client;
             if message.skip_body(&mut bytes) {
                 continue;
             }
-            if message.part == Part::Headers && unfinished.is_empty() {
+            if message.part == MessagePart::Headers && unfinished.is_empty() {
                 skip_headers(&mut bytes);
             }
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
-            if message.part != Part::Start {
+            if message.part != MessagePart::Start {
                 if message.read(line)? {
                     self.is_last |= !message.stays_open();
-                    message.begin_body(Part::Start)?;
+                    message.begin_body(MessagePart::Start)?;
                 }
             } else if !line.is_empty() {
                 // An empty line between two requests is allowed (RFC 9112, 2.2).
                 let (is_head, is_http_1_0) = request_line(line)?;
                 if self.open == MAX_PIPELINED {
-                    return Err(Opaque);
+                    return Err(NotHttp1);
                 }
                 self.heads |= u64::from(is_head) << self.open;
                 self.open += 1;
-                self.protocol = Protocol::Http1;
-                *message = Message { part: Part::Headers, is_http_1_0, ..Message::default() };
+                self.protocol = DetectedProtocol::Http1;
+                *message =
+                    MessageFraming { part: MessagePart::Headers, is_http_1_0, ..MessageFraming::default() };
             }
             *unfinished = Vec::new();
         }
         Ok(())
     }
 
-    fn read_answers(&mut self, mut bytes: &[u8], mut answered: impl FnMut(u16)) -> Result<(), Opaque> {
+    fn read_responses(&mut self, mut bytes: &[u8], mut answered: impl FnMut(u16)) -> Result<(), NotHttp1> {
         while !bytes.is_empty() {
-            let Direction { message, unfinished } = &mut self.from_instance;
+            let DirectionParser { message, unfinished } = &mut self.from_instance;
             if message.skip_body(&mut bytes) {
                 continue;
             }
-            if message.part == Part::Headers && unfinished.is_empty() {
+            if message.part == MessagePart::Headers && unfinished.is_empty() {
                 skip_headers(&mut bytes);
             }
-            if self.open == 0 && message.part == Part::Start {
+            if self.open == 0 && message.part == MessagePart::Start {
                 // A server greeting, or an error without a matching request.
-                return Err(Opaque);
+                return Err(NotHttp1);
             }
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
-            if message.part != Part::Start {
+            if message.part != MessagePart::Start {
                 if message.read(line)? {
                     self.is_last |= !message.stays_open();
-                    message.begin_body(Part::UntilClose)?;
+                    message.begin_body(MessagePart::UntilClose)?;
                 }
             } else {
                 let (status, is_http_1_0) = status_line(line)?;
-                *message = Message { part: Part::Headers, is_http_1_0, ..Message::default() };
+                *message =
+                    MessageFraming { part: MessagePart::Headers, is_http_1_0, ..MessageFraming::default() };
                 if matches!(status, 100 | 102..200) {
                     // The final response follows.
                     (message.is_bodiless, message.stays_open) = (true, Some(true));
                 } else {
                     answered(status);
                     if status == 101 {
-                        return Err(Opaque);
+                        return Err(NotHttp1);
                     }
                     message.is_bodiless = self.heads & 1 == 1 || matches!(status, 204 | 304);
                     self.open -= 1;
@@ -210,57 +213,57 @@ impl Requests {
     }
 }
 
-impl Message {
+impl MessageFraming {
     /// Consumes body bytes; false = a line is expected.
     fn skip_body(&mut self, bytes: &mut &[u8]) -> bool {
-        let (Part::Body(left) | Part::Chunk(left)) = self.part else {
-            if self.part == Part::UntilClose {
+        let (MessagePart::Body(left) | MessagePart::Chunk(left)) = self.part else {
+            if self.part == MessagePart::UntilClose {
                 *bytes = &[];
             }
-            return self.part == Part::UntilClose;
+            return self.part == MessagePart::UntilClose;
         };
         let here = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
         *bytes = &bytes[here..];
         let left = left - here as u64;
         self.part = match self.part {
-            Part::Body(_) if left == 0 => Part::Start,
-            Part::Body(_) => Part::Body(left),
-            _ if left == 0 => Part::ChunkSize,
-            _ => Part::Chunk(left),
+            MessagePart::Body(_) if left == 0 => MessagePart::Start,
+            MessagePart::Body(_) => MessagePart::Body(left),
+            _ if left == 0 => MessagePart::ChunkSize,
+            _ => MessagePart::Chunk(left),
         };
         true
     }
 
     /// Parses a line after the start line; true = it ends the head.
-    fn read(&mut self, line: &[u8]) -> Result<bool, Opaque> {
+    fn read(&mut self, line: &[u8]) -> Result<bool, NotHttp1> {
         match self.part {
-            Part::Headers if line.is_empty() => return Ok(true),
-            Part::Headers => self.read_header(line)?,
-            Part::ChunkSize => {
+            MessagePart::Headers if line.is_empty() => return Ok(true),
+            MessagePart::Headers => self.read_header(line)?,
+            MessagePart::ChunkSize => {
                 let size = line.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
-                let size = std::str::from_utf8(size).map_err(|_| Opaque)?;
-                let size = u64::from_str_radix(size, 16).map_err(|_| Opaque)?;
+                let size = std::str::from_utf8(size).map_err(|_| NotHttp1)?;
+                let size = u64::from_str_radix(size, 16).map_err(|_| NotHttp1)?;
                 self.part = match size {
-                    0 => Part::Trailers,
-                    size => Part::Chunk(size.checked_add(2).ok_or(Opaque)?),
+                    0 => MessagePart::Trailers,
+                    size => MessagePart::Chunk(size.checked_add(2).ok_or(NotHttp1)?),
                 };
             }
-            Part::Trailers if line.is_empty() => self.part = Part::Start,
+            MessagePart::Trailers if line.is_empty() => self.part = MessagePart::Start,
             _ => {}
         }
         Ok(false)
     }
 
-    fn read_header(&mut self, line: &[u8]) -> Result<(), Opaque> {
+    fn read_header(&mut self, line: &[u8]) -> Result<(), NotHttp1> {
         if let Some(value) = value_of(line, b"content-length:") {
             let length =
-                std::str::from_utf8(value).ok().and_then(|value| value.parse().ok()).ok_or(Opaque)?;
+                std::str::from_utf8(value).ok().and_then(|value| value.parse().ok()).ok_or(NotHttp1)?;
             if self.length.replace(length).is_some_and(|known| known != length) {
-                return Err(Opaque);
+                return Err(NotHttp1);
             }
         } else if let Some(value) = value_of(line, b"transfer-encoding:") {
             if !value.eq_ignore_ascii_case(b"chunked") {
-                return Err(Opaque);
+                return Err(NotHttp1);
             }
             self.is_chunked = true;
         } else if let Some(value) = value_of(line, b"connection:") {
@@ -285,14 +288,14 @@ impl Message {
 
     /// Determines the body framing after the head (RFC 9112, 6.3). `by_default` applies if the head does not specify a
     /// length.
-    fn begin_body(&mut self, by_default: Part) -> Result<(), Opaque> {
+    fn begin_body(&mut self, by_default: MessagePart) -> Result<(), NotHttp1> {
         self.part = match (self.is_chunked, self.length) {
-            _ if self.is_bodiless => Part::Start,
+            _ if self.is_bodiless => MessagePart::Start,
             // Ambiguous framing: the two sides could interpret it differently.
-            (true, Some(_)) => return Err(Opaque),
-            (true, None) => Part::ChunkSize,
-            (false, Some(0)) => Part::Start,
-            (false, Some(length)) => Part::Body(length),
+            (true, Some(_)) => return Err(NotHttp1),
+            (true, None) => MessagePart::ChunkSize,
+            (false, Some(0)) => MessagePart::Start,
+            (false, Some(length)) => MessagePart::Body(length),
             (false, None) => by_default,
         };
         Ok(())
@@ -314,7 +317,7 @@ fn skip_headers(bytes: &mut &[u8]) {
 fn next_line<'line, 'sent: 'line>(
     unfinished: &'line mut Vec<u8>,
     bytes: &mut &'sent [u8],
-) -> Result<Option<&'line [u8]>, Opaque> {
+) -> Result<Option<&'line [u8]>, NotHttp1> {
     let all = *bytes;
     let end = line_end(all);
     let (piece, rest) = all.split_at(end.map_or(all.len(), |end| end + 1));
@@ -324,7 +327,7 @@ fn next_line<'line, 'sent: 'line>(
         return Ok(Some(without_end(piece)));
     }
     if unfinished.len() + piece.len() > MAX_LINE {
-        return Err(Opaque);
+        return Err(NotHttp1);
     }
     unfinished.extend_from_slice(piece);
     Ok(is_whole.then(|| without_end(unfinished)))
@@ -367,20 +370,20 @@ fn may_be_request(bytes: &[u8]) -> bool {
 }
 
 /// Returns whether the method is HEAD, and whether the version is HTTP/1.0.
-fn request_line(line: &[u8]) -> Result<(bool, bool), Opaque> {
+fn request_line(line: &[u8]) -> Result<(bool, bool), NotHttp1> {
     let is_http_1_0 = line.ends_with(b" HTTP/1.0");
     if !is_http_1_0 && !line.ends_with(b" HTTP/1.1") || line.starts_with(b"CONNECT ") {
-        return Err(Opaque);
+        return Err(NotHttp1);
     }
     Ok((line.starts_with(b"HEAD "), is_http_1_0))
 }
 
 /// The status, and whether it is HTTP/1.0.
-fn status_line(line: &[u8]) -> Result<(u16, bool), Opaque> {
-    let rest = line.strip_prefix(b"HTTP/1.").ok_or(Opaque)?;
-    let [version @ (b'0' | b'1'), b' ', status @ ..] = rest else { return Err(Opaque) };
-    let status = status.get(..3).and_then(|status| std::str::from_utf8(status).ok()).ok_or(Opaque)?;
-    let status = status.parse().ok().filter(|status| (100..1_000).contains(status)).ok_or(Opaque)?;
+fn status_line(line: &[u8]) -> Result<(u16, bool), NotHttp1> {
+    let rest = line.strip_prefix(b"HTTP/1.").ok_or(NotHttp1)?;
+    let [version @ (b'0' | b'1'), b' ', status @ ..] = rest else { return Err(NotHttp1) };
+    let status = status.get(..3).and_then(|status| std::str::from_utf8(status).ok()).ok_or(NotHttp1)?;
+    let status = status.parse().ok().filter(|status| (100..1_000).contains(status)).ok_or(NotHttp1)?;
     Ok((status, *version == b'0'))
 }
 

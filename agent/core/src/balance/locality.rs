@@ -14,7 +14,7 @@ const WHOLE: u128 = 1_000;
 
 /// The near endpoints, or the others, at this time.
 #[derive(Debug, Clone, Copy, Default)]
-struct Group {
+struct LocalityGroup {
     in_flight: u64,
     /// In thousandths.
     weight: u64,
@@ -22,7 +22,7 @@ struct Group {
     free: u64,
 }
 
-impl Group {
+impl LocalityGroup {
     /// Counts only available endpoints.
     fn of(set: &EndpointSet, positions: &[usize], request: &EndpointRequest<'_>) -> Self {
         let members = positions.iter().map(|index| &set.members[*index]);
@@ -44,11 +44,11 @@ impl EndpointSet {
         if self.near.is_empty() {
             return false;
         }
-        let near = Group::of(self, &self.near, request);
+        let near = LocalityGroup::of(self, &self.near, request);
         if near.in_flight.saturating_mul(1_000) < near.free {
             return true;
         }
-        let far = Group::of(self, &self.far, request);
+        let far = LocalityGroup::of(self, &self.far, request);
         // There is capacity if near / near weight < free + times * far / far weight. Multiplied out to avoid fractions.
         let (free, times) = (u128::from(near.free), u128::from(NEAR_TIMES));
         let far_weight = u128::from(far.weight);
@@ -66,24 +66,28 @@ mod tests {
     use skein_common::{
         InstanceId,
         random::SplitMix64,
-        service::{Algorithm, Ejection},
+        service::{BalancingAlgorithm, EjectionPolicy},
     };
 
     use super::*;
-    use crate::balance::{Ending, Endpoint, Lease};
+    use crate::balance::{AttemptResult, EndpointLease, ResolvedEndpoint};
 
     const NOW: Duration = Duration::from_secs(1_000);
-    const ALGORITHMS: [Algorithm; 4] =
-        [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive];
+    const ALGORITHMS: [BalancingAlgorithm; 4] = [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+    ];
 
     fn set(near: usize, far: usize) -> EndpointSet {
-        let endpoints = (1..=near + far).map(|number| Endpoint {
+        let endpoints = (1..=near + far).map(|number| ResolvedEndpoint {
             instance: InstanceId::from_random(number as u64),
             address: ([127, 0, 0, 1], u16::try_from(number).unwrap()).into(),
             weight: 100,
             is_near: number <= near,
         });
-        let endpoints: Vec<Endpoint> = endpoints.collect();
+        let endpoints: Vec<ResolvedEndpoint> = endpoints.collect();
         EndpointSet::default().succeed(&endpoints, Duration::ZERO, Duration::ZERO)
     }
 
@@ -91,7 +95,7 @@ mod tests {
         EndpointRequest { now: NOW, key: None, previous: None, tried: &[], limit }
     }
 
-    fn take(set: &EndpointSet, algorithm: &Algorithm, random: &mut SplitMix64) -> Lease {
+    fn take(set: &EndpointSet, algorithm: &BalancingAlgorithm, random: &mut SplitMix64) -> EndpointLease {
         set.choose(algorithm, &request(100_000), random).unwrap()
     }
 
@@ -101,10 +105,10 @@ mod tests {
     }
 
     #[test]
-    fn near_until_it_is_full_and_then_a_multiple_of_the_others() {
+    fn local_endpoints_are_preferred_until_load_spills_over() {
         for algorithm in &ALGORITHMS {
             let (set, mut random) = (set(1, 2), SplitMix64::new(1));
-            let mut held: Vec<Lease> = (0..8).map(|_| take(&set, algorithm, &mut random)).collect();
+            let mut held: Vec<EndpointLease> = (0..8).map(|_| take(&set, algorithm, &mut random)).collect();
             assert_eq!((in_flight(&set, true), in_flight(&set, false)), (8, 0), "{algorithm:?}");
             held.extend((0..52).map(|_| take(&set, algorithm, &mut random)));
             // 8, and 4 times what each of the others has.
@@ -115,17 +119,24 @@ mod tests {
     }
 
     #[test]
-    fn who_is_near_and_out_or_full_or_tried_is_passed_over() {
+    fn ejected_full_or_tried_local_endpoint_is_skipped() {
         let (set, mut random) = (set(1, 2), SplitMix64::new(1));
-        let rule = Ejection { failures: 1, time: Duration::from_secs(30) };
-        let lease = take(&set, &Algorithm::Random, &mut random);
+        let rule = EjectionPolicy { failures: 1, time: Duration::from_secs(30) };
+        let lease = take(&set, &BalancingAlgorithm::Random, &mut random);
         let tried = [lease.endpoint.instance];
         let elsewhere = set
-            .choose(&Algorithm::Random, &EndpointRequest { tried: &tried, ..request(9) }, &mut random)
+            .choose(
+                &BalancingAlgorithm::Random,
+                &EndpointRequest { tried: &tried, ..request(9) },
+                &mut random,
+            )
             .unwrap();
         assert!(!elsewhere.endpoint.is_near, "tried");
-        assert!(!set.choose(&Algorithm::Random, &request(1), &mut random).unwrap().endpoint.is_near, "full");
-        assert!(set.note(&lease, Ending::Broken, Duration::ZERO, NOW, rule));
+        assert!(
+            !set.choose(&BalancingAlgorithm::Random, &request(1), &mut random).unwrap().endpoint.is_near,
+            "full"
+        );
+        assert!(set.record_result(&lease, AttemptResult::Broken, Duration::ZERO, NOW, rule));
         drop(lease);
         for algorithm in &ALGORITHMS {
             assert!(!take(&set, algorithm, &mut random).endpoint.is_near, "out: {algorithm:?}");
@@ -133,25 +144,27 @@ mod tests {
     }
 
     #[test]
-    fn without_both_kinds_all_are_alike() {
+    fn locality_has_no_effect_if_all_or_no_endpoints_are_local() {
         for (near, far) in [(3, 0), (0, 3)] {
             let (set, mut random) = (set(near, far), SplitMix64::new(1));
             for _ in 0..300 {
-                take(&set, &Algorithm::RoundRobin, &mut random);
+                take(&set, &BalancingAlgorithm::RoundRobin, &mut random);
             }
             assert!(set.members.iter().all(|member| member.load.chosen() == 100));
         }
     }
 
     #[test]
-    fn a_newcomer_nearby_does_not_get_everything_at_once() {
-        let far: Vec<Endpoint> = set(1, 3).members[1..].iter().map(|member| member.endpoint).collect();
+    fn new_local_endpoint_respects_slow_start() {
+        let far: Vec<ResolvedEndpoint> =
+            set(1, 3).members[1..].iter().map(|member| member.endpoint).collect();
         let slow = Duration::from_secs(10);
         let warm = EndpointSet::default().succeed(&far, slow, Duration::ZERO);
         let near = set(1, 0).members[0].endpoint;
         let set = warm.succeed(&[&[near][..], &far].concat(), slow, NOW);
         let mut random = SplitMix64::new(1);
-        let held: Vec<Lease> = (0..40).map(|_| take(&set, &Algorithm::LeastRequests, &mut random)).collect();
+        let held: Vec<EndpointLease> =
+            (0..40).map(|_| take(&set, &BalancingAlgorithm::LeastRequests, &mut random)).collect();
         assert!(in_flight(&set, true) <= 6, "{}", in_flight(&set, true));
         drop(held);
     }
@@ -159,7 +172,7 @@ mod tests {
     proptest! {
         /// For any sequence of requests, a nearby endpoint is chosen if and only if nearby endpoints have capacity.
         #[test]
-        fn near_has_its_part_and_no_more(
+        fn local_endpoints_are_chosen_only_while_they_have_capacity(
             near in 1usize..4,
             far in 1usize..6,
             steps in prop::collection::vec((any::<bool>(), any::<usize>()), 1..400),
@@ -174,7 +187,7 @@ mod tests {
                 }
                 let (here, there) = (in_flight(&set, true), in_flight(&set, false));
                 let room = (NEAR_FREE * near as u64) as f64 + NEAR_TIMES as f64 * there as f64 * near as f64 / far as f64;
-                let lease: Lease = take(&set, &ALGORITHMS[algorithm], &mut random);
+                let lease: EndpointLease = take(&set, &ALGORITHMS[algorithm], &mut random);
                 prop_assert_eq!(lease.endpoint.is_near, (here as f64) < room, "{} near, {} elsewhere", here, there);
                 held.push(lease);
             }

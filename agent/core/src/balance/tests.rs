@@ -7,28 +7,33 @@ use std::time::Duration;
 use proptest::prelude::*;
 use skein_common::{
     InstanceId,
-    load::{Counts, Endings, Out, OutCause},
+    load::{EjectionCause, EjectionStatus, RequestCounts, ResultCounts},
     random::SplitMix64,
-    service::{Algorithm, Ejection, HashBy},
+    service::{BalancingAlgorithm, EjectionPolicy, HashBy},
 };
 
-use super::{Ending, Endpoint, EndpointRequest, EndpointSet, NoEndpoint, RetryBudget, key};
+use super::{AttemptResult, EndpointRequest, EndpointSet, NoEndpoint, ResolvedEndpoint, RetryBudget, key};
 
 const NOW: Duration = Duration::from_secs(1_000);
-const RULE: Ejection = Ejection { failures: 5, time: Duration::from_secs(30) };
-const HASH: Algorithm = Algorithm::ConsistentHash { by: HashBy::Path };
+const RULE: EjectionPolicy = EjectionPolicy { failures: 5, time: Duration::from_secs(30) };
+const HASH: BalancingAlgorithm = BalancingAlgorithm::ConsistentHash { by: HashBy::Path };
 
 fn instance(number: u64) -> InstanceId {
     InstanceId::from_random(number)
 }
 
-fn endpoint(number: u64, weight: u32) -> Endpoint {
+fn endpoint(number: u64, weight: u32) -> ResolvedEndpoint {
     let port = u16::try_from(20_000 + number).unwrap();
-    Endpoint { instance: instance(number), address: ([127, 0, 0, 1], port).into(), weight, is_near: false }
+    ResolvedEndpoint {
+        instance: instance(number),
+        address: ([127, 0, 0, 1], port).into(),
+        weight,
+        is_near: false,
+    }
 }
 
 fn set(weights: &[u32]) -> EndpointSet {
-    let endpoints: Vec<Endpoint> =
+    let endpoints: Vec<ResolvedEndpoint> =
         (1..).zip(weights).map(|(number, weight)| endpoint(number, *weight)).collect();
     EndpointSet::default().succeed(&endpoints, Duration::ZERO, Duration::ZERO)
 }
@@ -38,7 +43,7 @@ fn request_with(key: Option<u64>) -> EndpointRequest<'static> {
 }
 
 /// Returns how often each endpoint is chosen for `requests` that complete immediately.
-fn counts(set: &EndpointSet, algorithm: &Algorithm, requests: u64) -> Vec<u64> {
+fn counts(set: &EndpointSet, algorithm: &BalancingAlgorithm, requests: u64) -> Vec<u64> {
     let mut random = SplitMix64::new(7);
     for request in 0..requests {
         set.choose(algorithm, &request_with(Some(key(&request.to_be_bytes()))), &mut random).unwrap();
@@ -47,10 +52,13 @@ fn counts(set: &EndpointSet, algorithm: &Algorithm, requests: u64) -> Vec<u64> {
 }
 
 #[test]
-fn weights_are_shares() {
-    for (algorithm, tolerance) in
-        [(Algorithm::RoundRobin, 1), (Algorithm::Random, 150), (Algorithm::LeastRequests, 1_500), (HASH, 150)]
-    {
+fn traffic_is_proportional_to_weights() {
+    for (algorithm, tolerance) in [
+        (BalancingAlgorithm::RoundRobin, 1),
+        (BalancingAlgorithm::Random, 150),
+        (BalancingAlgorithm::LeastRequests, 1_500),
+        (HASH, 150),
+    ] {
         let set = set(&[100, 200, 0, 700]);
         let counts = counts(&set, &algorithm, 10_000);
         for (count, share) in counts.iter().zip([1_000, 2_000, 0, 7_000]) {
@@ -66,25 +74,29 @@ fn round_robin_interleaves_smoothly() {
     let mut random = SplitMix64::new(1);
     let mut turns = String::new();
     for _ in 0..14 {
-        let lease = set.choose(&Algorithm::RoundRobin, &request_with(None), &mut random).unwrap();
+        let lease = set.choose(&BalancingAlgorithm::RoundRobin, &request_with(None), &mut random).unwrap();
         turns.push(char::from(b'a' + u8::try_from(lease.endpoint.instance.get() - 1).unwrap()));
     }
     assert_eq!(turns, "aabacaaaabacaa", "the sequence nginx documents");
 }
 
 #[test]
-fn nobody_is_told_apart_from_everybody_is_busy() {
+fn no_endpoints_is_distinguished_from_all_busy() {
     let mut random = SplitMix64::new(1);
     let nobody = EndpointSet::default();
     assert_eq!(
-        nobody.choose(&Algorithm::Random, &request_with(None), &mut random).unwrap_err(),
+        nobody.choose(&BalancingAlgorithm::Random, &request_with(None), &mut random).unwrap_err(),
         NoEndpoint::None
     );
     let unweighted = set(&[0, 0]);
     assert_eq!(unweighted.choose(&HASH, &request_with(Some(1)), &mut random).unwrap_err(), NoEndpoint::None);
-    for algorithm in
-        [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
-    {
+    for algorithm in [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+        HASH,
+    ] {
         let set = set(&[1, 1]);
         let request = EndpointRequest { limit: 2, ..request_with(Some(1)) };
         let held: Vec<_> = (0..4).map(|_| set.choose(&algorithm, &request, &mut random).unwrap()).collect();
@@ -99,11 +111,15 @@ fn nobody_is_told_apart_from_everybody_is_busy() {
 }
 
 #[test]
-fn a_retry_goes_elsewhere() {
+fn retry_uses_a_different_endpoint() {
     let mut random = SplitMix64::new(1);
-    for algorithm in
-        [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
-    {
+    for algorithm in [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+        HASH,
+    ] {
         let set = set(&[1, 1, 1]);
         for _ in 0..50 {
             let tried = [instance(1), instance(3)];
@@ -116,7 +132,7 @@ fn a_retry_goes_elsewhere() {
 }
 
 #[test]
-fn who_leaves_takes_only_its_own_keys() {
+fn removing_an_endpoint_remaps_only_its_keys() {
     let before = set(&[100; 10]);
     let owner = |set: &EndpointSet, number: u64| {
         let request = request_with(Some(key(&number.to_be_bytes())));
@@ -124,7 +140,7 @@ fn who_leaves_takes_only_its_own_keys() {
     };
     let owners: Vec<InstanceId> = (0..20_000).map(|number| owner(&before, number)).collect();
     let left = instance(4);
-    let rest: Vec<Endpoint> =
+    let rest: Vec<ResolvedEndpoint> =
         before.members().iter().map(|member| member.endpoint).filter(|at| at.instance != left).collect();
     let after = before.succeed(&rest, Duration::ZERO, NOW);
     let moved = (0..).zip(&owners).filter(|(number, known)| owner(&after, *number) != **known).count();
@@ -145,11 +161,13 @@ fn a_hot_key_overflows_to_others() {
 }
 
 #[test]
-fn five_failures_in_a_row_put_out_for_longer_each_time() {
+fn five_consecutive_failures_eject_for_longer_each_time() {
     let set = set(&[1, 1]);
     let fail = |times: u32, now: Duration| {
         let lease = set.lease(0, 1_000, false).unwrap();
-        (0..times).filter(|_| set.note(&lease, Ending::Unreachable, Duration::ZERO, now, RULE)).count()
+        (0..times)
+            .filter(|_| set.record_result(&lease, AttemptResult::Unreachable, Duration::ZERO, now, RULE))
+            .count()
     };
     // In seconds; None = not at all.
     let out_for = |now: Duration| {
@@ -158,12 +176,12 @@ fn five_failures_in_a_row_put_out_for_longer_each_time() {
     };
     assert_eq!(fail(4, NOW), 0);
     let lease = set.lease(0, 1_000, false).unwrap();
-    set.note(&lease, Ending::Answered(200), Duration::ZERO, NOW, RULE);
+    set.record_result(&lease, AttemptResult::Answered(200), Duration::ZERO, NOW, RULE);
     drop(lease);
     assert_eq!(fail(4, NOW), 0, "a success starts the row anew");
     assert_eq!(fail(1, NOW), 1);
     assert_eq!(out_for(NOW), Some(30));
-    let out = Out { cause: OutCause::Unreachable, remaining: Duration::from_secs(30) };
+    let out = EjectionStatus { cause: EjectionCause::Unreachable, remaining: Duration::from_secs(30) };
     assert_eq!(set.members()[0].load.out(NOW), Some(out));
     let second = NOW + Duration::from_secs(31);
     assert_eq!(out_for(second), None);
@@ -175,56 +193,73 @@ fn five_failures_in_a_row_put_out_for_longer_each_time() {
 }
 
 #[test]
-fn who_breaks_a_connection_rests_and_the_last_half_does_not() {
+fn broken_connection_starts_a_cooldown_for_at_most_half() {
     let set = set(&[1, 1, 1]);
     let end = |index: usize, ending| {
         let lease = set.lease(index, 1_000, false).unwrap();
-        assert!(!set.note(&lease, ending, Duration::ZERO, NOW, RULE), "it is not put out");
+        assert!(!set.record_result(&lease, ending, Duration::ZERO, NOW, RULE), "it is not put out");
         set.members()[index].load.out(NOW).map(|out| (out.cause, out.remaining))
     };
-    assert_eq!(end(0, Ending::Answered(503)), None, "it is there");
-    assert_eq!(end(0, Ending::Broken), Some((OutCause::Broken, Duration::from_secs(1))));
-    assert_eq!(end(1, Ending::Unreachable), None, "more than half would rest");
+    assert_eq!(end(0, AttemptResult::Answered(503)), None, "it is there");
+    assert_eq!(end(0, AttemptResult::Broken), Some((EjectionCause::Broken, Duration::from_secs(1))));
+    assert_eq!(end(1, AttemptResult::Unreachable), None, "more than half would rest");
     let rested = NOW + Duration::from_secs(1);
     assert!(!set.members()[0].load.is_out(rested));
-    assert_eq!(end(0, Ending::Answered(200)), None, "it has answered");
-    assert!(end(1, Ending::Unreachable).is_some());
+    assert_eq!(end(0, AttemptResult::Answered(200)), None, "it has answered");
+    assert!(end(1, AttemptResult::Unreachable).is_some());
     let lease = set.lease(1, 1_000, false).unwrap();
-    assert!(set.note(&lease, Ending::Unreachable, Duration::ZERO, rested, RULE), "still nobody there");
+    assert!(
+        set.record_result(&lease, AttemptResult::Unreachable, Duration::ZERO, rested, RULE),
+        "still nobody there"
+    );
 }
 
 #[test]
-fn an_endpoint_that_is_out_gets_nothing_and_the_last_half_stays() {
+fn ejected_endpoint_gets_no_requests_and_half_remain() {
     let set = set(&[1, 1, 1, 1]);
     let fail = |index: usize| {
         let lease = set.lease(index, 1_000, false).unwrap();
-        (0..5).any(|_| set.note(&lease, Ending::Unreachable, Duration::ZERO, NOW, RULE))
+        (0..5).any(|_| set.record_result(&lease, AttemptResult::Unreachable, Duration::ZERO, NOW, RULE))
     };
     assert_eq!([0, 1, 2, 3].map(fail), [true, true, false, false]);
-    for algorithm in
-        [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
-    {
+    for algorithm in [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+        HASH,
+    ] {
         let before = set.members()[0].load.chosen() + set.members()[1].load.chosen();
         counts(&set, &algorithm, 200);
         assert_eq!(set.members()[0].load.chosen() + set.members()[1].load.chosen(), before, "{algorithm:?}");
     }
-    let only_out: Vec<Endpoint> = set.members()[..2].iter().map(|member| member.endpoint).collect();
+    let only_out: Vec<ResolvedEndpoint> = set.members()[..2].iter().map(|member| member.endpoint).collect();
     assert_eq!(set.succeed(&only_out, Duration::ZERO, NOW).out(NOW), 1, "of two who are left one may be out");
     assert_eq!(self::set(&[1]).out(NOW), 0);
 }
 
 #[test]
-fn the_last_endpoint_is_never_out() {
+fn last_endpoint_is_never_ejected() {
     let set = set(&[1]);
     let lease = set.lease(0, 1_000, false).unwrap();
-    assert!(!(0..50).any(|_| set.note(&lease, Ending::Unreachable, Duration::ZERO, NOW, RULE)));
+    assert!(!(0..50).any(|_| set.record_result(
+        &lease,
+        AttemptResult::Unreachable,
+        Duration::ZERO,
+        NOW,
+        RULE
+    )));
 }
 
 #[test]
-fn who_has_left_is_not_taken_from_an_old_set() {
-    for algorithm in
-        [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH]
-    {
+fn removed_endpoint_cannot_be_leased_from_a_stale_set() {
+    for algorithm in [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+        HASH,
+    ] {
         let old = set(&[1]);
         let mut random = SplitMix64::new(1);
         let held = old.choose(&algorithm, &request_with(Some(1)), &mut random).unwrap();
@@ -238,29 +273,29 @@ fn who_has_left_is_not_taken_from_an_old_set() {
 }
 
 #[test]
-fn what_happened_is_counted_once() {
+fn each_result_is_counted_once() {
     let set = set(&[1]);
     let load = &set.members()[0].load;
     let once = |ending, took_ms, again| {
         let lease = set.lease(0, 10, again).unwrap();
-        set.note(&lease, ending, Duration::from_millis(took_ms), NOW, RULE);
+        set.record_result(&lease, ending, Duration::from_millis(took_ms), NOW, RULE);
     };
     for (ending, took_ms) in [
-        (Ending::Answered(204), 3),
-        (Ending::Answered(404), 5),
-        (Ending::Answered(503), 7),
-        (Ending::Connected, 9),
-        (Ending::Unreachable, 1_000),
-        (Ending::Late, 1_000),
-        (Ending::Broken, 1_000),
-        (Ending::Abandoned, 1_000),
+        (AttemptResult::Answered(204), 3),
+        (AttemptResult::Answered(404), 5),
+        (AttemptResult::Answered(503), 7),
+        (AttemptResult::Connected, 9),
+        (AttemptResult::Unreachable, 1_000),
+        (AttemptResult::Late, 1_000),
+        (AttemptResult::Broken, 1_000),
+        (AttemptResult::Abandoned, 1_000),
     ] {
-        once(ending, took_ms, ending == Ending::Connected);
+        once(ending, took_ms, ending == AttemptResult::Connected);
     }
     load.received(10);
     load.sent(1_000);
     let news = load.take_new_counts();
-    let endings = Endings {
+    let endings = ResultCounts {
         ok: 2,
         client_errors: 1,
         server_errors: 1,
@@ -276,40 +311,44 @@ fn what_happened_is_counted_once() {
         "answers have a latency"
     );
     assert_eq!(load.latency_sum(), Duration::from_millis(24));
-    assert_eq!(load.take_new_counts(), Counts::default(), "told once");
-    once(Ending::Answered(200), 3, false);
+    assert_eq!(load.take_new_counts(), RequestCounts::default(), "told once");
+    once(AttemptResult::Answered(200), 3, false);
     assert_eq!((load.take_new_counts().tries, load.counts().tries), (1, 9));
 }
 
 #[test]
-fn checks_take_out_and_bring_back_and_never_more_than_half() {
+fn health_checks_eject_and_readmit_at_most_half() {
     let set = set(&[1, 1, 1, 1]);
     let check = |index: usize, results: &str| -> String {
         let turned = results.chars().map(|result| {
-            let turned = set.checked(index, result == '+', (3, 2), NOW).is_some();
+            let turned = set.record_health_check(index, result == '+', (3, 2), NOW).is_some();
             if turned { '!' } else { '.' }
         });
         turned.collect()
     };
     assert_eq!(check(0, "--+--"), ".....", "in a row");
     assert_eq!(check(0, "-----"), "!....", "with the two before");
-    let out = Out { cause: OutCause::Check, remaining: Duration::ZERO };
+    let out = EjectionStatus { cause: EjectionCause::Check, remaining: Duration::ZERO };
     assert_eq!(set.members()[0].load.out(NOW), Some(out));
     assert_eq!(check(1, "---"), "..!");
     assert_eq!(check(2, "------"), "......", "half are out");
-    counts(&set, &Algorithm::Random, 200);
+    counts(&set, &BalancingAlgorithm::Random, 200);
     assert_eq!([0, 1].map(|index| set.members()[index].load.chosen()), [0, 0]);
     assert_eq!(check(0, "+-++"), "...!");
     assert_eq!(check(2, "-"), "!", "there is room for it now");
-    assert_eq!(set.checked(9, false, (1, 1), NOW), None);
-    assert_eq!(self::set(&[1]).checked(0, false, (1, 1), NOW), None, "the last one stays");
+    assert_eq!(set.record_health_check(9, false, (1, 1), NOW), None);
+    assert_eq!(self::set(&[1]).record_health_check(0, false, (1, 1), NOW), None, "the last one stays");
 }
 
 #[test]
-fn a_client_goes_back_to_the_endpoint_it_had_while_that_is_open() {
+fn affinity_reuses_the_previous_endpoint_while_available() {
     let mut random = SplitMix64::new(3);
-    for algorithm in [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive]
-    {
+    for algorithm in [
+        BalancingAlgorithm::RoundRobin,
+        BalancingAlgorithm::Random,
+        BalancingAlgorithm::LeastRequests,
+        BalancingAlgorithm::Adaptive,
+    ] {
         let set = set(&[1, 1, 1]);
         let previous = set.choose(&algorithm, &request_with(None), &mut random).unwrap().mark();
         let again = EndpointRequest { previous: Some(previous), limit: 5, ..request_with(None) };
@@ -322,16 +361,16 @@ fn a_client_goes_back_to_the_endpoint_it_had_while_that_is_open() {
 }
 
 #[test]
-fn a_newcomer_starts_slowly_among_others_only() {
+fn slow_start_applies_only_if_other_endpoints_exist() {
     let slow = Duration::from_secs(10);
     let first = EndpointSet::default().succeed(&[endpoint(1, 100)], slow, NOW);
     assert_eq!(first.weight(&first.members()[0], NOW), 100_000, "nobody else could serve");
     let both = first.succeed(&[endpoint(1, 100), endpoint(2, 100)], slow, NOW);
     let share = |after: u64| both.weight(&both.members()[1], NOW + Duration::from_secs(after));
     assert_eq!([share(0), share(5), share(10), share(60)], [10_000, 50_000, 100_000, 100_000]);
-    let counts = counts(&both, &Algorithm::RoundRobin, 1_100);
+    let counts = counts(&both, &BalancingAlgorithm::RoundRobin, 1_100);
     assert_eq!(counts, [1_000, 100]);
-    let moved = Endpoint { address: ([127, 0, 0, 1], 1).into(), ..endpoint(1, 100) };
+    let moved = ResolvedEndpoint { address: ([127, 0, 0, 1], 1).into(), ..endpoint(1, 100) };
     let set = both.succeed(&[moved], slow, NOW);
     assert_eq!(set.members()[0].load.chosen(), 0, "another address is another process");
 }
@@ -353,7 +392,7 @@ fn retries_stay_within_their_budget() {
 
 /// Removing one of N equal instances remaps at most 1.25/N of all keys, and only that instance's keys.
 #[test]
-fn few_keys_move_whoever_leaves_and_of_however_many() {
+fn removing_any_endpoint_remaps_few_keys() {
     for count in [2, 3, 5, 8, 13, 21, 34, 55] {
         let before = set(&vec![100; count]);
         let keys = 500 * count as u64;
@@ -364,7 +403,7 @@ fn few_keys_move_whoever_leaves_and_of_however_many() {
         let owners: Vec<InstanceId> = (0..keys).map(|number| owner(&before, number)).collect();
         for left in [1, count as u64 / 2 + 1] {
             let members = before.members().iter().map(|member| member.endpoint);
-            let rest: Vec<Endpoint> = members.filter(|at| at.instance != instance(left)).collect();
+            let rest: Vec<ResolvedEndpoint> = members.filter(|at| at.instance != instance(left)).collect();
             let after = before.succeed(&rest, Duration::ZERO, NOW);
             let moved: Vec<&InstanceId> = (0..)
                 .zip(&owners)
@@ -383,7 +422,7 @@ proptest! {
     #[test]
     fn shares_are_exact(weights in prop::collection::vec(0u32..1_000, 1..12).prop_filter("somebody serves", |all| all.iter().sum::<u32>() > 0)) {
         let set = set(&weights);
-        let counts = counts(&set, &Algorithm::RoundRobin, 10_000);
+        let counts = counts(&set, &BalancingAlgorithm::RoundRobin, 10_000);
         let total = f64::from(weights.iter().sum::<u32>());
         for (count, weight) in counts.iter().zip(&weights) {
             let share = f64::from(*weight) / total * 10_000.0;
@@ -394,18 +433,18 @@ proptest! {
     /// For any weights, limits and unavailable endpoints, the chosen endpoint is available and the lease count is
     /// exact.
     #[test]
-    fn a_choice_is_open(
+    fn chosen_endpoint_is_available_and_leases_are_counted(
         weights in prop::collection::vec(0u32..5, 0..8),
         failing in prop::collection::vec(any::<bool>(), 8),
         limit in 1u32..4,
         keys in prop::collection::vec(any::<u64>(), 0..40),
         seed: u64,
     ) {
-        for algorithm in [Algorithm::RoundRobin, Algorithm::Random, Algorithm::LeastRequests, Algorithm::Adaptive, HASH] {
+        for algorithm in [BalancingAlgorithm::RoundRobin, BalancingAlgorithm::Random, BalancingAlgorithm::LeastRequests, BalancingAlgorithm::Adaptive, HASH] {
             let set = set(&weights);
             for index in (0..weights.len()).filter(|index| failing[*index]) {
                 let lease = set.lease(index, 1_000, false).unwrap();
-                for _ in 0..5 { set.note(&lease, Ending::Unreachable, Duration::ZERO, NOW, RULE); }
+                for _ in 0..5 { set.record_result(&lease, AttemptResult::Unreachable, Duration::ZERO, NOW, RULE); }
             }
             let mut random = SplitMix64::new(seed);
             let mut held = Vec::new();

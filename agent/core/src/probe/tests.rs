@@ -13,7 +13,7 @@ fn probe(retries: u32, successes: u32, start_period: u64) -> Probe {
 
 /// Returns the verdict after each of these results, at one result per second.
 fn verdicts(kind: ProbeKind, probe: &Probe, results: &str) -> String {
-    let (mut track, mut now, mut said) = (Track::default(), BEGAN, String::new());
+    let (mut track, mut now, mut said) = (ProbeTracker::default(), BEGAN, String::new());
     for result in results.chars() {
         now = now + Duration::from_secs(1);
         let outcome = match result {
@@ -32,7 +32,7 @@ fn verdicts(kind: ProbeKind, probe: &Probe, results: &str) -> String {
 }
 
 #[test]
-fn passes_and_failures_in_a_row_count() {
+fn verdict_follows_consecutive_successes_and_failures() {
     use ProbeKind::{Liveness, Readiness, Startup};
     for (kind, probe, results, expected) in [
         (Readiness, probe(3, 1, 0), "+--+---+", "++++++-+"),
@@ -52,7 +52,7 @@ fn passes_and_failures_in_a_row_count() {
 }
 
 #[test]
-fn a_test_is_due_after_its_interval_and_sooner_at_first() {
+fn probe_is_due_after_its_interval_or_start_interval() {
     use ProbeKind::{Liveness, Readiness};
     let given = probe(3, 1, 30);
     let at = |seconds: u64| BEGAN + Duration::from_secs(seconds);
@@ -64,15 +64,15 @@ fn a_test_is_due_after_its_interval_and_sooner_at_first() {
         (Readiness, false, Some(500), 501),
         (Readiness, true, Some(500), 510),
     ] {
-        let track = Track { passed, begun_at: begun.map(at), ..Track::default() };
+        let track = ProbeTracker { passed, begun_at: begun.map(at), ..ProbeTracker::default() };
         assert_eq!(track.next_at(kind, &given, BEGAN), at(next), "{kind:?} {passed} {begun:?}");
     }
 }
 
 #[test]
-fn what_is_about_another_container_changes_nothing() {
+fn result_for_another_container_is_ignored() {
     let probes = Probes { readiness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };
-    let mut probing = Probing::default();
+    let mut probing = ContainerProbeState::default();
     let result = |container: &str, outcome| ProbeResult {
         instance: InstanceId::from_random(1),
         container: container.to_owned(),
@@ -95,7 +95,7 @@ fn what_is_about_another_container_changes_nothing() {
 #[test]
 fn an_engine_whose_clock_is_ahead_delays_nothing() {
     let probes = Probes { liveness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };
-    let mut probing = Probing::default();
+    let mut probing = ContainerProbeState::default();
     probing.watch("a", BEGAN + Duration::from_secs(3600), false, BEGAN);
     assert_eq!(probing.due(&probes, BEGAN).0, [ProbeKind::Liveness]);
 }

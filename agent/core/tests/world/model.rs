@@ -10,13 +10,17 @@ use std::{
 };
 
 use skein_agent_core::{
-    Action, ContainerList, ContainerStatus, Finished, Health, Interruption, NodeState, Plan, ProbeOutcome,
-    ProbeResult, ProbeRun, RuntimeError, SeenContainer, Sequence, Success,
+    ActionOutput, ContainerHealth, ContainerList, ContainerStatus, EngineAction, FinishedAction,
+    Interruption, NodeState, ObservationSequence, ProbeOutcome, ProbeResult, ProbeRun, ReconcilePlan,
+    RuntimeError, SeenContainer,
 };
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
-    instance::{Desired, News, Observed, Phase, PortBinding, Progress, Readiness},
+    instance::{
+        AttemptProgress, DesiredState, InstancePhase, ObservedState, PortBinding, ReadinessCounter,
+        ReportedStatus,
+    },
     service::{ContainerSpec, Generation, ProbeKind, Protocol, ResourceRequirements, RestartPolicy},
 };
 
@@ -27,7 +31,7 @@ pub fn instance(number: u64) -> InstanceId {
     InstanceId::from_random(number)
 }
 
-pub fn assignment(number: u64, desired: Desired, restart: RestartPolicy) -> Assignment {
+pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) -> Assignment {
     Assignment {
         instance: instance(number),
         service: ServiceId::from_random(1),
@@ -49,7 +53,7 @@ pub fn assignment(number: u64, desired: Desired, restart: RestartPolicy) -> Assi
 
 /// A failure to inject into the engine's next call of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fault {
+pub enum EngineFault {
     Create(RuntimeError),
     Start(RuntimeError),
     Stop(RuntimeError),
@@ -57,11 +61,11 @@ pub enum Fault {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Engine {
+pub struct ModelEngine {
     pub containers: BTreeMap<String, SeenContainer>,
     pub images: BTreeSet<String>,
-    pub faults: Vec<Fault>,
-    pub health_on_start: Option<Health>,
+    pub faults: Vec<EngineFault>,
+    pub health_on_start: Option<ContainerHealth>,
     /// The id that every image name currently resolves to.
     pub image_id: String,
     /// Ports that every image exposes.
@@ -72,11 +76,13 @@ pub struct Engine {
     pub calls: Vec<String>,
 }
 
-impl Engine {
-    fn fault(&mut self, which: impl Fn(&Fault) -> Option<RuntimeError>) -> Result<(), RuntimeError> {
+impl ModelEngine {
+    fn fault(&mut self, which: impl Fn(&EngineFault) -> Option<RuntimeError>) -> Result<(), RuntimeError> {
         let found = self.faults.iter().position(|fault| which(fault).is_some());
         match found.map(|at| self.faults.remove(at)) {
-            Some(Fault::Create(e) | Fault::Start(e) | Fault::Stop(e) | Fault::Pull(e)) => Err(e),
+            Some(
+                EngineFault::Create(e) | EngineFault::Start(e) | EngineFault::Stop(e) | EngineFault::Pull(e),
+            ) => Err(e),
             None => Ok(()),
         }
     }
@@ -96,17 +102,21 @@ impl Engine {
         ports
     }
 
-    pub fn carry_out(&mut self, action: &Action, now: Timestamp) -> Result<Success, RuntimeError> {
+    pub fn execute_action(
+        &mut self,
+        action: &EngineAction,
+        now: Timestamp,
+    ) -> Result<ActionOutput, RuntimeError> {
         match action {
-            Action::Pull { image } => {
+            EngineAction::Pull { image } => {
                 self.calls.push(format!("pull {image}"));
-                self.fault(|fault| if let Fault::Pull(e) = fault { Some(e.clone()) } else { None })?;
+                self.fault(|fault| if let EngineFault::Pull(e) = fault { Some(e.clone()) } else { None })?;
                 self.images.insert(image.clone());
-                Ok(Success::Done)
+                Ok(ActionOutput::Done)
             }
-            Action::Create { assignment, attempt, image: last, exposed } => {
+            EngineAction::Create { assignment, attempt, image: last, exposed } => {
                 self.calls.push(format!("create {attempt}"));
-                self.fault(|fault| if let Fault::Create(e) = fault { Some(e.clone()) } else { None })?;
+                self.fault(|fault| if let EngineFault::Create(e) = fault { Some(e.clone()) } else { None })?;
                 let image = &assignment.container.image;
                 if last.is_empty() && !self.images.contains(image) {
                     return Err(RuntimeError::Image { image: image.clone(), reason: "absent".into() });
@@ -124,41 +134,41 @@ impl Engine {
                     address: None,
                     ports,
                 });
-                Ok(Success::Created(id))
+                Ok(ActionOutput::Created(id))
             }
-            Action::Start { container, .. } => {
+            EngineAction::Start { container, .. } => {
                 self.calls.push("start".to_owned());
                 let outcome = self.fault(|fault| match fault {
-                    Fault::Start(error) => Some(error.clone()),
+                    EngineFault::Start(error) => Some(error.clone()),
                     _ => None,
                 });
                 if matches!(outcome, Err(RuntimeError::Rejected(_))) {
                     self.containers.remove(container);
                 }
                 outcome?;
-                let health = self.health_on_start.clone().unwrap_or(Health::Unchecked);
+                let health = self.health_on_start.clone().unwrap_or(ContainerHealth::Unchecked);
                 let Some(known) = self.containers.get_mut(container) else {
                     return Err(RuntimeError::NotFound(container.clone()));
                 };
                 if !known.status.is_running() {
                     known.status = ContainerStatus::Running { health, started_at: now };
                 }
-                Ok(Success::Done)
+                Ok(ActionOutput::Done)
             }
-            Action::Stop { container, grace, .. } => {
+            EngineAction::Stop { container, grace, .. } => {
                 self.calls.push(format!("stop {}s", grace.as_secs()));
-                self.fault(|fault| if let Fault::Stop(e) = fault { Some(e.clone()) } else { None })?;
+                self.fault(|fault| if let EngineFault::Stop(e) = fault { Some(e.clone()) } else { None })?;
                 if let Some(known) = self.containers.get_mut(container)
                     && known.status.is_running()
                 {
                     known.status = exited(143, now);
                 }
-                Ok(Success::Done)
+                Ok(ActionOutput::Done)
             }
-            Action::Remove { container, .. } => {
+            EngineAction::Remove { container, .. } => {
                 self.calls.push("remove".to_owned());
                 self.containers.remove(container);
-                Ok(Success::Done)
+                Ok(ActionOutput::Done)
             }
         }
     }
@@ -184,15 +194,15 @@ pub fn interrupted(
 
 /// A node and its engine.
 #[derive(Debug, Clone)]
-pub struct World {
+pub struct TestNode {
     pub state: NodeState,
-    pub engine: Engine,
+    pub engine: ModelEngine,
     pub now: Timestamp,
     pub sequence: u64,
     pub generation: u64,
     pub wake_at: Option<Timestamp>,
-    pub under_way: Vec<Action>,
-    /// Probes that have started. [`World::settle`] completes each immediately, unless `hangs` is set.
+    pub under_way: Vec<EngineAction>,
+    /// Probes that have started. [`TestNode::settle`] completes each immediately, unless `hangs` is set.
     pub probes: Vec<ProbeRun>,
     pub hangs: bool,
     /// Probes that fail.
@@ -200,14 +210,14 @@ pub struct World {
     /// When each probe started.
     pub probed: Vec<(Timestamp, ProbeKind)>,
     /// The last progress reported for each instance, to check that it never decreases.
-    pub told: BTreeMap<InstanceId, (Progress, Readiness)>,
+    pub told: BTreeMap<InstanceId, (AttemptProgress, ReadinessCounter)>,
 }
 
-impl Default for World {
+impl Default for TestNode {
     fn default() -> Self {
         let mut world = Self {
             state: NodeState::default(),
-            engine: Engine { images: [IMAGE.to_owned()].into(), ..Engine::default() },
+            engine: ModelEngine { images: [IMAGE.to_owned()].into(), ..ModelEngine::default() },
             now: Timestamp::from_unix_ms(1_000_000_000),
             sequence: 0,
             generation: 0,
@@ -224,18 +234,18 @@ impl Default for World {
     }
 }
 
-impl World {
+impl TestNode {
     /// One node that runs instance 1 under a policy.
     pub fn running(restart: RestartPolicy) -> Self {
         let mut world = Self::default();
-        world.set(vec![assignment(1, Desired::Run, restart)]);
+        world.set(vec![assignment(1, DesiredState::Run, restart)]);
         world.settle();
         world
     }
 
-    pub fn draw(&mut self) -> Sequence {
+    pub fn draw(&mut self) -> ObservationSequence {
         self.sequence += 1;
-        Sequence(self.sequence)
+        ObservationSequence(self.sequence)
     }
 
     pub fn look(&mut self, only: Option<InstanceId>) -> ContainerList {
@@ -247,7 +257,7 @@ impl World {
 
     pub fn list(&mut self) {
         let look = self.look(None);
-        self.state.look(look);
+        self.state.observe_containers(look);
     }
 
     pub fn set(&mut self, assignments: Vec<Assignment>) {
@@ -257,7 +267,7 @@ impl World {
     }
 
     /// Runs one pass; the steps that it decided are in flight afterwards.
-    pub fn pass(&mut self) -> Plan {
+    pub fn pass(&mut self) -> ReconcilePlan {
         let plan = self.state.reconcile(self.now);
         self.wake_at = plan.wake_at;
         for action in &plan.actions {
@@ -281,8 +291,8 @@ impl World {
 
     fn check_progress(&mut self, changed: &[InstanceId]) {
         for id in changed {
-            match self.state.news(*id) {
-                Some(News::Observed(observed)) => {
+            match self.state.status_report(*id) {
+                Some(ReportedStatus::Observed(observed)) => {
                     let before = self.told.insert(*id, observed.clock());
                     assert!(
                         before.is_none_or(|before| before <= observed.clock()),
@@ -295,7 +305,7 @@ impl World {
                         "{before:?} was final, then {observed:?}"
                     );
                 }
-                Some(News::Gone) => {}
+                Some(ReportedStatus::Gone) => {}
                 None => drop(self.told.remove(id)),
             }
         }
@@ -304,11 +314,12 @@ impl World {
     /// Completes one of the steps in flight.
     pub fn step(&mut self, number: usize) {
         let action = self.under_way.remove(number);
-        let outcome = self.engine.carry_out(&action, self.now);
+        let outcome = self.engine.execute_action(&action, self.now);
         let at = self.draw();
-        let shows = outcome.is_ok() && matches!(action, Action::Start { .. } | Action::Stop { .. });
+        let shows =
+            outcome.is_ok() && matches!(action, EngineAction::Start { .. } | EngineAction::Stop { .. });
         let look = action.instance().filter(|_| shows).map(|instance| self.look(Some(instance)));
-        self.state.finish(Finished { action, at, outcome, look }, self.now);
+        self.state.finish(FinishedAction { action, at, outcome, look }, self.now);
     }
 
     pub fn answer(&mut self, run: ProbeRun) {
@@ -359,17 +370,17 @@ impl World {
         let running = |each: &&mut SeenContainer| each.instance == id && each.status.is_running();
         self.engine.containers.values_mut().find(running).expect("a running container").status = status;
         let look = self.look(Some(id));
-        self.state.look(look);
+        self.state.observe_containers(look);
     }
 
-    pub fn observed(&self, number: u64) -> Observed {
-        match self.state.news(instance(number)) {
-            Some(News::Observed(observed)) => observed,
+    pub fn observed(&self, number: u64) -> ObservedState {
+        match self.state.status_report(instance(number)) {
+            Some(ReportedStatus::Observed(observed)) => observed,
             other => panic!("instance {number}: {other:?}"),
         }
     }
 
-    pub fn progress(&self, number: u64) -> (u32, Phase) {
+    pub fn progress(&self, number: u64) -> (u32, InstancePhase) {
         let progress = self.observed(number).progress;
         (progress.attempt, progress.phase)
     }
@@ -407,7 +418,7 @@ impl World {
         let checkpoint = self.state.checkpoint();
         for action in std::mem::take(&mut self.under_way) {
             if done {
-                let _ = self.engine.carry_out(&action, self.now);
+                let _ = self.engine.execute_action(&action, self.now);
             }
         }
         self.probes.clear();

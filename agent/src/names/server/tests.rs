@@ -7,17 +7,17 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use skein_common::{ServiceId, endpoint::ServiceEndpoints, service::BalancePolicy};
-use skein_shell::systemd::ServiceManager;
+use skein_os::systemd::ServiceManager;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::*;
 
 const ASKER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-struct Rig {
+struct DnsFixture {
     at: SocketAddr,
-    zone: Arc<ArcSwap<Zone>>,
-    known: watch::Sender<super::super::container_addresses::Addresses>,
+    zone: Arc<ArcSwap<ServiceZone>>,
+    known: watch::Sender<super::super::container_addresses::ServiceByAddress>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -35,15 +35,15 @@ fn service(id: u64, stack: &str, name: &str) -> Arc<ServiceEndpoints> {
     })
 }
 
-impl Rig {
+impl DnsFixture {
     async fn start() -> Self {
         let (known, addresses) = watch::channel(Arc::default());
-        let zone: Arc<ArcSwap<Zone>> = Arc::default();
-        zone.store(Arc::new(Zone::new(&[service(1, "", "web"), service(2, "shop", "shop_web")])));
+        let zone: Arc<ArcSwap<ServiceZone>> = Arc::default();
+        zone.store(Arc::new(ServiceZone::new(&[service(1, "", "web"), service(2, "shop", "shop_web")])));
         let containers = ContainerAddresses::new(addresses);
         let server = loop {
             let at = (Ipv4Addr::LOCALHOST, 0).into();
-            match Server::bind_at(at, Arc::clone(&zone), containers.clone(), &SocketStore::default()) {
+            match DnsListener::bind_at(at, Arc::clone(&zone), containers.clone(), &SocketStore::default()) {
                 // The port is free for TCP, but in use for UDP.
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 server => break server.unwrap(),
@@ -89,21 +89,21 @@ fn last(answer: &[u8]) -> Option<u8> {
 }
 
 #[tokio::test]
-async fn the_stack_of_who_asks_comes_first() {
-    let rig = Rig::start().await;
+async fn names_resolve_in_the_client_stack_first() {
+    let rig = DnsFixture::start().await;
     let own = IpAddr::V4(Ipv4Addr::LOCALHOST);
     assert_eq!(rig.ask(own, "web.").await, Some(1), "the machine itself is of no stack");
     rig.know(2);
     assert_eq!(rig.ask(ASKER, "web.").await, Some(2));
-    rig.zone.store(Arc::new(Zone::new(&[service(2, "shop", "shop_db")])));
+    rig.zone.store(Arc::new(ServiceZone::new(&[service(2, "shop", "shop_db")])));
     assert_eq!(rig.ask(ASKER, "web.").await, None, "gone at once");
     assert_eq!(rig.ask(ASKER, "db.").await, Some(2), "there at once");
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn who_has_just_started_is_waited_for() {
-    let rig = Rig::start().await;
+async fn query_waits_for_the_address_of_a_new_container() {
+    let rig = DnsFixture::start().await;
     let (answer, ()) = tokio::join!(rig.ask(ASKER, "web."), async {
         tokio::task::yield_now().await;
         rig.know(2);
@@ -113,8 +113,8 @@ async fn who_has_just_started_is_waited_for() {
 }
 
 #[tokio::test]
-async fn by_tcp_one_question_after_the_other_and_rubbish_ends_it() {
-    let rig = Rig::start().await;
+async fn tcp_serves_sequential_queries_and_closes_on_garbage() {
+    let rig = DnsFixture::start().await;
     let mut stream = TcpStream::connect(rig.at).await.unwrap();
     for _ in 0..2 {
         forward::write(&mut stream, &question("web.shop.")).await.unwrap();
@@ -126,22 +126,22 @@ async fn by_tcp_one_question_after_the_other_and_rubbish_ends_it() {
 }
 
 #[tokio::test]
-async fn others_are_asked_and_a_loop_is_refused() {
-    let rig = Rig::start().await;
+async fn queries_are_forwarded_and_loops_are_refused() {
+    let rig = DnsFixture::start().await;
     // One of our own name servers acts as the upstream resolver.
     let packet = question("web.");
-    let answer = forward::ask_of(&[rig.at], &packet, false).await.unwrap();
+    let answer = forward::forward_to_resolvers(&[rig.at], &packet, false).await.unwrap();
     assert_eq!(last(&answer), Some(1));
-    let answer = forward::ask_of(&[rig.at], &packet, true).await.unwrap();
+    let answer = forward::forward_to_resolvers(&[rig.at], &packet, true).await.unwrap();
     assert_eq!(last(&answer), Some(1));
-    let looped = forward::ask_of(&[rig.at], &question("example.org."), false).await.unwrap();
+    let looped = forward::forward_to_resolvers(&[rig.at], &question("example.org."), false).await.unwrap();
     let code = Message::from_vec(&looped).unwrap().metadata.response_code;
     assert_eq!(code, ResponseCode::Refused, "who asks from our own address would be asked again");
     rig.stop().await;
 }
 
 #[tokio::test]
-async fn questions_that_arrive_while_the_agent_restarts_are_answered() {
+async fn queries_queued_during_an_agent_restart_are_answered() {
     let earlier = loop {
         let tcp = StdTcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         if let Ok(udp) = StdUdpSocket::bind(tcp.local_addr().unwrap()) {
@@ -158,9 +158,9 @@ async fn questions_that_arrive_while_the_agent_restarts_are_answered() {
     // All sockets already exist, so nothing is sent to this address.
     let manager = ServiceManager::at("@skein-test-nothing-listens");
     let sockets = SocketStore::new(manager, stored.into());
-    let zone = Arc::new(ArcSwap::from_pointee(Zone::new(&[service(1, "", "web")])));
+    let zone = Arc::new(ArcSwap::from_pointee(ServiceZone::new(&[service(1, "", "web")])));
     let server =
-        Server::bind_at(at, zone, ContainerAddresses::new(watch::channel(Arc::default()).1), &sockets)
+        DnsListener::bind_at(at, zone, ContainerAddresses::new(watch::channel(Arc::default()).1), &sockets)
             .unwrap();
     let stop = CancellationToken::new();
     let serving = tokio::spawn(server.run(stop.clone()));
@@ -190,7 +190,7 @@ async fn resolver(code: ResponseCode) -> (SocketAddr, JoinHandle<()>) {
 }
 
 #[tokio::test]
-async fn a_resolver_that_fails_or_refuses_is_passed_over() {
+async fn forwarding_skips_resolvers_that_fail_or_refuse() {
     use ResponseCode::{FormErr, NXDomain, NoError, NotImp, Refused, ServFail};
     for (codes, expected) in [
         (&[ServFail, NoError][..], NoError),
@@ -204,7 +204,8 @@ async fn a_resolver_that_fails_or_refuses_is_passed_over() {
             resolvers.push(at);
             tasks.push(serving);
         }
-        let answer = forward::ask_of(&resolvers, &question("example.org."), false).await.unwrap();
+        let answer =
+            forward::forward_to_resolvers(&resolvers, &question("example.org."), false).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, expected, "{codes:?}");
         tasks.iter().for_each(JoinHandle::abort);
     }

@@ -23,20 +23,20 @@ pub(super) const ANY: u16 = 0;
 const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Doors {
+pub(super) struct BindAddresses {
     /// The address where balancers connect.
     balancers: Ipv4Addr,
     /// The addresses where all other clients connect.
     all: Vec<Ipv4Addr>,
 }
 
-impl Default for Doors {
+impl Default for BindAddresses {
     fn default() -> Self {
         Self { balancers: Ipv4Addr::UNSPECIFIED, all: vec![Ipv4Addr::UNSPECIFIED] }
     }
 }
 
-impl Doors {
+impl BindAddresses {
     /// `node` is the advertised address or hostname. Behind NAT it is not a local address, so ports are bound to all
     /// addresses.
     pub(super) async fn of(node: &str, has_services: bool) -> Self {
@@ -77,13 +77,13 @@ impl Doors {
 /// behind NAT, the name does not resolve, or the machine does not currently have the address.
 pub(super) async fn address_of(node: &str) -> Option<Ipv4Addr> {
     match node.parse() {
-        Ok(address) => Some(address).filter(is_here),
+        Ok(address) => Some(address).filter(is_local_address),
         Err(_) => look_up(node).await,
     }
 }
 
 /// Whether this address is currently assigned to the machine.
-pub(super) fn is_here(address: &Ipv4Addr) -> bool {
+pub(super) fn is_local_address(address: &Ipv4Addr) -> bool {
     UdpSocket::bind((*address, 0)).is_ok()
 }
 
@@ -94,7 +94,7 @@ async fn look_up(name: &str) -> Option<Ipv4Addr> {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     });
-    addresses.filter(|address| !address.is_loopback()).find(is_here)
+    addresses.filter(|address| !address.is_loopback()).find(is_local_address)
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
         PortBinding { container_port, host_port, protocol, public }
     }
 
-    fn opened(doors: &Doors, ports: &[PortBinding], key: &str) -> Vec<String> {
+    fn opened(doors: &BindAddresses, ports: &[PortBinding], key: &str) -> Vec<String> {
         let mut body = ContainerCreateBody::default();
         doors.open(ports.iter(), &mut body);
         assert!(body.exposed_ports.unwrap().iter().any(|exposed| exposed == key));
@@ -124,16 +124,16 @@ mod tests {
     }
 
     #[test]
-    fn one_port_may_lead_from_several() {
+    fn container_port_can_have_several_host_ports() {
         let ports = [port(53, 1, Tcp, false), port(53, 2, Udp, false), port(53, 3, Tcp, false)];
-        assert_eq!(opened(&Doors::default(), &ports, "53/tcp"), ["0.0.0.0:1", "0.0.0.0:3"]);
-        assert_eq!(opened(&Doors::default(), &ports, "53/udp"), ["0.0.0.0:2"]);
+        assert_eq!(opened(&BindAddresses::default(), &ports, "53/tcp"), ["0.0.0.0:1", "0.0.0.0:3"]);
+        assert_eq!(opened(&BindAddresses::default(), &ports, "53/udp"), ["0.0.0.0:2"]);
     }
 
     #[test]
-    fn everybody_comes_in_everywhere_and_balancers_at_one_address() {
+    fn public_ports_bind_all_addresses_and_balancer_ports_one() {
         let (node, other) = (Ipv4Addr::new(10, 0, 0, 7), Ipv4Addr::LOCALHOST);
-        let doors = Doors { balancers: node, all: vec![node, other] };
+        let doors = BindAddresses { balancers: node, all: vec![node, other] };
         let ports = [port(80, 80, Tcp, true), port(81, 20_000, Tcp, false), port(82, ANY, Tcp, false)];
         assert_eq!(opened(&doors, &ports, "80/tcp"), ["10.0.0.7:80", "127.0.0.1:80"]);
         assert_eq!(opened(&doors, &ports, "81/tcp"), ["10.0.0.7:20000"]);
@@ -141,15 +141,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_is_not_here_leaves_all_open() {
-        let at = async |node: &str| Doors::of(node, false).await.balancers;
+    async fn non_local_address_falls_back_to_the_wildcard() {
+        let at = async |node: &str| BindAddresses::of(node, false).await.balancers;
         assert_eq!(at("127.0.0.7").await, Ipv4Addr::new(127, 0, 0, 7));
         // An address reserved for documentation belongs to no machine, and other nodes cannot connect to a loopback
         // address.
         for elsewhere in ["192.0.2.7", "::1", "localhost", "no.such.host.invalid"] {
             assert_eq!(at(elsewhere).await, Ipv4Addr::UNSPECIFIED, "{elsewhere}");
         }
-        let doors = Doors::of("127.0.0.7", true).await;
+        let doors = BindAddresses::of("127.0.0.7", true).await;
         assert!(doors.all.contains(&Ipv4Addr::new(127, 0, 0, 7)), "{doors:?}");
         assert!(doors.all.contains(&Ipv4Addr::LOCALHOST) && !doors.all.contains(&Ipv4Addr::UNSPECIFIED));
     }

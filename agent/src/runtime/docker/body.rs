@@ -22,7 +22,7 @@ use skein_common::{
 };
 
 use super::{
-    super::{CPU_PERIOD_MICROS, ContainerConfig, FileMount, Identity, Owner},
+    super::{CPU_PERIOD_MICROS, ContainerConfig, ContainerIdentity, FileMount, Owner},
     devices::{self, DevicePaths},
     labels,
 };
@@ -51,22 +51,22 @@ pub(super) fn body(
     labels::write(&mut all_labels, owner, &config.identity);
     ContainerCreateBody {
         image: Some(spec.image.clone()),
-        hostname: Some(some_text(&spec.hostname).unwrap_or_else(|| hostname(owner, &config.identity))),
+        hostname: Some(non_empty_string(&spec.hostname).unwrap_or_else(|| hostname(owner, &config.identity))),
         tty: Some(spec.tty),
         open_stdin: Some(spec.stdin_open),
-        entrypoint: some_words(&spec.entrypoint),
-        cmd: some_words(&spec.command),
+        entrypoint: non_empty_list(&spec.entrypoint),
+        cmd: non_empty_list(&spec.command),
         env: Some(environment(owner, config)),
         labels: Some(all_labels),
-        user: some_text(&spec.user),
-        working_dir: some_text(&spec.working_dir),
+        user: non_empty_string(&spec.user),
+        working_dir: non_empty_string(&spec.working_dir),
         healthcheck: spec.healthcheck.as_deref().map(healthcheck),
-        stop_signal: some_text(&spec.stop_signal),
+        stop_signal: non_empty_string(&spec.stop_signal),
         stop_timeout: Some(i64::from(whole_seconds(spec.stop_grace))),
         host_config: Some(HostConfig {
             devices: Some(devices::mappings(&config.devices, devices)),
-            dns: some_words(&servers(spec, resolver)),
-            dns_options: some_words(&resolver_options(spec, resolver)),
+            dns: non_empty_list(&servers(spec, resolver)),
+            dns_options: non_empty_list(&resolver_options(spec, resolver)),
             ..host_config(owner, spec, config)
         }),
         ..ContainerCreateBody::default()
@@ -95,11 +95,11 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
         // If unset, the engine's default applies.
         init: spec.init.then_some(true),
         readonly_rootfs: Some(spec.read_only),
-        cap_add: some_words(&spec.cap_add),
-        cap_drop: some_words(&spec.cap_drop),
-        group_add: some_words(&spec.groups),
-        extra_hosts: some_words(&spec.extra_hosts),
-        dns_search: some_words(&spec.dns_search),
+        cap_add: non_empty_list(&spec.cap_add),
+        cap_drop: non_empty_list(&spec.cap_drop),
+        group_add: non_empty_list(&spec.groups),
+        extra_hosts: non_empty_list(&spec.extra_hosts),
+        dns_search: non_empty_list(&spec.dns_search),
         sysctls: Some(spec.sysctls.clone().into_iter().collect()),
         ulimits: Some(spec.ulimits.iter().map(ulimit).collect()),
         restart_policy: Some(RestartPolicy {
@@ -153,7 +153,7 @@ fn environment(owner: Owner, config: &ContainerConfig) -> Vec<String> {
 }
 
 /// Returns `web-3`, or `web-<node>` for a global service. Characters that are invalid in a hostname become `-`.
-fn hostname(owner: Owner, identity: &Identity) -> String {
+fn hostname(owner: Owner, identity: &ContainerIdentity) -> String {
     let place = if identity.slot == 0 { owner.node.to_string() } else { identity.slot.to_string() };
     let service: String =
         identity.service_name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
@@ -196,7 +196,7 @@ fn mount(owner: Owner, mount: &Mount) -> EngineMount {
             MountKind::Volume => MountType::VOLUME,
             MountKind::Tmpfs => MountType::TMPFS,
         }),
-        source: some_text(&mount.source),
+        source: non_empty_string(&mount.source),
         target: Some(mount.target.clone()),
         read_only: Some(mount.read_only),
         // Since API 1.42, the engine rejects options that belong to another mount type.
@@ -209,7 +209,7 @@ fn mount(owner: Owner, mount: &Mount) -> EngineMount {
 }
 
 fn bind_options(options: &MountOptions) -> Option<MountBindOptions> {
-    let propagation = some_text(&options.propagation)?.parse().ok();
+    let propagation = non_empty_string(&options.propagation)?.parse().ok();
     Some(MountBindOptions { propagation, ..MountBindOptions::default() })
 }
 
@@ -227,10 +227,10 @@ fn volume_options(owner: Owner, name: &str, options: &MountOptions) -> Option<Mo
     }
     Some(MountVolumeOptions {
         no_copy: Some(options.no_copy),
-        subpath: some_text(&options.subpath),
+        subpath: non_empty_string(&options.subpath),
         labels: Some(labels),
         driver_config: has_driver.then(|| MountVolumeOptionsDriverConfig {
-            name: Some(some_text(&options.driver).unwrap_or_else(|| LOCAL_DRIVER.to_owned())),
+            name: Some(non_empty_string(&options.driver).unwrap_or_else(|| LOCAL_DRIVER.to_owned())),
             options: Some(map(&options.driver_options)),
         }),
     })
@@ -262,11 +262,11 @@ fn signed(amount: u64) -> i64 {
     i64::try_from(amount).unwrap_or(i64::MAX)
 }
 
-fn some_text(text: &str) -> Option<String> {
+fn non_empty_string(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-fn some_words(words: &[String]) -> Option<Vec<String>> {
+fn non_empty_list(words: &[String]) -> Option<Vec<String>> {
     (!words.is_empty()).then(|| words.to_vec())
 }
 
@@ -287,8 +287,8 @@ mod tests {
 
     use super::*;
 
-    fn identity(service_name: &str, slot: u32) -> Identity {
-        Identity {
+    fn identity(service_name: &str, slot: u32) -> ContainerIdentity {
+        ContainerIdentity {
             instance: InstanceId::from_random(3),
             attempt: 1,
             service: ServiceId::from_random(4),
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn host_names_are_short_and_speak() {
+    fn hostnames_are_sanitized_and_truncated() {
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
         let long = "a".repeat(63);
         for (service, slot, expected) in [
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_of_the_image_is_removed_by_its_bare_name() {
+    fn image_variable_is_unset_by_its_bare_name() {
         let mut container = ContainerSpec::new("web:1");
         container.environment.insert("A".to_owned(), "1".to_owned());
         container.removed_environment.extend(["PATH".to_owned(), "SKEIN_SLOT".to_owned()]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_keep_the_engines_defaults_where_they_say_nothing() {
+    fn unset_healthcheck_fields_keep_the_engine_defaults() {
         let check = |test, interval| Healthcheck {
             test,
             interval,
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_mounts_are_passed_on() {
+    fn mount_options_are_passed_to_the_engine() {
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
         let from = |source: &str, kind, options| {
             let (source, target) = (source.to_owned(), "/data".to_owned());

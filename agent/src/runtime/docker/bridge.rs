@@ -14,7 +14,7 @@ const SET: &str = "3";
 
 /// Logs a warning if the bridge's MAC address can change when containers are added or removed.
 pub(super) fn check() {
-    if is_loose(Path::new(BRIDGE)) {
+    if has_unstable_mac(Path::new(BRIDGE)) {
         tracing::warn!(
             "docker0 has no fixed MAC address: connections may stall for seconds whenever a container \
              is removed; run: ip link set dev docker0 address 02:42:ac:11:00:01"
@@ -22,7 +22,7 @@ pub(super) fn check() {
     }
 }
 
-fn is_loose(bridge: &Path) -> bool {
+fn has_unstable_mac(bridge: &Path) -> bool {
     fs::read_to_string(bridge.join("addr_assign_type")).is_ok_and(|kind| kind.trim() != SET)
 }
 
@@ -31,12 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_address_that_was_set_stays() {
+    fn only_an_explicitly_set_mac_address_is_stable() {
         let folder = tempfile::tempdir().expect("a folder");
-        assert!(!is_loose(folder.path()), "no such bridge");
+        assert!(!has_unstable_mac(folder.path()), "no such bridge");
         for (kind, loose) in [("0\n", true), ("1\n", true), ("2\n", true), ("3\n", false)] {
             fs::write(folder.path().join("addr_assign_type"), kind).expect("written");
-            assert_eq!(is_loose(folder.path()), loose, "{kind}");
+            assert_eq!(has_unstable_mac(folder.path()), loose, "{kind}");
         }
     }
 }

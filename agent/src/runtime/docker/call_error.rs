@@ -67,7 +67,7 @@ impl CallError {
         match self {
             Self::Refused { status: 404, .. } => RuntimeError::NotFound(id.to_owned()),
             Self::Refused { status: 500.., message } => RuntimeError::Unavailable(message),
-            other => other.otherwise(),
+            other => other.classify_by_message(),
         }
     }
 
@@ -79,7 +79,7 @@ impl CallError {
             // If the engine rejects a parameter or cannot find what it refers to (a driver, a network), a retry would
             // not help.
             Self::Refused { status: 400 | 404, message } => RuntimeError::Rejected(message),
-            other => other.otherwise(),
+            other => other.classify_by_message(),
         }
     }
 
@@ -89,7 +89,7 @@ impl CallError {
             Self::Refused { status: 404, message } if message.contains("No such container") => {
                 RuntimeError::NotFound(id.to_owned())
             }
-            other => other.otherwise(),
+            other => other.classify_by_message(),
         }
     }
 
@@ -103,7 +103,7 @@ impl CallError {
         }
     }
 
-    fn otherwise(self) -> RuntimeError {
+    fn classify_by_message(self) -> RuntimeError {
         match self {
             Self::NoAnswer(reason) => RuntimeError::Unavailable(reason),
             Self::Refused { status, message } => {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_rejected_only_for_what_others_hold() {
+    fn start_is_rejected_only_for_port_and_mount_errors() {
         let bind = "Bind for 0.0.0.0:80 failed: port is already allocated";
         let endpoint =
             format!("driver failed programming external connectivity on endpoint skein-web-1 (59f4): {bind}");
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_create_tells_a_missing_image_from_a_bad_parameter() {
+    fn create_distinguishes_missing_image_from_invalid_parameter() {
         let missing = "No such image: web:1";
         let image = RuntimeError::Image { image: "web:1".to_owned(), reason: missing.to_owned() };
         assert_eq!(refused(404, missing).on_create("web:1"), image);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_from_an_ill_engine_concludes_nothing() {
+    fn failed_read_means_the_engine_is_unavailable() {
         assert_eq!(refused(500, "boom").on_read("x"), RuntimeError::Unavailable("boom".to_owned()));
         assert_eq!(refused(404, "gone").on_read("x"), RuntimeError::NotFound("x".to_owned()));
         let reset = CallError::NoAnswer("reset".to_owned());
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn long_answers_are_cut_between_characters() {
+    fn long_messages_are_truncated_at_a_char_boundary() {
         let cut = shortened("ä".repeat(LONGEST_MESSAGE));
         assert!(cut.ends_with("ä…") && cut.len() <= LONGEST_MESSAGE + '…'.len_utf8());
     }

@@ -16,7 +16,7 @@ use std::{
 
 use skein_common::Timestamp;
 
-use super::super::{ContainerSample, DiskBytes, MemoryLevels, Throttling};
+use super::super::{ContainerSample, DiskBytes, MemoryGauges, Throttling};
 use crate::kernel_stats::{Stalls, fields, network};
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -44,8 +44,8 @@ fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSamp
     let groups = [format!("docker/{id}"), format!("system.slice/docker-{id}.scope")];
     groups.iter().find_map(|group| {
         let (sample, members) = match version {
-            Version::One => version_one(root, group)?,
-            Version::Two => version_two(root, group)?,
+            Version::One => sample_cgroup_v1(root, group)?,
+            Version::Two => sample_cgroup_v2(root, group)?,
         };
         let first = members.lines().next()?;
         let traffic = network::total(&read(processes.join(first).join("net/dev"))?);
@@ -54,7 +54,7 @@ fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSamp
 }
 
 /// Returns the cgroup's counters and its process list.
-fn version_one(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
+fn sample_cgroup_v1(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
     let file = |controller: &str, name: &str| read(root.join(controller).join(group).join(name));
     let nanos = number(&file("cpuacct", "cpuacct.usage")?)?;
     let usage = number(&file("memory", "memory.usage_in_bytes")?)?;
@@ -66,7 +66,8 @@ fn version_one(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
         processes: Some(members.lines().count() as u64),
         throttling: file("cpu", "cpu.stat").and_then(|text| throttling(&text, "throttled_time", 1)),
         memory: memory(usage, fields(&file("memory", "memory.stat")?, parts))?,
-        disk: file("blkio", "blkio.throttle.io_service_bytes_recursive").map(|text| disk_one(&text)),
+        disk: file("blkio", "blkio.throttle.io_service_bytes_recursive")
+            .map(|text| parse_disk_bytes_v1(&text)),
         pids: file("pids", "pids.current").as_deref().and_then(number),
         oom_kills: file("memory", "memory.oom_control").and_then(|text| fields(&text, ["oom_kill"])[0]),
         // Available in hybrid mode, if the engine uses the v2 hierarchy.
@@ -76,7 +77,7 @@ fn version_one(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
     Some((sample, members))
 }
 
-fn version_two(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
+fn sample_cgroup_v2(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
     let file = |name: &str| read(root.join(group).join(name));
     let processor = file("cpu.stat")?;
     let [micros] = fields(&processor, ["usage_usec"]);
@@ -87,7 +88,7 @@ fn version_two(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
         processes: Some(members.lines().count() as u64),
         throttling: throttling(&processor, "throttled_usec", 1_000),
         memory: memory(usage, fields(&file("memory.stat")?, ["inactive_file", "file", "anon"]))?,
-        disk: file("io.stat").map(|text| disk_two(&text)),
+        disk: file("io.stat").map(|text| parse_disk_bytes_v2(&text)),
         pids: file("pids.current").as_deref().and_then(number),
         oom_kills: file("memory.events").and_then(|text| fields(&text, ["oom_kill"])[0]),
         stalls: Stalls::read(|resource| file(&format!("{resource}.pressure"))),
@@ -96,8 +97,8 @@ fn version_two(root: &Path, group: &str) -> Option<(ContainerSample, String)> {
     Some((sample, members))
 }
 
-fn memory(usage: u64, [inactive_file, file_cache, anonymous]: [Option<u64>; 3]) -> Option<MemoryLevels> {
-    Some(MemoryLevels { usage, working_set: usage.saturating_sub(inactive_file?), file_cache, anonymous })
+fn memory(usage: u64, [inactive_file, file_cache, anonymous]: [Option<u64>; 3]) -> Option<MemoryGauges> {
+    Some(MemoryGauges { usage, working_set: usage.saturating_sub(inactive_file?), file_cache, anonymous })
 }
 
 /// `time` is the name of the throttled time field, and `unit` is its unit in nanoseconds.
@@ -108,7 +109,7 @@ fn throttling(text: &str, time: &str, unit: u64) -> Option<Throttling> {
 }
 
 /// Sums lines such as `254:0 Read 4096`, one per device and operation.
-fn disk_one(text: &str) -> DiskBytes {
+fn parse_disk_bytes_v1(text: &str) -> DiskBytes {
     let sum = |kind: &str| {
         let of_kind = text.lines().filter_map(|line| line.split_once(kind));
         of_kind.filter_map(|(_, bytes)| number(bytes)).sum()
@@ -117,7 +118,7 @@ fn disk_one(text: &str) -> DiskBytes {
 }
 
 /// Sums lines such as `254:0 rbytes=4096 wbytes=0 …`, one per device. The file is empty if the cgroup did no I/O.
-fn disk_two(text: &str) -> DiskBytes {
+fn parse_disk_bytes_v2(text: &str) -> DiskBytes {
     let words = || text.split_ascii_whitespace();
     let sum = |kind: &str| words().filter_map(|word| number(word.strip_prefix(kind)?)).sum();
     DiskBytes { read: sum("rbytes="), written: sum("wbytes=") }
@@ -194,7 +195,7 @@ mod tests {
     ];
 
     #[test]
-    fn both_versions_and_both_drivers_tell_the_same() {
+    fn cgroup_versions_and_drivers_yield_the_same_sample() {
         for (name, files) in [("one", ONE), ("two", TWO)] {
             let sample = sampled(files).expect(name);
             assert_eq!(sample.cpu.as_micros(), 38_598, "{name}");
@@ -209,7 +210,7 @@ mod tests {
                     throttled_periods: 3,
                     time: Duration::from_millis(2),
                 }),
-                memory: MemoryLevels {
+                memory: MemoryGauges {
                     usage: 1_000,
                     working_set: 600,
                     file_cache: Some(500),
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_kernel_lacks_is_unknown_and_costs_nothing_else() {
+    fn missing_optional_counters_do_not_fail_the_sample() {
         for (name, files, needed) in [("one", ONE, 5), ("two", TWO, 6)] {
             let sample = sampled(&files[..needed]).expect(name);
             assert_eq!((sample.disk, sample.pids, sample.oom_kills), (None, None, None), "{name}");
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_id_becomes_a_path() {
+    fn invalid_container_ids_are_not_used_as_paths() {
         for id in ["", "web", "../../../../etc", &ID.replace('6', "/")] {
             assert_eq!(sample(id), None);
         }

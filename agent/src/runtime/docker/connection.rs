@@ -39,7 +39,7 @@ pub struct InvalidHost(pub String);
 
 /// The timeouts of engine calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct EngineTimeouts {
     /// For read-only calls.
     pub read: Duration,
     /// For create and remove. A stop gets this much time in addition to its grace period.
@@ -55,7 +55,7 @@ pub struct Limits {
     pub reconnect: Duration,
 }
 
-impl Default for Limits {
+impl Default for EngineTimeouts {
     fn default() -> Self {
         Self {
             read: Duration::from_secs(10),
@@ -69,14 +69,14 @@ impl Default for Limits {
 }
 
 /// A bidirectional byte stream.
-pub(super) type Wire = Box<dyn Duplex>;
+pub(super) type RawEngineStream = Box<dyn Duplex>;
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 #[derive(Debug, Clone)]
-enum Host {
+enum DockerEndpoint {
     /// Path of the socket.
     Unix(String),
     /// `host:port`.
@@ -85,22 +85,22 @@ enum Host {
 
 /// Cheap to clone; clones share the negotiated version.
 #[derive(Debug, Clone)]
-pub(super) struct Connection {
-    host: Host,
-    pub limits: Limits,
+pub(super) struct EngineConnection {
+    host: DockerEndpoint,
+    pub limits: EngineTimeouts,
     agreed: Arc<Mutex<Option<Docker>>>,
     /// Incremented whenever the engine may have been replaced.
     generation: Arc<AtomicU64>,
 }
 
-impl Connection {
-    pub fn new(host: &str, limits: Limits) -> Result<Self, InvalidHost> {
+impl EngineConnection {
+    pub fn new(host: &str, limits: EngineTimeouts) -> Result<Self, InvalidHost> {
         let invalid = || InvalidHost(host.to_owned());
         let (scheme, address) = host.split_once("://").ok_or_else(invalid)?;
         let host = match scheme {
-            "unix" if address.starts_with('/') => Host::Unix(address.to_owned()),
+            "unix" if address.starts_with('/') => DockerEndpoint::Unix(address.to_owned()),
             "tcp" | "http" if !address.is_empty() && !address.contains(['/', '@', '?', '#']) => {
-                Host::Tcp(address.to_owned())
+                DockerEndpoint::Tcp(address.to_owned())
             }
             _ => return Err(invalid()),
         };
@@ -121,7 +121,7 @@ impl Connection {
             .unwrap_or_else(|_| Err(CallError::NoAnswer(format!("no response within {limit:?}"))));
         match answer {
             Err(CallError::Refused { status: 400, message }) if is_about_version(&message) => {
-                self.forget();
+                self.reset_negotiated_version();
                 Err(CallError::NoAnswer(message))
             }
             answer => answer,
@@ -135,8 +135,9 @@ impl Connection {
         }
         let docker = self.dial()?.negotiate_version().await?;
         let version = docker.client_version().to_string();
-        let docker = docker.with_request_modifier(move |request| readable(versioned(request, &version)));
-        if matches!(self.host, Host::Unix(_)) {
+        let docker = docker
+            .with_request_modifier(move |request| with_url_safe_credentials(versioned(request, &version)));
+        if matches!(self.host, DockerEndpoint::Unix(_)) {
             bridge::check();
         }
         *self.lock() = Some(docker.clone());
@@ -144,7 +145,7 @@ impl Connection {
     }
 
     /// The engine may have been replaced by another version, so the next call negotiates again.
-    pub fn forget(&self) {
+    pub fn reset_negotiated_version(&self) {
         *self.lock() = None;
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
@@ -155,23 +156,25 @@ impl Connection {
     }
 
     /// Opens a separate connection, for protocols that an HTTP client cannot carry.
-    pub async fn wire(&self) -> io::Result<Wire> {
+    pub async fn open_raw_stream(&self) -> io::Result<RawEngineStream> {
         Ok(match &self.host {
-            Host::Unix(path) => Box::new(UnixStream::connect(path).await?),
-            Host::Tcp(address) => Box::new(TcpStream::connect(address).await?),
+            DockerEndpoint::Unix(path) => Box::new(UnixStream::connect(path).await?),
+            DockerEndpoint::Tcp(address) => Box::new(TcpStream::connect(address).await?),
         })
     }
 
     /// Returns the boot time of the engine's machine, if the engine is local.
     pub fn machine_started_at(&self) -> Option<Timestamp> {
-        let Host::Unix(_) = self.host else { return None };
+        let DockerEndpoint::Unix(_) = self.host else { return None };
         sysinfo::System::boot_time().ok().map(|seconds| Timestamp::default() + Duration::from_secs(seconds))
     }
 
     fn dial(&self) -> Result<Docker, CallError> {
         let docker = match &self.host {
-            Host::Unix(path) => Docker::connect_with_unix(path, BOLLARD_TIMEOUT_SECONDS, API_DEFAULT_VERSION),
-            Host::Tcp(address) => {
+            DockerEndpoint::Unix(path) => {
+                Docker::connect_with_unix(path, BOLLARD_TIMEOUT_SECONDS, API_DEFAULT_VERSION)
+            }
+            DockerEndpoint::Tcp(address) => {
                 Docker::connect_with_http(address, BOLLARD_TIMEOUT_SECONDS, API_DEFAULT_VERSION)
             }
         };
@@ -198,7 +201,7 @@ fn versioned(mut request: BollardRequest, version: &str) -> BollardRequest {
 
 /// Re-encodes the credentials: bollard uses the standard base64 alphabet, but the engine expects the URL-safe one. It
 /// would ignore credentials whose password has a `?` in certain positions.
-fn readable(mut request: BollardRequest) -> BollardRequest {
+fn with_url_safe_credentials(mut request: BollardRequest) -> BollardRequest {
     if let Some(credentials) = request.headers_mut().get_mut(CREDENTIALS) {
         let for_urls = credentials.as_bytes().iter().map(|byte| match byte {
             b'+' => b'-',
@@ -223,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_hosts_we_can_dial_are_taken() {
+    fn unsupported_docker_hosts_are_rejected() {
         for (host, valid) in [
             ("unix:///var/run/docker.sock", true),
             ("tcp://127.0.0.1:2375", true),
@@ -236,7 +239,7 @@ mod tests {
             ("/var/run/docker.sock", false),
             ("", false),
         ] {
-            assert_eq!(Connection::new(host, Limits::default()).is_ok(), valid, "{host}");
+            assert_eq!(EngineConnection::new(host, EngineTimeouts::default()).is_ok(), valid, "{host}");
         }
     }
 }

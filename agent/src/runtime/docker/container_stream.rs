@@ -30,7 +30,7 @@ use tokio_util::io::ReaderStream;
 use super::{
     super::{ContainerPath, ContainerStream, ExecOutput, RuntimeError},
     call_error::CallError,
-    connection::Connection,
+    connection::EngineConnection,
 };
 
 /// The maximum size of an output chunk.
@@ -81,7 +81,7 @@ const fn output(bytes: Bytes) -> ExecOutput {
 
 /// Reads a file or directory.
 pub(super) async fn from_path(
-    connection: &Connection,
+    connection: &EngineConnection,
     id: &str,
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
@@ -104,7 +104,7 @@ pub(super) async fn from_path(
 
 /// Extracts an archive into the directory at `path`, or into its parent directory.
 pub(super) async fn to_path(
-    connection: &Connection,
+    connection: &EngineConnection,
     id: &str,
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
@@ -129,7 +129,7 @@ pub(super) async fn to_path(
     Ok(ContainerStream { path: Some(found), ..stream(output, input) })
 }
 
-async fn client(connection: &Connection, id: &str) -> Result<Docker, RuntimeError> {
+async fn client(connection: &EngineConnection, id: &str) -> Result<Docker, RuntimeError> {
     let limit = connection.limits.read;
     let client = connection.call(limit, |docker| async { Ok(docker) }).await;
     client.map_err(|error| error.on_read(id))
@@ -137,7 +137,7 @@ async fn client(connection: &Connection, id: &str) -> Result<Docker, RuntimeErro
 
 /// Resolves symlinks. Returns the resolved path, and the directory to extract the archive into.
 async fn look_up(
-    connection: &Connection,
+    connection: &EngineConnection,
     id: &str,
     path: &str,
 ) -> Result<(ContainerPath, String), RuntimeError> {

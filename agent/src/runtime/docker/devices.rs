@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_told_by_name() {
+    fn device_numbers_are_exported_per_resource() {
         let shares = [share("gpu", 0, 1000), share("fpga-x", 3, 250), share("gpu", 2, 1000)];
         let told = environment(&shares);
         let expected = [
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_of_its_own_devices_are_given() {
+    fn only_assigned_device_files_are_mapped() {
         let known = DevicePaths::from([
             (("fpga".to_owned(), 0), vec!["/dev/a0".to_owned(), "/dev/a1".to_owned()]),
             (("fpga".to_owned(), 1), vec!["/dev/b".to_owned()]),

@@ -24,7 +24,7 @@ use tokio::time::{self, Instant};
 use super::{
     super::{Owner, RuntimeEvent},
     call_error::CallError,
-    connection::Connection,
+    connection::EngineConnection,
     labels,
 };
 
@@ -37,13 +37,13 @@ const OVERLAP: Duration = Duration::from_secs(1);
 
 type Subscription = BoxStream<'static, Result<EventMessage, CallError>>;
 
-struct Events {
-    connection: Connection,
+struct EngineEventStream {
+    connection: EngineConnection,
     owner: Owner,
-    state: State,
+    state: SubscriptionState,
 }
 
-enum State {
+enum SubscriptionState {
     /// Not subscribed. `told` is true once `Unavailable` has been sent.
     Away {
         told: bool,
@@ -55,21 +55,21 @@ enum State {
     },
 }
 
-pub(super) fn events(connection: Connection, owner: Owner) -> BoxStream<'static, RuntimeEvent> {
-    let state = State::Away { told: false, retry: Duration::ZERO };
-    stream::unfold(Events { connection, owner, state }, |mut events| async move {
+pub(super) fn events(connection: EngineConnection, owner: Owner) -> BoxStream<'static, RuntimeEvent> {
+    let state = SubscriptionState::Away { told: false, retry: Duration::ZERO };
+    stream::unfold(EngineEventStream { connection, owner, state }, |mut events| async move {
         let event = events.next().await;
         Some((event, events))
     })
     .boxed()
 }
 
-impl Events {
+impl EngineEventStream {
     async fn next(&mut self) -> RuntimeEvent {
         loop {
             let event = match &mut self.state {
-                State::Away { .. } => self.reconnect().await,
-                State::Subscribed { .. } => self.receive().await,
+                SubscriptionState::Away { .. } => self.reconnect().await,
+                SubscriptionState::Subscribed { .. } => self.receive().await,
             };
             if let Some(event) = event {
                 return event;
@@ -79,21 +79,21 @@ impl Events {
 
     /// Waits for the backoff, then makes one connection attempt.
     async fn reconnect(&mut self) -> Option<RuntimeEvent> {
-        let State::Away { told, retry } = self.state else { return None };
+        let SubscriptionState::Away { told, retry } = self.state else { return None };
         // Add jitter, because the agents on one machine share an engine.
         let wait = retry.mul_f64(rand::rng().random_range(0.5..=1.0));
         time::sleep(wait).await;
-        self.connection.forget();
+        self.connection.reset_negotiated_version();
         match subscribe(&self.connection, self.owner).await {
             Ok(events) => {
                 let ping_at = Instant::now() + self.connection.limits.ping_every;
-                self.state = State::Subscribed { events, ping_at };
+                self.state = SubscriptionState::Subscribed { events, ping_at };
                 Some(RuntimeEvent::Reconnected)
             }
             Err(error) => {
                 let longer =
                     Backoff { initial: FIRST_RETRY, max: self.connection.limits.reconnect }.next(retry);
-                self.state = State::Away { told: true, retry: longer };
+                self.state = SubscriptionState::Away { told: true, retry: longer };
                 (!told).then(|| unavailable(&error))
             }
         }
@@ -101,7 +101,7 @@ impl Events {
 
     /// Returns the next event, or the reason why the subscription closed.
     async fn receive(&mut self) -> Option<RuntimeEvent> {
-        let State::Subscribed { events, ping_at } = &mut self.state else { return None };
+        let SubscriptionState::Subscribed { events, ping_at } = &mut self.state else { return None };
         let ended = tokio::select! {
             biased;
             event = events.next() => match event {
@@ -117,12 +117,12 @@ impl Events {
                 Err(error) => error,
             },
         };
-        self.state = State::Away { told: true, retry: FIRST_RETRY };
+        self.state = SubscriptionState::Away { told: true, retry: FIRST_RETRY };
         Some(unavailable(&ended))
     }
 }
 
-async fn subscribe(connection: &Connection, owner: Owner) -> Result<Subscription, CallError> {
+async fn subscribe(connection: &EngineConnection, owner: Owner) -> Result<Subscription, CallError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(OVERLAP);
     ping(connection).await?;
     let options = EventsOptions {
@@ -134,7 +134,7 @@ async fn subscribe(connection: &Connection, owner: Owner) -> Result<Subscription
     Ok(docker.events(Some(options)).map(|event| event.map_err(CallError::from)).boxed())
 }
 
-async fn ping(connection: &Connection) -> Result<(), CallError> {
+async fn ping(connection: &EngineConnection) -> Result<(), CallError> {
     let limit = connection.limits.read;
     connection.call(limit, |docker| async move { docker.ping().await }).await.map(drop)
 }

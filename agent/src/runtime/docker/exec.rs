@@ -23,9 +23,9 @@ use tokio::{
 };
 
 use super::{
-    super::{ContainerStream, Exec, ExecCommand, ExecOutput, MainProcess, RuntimeError, TerminalSize},
+    super::{ContainerStream, ExecCommand, ExecOutput, MainProcess, RunningExec, RuntimeError, TerminalSize},
     call_error::{CallError, shortened},
-    connection::{Connection, Wire},
+    connection::{EngineConnection, RawEngineStream},
 };
 
 /// The maximum size of an output chunk.
@@ -40,10 +40,10 @@ const EXIT_POLL: Duration = Duration::from_millis(20);
 const GRACE: Duration = Duration::from_secs(2);
 
 pub(super) async fn start(
-    connection: &Connection,
+    connection: &EngineConnection,
     container: &str,
     command: &ExecCommand,
-) -> Result<Exec, RuntimeError> {
+) -> Result<RunningExec, RuntimeError> {
     let limit = connection.limits.change;
     let config = config(command);
     let made = connection
@@ -54,12 +54,12 @@ pub(super) async fn start(
     let (output, input) = attach(connection, &format!("exec/{}/start", made.id), &body, command.tty)
         .await
         .map_err(|error| error.on_change(container))?;
-    Ok(Exec { id: made.id, output, input })
+    Ok(RunningExec { id: made.id, output, input })
 }
 
 /// Connects to the main process.
 pub(super) async fn main_process(
-    connection: &Connection,
+    connection: &EngineConnection,
     id: &str,
     process: MainProcess,
 ) -> Result<ContainerStream, RuntimeError> {
@@ -71,12 +71,17 @@ pub(super) async fn main_process(
 
 type Streams = (BoxStream<'static, Result<ExecOutput, RuntimeError>>, Box<dyn AsyncWrite + Send + Unpin>);
 
-async fn attach(connection: &Connection, path: &str, body: &str, tty: bool) -> Result<Streams, CallError> {
+async fn attach(
+    connection: &EngineConnection,
+    path: &str,
+    body: &str,
+    tty: bool,
+) -> Result<Streams, CallError> {
     let upgraded = time::timeout(connection.limits.start, upgrade(connection, path, body)).await;
     let late = |_| CallError::NoAnswer(format!("no response within {:?}", connection.limits.start));
     let (wire, bytes) = upgraded.unwrap_or_else(|elapsed| Err(late(elapsed)))?;
     let (read, write) = tokio::io::split(wire);
-    let output = Output { read, bytes, tty, frame: Frame::default() };
+    let output = OutputDemuxer { read, bytes, tty, frame: Frame::default() };
     let output = stream::unfold(output, |mut output| async move { Some((output.next().await?, output)) });
     Ok((output.boxed(), Box::new(write)))
 }
@@ -97,9 +102,13 @@ fn config(command: &ExecCommand) -> ExecConfig {
 }
 
 /// Sends a request and upgrades its connection to a raw stream. Any bytes read past the headers belong to the output.
-async fn upgrade(connection: &Connection, path: &str, body: &str) -> Result<(Wire, BytesMut), CallError> {
+async fn upgrade(
+    connection: &EngineConnection,
+    path: &str,
+    body: &str,
+) -> Result<(RawEngineStream, BytesMut), CallError> {
     let version = connection.docker().await?.client_version().to_string();
-    let mut wire = connection.wire().await.map_err(broken)?;
+    let mut wire = connection.open_raw_stream().await.map_err(broken)?;
     let head = format!(
         "POST /v{version}/{path} HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
@@ -131,13 +140,13 @@ async fn upgrade(connection: &Connection, path: &str, body: &str) -> Result<(Wir
 
 fn message(body: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct Refusal {
+    struct EngineErrorBody {
         message: String,
     }
     let text = String::from_utf8_lossy(body);
     let start = text.find('{').unwrap_or(0);
     // Parse only the first value, because the terminator of a chunked body may follow it.
-    let parsed = serde_json::Deserializer::from_str(&text[start..]).into_iter::<Refusal>().next();
+    let parsed = serde_json::Deserializer::from_str(&text[start..]).into_iter::<EngineErrorBody>().next();
     shortened(parsed.and_then(Result::ok).map_or_else(|| text.trim().to_owned(), |refusal| refusal.message))
 }
 
@@ -152,7 +161,7 @@ struct Frame {
     left: usize,
 }
 
-struct Output<R = ReadHalf<Wire>> {
+struct OutputDemuxer<R = ReadHalf<RawEngineStream>> {
     read: R,
     bytes: BytesMut,
     /// With a terminal, the output has no frames.
@@ -160,7 +169,7 @@ struct Output<R = ReadHalf<Wire>> {
     frame: Frame,
 }
 
-impl<R: AsyncRead + Unpin> Output<R> {
+impl<R: AsyncRead + Unpin> OutputDemuxer<R> {
     async fn next(&mut self) -> Option<Result<ExecOutput, RuntimeError>> {
         loop {
             if let Some(piece) = self.piece() {
@@ -197,7 +206,7 @@ impl<R: AsyncRead + Unpin> Output<R> {
 }
 
 pub(super) async fn resize(
-    connection: &Connection,
+    connection: &EngineConnection,
     exec: &str,
     size: TerminalSize,
 ) -> Result<(), RuntimeError> {
@@ -209,7 +218,7 @@ pub(super) async fn resize(
 }
 
 /// Returns the exit code as soon as the engine knows it. Called after the output has reached EOF.
-pub(super) async fn exit(connection: &Connection, exec: &str) -> Result<i32, RuntimeError> {
+pub(super) async fn exit(connection: &EngineConnection, exec: &str) -> Result<i32, RuntimeError> {
     let deadline = Instant::now() + connection.limits.read;
     loop {
         let seen = inspect(connection, exec).await?;
@@ -224,7 +233,7 @@ pub(super) async fn exit(connection: &Connection, exec: &str) -> Result<i32, Run
 }
 
 /// Terminates the command, as far as its processes are visible to the agent.
-pub(super) async fn end(connection: &Connection, exec: &str) -> Result<(), RuntimeError> {
+pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(), RuntimeError> {
     for signal in [Signal::HUP, Signal::KILL] {
         let (mut sent, deadline) = (false, Instant::now() + GRACE);
         while Instant::now() < deadline {
@@ -269,7 +278,7 @@ struct ExecState {
     container: String,
 }
 
-async fn inspect(connection: &Connection, exec: &str) -> Result<ExecState, RuntimeError> {
+async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecState, RuntimeError> {
     let answer = connection
         .call(connection.limits.read, |docker| async move { docker.inspect_exec(exec).await })
         .await;
@@ -294,7 +303,7 @@ mod tests {
                 engine.write_all(&part).await.unwrap();
             }
         });
-        let mut output = Output { read, bytes: BytesMut::new(), tty, frame: Frame::default() };
+        let mut output = OutputDemuxer { read, bytes: BytesMut::new(), tty, frame: Frame::default() };
         let mut seen: Vec<(bool, Vec<u8>)> = Vec::new();
         while let Some(piece) = output.next().await {
             let ExecOutput { stderr, bytes } = piece.unwrap();
@@ -308,20 +317,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_become_two_streams_however_they_are_cut() {
+    async fn frames_are_demultiplexed_across_read_boundaries() {
         let frames: [&[u8]; 4] =
             [b"\x01\0\0\0\0\0\0\x05hel", b"lo\x02\0\0", b"\0\0\0\0\x03", b"err\x01\0\0\0\0\0\0\0"];
         assert_eq!(read(false, &frames).await, [(false, b"hello".to_vec()), (true, b"err".to_vec())]);
     }
 
     #[tokio::test]
-    async fn what_a_terminal_writes_is_never_a_frame() {
+    async fn tty_output_is_never_parsed_as_frames() {
         let bytes: &[u8] = b"\x01\0\0\0\xff\xff\xff\xffrest";
         assert_eq!(read(true, &[bytes]).await, [(false, bytes.to_vec())]);
     }
 
     #[test]
-    fn a_refusal_is_its_message() {
+    fn error_message_is_extracted_from_the_body() {
         for (body, said) in [
             ("{\"message\":\"Container is paused\"}\n", "Container is paused"),
             ("10\r\n{\"message\":\"no\"}\n\r\n0\r\n\r\n", "no"),

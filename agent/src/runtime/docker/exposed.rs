@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_exposed_and_not_declared_is_bound() {
+    fn undeclared_exposed_ports_are_bound() {
         for (keys, declared, before, bound) in [
             (&[][..], &[][..], &[][..], vec![]),
             (&["5432/tcp"], &[], &[], vec![tcp(5432, ANY)]),

@@ -14,7 +14,7 @@ use bollard::{
 
 use super::{
     super::{ContainerConfig, ImageStore, RuntimeError, StoredImage},
-    connection::Connection,
+    connection::EngineConnection,
 };
 
 /// The name that engines before API 1.43 report for an untagged image.
@@ -22,7 +22,7 @@ const NAMELESS: &str = "<none>:<none>";
 
 /// An image on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Chosen {
+pub(super) struct SelectedImage {
     /// The name or id to pass to the engine.
     pub reference: String,
     /// The exposed ports in the engine's format, such as `5432/tcp`.
@@ -32,12 +32,12 @@ pub(super) struct Chosen {
 /// Chooses the image for the next container. A missing image is still returned, because the engine's error on create is
 /// the most informative.
 pub(super) async fn choose(
-    connection: &Connection,
+    connection: &EngineConnection,
     config: &ContainerConfig,
-) -> Result<Chosen, RuntimeError> {
+) -> Result<SelectedImage, RuntimeError> {
     let name = config.container.image.as_str();
     if config.exposed.is_none() && config.image.is_empty() {
-        return Ok(Chosen { reference: name.to_owned(), exposed: Vec::new() });
+        return Ok(SelectedImage { reference: name.to_owned(), exposed: Vec::new() });
     }
     let by_name = inspect(connection, name).await?;
     let is_same = by_name.as_ref().is_some_and(|found| found.id.as_deref() == Some(&config.image));
@@ -50,14 +50,14 @@ pub(super) async fn choose(
     Ok(chosen(name, by_name))
 }
 
-fn chosen(reference: &str, found: Option<ImageInspect>) -> Chosen {
+fn chosen(reference: &str, found: Option<ImageInspect>) -> SelectedImage {
     let exposed = found.and_then(|found| found.config?.exposed_ports).unwrap_or_default();
-    Chosen { reference: reference.to_owned(), exposed }
+    SelectedImage { reference: reference.to_owned(), exposed }
 }
 
 /// Returns `None` if the image is not on this node.
 pub(super) async fn inspect(
-    connection: &Connection,
+    connection: &EngineConnection,
     image: &str,
 ) -> Result<Option<ImageInspect>, RuntimeError> {
     let limit = connection.limits.read;
@@ -70,7 +70,7 @@ pub(super) async fn inspect(
 }
 
 /// Returns all images and the engine's directory.
-pub(super) async fn list(connection: &Connection) -> Result<ImageStore, RuntimeError> {
+pub(super) async fn list(connection: &EngineConnection) -> Result<ImageStore, RuntimeError> {
     let limit = connection.limits.read;
     let answer = connection
         .call(limit, |docker| async move {
@@ -91,7 +91,7 @@ pub(super) async fn list(connection: &Connection) -> Result<ImageStore, RuntimeE
 }
 
 /// Removes an image without force, so it is kept if a container uses it or it has other tags.
-pub(super) async fn delete(connection: &Connection, image: &str) -> Result<(), RuntimeError> {
+pub(super) async fn delete(connection: &EngineConnection, image: &str) -> Result<(), RuntimeError> {
     let limit = connection.limits.change;
     let answer = connection
         .call(

@@ -7,7 +7,7 @@ use std::{collections::HashMap, str::FromStr};
 
 use skein_common::{InstanceId, service::Generation};
 
-use super::super::{Identity, Owner};
+use super::super::{ContainerIdentity, Owner};
 
 const CLUSTER: &str = "io.skein.cluster";
 /// Every container that an agent created has this label.
@@ -23,7 +23,7 @@ const GENERATION: &str = "io.skein.generation";
 const MOVED_FROM: &str = "io.skein.moved-from";
 
 /// Adds our labels to the user's; ours take precedence.
-pub(super) fn write(labels: &mut HashMap<String, String>, owner: Owner, identity: &Identity) {
+pub(super) fn write(labels: &mut HashMap<String, String>, owner: Owner, identity: &ContainerIdentity) {
     let ours = [
         (CLUSTER, owner.cluster.to_string()),
         (NODE, owner.node.to_string()),
@@ -74,8 +74,8 @@ pub(super) fn belongs_to(labels: &HashMap<String, String>, owner: Owner) -> bool
 }
 
 /// Returns `None` if a label is missing or invalid.
-pub(super) fn read(labels: &HashMap<String, String>) -> Option<Identity> {
-    Some(Identity {
+pub(super) fn read(labels: &HashMap<String, String>) -> Option<ContainerIdentity> {
+    Some(ContainerIdentity {
         instance: field(labels, INSTANCE)?,
         attempt: field(labels, ATTEMPT)?,
         service: field(labels, SERVICE)?,
@@ -95,8 +95,8 @@ mod tests {
 
     use super::*;
 
-    fn identity() -> Identity {
-        Identity {
+    fn identity() -> ContainerIdentity {
+        ContainerIdentity {
             instance: InstanceId::from_random(1),
             attempt: 2,
             service: ServiceId::from_random(3),
@@ -110,7 +110,7 @@ mod tests {
         |cluster, node| Owner { cluster: ClusterId::from_random(cluster), node: NodeId::from_random(node) };
 
     #[test]
-    fn what_is_written_is_read() {
+    fn container_labels_round_trip() {
         let mut labels = HashMap::from([("io.skein.node".to_owned(), "a lie".to_owned())]);
         write(&mut labels, OWNER(1, 2), &identity());
         assert_eq!(read(&labels), Some(identity()));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_broken_label_is_no_identity() {
+    fn missing_or_invalid_label_yields_no_identity() {
         for name in [SERVICE, SERVICE_NAME, SLOT, INSTANCE, ATTEMPT, GENERATION] {
             let mut labels = HashMap::new();
             write(&mut labels, OWNER(1, 2), &identity());

@@ -40,7 +40,7 @@ const REFUSALS: &[&str] = &[
 
 /// The Docker configuration of the user that the agent runs as. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Logins {
+pub struct DockerCredentialStore {
     /// `None` = there are no credentials.
     file: Option<PathBuf>,
     /// The last error from reading the file, kept so that it is logged only once.
@@ -49,7 +49,7 @@ pub struct Logins {
 
 /// The credentials for the registry of one image.
 #[derive(Default)]
-pub(super) struct Login {
+pub(super) struct PullCredentials {
     pub(super) credentials: Option<DockerCredentials>,
     registry: String,
     /// Whether a credential helper is configured, which may hold other credentials.
@@ -60,8 +60,8 @@ pub(super) struct Login {
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct File {
-    auths: BTreeMap<String, Entry>,
+struct DockerConfigFile {
+    auths: BTreeMap<String, DockerAuthEntry>,
     #[serde(rename = "credsStore")]
     store: String,
     #[serde(rename = "credHelpers")]
@@ -70,7 +70,7 @@ struct File {
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Entry {
+struct DockerAuthEntry {
     /// `name:password` in base64.
     auth: String,
     username: String,
@@ -81,7 +81,7 @@ struct Entry {
     registry_token: String,
 }
 
-impl Logins {
+impl DockerCredentialStore {
     /// Uses the same configuration directory as the Docker CLI.
     #[must_use]
     pub fn of_this_user() -> Self {
@@ -96,14 +96,16 @@ impl Logins {
         Self { file: Some(folder.join(FILE)), trouble: Arc::default() }
     }
 
-    pub(super) async fn find(&self, image: &str) -> Login {
+    pub(super) async fn find(&self, image: &str) -> PullCredentials {
         let registry = registry(image).to_owned();
-        let Some(path) = self.file.clone() else { return Login { registry, ..Login::default() } };
+        let Some(path) = self.file.clone() else {
+            return PullCredentials { registry, ..PullCredentials::default() };
+        };
         let read = task::spawn_blocking(move || read(&path)).await;
         let file = read.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
         self.note(file.as_ref().err());
         let file = file.unwrap_or_default();
-        Login {
+        PullCredentials {
             credentials: file.credentials(&registry),
             has_helpers: !file.store.is_empty() || file.helpers.contains_key(&registry),
             is_of_cluster: false,
@@ -128,7 +130,7 @@ impl Logins {
     }
 }
 
-impl Login {
+impl PullCredentials {
     /// Wraps the credentials that a master sent for this image.
     pub(super) fn of_cluster(image: &str, login: &RegistryLogin) -> Self {
         let registry = registry(image).to_owned();
@@ -169,7 +171,7 @@ impl Login {
     }
 }
 
-impl File {
+impl DockerConfigFile {
     /// Looks up credentials as Docker does: by registry name, then by any URL with that host.
     fn credentials(&self, registry: &str) -> Option<DockerCredentials> {
         let (key, host) = if registry == HUB { (HUB_KEY, HUB_HOST) } else { (registry, registry) };
@@ -181,7 +183,7 @@ impl File {
     }
 }
 
-impl Entry {
+impl DockerAuthEntry {
     /// Returns `None` if the entry is only a placeholder for a credential helper.
     fn credentials(&self, server: &str) -> Option<DockerCredentials> {
         let decoded = STANDARD.decode(self.auth.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
@@ -202,7 +204,7 @@ impl Entry {
 }
 
 /// Reads the file. A missing file is treated as empty.
-fn read(path: &Path) -> io::Result<File> {
+fn read(path: &Path) -> io::Result<DockerConfigFile> {
     match fs::read(path) {
         // Report only the position of the error, never the file's content.
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
@@ -212,7 +214,7 @@ fn read(path: &Path) -> io::Result<File> {
                 format!("invalid JSON at line {line}, column {column}"),
             )
         }),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(File::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DockerConfigFile::default()),
         Err(error) => Err(error),
     }
 }
@@ -229,14 +231,14 @@ mod tests {
     use super::*;
 
     fn found(file: &str, registry: &str) -> Option<(String, String)> {
-        let file: File = serde_json::from_str(file).unwrap();
+        let file: DockerConfigFile = serde_json::from_str(file).unwrap();
         let found = file.credentials(registry)?;
         let secret = found.password.or(found.identitytoken).or(found.registrytoken);
         Some((found.username.unwrap_or_default(), secret.unwrap_or_default()))
     }
 
     #[test]
-    fn a_login_is_found_as_docker_finds_it() {
+    fn credential_lookup_matches_docker() {
         let pair = |name: &str, secret: &str| Some((name.to_owned(), secret.to_owned()));
         for (auths, registry, expected) in [
             (r#""https://index.docker.io/v1/": {"auth": "YW5uOnM6MQ=="}"#, HUB, pair("ann", "s:1")),
@@ -259,11 +261,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_refused_is_told_the_next_command() {
-        let login = |registry: &str, has_helpers| Login {
+    fn denied_pull_suggests_the_next_command() {
+        let login = |registry: &str, has_helpers| PullCredentials {
             registry: registry.to_owned(),
             has_helpers,
-            ..Login::default()
+            ..PullCredentials::default()
         };
         let denied = "pull access denied for web";
         let said = login("a.example", false).explain(denied);
@@ -272,7 +274,7 @@ mod tests {
         assert!(said.contains("run docker login on") && said.contains("credsStore"), "{said}");
         assert_eq!(login(HUB, true).explain("manifest unknown"), "manifest unknown");
         let of_cluster = RegistryLogin::parse("ann:s:1\n").unwrap();
-        let login = Login::of_cluster("a.example:5000/web", &of_cluster);
+        let login = PullCredentials::of_cluster("a.example:5000/web", &of_cluster);
         let credentials = login.credentials.as_ref().unwrap();
         assert_eq!(credentials.password.as_deref(), Some("s:1"));
         assert_eq!(credentials.serveraddress.as_deref(), Some("a.example:5000"));

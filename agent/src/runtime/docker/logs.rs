@@ -19,7 +19,7 @@ use tokio::time;
 use super::{
     super::{LogLine, LogQuery, RuntimeError},
     call_error::CallError,
-    connection::Connection,
+    connection::EngineConnection,
 };
 
 /// The engine itself splits lines that are longer.
@@ -30,31 +30,31 @@ const LONGEST_LINE: usize = 64 * 1024;
 type Frames = BoxStream<'static, Result<LogOutput, BollardError>>;
 
 /// The incomplete line of stdout or stderr.
-struct Unfinished {
+struct PartialLine {
     stderr: bool,
     at: Timestamp,
     bytes: BytesMut,
 }
 
 /// Splits frames into lines.
-struct Lines {
-    stdout: Unfinished,
-    stderr: Unfinished,
+struct LogLineSplitter {
+    stdout: PartialLine,
+    stderr: PartialLine,
     since: Timestamp,
     ready: VecDeque<LogLine>,
 }
 
-struct Logs {
+struct ContainerLogReader {
     frames: Frames,
     id: String,
-    lines: Lines,
+    lines: LogLineSplitter,
     /// The idle timeout; `None` = wait indefinitely for the next line.
     idle: Option<Duration>,
     ended: bool,
 }
 
 pub(super) fn logs(
-    connection: Connection,
+    connection: EngineConnection,
     id: String,
     query: LogQuery,
 ) -> BoxStream<'static, Result<LogLine, RuntimeError>> {
@@ -70,13 +70,17 @@ pub(super) fn logs(
         .boxed()
 }
 
-async fn open(connection: Connection, id: String, query: LogQuery) -> Result<Logs, RuntimeError> {
+async fn open(
+    connection: EngineConnection,
+    id: String,
+    query: LogQuery,
+) -> Result<ContainerLogReader, RuntimeError> {
     let limit = connection.limits.read;
     let client = connection.call(limit, |docker| async { Ok(docker) }).await;
     let docker = client.map_err(|error| error.on_read(&id))?;
     let idle = (!query.follow).then_some(limit);
     let frames = frames(&docker, &id, query);
-    Ok(Logs { frames, id, lines: Lines::default(), idle, ended: false })
+    Ok(ContainerLogReader { frames, id, lines: LogLineSplitter::default(), idle, ended: false })
 }
 
 fn frames(docker: &Docker, id: &str, query: LogQuery) -> Frames {
@@ -86,14 +90,14 @@ fn frames(docker: &Docker, id: &str, query: LogQuery) -> Frames {
         stderr: true,
         timestamps: true,
         tail: query.tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string()),
-        // The engine accepts whole seconds only; `Lines` drops the lines before the exact time.
+        // The engine accepts whole seconds only; `LogLineSplitter` drops the lines before the exact time.
         since: query.since.map_or(0, |at| i32::try_from(at.unix_ms() / 1000).unwrap_or(i32::MAX)),
         until: 0,
     };
     docker.logs(id, Some(options)).boxed()
 }
 
-impl Logs {
+impl ContainerLogReader {
     async fn next(&mut self) -> Option<Result<LogLine, RuntimeError>> {
         loop {
             if let Some(line) = self.lines.ready.pop_front() {
@@ -128,9 +132,9 @@ impl Logs {
     }
 }
 
-impl Default for Lines {
+impl Default for LogLineSplitter {
     fn default() -> Self {
-        let empty = |stderr| Unfinished { stderr, at: Timestamp::default(), bytes: BytesMut::new() };
+        let empty = |stderr| PartialLine { stderr, at: Timestamp::default(), bytes: BytesMut::new() };
         Self {
             stdout: empty(false),
             stderr: empty(true),
@@ -140,13 +144,13 @@ impl Default for Lines {
     }
 }
 
-impl Lines {
+impl LogLineSplitter {
     fn take(&mut self, frame: LogOutput) {
         let is_stderr = matches!(frame, LogOutput::StdErr { .. });
         let is_terminal = matches!(frame, LogOutput::Console { .. });
         let to = if is_stderr { &mut self.stderr } else { &mut self.stdout };
         let (at, rest) = split_time(frame.into_bytes());
-        let mut rest = if is_terminal { joined(rest) } else { rest };
+        let mut rest = if is_terminal { strip_chunk_timestamps(rest) } else { rest };
         while !rest.is_empty() {
             if to.bytes.is_empty() {
                 to.at = at.unwrap_or(to.at);
@@ -182,7 +186,7 @@ impl Lines {
     }
 }
 
-fn push(ready: &mut VecDeque<LogLine>, since: Timestamp, from: &Unfinished, line: Bytes) {
+fn push(ready: &mut VecDeque<LogLine>, since: Timestamp, from: &PartialLine, line: Bytes) {
     if from.at >= since {
         ready.push_back(LogLine { stderr: from.stderr, at: from.at, line });
     }
@@ -201,7 +205,7 @@ fn split_time(mut frame: Bytes) -> (Option<Timestamp>, Bytes) {
 
 /// Removes the timestamps from within a long line. Terminal output has no frames, so the line's chunks are
 /// concatenated, each prefixed with its timestamp.
-fn joined(mut rest: Bytes) -> Bytes {
+fn strip_chunk_timestamps(mut rest: Bytes) -> Bytes {
     if rest.len() <= PIECE {
         return rest;
     }
@@ -228,7 +232,7 @@ mod tests {
 
     /// `(stderr, ms, text)` of every line.
     fn lines(frames: Vec<LogOutput>) -> Vec<(bool, u64, String)> {
-        let mut lines = Lines::default();
+        let mut lines = LogLineSplitter::default();
         frames.into_iter().for_each(|frame| lines.take(frame));
         lines.finish();
         let text = |line: &LogLine| String::from_utf8_lossy(&line.line).into_owned();
@@ -261,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_of_a_terminal_has_no_times_in_it() {
+    fn timestamps_are_stripped_from_long_tty_lines() {
         const AT: &str = "2026-11-23T15:01:01.007123456Z ";
         for length in [1, PIECE - 1, PIECE, PIECE + 1, 2 * PIECE, 3 * PIECE + 5] {
             let text = "x".repeat(length);
@@ -275,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_very_long_line_comes_in_parts() {
+    fn oversized_log_line_is_split() {
         let piece = format!("1970-01-01T00:00:00.001Z {}", "x".repeat(16 * 1024));
         let mut frames: Vec<_> = (0..9).map(|_| out(piece.clone())).collect();
         frames.push(out("1970-01-01T00:00:00.009Z \n"));
@@ -285,7 +289,7 @@ mod tests {
 
     #[test]
     fn older_lines_of_the_same_second_are_dropped() {
-        let mut lines = Lines { since: Timestamp::from_unix_ms(2), ..Lines::default() };
+        let mut lines = LogLineSplitter { since: Timestamp::from_unix_ms(2), ..LogLineSplitter::default() };
         lines.take(out("1970-01-01T00:00:00.001Z a\n"));
         lines.take(out("1970-01-01T00:00:00.002Z b\n"));
         assert_eq!(lines.ready.len(), 1);

@@ -11,15 +11,15 @@ use bollard::{
 use futures_util::TryStreamExt;
 
 use super::{
-    super::{ExecEnd, RuntimeError},
-    connection::Connection,
+    super::{ExecCompletion, RuntimeError},
+    connection::EngineConnection,
 };
 
 /// The maximum number of output bytes to keep.
 const KEPT_BYTES: usize = 1024;
 
 pub(super) async fn prepare(
-    connection: &Connection,
+    connection: &EngineConnection,
     id: &str,
     words: &[String],
 ) -> Result<String, RuntimeError> {
@@ -34,7 +34,7 @@ pub(super) async fn prepare(
     answer.map(|made| made.id).map_err(|error| error.on_change(id))
 }
 
-pub(super) async fn run(connection: &Connection, exec: &str) -> Result<ExecEnd, RuntimeError> {
+pub(super) async fn run(connection: &EngineConnection, exec: &str) -> Result<ExecCompletion, RuntimeError> {
     let options = StartExecOptions::default();
     let limit = connection.limits.change;
     let started =
@@ -48,12 +48,14 @@ pub(super) async fn run(connection: &Connection, exec: &str) -> Result<ExecEnd, 
         }
     }
     match inspect(connection, exec).await?.exit_code {
-        Some(exit_code) => Ok(ExecEnd { exit_code, output: String::from_utf8_lossy(&kept).into_owned() }),
+        Some(exit_code) => {
+            Ok(ExecCompletion { exit_code, output: String::from_utf8_lossy(&kept).into_owned() })
+        }
         None => Err(RuntimeError::Unavailable("the command's exit code is unknown".to_owned())),
     }
 }
 
-pub(super) async fn runs(connection: &Connection, exec: &str) -> Result<bool, RuntimeError> {
+pub(super) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bool, RuntimeError> {
     match inspect(connection, exec).await {
         Ok(state) => Ok(state.running.unwrap_or_default()),
         // The container is gone, and so is the command.
@@ -62,7 +64,7 @@ pub(super) async fn runs(connection: &Connection, exec: &str) -> Result<bool, Ru
     }
 }
 
-async fn inspect(connection: &Connection, exec: &str) -> Result<ExecInspectResponse, RuntimeError> {
+async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecInspectResponse, RuntimeError> {
     let limit = connection.limits.read;
     let answer = connection.call(limit, |docker| async move { docker.inspect_exec(exec).await }).await;
     answer.map_err(|error| error.on_change(exec))

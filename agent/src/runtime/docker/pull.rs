@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use skein_agent_core::image_cleanup::with_tag;
 use tokio::time::{self, Instant};
 
-use super::{super::RuntimeError, call_error::CallError, connection::Connection, login::Login};
+use super::{
+    super::RuntimeError, call_error::CallError, connection::EngineConnection, login::PullCredentials,
+};
 
 /// The engine's status for a layer whose download is queued.
 const WAITING: &str = "Waiting";
@@ -25,9 +27,9 @@ const DONE: [&str; 2] = ["Already exists", "Pull complete"];
 
 /// When any pull on this node last made progress. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress(Arc<Mutex<Option<Instant>>>);
+pub(super) struct LastPullProgress(Arc<Mutex<Option<Instant>>>);
 
-impl Progress {
+impl LastPullProgress {
     fn note(&self) {
         *self.0.lock() = Some(Instant::now());
     }
@@ -57,9 +59,9 @@ impl Layers {
 }
 
 pub(super) async fn pull(
-    connection: &Connection,
-    login: &Login,
-    progress: &Progress,
+    connection: &EngineConnection,
+    login: &PullCredentials,
+    progress: &LastPullProgress,
     image: &str,
 ) -> Result<(), RuntimeError> {
     let limit = connection.limits.read;
@@ -99,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_for_others_is_not_stuck() {
+    fn queued_pull_does_not_count_as_stalled() {
         for (steps, waits) in [
             (&[][..], false),
             (&[("1.27", "Pulling from web")], false),

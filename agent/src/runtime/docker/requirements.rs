@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_engine_would_ignore_is_refused() {
+    fn options_that_the_engine_lacks_are_rejected() {
         let with = |subpath: &str| ContainerSpec {
             mounts: vec![Mount {
                 kind: MountKind::Volume,

@@ -14,15 +14,15 @@ use futures_util::StreamExt;
 use skein_common::Timestamp;
 
 use super::{
-    super::{ContainerSample, DiskBytes, MemoryLevels, RuntimeError, Throttling},
-    connection::Connection,
+    super::{ContainerSample, DiskBytes, MemoryGauges, RuntimeError, Throttling},
+    connection::EngineConnection,
 };
 use crate::kernel_stats::{
     Stalls,
-    network::{Flow, Traffic},
+    network::{DirectionCounters, Traffic},
 };
 
-pub(super) async fn sample(connection: &Connection, id: &str) -> Result<ContainerSample, RuntimeError> {
+pub(super) async fn sample(connection: &EngineConnection, id: &str) -> Result<ContainerSample, RuntimeError> {
     let options = StatsOptions { stream: false, one_shot: true };
     let answer = connection
         .call(connection.limits.read, |docker| async move {
@@ -46,7 +46,7 @@ fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
         at: read_at(stats.read.as_deref())?,
         cpu: Duration::from_nanos(processor.cpu_usage.as_ref()?.total_usage?),
         throttling: throttling(&processor),
-        memory: MemoryLevels {
+        memory: MemoryGauges {
             usage,
             working_set: usage.saturating_sub(inactive_file),
             file_cache: part(["total_cache", "file"]),
@@ -72,11 +72,13 @@ fn throttling(processor: &ContainerCpuStats) -> Option<Throttling> {
 }
 
 fn traffic(network: &ContainerNetworkStats) -> Traffic {
-    let flow = |bytes: Option<u64>, packets: Option<u64>, errors: Option<u64>, drops: Option<u64>| Flow {
-        bytes: bytes.unwrap_or_default(),
-        packets: packets.unwrap_or_default(),
-        errors: errors.unwrap_or_default(),
-        drops: drops.unwrap_or_default(),
+    let flow = |bytes: Option<u64>, packets: Option<u64>, errors: Option<u64>, drops: Option<u64>| {
+        DirectionCounters {
+            bytes: bytes.unwrap_or_default(),
+            packets: packets.unwrap_or_default(),
+            errors: errors.unwrap_or_default(),
+            drops: drops.unwrap_or_default(),
+        }
     };
     Traffic {
         receive: flow(network.rx_bytes, network.rx_packets, network.rx_errors, network.rx_dropped),

@@ -15,7 +15,7 @@ use bollard::models::{
 use skein_common::{Timestamp, instance::PortBinding};
 
 use super::{
-    super::{ContainerStatus, ContainerView, Health, Owner},
+    super::{ContainerHealth, ContainerStatus, ContainerView, Owner},
     call_error::shortened,
     exposed, labels,
 };
@@ -37,9 +37,9 @@ pub(super) fn view(
     let network = container.network_settings.unwrap_or_default();
     let mut status = status(container.state.unwrap_or_default(), created_at);
     if let (ContainerStatus::Running { health, .. }, Some(node)) = (&mut status, node)
-        && let Some(address) = stranded(network.ports.as_ref(), node)
+        && let Some(address) = unreachable_bind_address(network.ports.as_ref(), node)
     {
-        *health = Health::Unreachable { address };
+        *health = ContainerHealth::Unreachable { address };
     }
     Some(ContainerView {
         id: container.id?,
@@ -58,14 +58,14 @@ pub(super) fn address(settings: NetworkSettings) -> Option<IpAddr> {
 }
 
 /// Returns every host address that a port of the container is bound to.
-pub(super) fn open_at(container: &ContainerInspectResponse) -> impl Iterator<Item = Ipv4Addr> {
+pub(super) fn bound_addresses(container: &ContainerInspectResponse) -> impl Iterator<Item = Ipv4Addr> {
     let map = container.network_settings.as_ref().and_then(|settings| settings.ports.as_ref());
     let bound = map.into_iter().flatten().flat_map(|(_, bound)| bound.iter().flatten());
     bound.filter_map(|port| port.host_ip.as_ref()?.parse().ok())
 }
 
 /// Finds a port that is not bound to the address that balancers connect to, and returns the address it is bound to.
-fn stranded(map: Option<&PortMap>, node: Ipv4Addr) -> Option<IpAddr> {
+fn unreachable_bind_address(map: Option<&PortMap>, node: Ipv4Addr) -> Option<IpAddr> {
     map.into_iter().flatten().find_map(|(_, bound)| {
         let at = bound.iter().flatten().filter_map(|port| port.host_ip.as_ref()?.parse().ok());
         let at: Vec<IpAddr> = at.collect();
@@ -112,12 +112,12 @@ fn status(state: ContainerState, created_at: Timestamp) -> ContainerStatus {
     }
 }
 
-fn health(health: Option<EngineHealth>) -> Health {
-    let Some(health) = health else { return Health::Unchecked };
+fn health(health: Option<EngineHealth>) -> ContainerHealth {
+    let Some(health) = health else { return ContainerHealth::Unchecked };
     match health.status {
-        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
-        Some(HealthStatusEnum::STARTING) => Health::Starting,
-        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy {
+        Some(HealthStatusEnum::HEALTHY) => ContainerHealth::Healthy,
+        Some(HealthStatusEnum::STARTING) => ContainerHealth::Starting,
+        Some(HealthStatusEnum::UNHEALTHY) => ContainerHealth::Unhealthy {
             output: health
                 .log
                 .and_then(|mut results| results.pop())
@@ -125,7 +125,7 @@ fn health(health: Option<EngineHealth>) -> Health {
                 .map(|output| shortened(output.trim().to_owned()))
                 .unwrap_or_default(),
         },
-        Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) | None => Health::Unchecked,
+        Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) | None => ContainerHealth::Unchecked,
     }
 }
 
@@ -160,9 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn every_state_means_one_thing() {
+    fn engine_states_map_to_container_statuses() {
         let at = Timestamp::from_unix_ms(5000);
-        let running = |started_at| ContainerStatus::Running { health: Health::Unchecked, started_at };
+        let running =
+            |started_at| ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at };
         let failed = ContainerState {
             error: Some("no such file".to_owned()),
             exit_code: Some(127),
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_bound_to_two_addresses_is_one() {
+    fn port_bound_to_two_addresses_is_deduplicated() {
         let bound = |address: &str| bollard::models::PortBinding {
             host_ip: Some(address.to_owned()),
             host_port: Some("40000".to_owned()),
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_open_where_the_node_is_reached() {
+    fn port_not_bound_to_the_node_address_is_detected() {
         let node = Ipv4Addr::new(10, 0, 0, 7);
         for (at, stranded_at) in [
             (&["0.0.0.0"][..], None),
@@ -218,13 +219,13 @@ mod tests {
             };
             let map = PortMap::from([("80/tcp".to_owned(), Some(at.iter().map(bound).collect()))]);
             let expected = stranded_at.map(|address| address.parse().expect("an address"));
-            assert_eq!(stranded(Some(&map), node), expected, "{at:?}");
+            assert_eq!(unreachable_bind_address(Some(&map), node), expected, "{at:?}");
         }
-        assert_eq!(stranded(None, node), None);
+        assert_eq!(unreachable_bind_address(None, node), None);
     }
 
     #[test]
-    fn the_last_check_says_why_it_is_ill() {
+    fn unhealthy_status_includes_the_last_check_output() {
         let result = |output: &str| HealthcheckResult {
             output: Some(output.to_owned()),
             ..HealthcheckResult::default()
@@ -235,11 +236,14 @@ mod tests {
             log: Some(vec![result("fine"), result(" refused\n")]),
         };
         for (given, expected) in [
-            (None, Health::Unchecked),
-            (Some(engine(HealthStatusEnum::NONE)), Health::Unchecked),
-            (Some(engine(HealthStatusEnum::STARTING)), Health::Starting),
-            (Some(engine(HealthStatusEnum::HEALTHY)), Health::Healthy),
-            (Some(engine(HealthStatusEnum::UNHEALTHY)), Health::Unhealthy { output: "refused".to_owned() }),
+            (None, ContainerHealth::Unchecked),
+            (Some(engine(HealthStatusEnum::NONE)), ContainerHealth::Unchecked),
+            (Some(engine(HealthStatusEnum::STARTING)), ContainerHealth::Starting),
+            (Some(engine(HealthStatusEnum::HEALTHY)), ContainerHealth::Healthy),
+            (
+                Some(engine(HealthStatusEnum::UNHEALTHY)),
+                ContainerHealth::Unhealthy { output: "refused".to_owned() },
+            ),
         ] {
             assert_eq!(health(given), expected);
         }

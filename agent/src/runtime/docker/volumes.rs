@@ -27,9 +27,9 @@ const NOT_PAUSED: &str = "is not paused";
 
 /// Containers that this agent has paused. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Paused(Arc<Mutex<BTreeSet<String>>>);
+pub(super) struct PausedContainerIds(Arc<Mutex<BTreeSet<String>>>);
 
-impl Paused {
+impl PausedContainerIds {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.0.lock()
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_says_whose_it_is_and_whether_it_is_a_plain_folder() {
+    fn volume_view_includes_owner_and_backing_mount() {
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
         let ours = view(volume("local", &[], labels::of_volume(owner, Some("old"))));
         assert_eq!((ours.owner, ours.moved_from.as_deref(), ours.mounts), (Some(owner), Some("old"), None));

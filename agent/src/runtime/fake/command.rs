@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    super::{Exec, ExecCommand, ExecOutput, RuntimeError, TerminalSize},
+    super::{ExecCommand, ExecOutput, RunningExec, RuntimeError, TerminalSize},
     FakeRuntime, KILLED,
 };
 
@@ -23,22 +23,22 @@ const PIPE: usize = 4096;
 const NOT_FOUND: i32 = 127;
 
 #[derive(Debug, Default)]
-pub(super) struct Execs(Mutex<Started>);
+pub(super) struct FakeExecs(Mutex<FakeExecTable>);
 
 #[derive(Debug, Default)]
-struct Started {
+struct FakeExecTable {
     next: u64,
-    running: BTreeMap<String, Running>,
+    running: BTreeMap<String, FakeExecHandle>,
 }
 
 #[derive(Debug, Clone)]
-struct Running {
+struct FakeExecHandle {
     size: watch::Sender<TerminalSize>,
     exit: watch::Sender<Option<i32>>,
 }
 
-impl Execs {
-    fn lock(&self) -> MutexGuard<'_, Started> {
+impl FakeExecs {
+    fn lock(&self) -> MutexGuard<'_, FakeExecTable> {
         self.0.lock()
     }
 
@@ -47,7 +47,7 @@ impl Execs {
         self.lock().running.values().filter(|one| one.exit.borrow().is_none()).count()
     }
 
-    fn find(&self, exec: &str) -> Result<Running, RuntimeError> {
+    fn find(&self, exec: &str) -> Result<FakeExecHandle, RuntimeError> {
         self.lock().running.get(exec).cloned().ok_or_else(|| RuntimeError::NotFound(exec.to_owned()))
     }
 
@@ -67,8 +67,8 @@ impl Execs {
         code.ok_or_else(|| RuntimeError::NotFound(exec.to_owned()))
     }
 
-    pub(super) fn start(&self, fake: &FakeRuntime, container: &str, command: &ExecCommand) -> Exec {
-        let running = Running { size: watch::Sender::default(), exit: watch::Sender::default() };
+    pub(super) fn start(&self, fake: &FakeRuntime, container: &str, command: &ExecCommand) -> RunningExec {
+        let running = FakeExecHandle { size: watch::Sender::default(), exit: watch::Sender::default() };
         let id = {
             let mut started = self.lock();
             started.next += 1;
@@ -78,7 +78,7 @@ impl Execs {
         };
         let (input, stdin) = duplex(PIPE);
         let (stdout, output) = duplex(PIPE);
-        let process = Process { stdin, stdout, size: running.size.subscribe(), command: command.clone() };
+        let process = FakeProcess { stdin, stdout, size: running.size.subscribe(), command: command.clone() };
         let (fake, container) = (fake.clone(), container.to_owned());
         let exit = running.exit;
         // Simulates the process: it exits on its own, when its container stops, or when it is terminated.
@@ -94,7 +94,7 @@ impl Execs {
             let piece = read(&mut output).await?;
             Some((Ok(ExecOutput { stderr: false, bytes: piece.into() }), output))
         });
-        Exec { id, output: Box::pin(output), input: Box::new(input) }
+        RunningExec { id, output: Box::pin(output), input: Box::new(input) }
     }
 }
 
@@ -109,14 +109,14 @@ async fn read(from: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     Some(piece)
 }
 
-struct Process {
+struct FakeProcess {
     stdin: DuplexStream,
     stdout: DuplexStream,
     size: watch::Receiver<TerminalSize>,
     command: ExecCommand,
 }
 
-impl Process {
+impl FakeProcess {
     /// Runs the command and returns its exit code. If the reader of its output is gone, it exits, as with SIGPIPE.
     async fn run(mut self) -> i32 {
         let program = self.command.command.first().map(String::as_str);

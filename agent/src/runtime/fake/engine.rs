@@ -10,7 +10,7 @@ use skein_common::{
 
 use super::{
     super::{ContainerConfig, ContainerStatus, ContainerView, LogLine, Owner, container_name},
-    Calls, Faults,
+    EngineCallCounts, Faults,
     volumes::Volumes,
 };
 
@@ -21,7 +21,7 @@ const CHOSEN_FROM: u16 = 40_000;
 type Key = (u64, u64, InstanceId, u32);
 
 #[derive(Debug, Default)]
-pub(super) struct Engine {
+pub(super) struct FakeEngineState {
     containers: BTreeMap<Key, FakeContainer>,
     ids: BTreeMap<String, Key>,
     owners: BTreeMap<(u64, u64), Owner>,
@@ -34,7 +34,7 @@ pub(super) struct Engine {
     /// The number of host ports assigned so far.
     chosen: u16,
     pub(super) faults: Faults,
-    pub(super) calls: Calls,
+    pub(super) calls: EngineCallCounts,
     pub(super) volumes: Volumes,
 }
 
@@ -51,7 +51,7 @@ fn of(owner: Owner) -> (u64, u64) {
     (owner.cluster.get(), owner.node.get())
 }
 
-impl Engine {
+impl FakeEngineState {
     pub(super) fn listen(&mut self, owner: Owner) {
         self.owners.insert(of(owner), owner);
     }

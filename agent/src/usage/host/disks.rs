@@ -80,7 +80,7 @@ mod tests {
 ";
 
     #[test]
-    fn whole_devices_are_told_and_hardware_is_summed() {
+    fn partitions_are_skipped_and_physical_disks_are_summed() {
         let disks = parse(TEXT, |path| ["vda", "vda/device", "dm-0", "vdb"].contains(&path));
         assert_eq!(disks.iter().map(|disk| disk.name.as_str()).collect::<Vec<_>>(), ["vda", "dm-0"]);
         let vda = disks[0].counters;

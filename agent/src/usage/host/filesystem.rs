@@ -11,7 +11,7 @@ use rustix::fs::{major, minor, stat, statvfs};
 
 /// Where a file system is mounted. Looked up only once.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mount {
+pub struct FileSystemMount {
     /// The directory for which this file system was looked up.
     pub folder: PathBuf,
     pub device: String,
@@ -22,7 +22,7 @@ pub struct Mount {
 /// The current usage of one file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileSystem {
-    pub mount: Mount,
+    pub mount: FileSystemMount,
     pub bytes: u64,
     pub free_bytes: u64,
     /// Available to users other than root.
@@ -32,16 +32,16 @@ pub struct FileSystem {
 }
 
 /// Returns the file systems of these directories, in order and without duplicates. A missing directory is skipped.
-pub fn mounts(folders: &[&Path]) -> Vec<Mount> {
+pub fn mounts(folders: &[&Path]) -> Vec<FileSystemMount> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mut found: Vec<(u64, Mount)> = Vec::new();
+    let mut found: Vec<(u64, FileSystemMount)> = Vec::new();
     for folder in folders {
         let Ok(status) = stat(*folder) else { continue };
         if found.iter().all(|(device, _)| *device != status.st_dev) {
             let number = format!("{}:{}", major(status.st_dev), minor(status.st_dev));
             let (point, kind, device) = mount(&table, &number).unwrap_or_default();
             let folder = folder.to_path_buf();
-            found.push((status.st_dev, Mount { folder, device, kind, point }));
+            found.push((status.st_dev, FileSystemMount { folder, device, kind, point }));
         }
     }
     found.into_iter().map(|(_, mount)| mount).collect()
@@ -59,7 +59,7 @@ fn mount(table: &str, number: &str) -> Option<(String, String, String)> {
     })
 }
 
-impl Mount {
+impl FileSystemMount {
     /// Returns `None` if the file system cannot be queried.
     pub fn measure(&self) -> Option<FileSystem> {
         let found = statvfs(&self.folder).ok()?;
@@ -85,7 +85,7 @@ mod tests {
 ";
 
     #[test]
-    fn a_device_is_where_it_was_mounted_first() {
+    fn first_mount_point_of_a_device_is_used() {
         let found = |number| mount(TABLE, number).map(|(point, ..)| point);
         assert_eq!(found("254:0").as_deref(), Some("/"));
         assert_eq!(found("0:5").as_deref(), Some("/dev"));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_measured_once() {
+    fn file_systems_are_deduplicated() {
         let (root, none) = (Path::new("/"), Path::new("/no/such/folder"));
         let mounts = mounts(&[none, root, Path::new("/.")]);
         assert_eq!(mounts.len(), 1);

@@ -13,7 +13,7 @@ pub struct CpuTime([u64; MODES.len()]);
 
 /// Counters since boot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Stat {
+pub struct ProcStatCounters {
     /// The sum over all CPUs.
     pub total: CpuTime,
     /// Per CPU, with its number.
@@ -46,8 +46,8 @@ impl CpuTime {
 }
 
 /// Input in an unexpected format yields a machine without CPUs.
-pub fn parse(text: &str) -> Stat {
-    let mut stat = Stat::default();
+pub fn parse(text: &str) -> ProcStatCounters {
+    let mut stat = ProcStatCounters::default();
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
         let Some(name) = words.next() else { continue };
@@ -94,11 +94,11 @@ softirq 9 1
             (Some(77), Some(1_797_000_000), Some(42), Some(2), Some(0))
         );
         assert_eq!(stat.total.seconds().take(4).map(|(_, value)| value).sum::<f64>(), 9.0);
-        assert_eq!(parse("nonsense"), Stat::default());
+        assert_eq!(parse("nonsense"), ProcStatCounters::default());
     }
 
     #[test]
-    fn waiting_for_disks_is_no_work() {
+    fn iowait_does_not_count_as_busy() {
         let stat = parse(TEXT);
         assert_eq!(stat.total.busy_millis(&CpuTime::default(), 2_000), 600);
         assert_eq!(stat.total.busy_millis(&stat.total, 2_000), 0, "no time passed");

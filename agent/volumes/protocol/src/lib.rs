@@ -1,6 +1,6 @@
 //! Messages between the agent and `skein-volumes`, the process that reads and writes backup repositories.
 //!
-//! The agent writes one [`Task`] to the process's standard input, followed by [`ToProcess`] messages. The process
+//! The agent writes one [`RepositoryTask`] to the process's standard input, followed by [`ToProcess`] messages. The process
 //! writes [`FromProcess`] messages to its standard output. Each message is a line of JSON, and a `Data` message is
 //! followed by the number of bytes that it specifies.
 //!
@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Task {
-    pub repository: Repository,
-    pub work: Work,
+pub struct RepositoryTask {
+    pub repository: RepositoryConfig,
+    pub work: RepositoryOperation,
 }
 
 /// A repository in restic's format. It does not implement `Debug`, because it contains a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Repository {
+pub struct RepositoryConfig {
     /// An absolute directory path, or `s3://BUCKET/PREFIX`.
     pub location: String,
     pub password: String,
@@ -43,18 +43,18 @@ pub struct S3Access {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Work {
+pub enum RepositoryOperation {
     /// Saves these directories as one backup. If there are none, the content is received as `Data`.
-    BackUp { replica: Replica, volumes: Vec<VolumeFolder> },
+    BackUp { replica: Replica, volumes: Vec<VolumeDirectory> },
     /// Restores volumes of a backup into directories that do not exist yet. If there are none, the content is sent as
     /// `Data`.
-    Restore { backup: String, volumes: Vec<VolumeFolder> },
+    Restore { backup: String, volumes: Vec<VolumeDirectory> },
     /// Lists the backups of a service or, without a name, of all.
     List { service: Option<String>, slot: Option<u32> },
     /// Deletes a service's expired backups, leftover copies and unreferenced data.
-    Prune { service: String, keep: Keep },
+    Prune { service: String, keep: BackupRetentionRules },
     /// Saves directories in order to copy their volumes. `Restore` can restore them, but `List` does not show them.
-    SaveCopy { node: String, volumes: Vec<VolumeFolder> },
+    SaveCopy { node: String, volumes: Vec<VolumeDirectory> },
     /// Deletes what `SaveCopy` has saved.
     DeleteCopy { backup: String },
 }
@@ -72,14 +72,14 @@ pub struct Replica {
 
 /// A volume and the local directory that holds its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeFolder {
+pub struct VolumeDirectory {
     pub name: String,
     pub folder: PathBuf,
 }
 
 /// How many backups of each replica are kept. If all numbers are 0, none is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Keep {
+pub struct BackupRetentionRules {
     /// Keep this many of the most recent backups.
     pub last: u32,
     /// Keep the latest backup of each of this many days; likewise for the following fields.
@@ -99,7 +99,7 @@ pub enum ToProcess {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromProcess {
-    Progress(Progress),
+    Progress(TransferProgress),
     /// The next chunk of data, of this many bytes, follows.
     Data(usize),
     /// All volumes have been read. The backup is saved after [`ToProcess::End`].
@@ -111,7 +111,7 @@ pub enum FromProcess {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub struct TransferProgress {
     pub done_bytes: u64,
     /// 0 = unknown so far.
     pub total_bytes: u64,

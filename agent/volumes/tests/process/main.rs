@@ -20,26 +20,27 @@ use std::{
 };
 
 use skein_volumes_protocol::{
-    Backup, FromProcess, Keep, Replica, Repository, Task, ToProcess, VolumeFolder, Work,
+    Backup, BackupRetentionRules, FromProcess, Replica, RepositoryConfig, RepositoryOperation,
+    RepositoryTask, ToProcess, VolumeDirectory,
 };
 use tempfile::TempDir;
 
 const MIB: usize = 1 << 20;
 
-struct Process {
+struct VolumesChildProcess {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Process {
-    fn start(repository: Repository, work: Work) -> Self {
+impl VolumesChildProcess {
+    fn start(repository: RepositoryConfig, work: RepositoryOperation) -> Self {
         let program = env!("CARGO_BIN_EXE_skein-volumes");
         let (input, output) = (Stdio::piped(), Stdio::piped());
         let mut child = Command::new(program).env_clear().stdin(input).stdout(output).spawn().unwrap();
         let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
         let mut process = Self { child, input, output: BufReader::new(output) };
-        process.line(&Task { repository, work });
+        process.line(&RepositoryTask { repository, work });
         process
     }
 
@@ -81,11 +82,11 @@ impl Process {
 }
 
 /// A repository and a volume.
-struct Site {
+struct RepositoryFixture {
     folder: TempDir,
 }
 
-impl Site {
+impl RepositoryFixture {
     fn new() -> Self {
         let site = Self { folder: tempfile::tempdir().unwrap() };
         fs::create_dir(site.repository()).unwrap();
@@ -101,33 +102,40 @@ impl Site {
         self.path("repository")
     }
 
-    fn start(&self, work: Work) -> Process {
-        Process::start(in_folder(&self.repository(), "secret"), work)
+    fn start(&self, work: RepositoryOperation) -> VolumesChildProcess {
+        VolumesChildProcess::start(in_folder(&self.repository(), "secret"), work)
     }
 
-    fn run(&self, work: Work) -> Result<Vec<Backup>, String> {
+    fn run(&self, work: RepositoryOperation) -> Result<Vec<Backup>, String> {
         self.start(work).finish().0
     }
 
-    fn back_up(&self) -> Work {
-        Work::BackUp { replica: replica(), volumes: vec![self.volume("data")] }
+    fn back_up(&self) -> RepositoryOperation {
+        RepositoryOperation::BackUp { replica: replica(), volumes: vec![self.volume("data")] }
     }
 
-    fn volume(&self, folder: &str) -> VolumeFolder {
-        VolumeFolder { name: "shop_data".to_owned(), folder: self.path(folder) }
+    fn volume(&self, folder: &str) -> VolumeDirectory {
+        VolumeDirectory { name: "shop_data".to_owned(), folder: self.path(folder) }
     }
 
     fn restore(&self, backup: &Backup, folder: &str) -> Result<Vec<Backup>, String> {
-        self.run(Work::Restore { backup: backup.id.clone(), volumes: vec![self.volume(folder)] })
+        self.run(RepositoryOperation::Restore {
+            backup: backup.id.clone(),
+            volumes: vec![self.volume(folder)],
+        })
     }
 
     fn backups(&self) -> Vec<Backup> {
-        self.run(Work::List { service: Some("shop_db".to_owned()), slot: None }).unwrap()
+        self.run(RepositoryOperation::List { service: Some("shop_db".to_owned()), slot: None }).unwrap()
     }
 }
 
-fn in_folder(folder: &Path, password: &str) -> Repository {
-    Repository { location: folder.to_str().unwrap().to_owned(), password: password.to_owned(), s3: None }
+fn in_folder(folder: &Path, password: &str) -> RepositoryConfig {
+    RepositoryConfig {
+        location: folder.to_str().unwrap().to_owned(),
+        password: password.to_owned(),
+        s3: None,
+    }
 }
 
 fn replica() -> Replica {
@@ -202,8 +210,8 @@ fn fill(folder: &Path) {
 }
 
 #[test]
-fn files_come_back_as_they_were_and_a_second_backup_is_small() {
-    let site = Site::new();
+fn files_round_trip_and_backups_are_incremental() {
+    let site = RepositoryFixture::new();
     fill(&site.path("data"));
     let first = site.run(site.back_up()).unwrap().remove(0);
     assert_eq!((first.replica.clone(), first.volumes.clone()), (replica(), vec!["shop_data".to_owned()]));
@@ -224,10 +232,10 @@ fn files_come_back_as_they_were_and_a_second_backup_is_small() {
 }
 
 #[test]
-fn the_output_of_a_program_comes_back_and_is_read_each_time() {
-    let site = Site::new();
+fn command_output_round_trips_on_every_backup() {
+    let site = RepositoryFixture::new();
     for content in [noise(3 * MIB), b"a shorter one".to_vec(), Vec::new()] {
-        let mut process = site.start(Work::BackUp { replica: replica(), volumes: Vec::new() });
+        let mut process = site.start(RepositoryOperation::BackUp { replica: replica(), volumes: Vec::new() });
         for part in content.chunks(100_000) {
             process.line(&ToProcess::Data(part.len()));
             process.input.write_all(part).unwrap();
@@ -235,8 +243,9 @@ fn the_output_of_a_program_comes_back_and_is_read_each_time() {
         process.line(&ToProcess::End);
         let backup = process.finish().0.unwrap().remove(0);
         assert_eq!((backup.size_bytes, backup.volumes.len()), (content.len() as u64, 0));
-        let (done, restored) =
-            site.start(Work::Restore { backup: backup.id.clone(), volumes: Vec::new() }).finish();
+        let (done, restored) = site
+            .start(RepositoryOperation::Restore { backup: backup.id.clone(), volumes: Vec::new() })
+            .finish();
         assert_eq!(done, Ok(Vec::new()));
         assert!(restored == content, "{} bytes instead of {}", restored.len(), content.len());
         let reason = site.restore(&backup, "restored").unwrap_err();
@@ -245,15 +254,15 @@ fn the_output_of_a_program_comes_back_and_is_read_each_time() {
 }
 
 #[test]
-fn a_backup_that_the_agent_gives_up_does_not_exist() {
-    let site = Site::new();
+fn canceled_backup_is_not_saved() {
+    let site = RepositoryFixture::new();
     fs::write(site.path("data/large"), noise(3 * MIB)).unwrap();
     let mut process = site.start(site.back_up());
     assert_eq!(process.next(), FromProcess::Copied);
     drop(process.input);
     assert!(!process.child.wait().unwrap().success());
 
-    let mut process = site.start(Work::BackUp { replica: replica(), volumes: Vec::new() });
+    let mut process = site.start(RepositoryOperation::BackUp { replica: replica(), volumes: Vec::new() });
     process.line(&ToProcess::Data(5));
     process.input.write_all(b"begin").unwrap();
     drop(process.input);
@@ -268,13 +277,13 @@ fn a_backup_that_the_agent_gives_up_does_not_exist() {
 
 #[test]
 fn errors_name_the_cause_and_the_next_step() {
-    let site = Site::new();
-    let list = || Work::List { service: None, slot: None };
+    let site = RepositoryFixture::new();
+    let list = || RepositoryOperation::List { service: None, slot: None };
     assert_eq!(site.run(list()), Ok(Vec::new()), "an empty folder has no backups");
     site.run(site.back_up()).unwrap();
     let repository = site.repository();
     let fail = |location: &Path, password| {
-        Process::start(in_folder(location, password), list()).finish().0.unwrap_err()
+        VolumesChildProcess::start(in_folder(location, password), list()).finish().0.unwrap_err()
     };
     assert_eq!(
         fail(&repository, "other"),
@@ -297,14 +306,15 @@ fn errors_name_the_cause_and_the_next_step() {
 
     // If a missing directory were treated as empty, pruning would delete the data of every backup.
     fs::rename(repository.join("snapshots"), site.path("elsewhere")).unwrap();
-    let prune = Work::Prune { service: "shop_db".to_owned(), keep: Keep::default() };
+    let prune =
+        RepositoryOperation::Prune { service: "shop_db".to_owned(), keep: BackupRetentionRules::default() };
     let reason = site.run(prune).unwrap_err();
     assert!(reason.contains("a file is missing"), "{reason}");
 }
 
 #[test]
-fn nodes_that_begin_at_the_same_time_share_one_repository() {
-    let site = Site::new();
+fn concurrent_first_backups_share_one_repository() {
+    let site = RepositoryFixture::new();
     fs::write(site.path("data/file"), b"content").unwrap();
     thread::scope(|scope| {
         let all = || site.run(site.back_up());
@@ -318,43 +328,45 @@ fn nodes_that_begin_at_the_same_time_share_one_repository() {
 }
 
 #[test]
-fn the_content_of_a_copy_is_no_backup_and_adds_only_what_has_changed() {
-    let site = Site::new();
+fn copy_is_deduplicated_and_not_listed_as_a_backup() {
+    let site = RepositoryFixture::new();
     fs::write(site.path("data/file"), noise(3 * MIB)).unwrap();
     let backup = site.run(site.back_up()).unwrap().remove(0);
     fs::write(site.path("data/new"), b"one more").unwrap();
-    let save = Work::SaveCopy { node: "n1".to_owned(), volumes: vec![site.volume("data")] };
+    let save = RepositoryOperation::SaveCopy { node: "n1".to_owned(), volumes: vec![site.volume("data")] };
     let copy = site.run(save).unwrap().remove(0);
     assert!(copy.added_bytes < 10_000 && copy.size_bytes == 3 * MIB as u64 + 8, "{copy:?}");
     assert_eq!(site.backups(), std::slice::from_ref(&backup));
-    assert_eq!(site.run(Work::List { service: None, slot: None }).unwrap().len(), 1);
+    assert_eq!(site.run(RepositoryOperation::List { service: None, slot: None }).unwrap().len(), 1);
 
     // The copy is as recent as the backup, so a rule that keeps one snapshot could have chosen it instead.
-    let keep = Keep { last: 1, ..Keep::default() };
-    let left = site.run(Work::Prune { service: "shop_db".to_owned(), keep }).unwrap();
+    let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
+    let left = site.run(RepositoryOperation::Prune { service: "shop_db".to_owned(), keep }).unwrap();
     assert_eq!(left, std::slice::from_ref(&backup));
     site.restore(&copy, "copied").unwrap();
     assert_eq!(contents(&site.path("copied")), contents(&site.path("data")));
 
     for one in [&copy, &backup] {
-        assert_eq!(site.run(Work::DeleteCopy { backup: one.id.clone() }), Ok(Vec::new()));
+        assert_eq!(site.run(RepositoryOperation::DeleteCopy { backup: one.id.clone() }), Ok(Vec::new()));
     }
     assert!(site.restore(&copy, "again").unwrap_err().contains("has no backup"));
     site.restore(&backup, "restored").unwrap();
 }
 
 #[test]
-fn a_copy_that_is_made_again_writes_its_data_only_once() {
-    let site = Site::new();
+fn repeated_copy_reuses_its_data() {
+    let site = RepositoryFixture::new();
     fs::write(site.path("data/file"), noise(3 * MIB)).unwrap();
     let save = || {
-        let work = Work::SaveCopy { node: "n1".to_owned(), volumes: vec![site.volume("data")] };
+        let work =
+            RepositoryOperation::SaveCopy { node: "n1".to_owned(), volumes: vec![site.volume("data")] };
         site.run(work).unwrap().remove(0)
     };
     let first = save();
     assert!(first.added_bytes > 3 * MIB as u64, "{first:?}");
-    site.run(Work::DeleteCopy { backup: first.id }).unwrap();
-    site.run(Work::Prune { service: String::new(), keep: Keep::default() }).unwrap();
+    site.run(RepositoryOperation::DeleteCopy { backup: first.id }).unwrap();
+    site.run(RepositoryOperation::Prune { service: String::new(), keep: BackupRetentionRules::default() })
+        .unwrap();
     let second = save();
     assert!(second.added_bytes < 10_000, "{second:?}");
     site.restore(&second, "copied").unwrap();
@@ -362,17 +374,17 @@ fn a_copy_that_is_made_again_writes_its_data_only_once() {
 }
 
 #[test]
-fn pruning_keeps_what_the_rules_name_and_all_its_data() {
-    let site = Site::new();
+fn prune_keeps_retained_backups_and_their_data() {
+    let site = RepositoryFixture::new();
     for number in 0..3 {
         fs::write(site.path("data/file"), noise(MIB + number)).unwrap();
         site.run(site.back_up()).unwrap();
     }
-    let keep = Keep { last: 1, ..Keep::default() };
+    let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
     let newest = site.backups().remove(0);
-    let other = Work::Prune { service: "shop_web".to_owned(), keep };
+    let other = RepositoryOperation::Prune { service: "shop_web".to_owned(), keep };
     assert_eq!((site.run(other), site.backups().len()), (Ok(Vec::new()), 3));
-    let left = site.run(Work::Prune { service: "shop_db".to_owned(), keep }).unwrap();
+    let left = site.run(RepositoryOperation::Prune { service: "shop_db".to_owned(), keep }).unwrap();
     assert_eq!(left, std::slice::from_ref(&newest));
     site.restore(&newest, "restored").unwrap();
     assert_eq!(contents(&site.path("restored")), contents(&site.path("data")));

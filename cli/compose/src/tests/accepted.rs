@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn files_are_read_as_they_were_saved() {
+fn supported_encodings_parse_identically() {
     let text = "services: { web: { image: nginx, environment: { A: caf\u{e9} } } }\r\n";
     let wide: Vec<u8> =
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
@@ -16,7 +16,7 @@ fn files_are_read_as_they_were_saved() {
 }
 
 #[test]
-fn each_is_accepted_with_a_warning() {
+fn questionable_values_are_accepted_with_a_warning() {
     for (body, expected) in [
         (
             "deploy: { rollback_config: { failure_action: rollback } }",
@@ -83,7 +83,7 @@ fn each_is_accepted_with_a_warning() {
 }
 
 #[test]
-fn values_are_those_of_docker() {
+fn parsed_values_match_docker() {
     let spec = only(
         "environment: { HASH: '${NONE:-$2y$05$abc}', GONE: }\nenv_file: wide.env\nhealthcheck: { test: [CMD-SHELL, a, b] }\n\
          ports: [{ target: 80, mode: host }]\ndeploy: { resources: { limits: { cpus: '0.3333' } } }",
@@ -94,16 +94,16 @@ fn values_are_those_of_docker() {
     assert!(container.removed_environment.contains("GONE"));
     let words = ["/bin/sh", "-c", "a", "b"].map(str::to_owned).to_vec();
     assert_eq!(container.healthcheck.as_deref().map(|check| &check.test), Some(&HealthTest::Exec(words)));
-    assert_eq!(spec.ports[0].publish, Publish::Ingress { port: None });
+    assert_eq!(spec.ports[0].publish, PortPublishing::Ingress { port: None });
     assert_eq!(spec.resources.limit.cpu_millis, 333);
 }
 
 #[test]
-fn a_bad_line_of_dotenv_matters_only_to_those_who_need_the_file() {
+fn dotenv_errors_are_reported_only_if_the_file_is_used() {
     let read_dotenv = |bytes: io::Result<Vec<u8>>, body: &str| {
         let bytes = std::cell::RefCell::new(Some(bytes));
-        let found = read(&Input {
-            files: &[Source { name: "compose.yaml".to_owned(), text: web(body) }],
+        let found = read(&ComposeInput {
+            files: &[ComposeSource { name: "compose.yaml".to_owned(), text: web(body) }],
             folder: Path::new("/srv/shop"),
             stack: None,
             environment: &environment(),
@@ -132,7 +132,7 @@ fn a_bad_line_of_dotenv_matters_only_to_those_who_need_the_file() {
 }
 
 #[test]
-fn an_image_must_be_one_that_an_engine_takes() {
+fn invalid_image_references_are_rejected() {
     for (image, expected) in [
         (
             "shop/app:${TAGG}",
@@ -146,7 +146,7 @@ fn an_image_must_be_one_that_an_engine_takes() {
 }
 
 #[test]
-fn a_config_need_not_be_text() {
+fn config_content_may_be_binary() {
     let text = web("configs: [logo]") + "configs: { logo: { file: logo.png } }\n";
     let stack = stack(&text);
     assert_eq!(&stack.configs[0].spec.content[..], b"\x89PNG\0\xff");
@@ -155,7 +155,7 @@ fn a_config_need_not_be_text() {
 }
 
 #[test]
-fn characters_that_cannot_be_seen_are_named() {
+fn errors_point_out_invisible_characters() {
     for (text, expected) in [
         (
             "services:\n  web:\n    image:\u{a0}nginx\n    user: a\n",
@@ -177,7 +177,7 @@ fn characters_that_cannot_be_seen_are_named() {
 }
 
 #[test]
-fn thousands_of_services_are_sorted_and_few_names_are_compared_with_all() {
+fn sorting_and_suggestions_scale_to_thousands_of_services() {
     let chain: String = (0..3000)
         .map(|number| format!("  s{number}: {{ image: x, depends_on: [s{}] }}\n", number + 1))
         .collect();
@@ -193,7 +193,7 @@ fn thousands_of_services_are_sorted_and_few_names_are_compared_with_all() {
 }
 
 #[test]
-fn what_is_shown_has_the_types_that_docker_wants() {
+fn printed_values_have_docker_schema_types() {
     let body = "user: 1000\ntty: $YES\nenvironment: { A: 010, B: '1.10', C: }\nports: [{ target: '80', published: '${P:-8080}' }]\n\
                 deploy: { replicas: '${N:-2}', resources: { limits: { cpus: 0.5 } } }\nx-mine: { a: 1, b: '1' }";
     let shown = stack(&web(body).replace("$YES", "${YES:-yes}")).document();

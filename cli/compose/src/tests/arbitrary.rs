@@ -22,7 +22,7 @@ fn no_billion_laughs() {
 }
 
 #[test]
-fn a_long_text_cannot_be_repeated_without_end() {
+fn alias_expansion_of_long_strings_is_bounded() {
     let long = "y".repeat(100_000);
     let file = |times: usize| {
         let aliases = vec!["*a"; times].join(", ");
@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_pieces_never_panic(text in yamlish()) {
+    fn arbitrary_yaml_fragments_never_panic(text in yamlish()) {
         let _ = read_as(None, &text);
         let _ = read_as(None, &format!("services:\n  web:\n    image: x\n    {text}"));
     }
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_quoted_value_of_dotenv_is_what_was_quoted(value in "[^\u{0}\r]{0,40}") {
+    fn quoted_dotenv_values_round_trip(value in "[^\u{0}\r]{0,40}") {
         let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
         let found = dotenv::parse_dotenv(&format!("A=1\nX=\"{escaped}\" # comment\nB=2\n"), &BTreeMap::new());
         prop_assert_eq!(found.bad_lines.len(), 0);
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_read_is_valid(replicas in 0u32..1000, port in 1u16.., name in "[a-z][a-z0-9_-]{0,20}") {
+    fn accepted_services_pass_validation(replicas in 0u32..1000, port in 1u16.., name in "[a-z][a-z0-9_-]{0,20}") {
         let text = format!("services:\n  {name}:\n    image: x\n    ports: ['{port}:80']\n    deploy: {{replicas: {replicas}}}");
         if let Ok(stack) = read_as(None, &text) {
             for service in stack.services {

@@ -15,14 +15,14 @@ fn policy(text: &str) -> AutoscalePolicy {
 }
 
 #[test]
-fn a_short_policy_has_the_defaults() {
-    let expected = AutoscalePolicy::new(10).with(Metric::Cpu, 70);
+fn minimal_policy_uses_the_defaults() {
+    let expected = AutoscalePolicy::new(10).with(AutoscaleMetric::Cpu, 70);
     assert_eq!(policy("{ max: 10, targets: { cpu: 70% } }"), expected);
     assert_eq!(policy("{ max: 10, targets: { cpu: 70 } }"), expected);
 }
 
 #[test]
-fn everything_can_be_said() {
+fn parses_every_policy_key() {
     let read = policy(
         "{ min: 0, max: 40, mode: predictive, capacity: 12.5, alpha: 0.7, tolerance: { up: 5%, down: 0.2 }, \
          targets: { cpu: 70%, memory: 80.5%, requests: 100, in_flight: 8, latency_p95: 250ms, load: 80% }, \
@@ -36,7 +36,7 @@ fn everything_can_be_said() {
         min: 0,
         mode: AutoscaleMode::Predictive,
         capacity_milli: Some(12_500),
-        combination: Combination::Weighted { alpha_permille: 700, beta_permille: 300 },
+        combination: MetricCombination::Weighted { alpha_permille: 700, beta_permille: 300 },
         tolerance_up_permille: 50,
         tolerance_down_permille: 200,
         up: ScaleRules {
@@ -61,16 +61,22 @@ fn everything_can_be_said() {
     };
     expected.down.select = RateSelect::Disabled;
     expected.burst.threshold_percent = 0;
-    let metrics =
-        [Metric::Cpu, Metric::Memory, Metric::Requests, Metric::InFlight, Metric::Load, Metric::LatencyP95];
+    let metrics = [
+        AutoscaleMetric::Cpu,
+        AutoscaleMetric::Memory,
+        AutoscaleMetric::Requests,
+        AutoscaleMetric::InFlight,
+        AutoscaleMetric::Load,
+        AutoscaleMetric::LatencyP95,
+    ];
     for (metric, value_milli) in metrics.into_iter().zip([70_000, 80_500, 100_000, 8_000, 80_000, 250_000]) {
-        expected.targets.push(Target { metric, value_milli });
+        expected.targets.push(MetricTarget { metric, value_milli });
     }
     assert_eq!(read, expected);
 }
 
 #[test]
-fn what_is_wrong_with_a_policy_is_said_at_its_place() {
+fn policy_errors_have_their_source_position() {
     for (text, expected) in [
         ("{ min: 2 }", "x-skein.autoscale: max is required"),
         ("{ min: 3, max: 2, targets: { requests: 1 } }", "x-skein.autoscale.min: 3 is greater than max (2)"),
@@ -92,17 +98,17 @@ fn what_is_wrong_with_a_policy_is_said_at_its_place() {
 }
 
 #[test]
-fn numbers_from_elsewhere_have_a_source() {
+fn parses_external_metric_sources() {
     let read = policy(
         "{ max: 9, targets: { external: [{ name: queue, average_value: 30, prometheus: { url: 'http://p:9090', query: \
          'sum(queue)' } }, { name: lag, value: 2.5, json: { url: 'http://q/stats', pointer: /lag } }, { name: own, value: \
          1, grpc: { address: 'scaler:9000' } }] } }",
     );
-    let external = |name: &str, spread| Metric::External { name: name.into(), spread };
+    let external = |name: &str, spread| AutoscaleMetric::External { name: name.into(), spread };
     let targets = [
-        Target { metric: external("queue", Spread::Each), value_milli: 30_000 },
-        Target { metric: external("lag", Spread::Whole), value_milli: 2_500 },
-        Target { metric: external("own", Spread::Whole), value_milli: 1_000 },
+        MetricTarget { metric: external("queue", ExternalTargetType::Each), value_milli: 30_000 },
+        MetricTarget { metric: external("lag", ExternalTargetType::Whole), value_milli: 2_500 },
+        MetricTarget { metric: external("own", ExternalTargetType::Whole), value_milli: 1_000 },
     ];
     assert_eq!(read.targets, targets);
     let sources = [

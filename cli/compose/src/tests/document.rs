@@ -5,7 +5,7 @@
 use std::{fmt::Write as _, fs};
 
 use super::{
-    super::keys::{self, Fate, Keys},
+    super::keys::{self, KeySupport, KeyTable},
     lines, stack,
 };
 
@@ -16,7 +16,7 @@ const FROM_SWARM: &str = include_str!("../../../../docs/swarm.md");
 const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose.md");
 
 /// The sections of a Compose file: the prefix of their keys, and the keys.
-const PARTS: [(&str, Keys); 26] = [
+const PARTS: [(&str, KeyTable); 26] = [
     ("", keys::TOP),
     ("services.NAME.", keys::SERVICE),
     ("deploy.", keys::DEPLOY),
@@ -50,7 +50,7 @@ fn blocks(document: &str) -> Vec<&str> {
 }
 
 #[test]
-fn files_for_those_who_come_from_swarm_are_right() {
+fn swarm_guide_examples_parse_without_warnings() {
     let files = blocks(FROM_SWARM);
     assert_eq!(files.len(), 2);
     for file in files {
@@ -59,7 +59,7 @@ fn files_for_those_who_come_from_swarm_are_right() {
 }
 
 #[test]
-fn every_block_of_the_document_is_read() {
+fn extension_reference_examples_parse() {
     let blocks = blocks(DOCUMENT);
     // A backup also has a schedule.
     let is_job = |block: &str| block.contains("schedule:") && !block.contains("backup:");
@@ -83,7 +83,7 @@ fn tables() -> String {
     for (part, keys) in PARTS {
         let names: Vec<String> = keys
             .iter()
-            .filter(|(_, fate)| *fate == Fate::Read)
+            .filter(|(_, fate)| *fate == KeySupport::Read)
             .map(|(name, _)| format!("`{name}`"))
             .collect();
         let shown = if part.is_empty() {
@@ -94,11 +94,11 @@ fn tables() -> String {
         let _ = writeln!(read, "| {shown} | {} |", names.join(", "));
         for (name, fate) in keys {
             let (table, reason) = match fate {
-                Fate::Read => continue,
-                Fate::Ignored(reason) => {
+                KeySupport::Read => continue,
+                KeySupport::Ignored(reason) => {
                     (&mut ignored, reason.trim_start_matches("ignored").trim_start_matches([':', ',', ' ']))
                 }
-                Fate::Refused(reason) => (&mut refused, *reason),
+                KeySupport::Refused(reason) => (&mut refused, *reason),
             };
             let _ = writeln!(table, "| `{part}{name}` | {} |", reason.replace('|', "\\|"));
         }
@@ -107,7 +107,7 @@ fn tables() -> String {
 }
 
 #[test]
-fn the_printed_keys_are_those_that_are_known() {
+fn documented_key_tables_match_the_code() {
     let (begin, end) = ("<!-- keys -->\n", "<!-- /keys -->\n");
     let text = fs::read_to_string(COMPOSE_KEYS).unwrap();
     let (before, rest) = text.split_once(begin).unwrap();
@@ -120,7 +120,7 @@ fn the_printed_keys_are_those_that_are_known() {
 }
 
 /// The sections of `x-skein`, and how the reference writes their keys.
-const EXTENSION: [(&str, Keys); 30] = [
+const EXTENSION: [(&str, KeyTable); 30] = [
     ("", keys::EXTENSION),
     ("affinity[].", keys::AFFINITY),
     ("spread[].", keys::SPREAD),

@@ -178,7 +178,7 @@ const ERRORS_OF_A_FILE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn errors_name_place_and_key() {
+fn errors_include_position_and_key() {
     let services = ERRORS_OF_A_SERVICE.iter().map(|(body, expected)| (web(body), *expected));
     let files = ERRORS_OF_A_FILE.iter().map(|(text, expected)| ((*text).to_owned(), *expected));
     let mut wrong = String::new();
@@ -194,7 +194,7 @@ fn errors_name_place_and_key() {
 }
 
 #[test]
-fn text_that_is_no_yaml_is_refused() {
+fn invalid_yaml_is_rejected() {
     for (text, expected) in [
         ("a: &a [*a]", "refers to a value that contains it"),
         ("services: [unclosed", "not valid YAML"),
@@ -209,7 +209,7 @@ fn text_that_is_no_yaml_is_refused() {
 }
 
 #[test]
-fn all_errors_at_once() {
+fn all_errors_are_reported_in_one_pass() {
     let text = "services:\n  web:\n    imag: x\n    ports: [x]\n  db:\n    image: a b\n    deploy: { replicas: -1 }\n";
     assert_eq!(
         findings(text),
@@ -223,7 +223,7 @@ fn all_errors_at_once() {
 }
 
 #[test]
-fn warnings_are_given_once_with_all_lines() {
+fn duplicate_warnings_are_merged_and_list_all_lines() {
     let text = "services:\n  a:\n    image: x\n    devices: [a]\n    build: .\n  b:\n    image: x\n    devices: [a]\n  \
                 c:\n    image: x\n    devices: [a]\n    privileged: false\n    networks: [default]\nnetworks:\n  \
                 default:\n  back: { driver: overlay }\n";

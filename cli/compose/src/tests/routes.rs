@@ -20,9 +20,9 @@ fn routes_are_read_with_their_certificates_and_ports() {
     assert_eq!(
         spec.ports.iter().map(published).collect::<Vec<_>>(),
         [
-            (7000, Publish::Ingress { port: None }),
-            (8080, Publish::Ingress { port: None }),
-            (9000, Publish::Ingress { port: Some(9000) })
+            (7000, PortPublishing::Ingress { port: None }),
+            (8080, PortPublishing::Ingress { port: None }),
+            (9000, PortPublishing::Ingress { port: Some(9000) })
         ]
     );
     let tls = |key: Option<&str>, redirect_from| {
@@ -52,7 +52,7 @@ fn routes_are_read_with_their_certificates_and_ports() {
             quick,
         ]
     );
-    assert_eq!(spec.balance.upstream, Upstream::H2c);
+    assert_eq!(spec.balance.upstream, UpstreamProtocol::H2c);
     let trusted: Vec<String> = spec.balance.proxy_from.iter().map(ToString::to_string).collect();
     assert_eq!(trusted, ["10.0.0.0/8", "192.0.2.7/32"]);
     assert_eq!(spec.balance.forwarded_from, ["10.1.0.0/16".parse().unwrap()]);
@@ -61,7 +61,7 @@ fn routes_are_read_with_their_certificates_and_ports() {
 }
 
 #[test]
-fn what_is_wrong_with_a_route_is_said_at_its_place() {
+fn invalid_routes_are_reported() {
     for (routes, expected) in [
         ("[{ host: a }]", "5:25: services.web.x-skein.routes[0]: port is required: the container port"),
         (

@@ -61,7 +61,7 @@ fn the_stack_defines_those_that_are_not_external() {
 }
 
 #[test]
-fn the_content_is_not_shown() {
+fn secret_content_is_never_printed() {
     let stack = stack(FORMS);
     for shown in [format!("{stack:?}"), stack.document().to_string()] {
         assert!(shown.contains("db_password.txt"), "{shown}");
@@ -82,7 +82,7 @@ fn the_key_of_a_route_can_be_a_secret() {
 }
 
 #[test]
-fn wrong_declarations_are_named() {
+fn invalid_declarations_are_reported() {
     for (body, expected) in [
         ("{}", "3:6: secrets.a: exactly one of file, environment or external is required"),
         (
@@ -124,7 +124,7 @@ fn wrong_declarations_are_named() {
 }
 
 #[test]
-fn wrong_mounts_are_named() {
+fn invalid_mounts_are_reported() {
     for (body, expected) in [
         (
             "secrets: [db_pasword]",
@@ -155,7 +155,7 @@ fn wrong_mounts_are_named() {
 }
 
 #[test]
-fn secrets_of_a_build_are_not_those_of_the_containers() {
+fn build_secrets_are_not_mounted() {
     let spec = only("build: { context: ., secrets: [token] }");
     assert!(spec.container.configs.is_empty());
 }

@@ -5,7 +5,7 @@ use skein_common::service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRest
 use super::*;
 
 #[test]
-fn volumes_take_their_name_on_the_node() {
+fn volume_names_resolve_to_their_name_on_the_node() {
     let text =
         |declaration: &str| format!("{}volumes:\n  data: {declaration}\n", web("volumes: ['data:/d']"));
     for (declaration, source) in [
@@ -33,7 +33,7 @@ fn volumes_take_their_name_on_the_node() {
 }
 
 #[test]
-fn options_of_mounts() {
+fn parses_mount_options() {
     let body = "volumes:\n  - data:/a:nocopy\n  - { type: volume, source: nfs, target: /b, volume: { subpath: x } }\n  - \
                 /c:/c:ro,rshared\n  - { type: bind, source: /d, target: /d, bind: { propagation: slave } }\n  - { type: tmpfs, \
                 target: /e, tmpfs: { size: 64M, mode: 0700 } }\n  - { type: volume, target: /f, volume: { labels: [a=b] } }\ntmpfs: \
@@ -66,7 +66,7 @@ fn options_of_mounts() {
 }
 
 #[test]
-fn process_settings() {
+fn parses_process_settings() {
     let body = "hostname: '{{.Node.Hostname}}'\ninit: true\nread_only: true\ntty: yes\ncap_add: [NET_ADMIN]\n\
                 cap_drop: [ALL]\ngroup_add: [7, staff]\nextra_hosts: ['db:10.0.0.1', 'v6=[::1]']\ndns: 1.1.1.1\n\
                 dns_search: [a, b]\nsysctls: { net.core.somaxconn: 1024 }\nulimits: { nproc: 65535, nofile: { soft: 1, \
@@ -87,7 +87,7 @@ fn process_settings() {
 }
 
 #[test]
-fn names_in_any_network_are_names_of_the_service() {
+fn aliases_from_all_networks_apply_to_the_service() {
     let body = "networks:\n  back: { aliases: [store, web] }\n  front: { aliases: [Store.example, store], priority: 3 }\n";
     let networks = "networks:\n  back: { internal: true, ipam: { driver: default } }\n  front:\n";
     let file = web(body) + networks;
@@ -106,7 +106,7 @@ fn names_in_any_network_are_names_of_the_service() {
 }
 
 #[test]
-fn output_and_memory_are_the_engines() {
+fn parses_logging_and_other_engine_settings() {
     let container = only(
         "logging: { driver: local, options: { max-file: 5 } }\noom_score_adj: -500\npull_policy: always",
     )
@@ -128,7 +128,7 @@ fn output_and_memory_are_the_engines() {
 }
 
 #[test]
-fn waits_between_restarts_grow_as_asked() {
+fn parses_restart_backoff() {
     let body =
         |own: &str| format!("deploy: {{ restart_policy: {{ delay: 2s }} }}\nx-skein: {{ restart: {own} }}");
     let restart = only(&body("{ max_delay: 1m, reset_after: 5m }")).restart;
@@ -144,7 +144,7 @@ fn waits_between_restarts_grow_as_asked() {
 }
 
 #[test]
-fn configs_are_filled_in_where_they_say_so() {
+fn template_driver_enables_config_templates() {
     let text = |content: &str| {
         format!("{}configs:\n  a: {{ template_driver: golang, content: '{content}' }}\n", web("configs: [a]"))
     };
@@ -157,7 +157,7 @@ fn configs_are_filled_in_where_they_say_so() {
 }
 
 #[test]
-fn placeholders_are_kept_and_unknown_ones_told() {
+fn placeholders_are_kept_and_unknown_ones_cause_a_warning() {
     let body = "environment: ['A={{.Task.Slot}}', 'B={{.Node.Memory}}', 'C={{.State}}']\nvolumes: \
                 ['/srv/{{.Service.Name}}:/d']";
     let container = only(body).container;
@@ -170,7 +170,7 @@ fn placeholders_are_kept_and_unknown_ones_told() {
 }
 
 #[test]
-fn restart_counts_without_a_policy() {
+fn restart_applies_only_without_a_restart_policy() {
     for (text, condition, attempts) in [
         ("always", RestartCondition::Any, None),
         ("unless-stopped", RestartCondition::Any, None),
@@ -187,7 +187,7 @@ fn restart_counts_without_a_policy() {
 }
 
 #[test]
-fn rollouts_and_placement() {
+fn parses_rollout_and_placement_settings() {
     let body = "deploy:\n  update_config: { parallelism: 0, order: start-first, delay: 10s, monitor: 0s, \
                 max_failure_ratio: 0.25, failure_action: rollback }\n  rollback_config: { order: stop-first }\n  placement:\n    \
                 constraints: [node.role == manager, 'engine.labels.disk == ssd']\n    preferences: [{ spread: \
@@ -213,7 +213,7 @@ fn rollouts_and_placement() {
 }
 
 #[test]
-fn the_extension() {
+fn parses_x_skein_settings() {
     let body = "deploy: { update_config: { parallelism: 3 } }\nx-skein:\n  priority: 80\n  strategy: binpack\n  affinity: \
                 [web, { service: other_db, across: node.labels.zone, weight: 20 }]\n  anti_affinity: self\n  spread:\n    - \
                 node.labels.zone\n    - { across: node, max_skew: 2, min_domains: 3 }\n  tolerations: gpu\n  devices: { gpu: \
@@ -229,11 +229,11 @@ fn the_extension() {
     };
     let expected = PlacementPolicy {
         priority: 80,
-        strategy: Some(Strategy::Binpack),
+        strategy: Some(PlacementStrategy::Binpack),
         affinities: vec![
-            affinity("shop_web", &TopologyKey::Node, Direction::Near, None),
-            affinity("other_db", &zone, Direction::Near, Some(20)),
-            affinity("shop_web", &TopologyKey::Node, Direction::Away, None),
+            affinity("shop_web", &TopologyKey::Node, AffinityKind::Near, None),
+            affinity("other_db", &zone, AffinityKind::Near, Some(20)),
+            affinity("shop_web", &TopologyKey::Node, AffinityKind::Away, None),
         ],
         spread: vec![
             TopologySpread { key: zone, max_skew: 1, min_domains: 0 },
@@ -247,7 +247,7 @@ fn the_extension() {
         ..PlacementPolicy::default()
     };
     assert_eq!(spec.placement, expected);
-    assert_eq!(spec.disruption, Some(Disruption::MinAvailable(1)));
+    assert_eq!(spec.disruption, Some(DisruptionBudget::MinAvailable(1)));
     let update = UpdatePolicy {
         parallelism: 3,
         canary: 2,
@@ -275,7 +275,7 @@ fn a_service_that_can_never_be_updated_causes_a_warning() {
 }
 
 #[test]
-fn services_come_behind_what_they_depend_on() {
+fn services_are_sorted_after_their_dependencies() {
     let text = "services:\n  web: { image: x, depends_on: { api: { condition: service_healthy }, off: { condition: \
                 service_started, required: false } } }\n  other: { image: x }\n  api: { image: x, depends_on: [db] }\n  db: { \
                 image: x }\n";
@@ -283,7 +283,7 @@ fn services_come_behind_what_they_depend_on() {
     let names: Vec<&str> = stack.services.iter().map(|service| service.key.as_str()).collect();
     assert_eq!(names, ["other", "db", "api", "web"]);
     let of_web = stack.services[3].depends_on.clone();
-    assert_eq!(of_web, [Dependency { service: "api".to_owned(), condition: Condition::Healthy }]);
+    assert_eq!(of_web, [StackDependency { service: "api".to_owned(), condition: StartCondition::Healthy }]);
     let job = "services:\n  web: { image: x, depends_on: { job: { condition: service_completed_successfully } } }\n  job: { \
                image: x, deploy: { mode: replicated-job } }\n";
     assert_eq!(findings(job), "");
@@ -296,7 +296,7 @@ fn services_come_behind_what_they_depend_on() {
 }
 
 #[test]
-fn probes_and_what_they_leave_out() {
+fn parses_probes_and_applies_defaults() {
     let probes = |body: &str| {
         let text = web(&format!("x-skein: {{ probes: {{ {body} }} }}"));
         stack(&text).services[0].spec.container.probes.clone()
@@ -330,7 +330,7 @@ fn probes_and_what_they_leave_out() {
 }
 
 #[test]
-fn probes_that_make_no_sense_are_named() {
+fn invalid_probes_are_reported() {
     for (body, message) in [
         ("liveness: { interval: 1s }", "expected exactly one of http, tcp, grpc, exec"),
         ("liveness: { tcp: 80, http: 80 }", "expected exactly one of http, tcp, grpc, exec"),
@@ -347,7 +347,7 @@ fn probes_that_make_no_sense_are_named() {
 }
 
 #[test]
-fn processes_are_limited_in_either_place() {
+fn pids_limit_is_read_from_either_key() {
     for (body, pids) in [
         ("deploy: { resources: { limits: { pids: 100 } } }", Some(100)),
         ("pids_limit: 200", Some(200)),
@@ -360,7 +360,7 @@ fn processes_are_limited_in_either_place() {
 }
 
 #[test]
-fn a_job_has_a_schedule() {
+fn schedule_is_parsed_and_requires_a_job() {
     let job =
         |extension: &str| only(&format!("deploy: {{ mode: replicated-job }}\nx-skein: {{ {extension} }}"));
     assert_eq!(job("schedule: '@daily'").schedule, Some(Schedule::new("@daily")));
@@ -368,7 +368,7 @@ fn a_job_has_a_schedule() {
                  starting_deadline: 1h, suspend: true, keep_completed: 5, keep_failed: 0 }, job: { gang: true }";
     let schedule = Schedule {
         time_zone: "Europe/Berlin".to_owned(),
-        concurrency: Concurrency::Forbid,
+        concurrency: ConcurrencyPolicy::Forbid,
         missed: MissedRuns::Skip,
         starting_deadline: Some(Duration::from_secs(3_600)),
         suspend: true,
@@ -404,7 +404,7 @@ fn a_job_has_a_schedule() {
 }
 
 #[test]
-fn the_masters_are_told_who_waits_for_whom() {
+fn dependencies_are_included_in_the_spec() {
     let text = "services:\n  web: { image: x, depends_on: { db: { condition: service_healthy } } }\n  db: { image: x }\n";
     let spec = stack(text).services[1].spec.clone();
     let wanted = skein_common::service::Dependency {
@@ -415,7 +415,7 @@ fn the_masters_are_told_who_waits_for_whom() {
 }
 
 #[test]
-fn backups_name_volumes_as_the_file_does() {
+fn backup_policy_uses_compose_volume_names() {
     let text = |backup: &str| {
         let body = format!("volumes: ['data:/d', 'logs:/l']\nx-skein: {{ backup: {backup} }}");
         format!("{}volumes: {{ data: , logs: {{ name: own }} }}\n", web(&body))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_common::service::{ActiveCheck, NodeWeight, Prefer};
+use skein_common::service::{ActiveCheck, LocalityPreference, NodeWeight};
 
 use super::{findings, stack};
 
@@ -31,8 +31,8 @@ fn shares_and_checks_are_read() {
     assert_eq!(policy.check, Some(check));
     let of = |text: &str| stack(&compose(text)).services.remove(0).spec.balance.check;
     let near = |text: &str| stack(&compose(text)).services.remove(0).spec.balance.prefer;
-    let zone = |label: &str| Some(Prefer::SameZone { label: label.to_owned() });
-    assert_eq!(near("{ prefer: local-node, access_log: true }"), Some(Prefer::LocalNode));
+    let zone = |label: &str| Some(LocalityPreference::SameZone { label: label.to_owned() });
+    assert_eq!(near("{ prefer: local-node, access_log: true }"), Some(LocalityPreference::LocalNode));
     assert_eq!(near("{ prefer: same-zone }"), zone("zone"));
     assert_eq!(near("{ prefer: same-zone, zone_label: rack }"), zone("rack"));
     assert_eq!(of("{ check: tcp }"), Some(ActiveCheck::default()));
@@ -41,7 +41,7 @@ fn shares_and_checks_are_read() {
 }
 
 #[test]
-fn what_is_wrong_is_said_at_its_place() {
+fn invalid_balance_settings_are_reported() {
     for (balance, said) in [
         ("{ weights: [{ label: zone, weight: 1 }] }", "expected a node label: NAME=VALUE"),
         ("{ weights: [{ label: a=b, weight: 2000000 }] }", "2000000 exceeds the maximum of 1000000"),
@@ -64,7 +64,7 @@ fn what_is_wrong_is_said_at_its_place() {
 
 #[test]
 fn exposed_ports_are_reached_by_name_only() {
-    use skein_common::service::{PortSpec, Protocol, Publish};
+    use skein_common::service::{PortPublishing, PortSpec, Protocol};
     let of = |text: &str| {
         let text = format!("name: shop\nservices:\n  db:\n    image: x\n    {text}\n");
         stack(&text).services.remove(0).spec.ports
@@ -72,7 +72,7 @@ fn exposed_ports_are_reached_by_name_only() {
     let port = |container_port, port, protocol| PortSpec {
         container_port,
         protocol,
-        publish: Publish::Ingress { port },
+        publish: PortPublishing::Ingress { port },
     };
     assert_eq!(
         of("expose: [5432, '53/udp']"),

@@ -8,7 +8,7 @@ fn found(body: &str, sections: &str) -> String {
 }
 
 #[test]
-fn networks_of_the_engine_are_named() {
+fn host_and_none_networks_are_reported() {
     for (name, declared, expected) in [
         ("hostnet", "{ external: true, name: host }", Some("hostnet is the node's own network")),
         ("hostnet", "{ external: { name: host } }", Some("hostnet is the node's own network")),
@@ -34,11 +34,12 @@ fn networks_of_the_engine_are_named() {
 }
 
 #[test]
-fn a_role_that_no_node_has_is_left_out_unless_data_is_at_stake() {
+fn unmatched_role_constraint_is_dropped_unless_data_is_local() {
     let sections = "volumes:\n  data:\n  folder: { driver_opts: { type: none, o: bind, device: /srv/x } }\n  remote: { driver_opts: \
                     { type: nfs, o: addr=10.0.0.1, device: ':/x' } }\n";
-    let (managers, workers) = (Roles { managers: 3, workers: 0 }, Roles { managers: 0, workers: 3 });
-    let both = Roles { managers: 1, workers: 2 };
+    let (managers, workers) =
+        (RoleCounts { managers: 3, workers: 0 }, RoleCounts { managers: 0, workers: 3 });
+    let both = RoleCounts { managers: 1, workers: 2 };
     for (volume, constraint, roles, expected) in [
         ("data:/d", "node.role == manager", workers, "waits"),
         ("data:/d", "node.role != worker", workers, "waits"),
@@ -52,14 +53,14 @@ fn a_role_that_no_node_has_is_left_out_unless_data_is_at_stake() {
         ("remote:/d", "node.role == manager", workers, "ignored"),
         ("/var/run/docker.sock:/var/run/docker.sock", "node.role == manager", workers, "ignored"),
         ("/d", "node.role == manager", workers, "ignored"),
-        ("/d", "node.role == manager", Roles::default(), ""),
+        ("/d", "node.role == manager", RoleCounts::default(), ""),
         ("/d", "node.labels.role == manager", workers, ""),
     ] {
         let body = format!(
             "volumes: ['{volume}']\ndeploy: {{ placement: {{ constraints: [{constraint}, node.labels.a == b] }} }}"
         );
         let mut stack = stack(&(web(&body) + sections));
-        let found = lines(&stack.settle_roles(roles));
+        let found = lines(&stack.drop_unmatched_roles(roles));
         let left = stack.services[0].spec.placement.constraints.len();
         let (said, expected_left) = match expected {
             "waits" => ("no node is a manager, so the service waits for one", 2),
@@ -71,11 +72,11 @@ fn a_role_that_no_node_has_is_left_out_unless_data_is_at_stake() {
         assert_eq!(left, expected_left, "{volume} {constraint}");
     }
     let role = |label: Option<&'static str>| label;
-    assert_eq!(Roles::count([role(None), role(Some("Manager")), role(Some("db"))].into_iter()), both);
+    assert_eq!(RoleCounts::count([role(None), role(Some("Manager")), role(Some("db"))].into_iter()), both);
 }
 
 #[test]
-fn who_asks_for_containers_one_by_one_is_told_what_there_is() {
+fn warns_about_tasks_dns_names() {
     let agent = |ports: &str| format!("  agent: {{ image: a, ports: [{ports}] }}");
     let published = "{ target: 90, published: 9001, mode: host }";
     for (body, ports, expected) in [
@@ -110,7 +111,7 @@ fn who_asks_for_containers_one_by_one_is_told_what_there_is() {
 }
 
 #[test]
-fn labels_that_nobody_reads_are_named() {
+fn warns_about_labels_for_swarm_tools() {
     let labels = "deploy: { labels: { traefik.http.routers.web.rule: 'Host(`a.example`)', \
                   traefik.http.services.web.loadbalancer.server.port: '80' } }";
     assert_eq!(
@@ -128,7 +129,7 @@ fn labels_that_nobody_reads_are_named() {
 }
 
 #[test]
-fn what_came_from_dotenv_is_known() {
+fn variables_from_dotenv_are_tracked() {
     for (body, names) in [
         ("command: $FROM_DOTENV", &["FROM_DOTENV"][..]),
         ("environment: [FROM_DOTENV]", &["FROM_DOTENV"]),

@@ -4,14 +4,14 @@
 
 use std::fmt::Write as _;
 
-use super::{replay::Report, series::Series};
+use super::{replay::AutoscaleReport, series::DemandSeries};
 
 const WIDTH: f64 = 1200.0;
 const HEIGHT: f64 = 400.0;
 const MARGIN: f64 = 40.0;
 const COLUMNS: usize = 1000;
 
-pub fn render(series: &Series, report: &Report, capacity: f64) -> String {
+pub fn render(series: &DemandSeries, report: &AutoscaleReport, capacity: f64) -> String {
     let provided: Vec<Option<f64>> =
         report.ready.iter().map(|ready| Some(f64::from(*ready) * capacity)).collect();
     let demand: Vec<Option<f64>> = series.demand.iter().copied().map(Some).collect();

@@ -8,8 +8,8 @@
 use std::collections::VecDeque;
 
 use super::{
-    replay::{Report, Setting, Tally},
-    series::Series,
+    replay::{AutoscaleReport, ReplaySettings, ReplayTotals},
+    series::DemandSeries,
 };
 
 const DAY_MINUTES: usize = 1_440;
@@ -20,13 +20,13 @@ const TOLERANCE: f64 = 0.1;
 const GROWTH_MOST: f64 = 3.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reference {
+pub enum BaselineScaler {
     Trend,
     YesterdaysGrowth,
     Oracle,
 }
 
-impl Reference {
+impl BaselineScaler {
     pub const ALL: [Self; 3] = [Self::Trend, Self::YesterdaysGrowth, Self::Oracle];
 
     pub const fn name(self) -> &'static str {
@@ -38,7 +38,7 @@ impl Reference {
     }
 
     /// Returns the expected peak demand between this step and the time when an instance requested now is ready.
-    fn expects(self, demand: &[f64], step: usize, horizon: usize, day: usize) -> f64 {
+    fn expected_peak(self, demand: &[f64], step: usize, horizon: usize, day: usize) -> f64 {
         let now = demand[step];
         let most = |from: usize| {
             let until = (from + horizon + 1).min(demand.len());
@@ -62,7 +62,11 @@ impl Reference {
 }
 
 /// Replays the demand with a reference scaler.
-pub fn run(reference: Reference, setting: &Setting<'_>, series: &Series) -> Report {
+pub fn run(
+    reference: BaselineScaler,
+    setting: &ReplaySettings<'_>,
+    series: &DemandSeries,
+) -> AutoscaleReport {
     let steps = |seconds: f64| {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let steps = (seconds / series.step.as_secs_f64()).ceil() as usize;
@@ -70,19 +74,19 @@ pub fn run(reference: Reference, setting: &Setting<'_>, series: &Series) -> Repo
     };
     let delay = steps(setting.delay().as_secs_f64());
     let day = steps(float(DAY_MINUTES) * 60.0);
-    let least = f64::from(setting.least());
+    let least = f64::from(setting.min_instances());
     let target = setting.target();
     let mut ready = series.demand.first().map_or(1.0, |first| (first / target).ceil()).max(least);
     let mut coming: VecDeque<(usize, f64)> = VecDeque::new();
     let mut wishes: VecDeque<f64> = VecDeque::new();
-    let mut tally = Tally::default();
+    let mut tally = ReplayTotals::default();
     for (step, demand) in series.demand.iter().copied().enumerate() {
         while coming.front().is_some_and(|(at, _)| *at <= step) {
             ready += coming.pop_front().map_or(0.0, |(_, count)| count);
         }
         tally.add(demand, ready * setting.capacity());
         let have = ready + coming.iter().map(|(_, count)| count).sum::<f64>();
-        let expected = reference.expects(&series.demand, step, delay + 1, day);
+        let expected = reference.expected_peak(&series.demand, step, delay + 1, day);
         let mut wish = (expected / target).ceil().max(least);
         if (expected / (have * target) - 1.0).abs() <= TOLERANCE {
             wish = have;

@@ -8,15 +8,17 @@ use std::{collections::BTreeMap, collections::VecDeque, time::Duration};
 
 use skein_common::{
     Timestamp,
-    service::{AutoscaleMode, AutoscalePolicy, Combination, Metric},
+    service::{AutoscaleMetric, AutoscaleMode, AutoscalePolicy, MetricCombination},
 };
-use skein_master_autoscaler::{Forecaster, Foreseen, Memory, Outlook, Question, Signals, decide};
+use skein_master_autoscaler::{
+    DecisionInput, ForecastResult, Forecaster, PredictedDemand, ScalingHistory, Signals, decide,
+};
 
-use super::series::Series;
+use super::series::DemandSeries;
 
 /// The settings of a replay.
 #[derive(Debug, Clone, Copy)]
-pub struct Setting<'a> {
+pub struct ReplaySettings<'a> {
     pub policy: &'a AutoscalePolicy,
     /// Target demand per minute for one instance.
     target: f64,
@@ -26,7 +28,7 @@ pub struct Setting<'a> {
 
 /// The result of a replay.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct AutoscaleReport {
     pub unserved_percent: f64,
     pub minutes_short_percent: f64,
     pub provisioned_over_demand: f64,
@@ -40,7 +42,7 @@ pub struct Report {
     pub last: Option<String>,
 }
 
-impl<'a> Setting<'a> {
+impl<'a> ReplaySettings<'a> {
     /// # Errors
     /// When the policy has no target that a demand can be compared with.
     pub fn new(policy: &'a AutoscalePolicy, capacity: f64, delay: Duration) -> Result<Self, String> {
@@ -53,9 +55,9 @@ impl<'a> Setting<'a> {
             .filter_map(|target| {
                 let value = float(target.value_milli) / 1000.0;
                 match target.metric {
-                    Metric::Load | Metric::Cpu => Some(capacity * value / 100.0),
+                    AutoscaleMetric::Load | AutoscaleMetric::Cpu => Some(capacity * value / 100.0),
                     // The target is per second, but the demand is per minute.
-                    Metric::Requests => Some(value * 60.0),
+                    AutoscaleMetric::Requests => Some(value * 60.0),
                     _ => None,
                 }
             })
@@ -89,7 +91,7 @@ impl<'a> Setting<'a> {
     }
 
     /// Returns the minimum number of instances.
-    pub fn least(&self) -> u32 {
+    pub fn min_instances(&self) -> u32 {
         self.policy.min.max(1)
     }
 
@@ -102,17 +104,17 @@ impl<'a> Setting<'a> {
         };
         let mut policy = AutoscalePolicy { targets: Vec::new(), ..self.policy.clone() };
         if !self.policy.targets.is_empty() {
-            policy = policy.with(Metric::Requests, 0);
+            policy = policy.with(AutoscaleMetric::Requests, 0);
             policy.targets[0].value_milli = milli(self.target);
         }
-        policy.combination = Combination::Largest;
+        policy.combination = MetricCombination::Largest;
         policy
     }
 }
 
 /// Accumulates demand and capacity over all steps.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct ReplayTotals {
     unserved: f64,
     provisioned: f64,
     total: f64,
@@ -120,7 +122,7 @@ pub struct Tally {
     pub actions: u64,
 }
 
-impl Tally {
+impl ReplayTotals {
     pub fn add(&mut self, demand: f64, capacity: f64) {
         self.provisioned += capacity;
         self.total += demand;
@@ -130,14 +132,14 @@ impl Tally {
         }
     }
 
-    pub fn into_report(self, steps: usize) -> Report {
-        Report {
+    pub fn into_report(self, steps: usize) -> AutoscaleReport {
+        AutoscaleReport {
             unserved_percent: percent(self.unserved, self.total),
             minutes_short_percent: percent(float(self.short), float(u64::try_from(steps).unwrap_or(1))),
             provisioned_over_demand: if self.total > 0.0 { self.provisioned / self.total } else { 0.0 },
             actions: self.actions,
             steps,
-            ..Report::default()
+            ..AutoscaleReport::default()
         }
     }
 }
@@ -149,20 +151,20 @@ fn float(number: u64) -> f64 {
 }
 
 /// The serving and starting instances.
-struct Fleet {
+struct SimulatedFleet {
     ready: u32,
     /// In the order in which they become ready.
     coming: VecDeque<(Timestamp, u32)>,
 }
 
-impl Fleet {
+impl SimulatedFleet {
     fn advance(&mut self, now: Timestamp) {
         while self.coming.front().is_some_and(|(at, _)| *at <= now) {
             self.ready += self.coming.pop_front().map_or(0, |(_, count)| count);
         }
     }
 
-    fn have(&self) -> u32 {
+    fn total_instances(&self) -> u32 {
         self.ready + self.coming.iter().map(|(_, count)| count).sum::<u32>()
     }
 
@@ -174,37 +176,37 @@ impl Fleet {
     }
 }
 
-pub fn run(setting: &Setting<'_>, series: &Series) -> Report {
+pub fn run(setting: &ReplaySettings<'_>, series: &DemandSeries) -> AutoscaleReport {
     let policy = setting.policy();
-    let mut report = Report::default();
+    let mut report = AutoscaleReport::default();
     let first = series.demand.first().copied().unwrap_or_default();
-    let mut fleet = Fleet { ready: ceil(first / setting.target), coming: VecDeque::new() };
+    let mut fleet = SimulatedFleet { ready: ceil(first / setting.target), coming: VecDeque::new() };
     fleet.ready = fleet.ready.clamp(policy.min, policy.max);
     let horizon = policy.forecast.horizon.unwrap_or(setting.delay.max(series.step));
     let mut forecaster = Forecaster::new(series.step, horizon, policy.forecast.quantile_permille)
-        .with_room(setting.capacity / setting.target);
-    let mut memory = Memory::default();
-    let mut tally = Tally::default();
+        .with_headroom(setting.capacity / setting.target);
+    let mut memory = ScalingHistory::default();
+    let mut tally = ReplayTotals::default();
     for (step, demand) in (0u32..).zip(series.demand.iter().copied()) {
         let now = series.start + series.step * step;
         fleet.advance(now);
         let capacity = f64::from(fleet.ready) * setting.capacity;
         report.ready.push(fleet.ready);
         tally.add(demand, capacity);
-        let outlook = policy.mode.foresees().then(|| forecaster.push(demand / setting.target));
+        let outlook = policy.mode.uses_forecast().then(|| forecaster.push(demand / setting.target));
         let trusted = outlook.filter(|outlook| outlook.trusted);
         report.foreseen.push(trusted.map(|outlook| outlook.demand * setting.target));
         if let Some(outlook) = trusted {
             *report.trusted.entry(outlook.model).or_default() += 1;
         }
         let foreseen = outlook.map(|outlook| foreseen(&outlook, horizon));
-        let signals =
-            Signals { ready: fleet.ready, ..Signals::default() }.with(Metric::Requests, milli(demand));
-        let asleep = fleet.have() == 0;
-        let question = Question {
+        let signals = Signals { ready: fleet.ready, ..Signals::default() }
+            .with(AutoscaleMetric::Requests, milli(demand));
+        let asleep = fleet.total_instances() == 0;
+        let question = DecisionInput {
             asleep,
             foreseen: foreseen.as_ref(),
-            ..Question::new(&policy, fleet.have(), &signals, &memory, now)
+            ..DecisionInput::new(&policy, fleet.total_instances(), &signals, &memory, now)
         };
         let mut decision = decide(&question);
         if decision.replicas > decision.from {
@@ -219,13 +221,13 @@ pub fn run(setting: &Setting<'_>, series: &Series) -> Report {
             report.last = Some(decision.to_string());
         }
     }
-    let Report { trusted, ready, foreseen, last, .. } = report;
-    Report { trusted, ready, foreseen, last, ..tally.into_report(series.demand.len()) }
+    let AutoscaleReport { trusted, ready, foreseen, last, .. } = report;
+    AutoscaleReport { trusted, ready, foreseen, last, ..tally.into_report(series.demand.len()) }
 }
 
-fn foreseen(outlook: &Outlook, horizon: Duration) -> Foreseen {
-    Foreseen {
-        metric: Metric::Requests,
+fn foreseen(outlook: &ForecastResult, horizon: Duration) -> PredictedDemand {
+    PredictedDemand {
+        metric: AutoscaleMetric::Requests,
         need_milli: milli(outlook.demand),
         horizon,
         model: outlook.model,

@@ -17,7 +17,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const MAX_STEPS: usize = 1_100_000;
 
 /// A demand for each step.
-pub struct Series {
+pub struct DemandSeries {
     pub start: Timestamp,
     pub step: Duration,
     /// Per minute.
@@ -26,11 +26,11 @@ pub struct Series {
     pub notes: Vec<String>,
 }
 
-impl Series {
+impl DemandSeries {
     /// # Errors
     /// The error, with file and line.
     pub fn read(input: TextFile<'_>) -> Result<Self, String> {
-        let sheet::Series { rows, notes } = Sheet::read_series(input, MAX_STEPS)?;
+        let sheet::SheetSeries { rows, notes } = Sheet::read_series(input, MAX_STEPS)?;
         let name = input.name;
         let [(_, start, _), (line, second, _), ..] = rows[..] else {
             return Err(format!("{name}:1: a series needs a header row and at least two values"));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::service::AutoscalePolicy;
 
-use super::{reference::Reference, replay::Setting, series::Series, *};
+use super::{reference::BaselineScaler, replay::ReplaySettings, series::DemandSeries, *};
 use crate::TextFile;
 
 const POLICY: &str = "targets: { load: 80% }\n";
@@ -13,15 +13,15 @@ fn policy(text: &str) -> Result<AutoscalePolicy, String> {
     skein_compose::policy("policy.yaml", text).map_err(|found| found[0].to_string())
 }
 
-fn read(text: &str) -> Result<Series, String> {
-    Series::read(TextFile { name: "series.csv", text })
+fn read(text: &str) -> Result<DemandSeries, String> {
+    DemandSeries::read(TextFile { name: "series.csv", text })
 }
 
-fn report(policy: &AutoscalePolicy, series: &str, capacity: f64) -> Result<Report, String> {
-    Ok(replay::run(&Setting::new(policy, capacity, Duration::from_secs(180))?, &read(series)?))
+fn report(policy: &AutoscalePolicy, series: &str, capacity: f64) -> Result<AutoscaleReport, String> {
+    Ok(replay::run(&ReplaySettings::new(policy, capacity, Duration::from_secs(180))?, &read(series)?))
 }
 
-fn report_in(mode: AutoscaleMode, series: &str) -> Report {
+fn report_in(mode: AutoscaleMode, series: &str) -> AutoscaleReport {
     report(&AutoscalePolicy { mode, ..policy(POLICY).unwrap() }, series, 10.0).unwrap()
 }
 
@@ -36,7 +36,7 @@ fn minutes(demand: impl Iterator<Item = u32>) -> String {
 }
 
 #[test]
-fn a_line_of_names_may_be_missing() {
+fn header_row_is_optional() {
     let named = minutes([32, 64, 32].into_iter());
     let (_, bare) = named.split_once('\n').unwrap();
     for series in [&named, bare] {
@@ -45,11 +45,11 @@ fn a_line_of_names_may_be_missing() {
 }
 
 #[test]
-fn a_step_is_unserved_until_new_instances_serve() {
+fn demand_step_is_unserved_until_new_instances_are_ready() {
     // 4 instances for 32; then 64 for ten minutes: 24 short in each of three minutes of 960 in all.
     let series = minutes((0..20).map(|minute| if minute < 10 { 32 } else { 64 }));
     let report = report_in(AutoscaleMode::Reactive, &series);
-    let figures = figures(&report);
+    let figures = results_json(&report);
     assert_eq!(figures["unserved_percent"], 7.5);
     assert_eq!(figures["minutes_short_percent"], 15.0);
     assert_eq!(figures["actions"], 1);
@@ -60,11 +60,11 @@ fn a_step_is_unserved_until_new_instances_serve() {
 }
 
 #[test]
-fn what_comes_every_hour_is_there_in_time() {
+fn forecast_provisions_ahead_of_hourly_peaks() {
     let series = minutes((0..2_880).map(|minute| if minute % 60 < 10 { 90 } else { 10 }));
     let run = |mode| report_in(mode, &series);
     let (reactive, hybrid) = (run(AutoscaleMode::Reactive), run(AutoscaleMode::Hybrid));
-    assert!(hybrid.unserved_percent < reactive.unserved_percent / 5.0, "{}", figures(&hybrid));
+    assert!(hybrid.unserved_percent < reactive.unserved_percent / 5.0, "{}", results_json(&hybrid));
     assert!(!hybrid.trusted.is_empty());
     let text = table(AutoscaleMode::Hybrid, &hybrid, &[("reactive", reactive)]);
     assert!(
@@ -74,7 +74,7 @@ fn what_comes_every_hour_is_there_in_time() {
 }
 
 #[test]
-fn references_know_what_they_may_know() {
+fn baseline_scalers_use_only_their_permitted_data() {
     // Every day the same: 40, and 80 for an hour, reached within ten minutes.
     let series = minutes((0..4_320).map(|minute| match minute % 1440 {
         600..610 => 40 + 4 * (minute % 1440 - 600),
@@ -82,12 +82,13 @@ fn references_know_what_they_may_know() {
         _ => 40,
     }));
     let (policy, series) = (policy(POLICY).unwrap(), read(&series).unwrap());
-    let setting = Setting::new(&policy, 10.0, Duration::from_secs(300)).unwrap();
-    let [trend, yesterday, oracle] = Reference::ALL.map(|one| reference::run(one, &setting, &series));
+    let setting = ReplaySettings::new(&policy, 10.0, Duration::from_secs(300)).unwrap();
+    let [trend, yesterday, oracle] = BaselineScaler::ALL.map(|one| reference::run(one, &setting, &series));
     assert!(oracle.unserved_percent.abs() < 1e-9 && oracle.provisioned_over_demand < 1.4, "{oracle:?}");
     assert!(trend.unserved_percent > 0.0, "a slope is seen when it is there, and five minutes are too late");
-    let first = Series { demand: series.demand[..1_440].to_vec(), ..series };
-    let missed_first = reference::run(Reference::YesterdaysGrowth, &setting, &first).minutes_short_percent;
+    let first = DemandSeries { demand: series.demand[..1_440].to_vec(), ..series };
+    let missed_first =
+        reference::run(BaselineScaler::YesterdaysGrowth, &setting, &first).minutes_short_percent;
     assert!(missed_first > 0.0, "nobody knew");
     assert!(
         (yesterday.minutes_short_percent - missed_first / 3.0).abs() < 1e-9,
@@ -100,7 +101,7 @@ fn references_know_what_they_may_know() {
 }
 
 #[test]
-fn coarse_steps_are_filled_in_and_other_forms_of_time_are_read() {
+fn interpolates_coarse_steps_and_parses_other_time_formats() {
     for series in
         ["t,v\n2024-01-01 00:00:00,0\n2024-01-01T00:05:00Z,10\n", "t,v\n1700000000,0\n1700000300,10\n"]
     {
@@ -110,7 +111,7 @@ fn coarse_steps_are_filled_in_and_other_forms_of_time_are_read() {
 }
 
 #[test]
-fn what_cannot_be_is_named() {
+fn invalid_inputs_are_reported() {
     let good = minutes(0..3);
     let bad = |line: &str| format!("{good}{line}\n");
     for (policy, series, capacity, expected) in [

@@ -7,11 +7,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use skein_common::{
     InstanceId, NodeId, Resources, Revision, ServiceId, Timestamp,
     node::{NodeDescription, Platform},
-    placement::Strategy,
+    placement::PlacementStrategy,
     random::SplitMix64,
     service::{ContainerSpec, PlacementPolicy, ResourceRequirements, ServiceSpec},
 };
-use skein_master_planner::scheduler::{Decision, Group, Item, Scheduler, Usage};
+use skein_master_planner::scheduler::{
+    ClusterAllocation, PlacementDecision, PlacementGroup, PlacementItem, Scheduler,
+};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 
 use super::trace::{Trace, TraceInstances, TraceNode};
@@ -26,43 +28,43 @@ const PROTOCOL_DEMAND_PERCENT: u64 = 130;
 
 /// Shuffles the instances, and repeats some until 130 % of the GPUs have been requested.
 #[derive(Debug, Clone, Copy)]
-pub struct Protocol {
+pub struct FgdProtocol {
     pub seed: u64,
 }
 
-pub struct Replay {
+pub struct PlacementReplay {
     state: ClusterState,
     /// Groups of equal instances in the order of arrival, with indexes into `specs`.
-    arrivals: Vec<Arrival>,
+    arrivals: Vec<ArrivalGroup>,
     specs: Vec<ServiceSpec>,
     /// The instances of the original trace, before any were repeated.
     mix: Vec<(usize, u64)>,
     gpu_millis: u64,
 }
 
-struct Arrival {
+struct ArrivalGroup {
     spec: usize,
     service: ServiceId,
     count: u64,
 }
 
-pub struct Report {
+pub struct PlacementReport {
     pub asked: u64,
     pub rejected: u64,
     pub gpu_percent_at_100: Option<f64>,
     pub gpu_percent_at_130: Option<f64>,
-    pub usage: Usage,
+    pub usage: ClusterAllocation,
     pub placements_per_second: f64,
     pub p50_us: f64,
     pub p99_us: f64,
 }
 
-impl Replay {
-    pub fn new(trace: &Trace, protocol: Option<Protocol>) -> Self {
+impl PlacementReplay {
+    pub fn new(trace: &Trace, protocol: Option<FgdProtocol>) -> Self {
         let gpus = trace.nodes.iter().flat_map(|node| &node.generic).filter(|there| there.name == GPU);
         let gpu_millis = gpus.map(|there| u64::from(there.count) * 1_000).sum();
         let mut places: BTreeMap<String, (usize, ServiceId)> = BTreeMap::new();
-        let (mut specs, mut arrivals): (Vec<ServiceSpec>, Vec<Arrival>) = (Vec::new(), Vec::new());
+        let (mut specs, mut arrivals): (Vec<ServiceSpec>, Vec<ArrivalGroup>) = (Vec::new(), Vec::new());
         let mut mix = Vec::new();
         for (number, instances) in trace.instances.iter().enumerate() {
             let fresh = (specs.len(), ServiceId::from_random(number as u64 + 1));
@@ -75,19 +77,19 @@ impl Replay {
             let follows = arrivals.last_mut().filter(|last| last.spec == place);
             match follows {
                 Some(last) => last.count += u64::from(instances.count),
-                None => arrivals.push(Arrival { spec: place, service, count: instances.count.into() }),
+                None => arrivals.push(ArrivalGroup { spec: place, service, count: instances.count.into() }),
             }
             mix.push((place, u64::from(instances.count)));
         }
         if let Some(protocol) = protocol {
-            arrivals = follow(protocol, &arrivals, &specs, gpu_millis);
+            arrivals = apply_fgd_protocol(protocol, &arrivals, &specs, gpu_millis);
         }
         Self { state: state(&trace.nodes), arrivals, specs, mix, gpu_millis }
     }
 
     /// # Errors
     /// When more instances are placed than the limit allows.
-    pub fn run(&self, strategy: Strategy) -> Result<Report, String> {
+    pub fn run(&self, strategy: PlacementStrategy) -> Result<PlacementReport, String> {
         let mix = self.mix.iter().map(|(spec, count)| (&self.specs[*spec], *count));
         let mut scheduler = Scheduler::new(&self.state).with_strategy(strategy).with_mix(mix);
         let (mut demand, mut allocated) = (0, 0);
@@ -101,15 +103,17 @@ impl Replay {
             let (mut open, mut placed) = (arrival.count, 0);
             while open > 0 {
                 let count = open.min(MAX_GROUP);
-                let items = (next..next + count).map(|number| Item::new(InstanceId::from_random(number + 1)));
-                let group = Group { service: arrival.service, items: items.collect(), spec };
+                let items = (next..next + count)
+                    .map(|number| PlacementItem::new(InstanceId::from_random(number + 1)));
+                let group = PlacementGroup { service: arrival.service, items: items.collect(), spec };
                 next += count;
                 open -= count;
                 let begun = Instant::now();
                 let decisions = scheduler.place(&group);
                 let elapsed = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 times.push((elapsed / count, count));
-                let new = decisions.iter().filter(|d| matches!(d, Decision::Placed(_))).count() as u64;
+                let new =
+                    decisions.iter().filter(|d| matches!(d, PlacementDecision::Placed(_))).count() as u64;
                 placed += new;
                 all_placed += new;
                 if all_placed > MAX_INSTANCES {
@@ -134,7 +138,7 @@ impl Replay {
             }
         }
         let total: u64 = times.iter().map(|(time, count)| time * count).sum();
-        Ok(Report {
+        Ok(PlacementReport {
             asked,
             rejected,
             gpu_percent_at_100: at[0],
@@ -176,7 +180,12 @@ fn quantile(times: &mut [(u64, u64)], part: f64) -> f64 {
 }
 
 /// Returns the shuffled instances, each as an arrival of its own.
-fn follow(protocol: Protocol, arrivals: &[Arrival], specs: &[ServiceSpec], gpu_millis: u64) -> Vec<Arrival> {
+fn apply_fgd_protocol(
+    protocol: FgdProtocol,
+    arrivals: &[ArrivalGroup],
+    specs: &[ServiceSpec],
+    gpu_millis: u64,
+) -> Vec<ArrivalGroup> {
     let mut random = SplitMix64::new(protocol.seed);
     let mut queue: Vec<usize> = Vec::new();
     for arrival in arrivals {
@@ -193,7 +202,7 @@ fn follow(protocol: Protocol, arrivals: &[Arrival], specs: &[ServiceSpec], gpu_m
         demand += gpu_demand(&specs[again]);
         queue.push(again);
     }
-    let single = |(number, spec)| Arrival { spec, service: ServiceId::from_random(number), count: 1 };
+    let single = |(number, spec)| ArrivalGroup { spec, service: ServiceId::from_random(number), count: 1 };
     let mut taken = Vec::with_capacity(queue.len());
     let mut demand = 0;
     for arrival in (1u64..).zip(queue).map(single) {

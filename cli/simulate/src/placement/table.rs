@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::{replay::Report, trace::Trace};
+use super::{replay::PlacementReport, trace::Trace};
 
-pub fn table(trace: &Trace, report: &Report) -> String {
+pub fn table(trace: &Trace, report: &PlacementReport) -> String {
     let mut text = String::new();
     let mut row = |name: &str, value: String| {
         let _ = writeln!(text, "{name:<24}{value}");

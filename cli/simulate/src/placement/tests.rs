@@ -1,6 +1,6 @@
 //! Tests of valid traces, invalid traces, and the results of a replay.
 
-use skein_common::placement::Strategy;
+use skein_common::placement::PlacementStrategy;
 
 use super::*;
 use crate::TextFile;
@@ -17,7 +17,7 @@ fn trace(nodes: &str, instances: &str) -> Result<Trace, String> {
 }
 
 #[test]
-fn each_form_is_seen_by_its_columns() {
+fn trace_format_is_detected_from_columns() {
     let spot = "gpu_model,gpu_capacity_num,cpu_num,node_name\nA,4,192,0\n";
     let dlrm = "instance_sn,role,app_name,cpu_request,gpu_request,rdma_request,memory_request,disk_request,\
         max_instance_per_node\ni0,HN,app_0,12,1,25,120.0,640.0,8\ni1,HN,app_0,12,1,25,120.0,640.0,8\n";
@@ -27,15 +27,15 @@ fn each_form_is_seen_by_its_columns() {
         [(NODES, INSTANCES, 4, 2), (spot, dlrm, 2, 0), (NODES, jobs, 3, 0), (spot, jobs, 3, 0)]
     {
         let trace = trace(nodes, instances).unwrap();
-        for strategy in [Strategy::Spread, Strategy::Binpack, Strategy::Balanced] {
-            let report = Replay::new(&trace, None).run(strategy).unwrap();
+        for strategy in [PlacementStrategy::Spread, PlacementStrategy::Binpack, PlacementStrategy::Balanced] {
+            let report = PlacementReplay::new(&trace, None).run(strategy).unwrap();
             assert_eq!((report.asked, report.rejected), (asked, rejected), "{strategy} {instances}");
         }
     }
 }
 
 #[test]
-fn what_cannot_be_read_is_named() {
+fn invalid_traces_are_reported() {
     let bad_number = NODES.replace("b,8000", "b,eight");
     let short = format!("{INSTANCES}i5,1\n");
     for (nodes, instances, expected) in [
@@ -49,10 +49,12 @@ fn what_cannot_be_read_is_named() {
 }
 
 #[test]
-fn the_protocol_asks_for_130_percent_and_repeats_itself() {
+fn fgd_protocol_requests_130_percent_and_is_deterministic() {
     let trace = trace(NODES, INSTANCES).unwrap();
     let run = |seed| {
-        let report = Replay::new(&trace, Some(Protocol { seed })).run(Strategy::Balanced).unwrap();
+        let report = PlacementReplay::new(&trace, Some(FgdProtocol { seed }))
+            .run(PlacementStrategy::Balanced)
+            .unwrap();
         (report.asked, report.rejected, report.gpu_percent_at_100, report.gpu_percent_at_130)
     };
     assert_eq!(run(7), run(7));
@@ -61,9 +63,9 @@ fn the_protocol_asks_for_130_percent_and_repeats_itself() {
 }
 
 #[test]
-fn the_figures_have_their_agreed_names() {
+fn json_field_names_are_stable() {
     let trace = trace(NODES, INSTANCES).unwrap();
-    let value = figures(&Replay::new(&trace, None).run(Strategy::Binpack).unwrap());
+    let value = results_json(&PlacementReplay::new(&trace, None).run(PlacementStrategy::Binpack).unwrap());
     let names: Vec<_> = value.as_object().unwrap().keys().cloned().collect();
     let mut expected = [
         "gpu_allocated_percent_at_100",
@@ -79,10 +81,10 @@ fn the_figures_have_their_agreed_names() {
 }
 
 #[test]
-fn a_count_costs_what_finds_a_place() {
+fn replay_cost_depends_on_placed_instances_only() {
     let jobs = "cpu,memory,job_id,task_id,instances_num\n1,0.1,1,1,1000000000\n1,0.1,1,1,1000000000\n";
     let trace = trace(NODES, jobs).unwrap();
-    let report = Replay::new(&trace, None).run(Strategy::Spread).unwrap();
+    let report = PlacementReplay::new(&trace, None).run(PlacementStrategy::Spread).unwrap();
     assert_eq!((report.asked, report.asked - report.rejected), (2_000_000_000, 16));
     let nothing = jobs.replace("1,0.1,", "0,0,");
     let trace = self::trace(NODES, &nothing).unwrap();

@@ -9,7 +9,7 @@ use skein_common::{
 
 use crate::{
     TextFile,
-    sheet::{Row, Sheet},
+    sheet::{Sheet, SheetRow},
 };
 
 /// Columns that distinguish the formats of traces.
@@ -72,7 +72,7 @@ impl Trace {
         }
         let machine = nodes.iter().map(|node| node.capacity.memory_bytes).max().unwrap_or(0);
         let mut instances = read_instances(&instances, machine)?;
-        let ignored = leave_out(&nodes, &mut instances);
+        let ignored = drop_unknown_resources(&nodes, &mut instances);
         Ok(Self { nodes, instances, has_memory, ignored, notes })
     }
 
@@ -83,7 +83,7 @@ impl Trace {
 }
 
 /// Removes requests for resources that do not occur in the trace of nodes, and returns their names.
-fn leave_out(nodes: &[TraceNode], instances: &mut [TraceInstances]) -> Vec<String> {
+fn drop_unknown_resources(nodes: &[TraceNode], instances: &mut [TraceInstances]) -> Vec<String> {
     let known = |name: &str| nodes.iter().flat_map(|node| &node.generic).any(|there| there.name == name);
     let asked = instances.iter().flat_map(|instances| &instances.generic);
     let mut names: Vec<_> = asked.map(|request| request.name.clone()).collect();
@@ -109,7 +109,7 @@ fn read_nodes(table: &Sheet) -> Result<Vec<TraceNode>, String> {
     table.rows().map(read).collect()
 }
 
-fn openb_node(row: Row<'_>) -> Result<TraceNode, String> {
+fn openb_node(row: SheetRow<'_>) -> Result<TraceNode, String> {
     Ok(TraceNode {
         name: row.text("sn").to_owned(),
         capacity: Resources {
@@ -120,7 +120,7 @@ fn openb_node(row: Row<'_>) -> Result<TraceNode, String> {
     })
 }
 
-fn spot_node(row: Row<'_>) -> Result<TraceNode, String> {
+fn spot_node(row: SheetRow<'_>) -> Result<TraceNode, String> {
     Ok(TraceNode {
         name: row.text("node_name").to_owned(),
         capacity: Resources { cpu_millis: row.amount("cpu_num", 1_000.0)?, memory_bytes: UNLIMITED },
@@ -151,7 +151,7 @@ fn read_instances(table: &Sheet, machine: u64) -> Result<Vec<TraceInstances>, St
     }
 }
 
-fn openb_instance(row: Row<'_>) -> Result<TraceInstances, String> {
+fn openb_instance(row: SheetRow<'_>) -> Result<TraceInstances, String> {
     let (count, millis): (u16, u16) = (row.number("num_gpu")?, row.number("gpu_milli")?);
     let models = row.text("gpu_spec").split('|').filter(|model| !model.is_empty());
     let models = models.map(str::to_owned).collect();
@@ -173,7 +173,7 @@ fn openb_instance(row: Row<'_>) -> Result<TraceInstances, String> {
     })
 }
 
-fn dlrm_instance(row: Row<'_>) -> Result<TraceInstances, String> {
+fn dlrm_instance(row: SheetRow<'_>) -> Result<TraceInstances, String> {
     let whole = |name: &str, column: &str| -> Result<Option<GenericRequest>, String> {
         if !row.has(column) || row.text(column).is_empty() {
             return Ok(None);
@@ -203,7 +203,7 @@ fn dlrm_instance(row: Row<'_>) -> Result<TraceInstances, String> {
 }
 
 #[allow(clippy::cast_precision_loss)] // a fraction of a machine is not exact either
-fn job_instances(row: Row<'_>, machine: u64) -> Result<TraceInstances, String> {
+fn job_instances(row: SheetRow<'_>, machine: u64) -> Result<TraceInstances, String> {
     let machine = if machine == UNLIMITED { 0.0 } else { machine as f64 };
     Ok(TraceInstances {
         service: Some(format!("{}.{}", row.text("job_id"), row.text("task_id"))),

@@ -7,12 +7,12 @@ use skein_common::Timestamp;
 
 /// The decimal separator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Notation {
+pub(crate) enum DecimalSeparator {
     Point,
     Comma,
 }
 
-impl Notation {
+impl DecimalSeparator {
     /// Detects the notation of a column. Returns `None` if the cells are ambiguous, with different values in different
     /// notations.
     ///
@@ -89,7 +89,10 @@ impl DateOrder {
     pub(crate) fn of<'c>(cells: impl Iterator<Item = (u64, &'c str)>) -> Result<Self, (u64, String)> {
         let mut unclear = None;
         for (line, cell) in cells {
-            let Some(Parts { date: [first, second, _], separator, .. }) = Parts::of(cell) else { continue };
+            let Some(DateTimeParts { date: [first, second, _], separator, .. }) = DateTimeParts::of(cell)
+            else {
+                continue;
+            };
             if first >= FIRST_YEAR {
                 return Ok(Self::Year);
             } else if separator == '.' || first > MONTHS {
@@ -122,7 +125,7 @@ impl DateOrder {
         if let Ok(seconds) = cell.parse::<u32>() {
             return Ok(Timestamp::from_unix_ms(u64::from(seconds) * 1000));
         }
-        let Parts { date, time, .. } = Parts::of(cell).ok_or_else(wrong)?;
+        let DateTimeParts { date, time, .. } = DateTimeParts::of(cell).ok_or_else(wrong)?;
         let (year, month, day) = match (self, date) {
             (_, [year, month, day]) if year >= FIRST_YEAR => (year, month, day),
             (Self::Month, [month, day, year]) => (year, month, day),
@@ -136,14 +139,14 @@ impl DateOrder {
 }
 
 /// A date and a time of day, split into parts.
-struct Parts {
+struct DateTimeParts {
     date: [u32; 3],
     separator: char,
     /// Such as `00:28:07`, with fractions of a second.
     time: String,
 }
 
-impl Parts {
+impl DateTimeParts {
     fn of(cell: &str) -> Option<Self> {
         let cell = cell.trim();
         let (date, time) = cell.split_once([' ', 'T']).unwrap_or((cell, "00:00:00"));
@@ -162,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_column_tells_how_its_numbers_are_written() {
+    fn number_format_is_inferred_per_column() {
         for (cells, expected) in [
             (&["85.8", "88"][..], Some(vec![85.8, 88.0])),
             (&["85,8", "88"], Some(vec![85.8, 88.0])),
@@ -175,19 +178,19 @@ mod tests {
             (&["1.234", "5.678"], None),
             (&["1,234"], None),
         ] {
-            let notation = Notation::of(cells.iter().copied(), false);
+            let notation = DecimalSeparator::of(cells.iter().copied(), false);
             let read = notation
                 .map(|notation| cells.iter().filter_map(|cell| notation.read(cell)).collect::<Vec<_>>());
             assert_eq!(read, expected, "{cells:?}");
         }
-        assert_eq!(Notation::of(["1.234", "5.678"].into_iter(), true), Some(Notation::Point));
+        assert_eq!(DecimalSeparator::of(["1.234", "5.678"].into_iter(), true), Some(DecimalSeparator::Point));
         for cell in ["", "-", "abc", "1.2.3", "12,34,56", "NaN", "inf", "5 %", "1e999"] {
-            assert!(!Notation::can_read(cell), "{cell}");
+            assert!(!DecimalSeparator::can_read(cell), "{cell}");
         }
     }
 
     #[test]
-    fn a_column_tells_how_its_dates_are_written() {
+    fn date_format_is_inferred_per_column() {
         let at = |text: &str| DateOrder::Year.read(text).unwrap();
         for (cells, first) in [
             (&["2018-02-14 00:28:07"][..], "2018-02-14T00:28:07Z"),

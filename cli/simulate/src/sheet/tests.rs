@@ -5,7 +5,7 @@ use super::*;
 const PLAIN: &str =
     "timestamp,value\n2026-03-01 10:00:00,85.8\n2026-03-01 10:05:00,1088.1\n2026-03-01 10:10:00,91\n";
 
-fn series(text: &str) -> Result<Series, String> {
+fn series(text: &str) -> Result<SheetSeries, String> {
     Sheet::read_series(TextFile { name: "x.csv", text }, 100)
 }
 
@@ -15,7 +15,7 @@ fn values(text: &str) -> Vec<(Timestamp, f64)> {
 }
 
 #[test]
-fn a_series_is_the_same_however_it_was_saved() {
+fn export_formats_parse_to_the_same_series() {
     let semicolons = PLAIN.replace(',', ";").replace('.', ",");
     let quoted: String =
         PLAIN.lines().map(|line| format!("\"{}\"\r\n", line.replace(',', "\",\""))).collect();
@@ -44,7 +44,7 @@ fn a_series_is_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn a_total_is_left_out_and_noted() {
+fn total_row_is_skipped_with_a_note() {
     for last in ["Total,1264.9\n", ",1264.9\n"] {
         let text = format!("{PLAIN}{last}");
         assert_eq!(values(&text), values(PLAIN));
@@ -54,7 +54,7 @@ fn a_total_is_left_out_and_noted() {
 }
 
 #[test]
-fn what_could_mean_two_things_is_refused() {
+fn ambiguous_input_is_rejected() {
     for (text, expected) in [
         ("t;v\n2026-03-01 10:00;1.234\n2026-03-01 10:05;5.678\n", "x.csv:2: 1.234 is ambiguous"),
         ("t,v\n01/02/2026 10:00,1\n01/02/2026 10:05,2\n", "x.csv:2: 01/02/2026 10:00 is an ambiguous date"),
@@ -75,7 +75,7 @@ fn what_could_mean_two_things_is_refused() {
 }
 
 #[test]
-fn names_of_columns_are_found_below_a_title() {
+fn header_is_found_below_title_rows() {
     let is_header = |names: &[String]| names.iter().any(|name| name == "cpu");
     for text in [
         "name,cpu\na,8\nb,2.5\n",

@@ -18,7 +18,7 @@ use crate::{app::App, failure::Failure};
 
 /// Configs and secrets of a stack that the cluster does not have yet.
 #[derive(Debug, Default)]
-pub struct Missing {
+pub struct MissingFiles {
     pub configs: Vec<ConfigSpec>,
     /// Secret names.
     pub secrets: BTreeSet<String>,
@@ -28,9 +28,9 @@ pub struct Missing {
 ///
 /// # Errors
 /// When a config exists with different content. The error includes its location in the file.
-pub async fn missing(app: &App, stack: &Stack) -> Result<Missing, Failure> {
+pub async fn missing(app: &App, stack: &Stack) -> Result<MissingFiles, Failure> {
     let (configs, secrets) = (missing_configs(app, stack).await?, missing_secrets(app, stack).await?);
-    Ok(Missing { configs, secrets })
+    Ok(MissingFiles { configs, secrets })
 }
 
 async fn missing_configs(app: &App, stack: &Stack) -> Result<Vec<ConfigSpec>, Failure> {
@@ -45,7 +45,7 @@ async fn missing_configs(app: &App, stack: &Stack) -> Result<Vec<ConfigSpec>, Fa
                         "the config {name} already exists with different content, and configs are immutable: \
                          choose another name, or omit name: so that skein derives the name from the content"
                     );
-                    refused.push(stack.finding(config.at, &config.path, message));
+                    refused.push(stack.error_at(config.at, &config.path, message));
                 }
             }
             Err(failure) if failure.is_not_found() => missing.push(config.spec.clone()),
@@ -60,13 +60,13 @@ async fn missing_secrets(app: &App, stack: &Stack) -> Result<BTreeSet<String>, F
         return Ok(BTreeSet::new());
     }
     let known: BTreeSet<String> =
-        known(app.api.secrets().await)?.into_iter().map(|secret| secret.name).collect();
+        empty_if_unsupported(app.api.secrets().await)?.into_iter().map(|secret| secret.name).collect();
     let names = stack.secrets.iter().map(|secret| &secret.spec.name);
     Ok(names.filter(|name| !known.contains(*name)).cloned().collect())
 }
 
 /// Returns a spec for validation that omits the files that do not exist yet, because the cluster would reject them.
-pub fn rehearsable(spec: &ServiceSpec, missing: &Missing) -> ServiceSpec {
+pub fn without_missing_files(spec: &ServiceSpec, missing: &MissingFiles) -> ServiceSpec {
     let is_missing = |name: &str, secret: bool| match secret {
         true => missing.secrets.contains(name),
         false => missing.configs.iter().any(|config| config.name == name),
@@ -83,7 +83,7 @@ pub fn rehearsable(spec: &ServiceSpec, missing: &Missing) -> ServiceSpec {
 ///
 /// # Errors
 /// When standard output is closed.
-pub fn rehearse(app: &App, stack: &Stack, missing: &Missing) -> Result<(), Failure> {
+pub fn print_dry_run(app: &App, stack: &Stack, missing: &MissingFiles) -> Result<(), Failure> {
     for secret in &stack.secrets {
         let name = &secret.spec.name;
         app.terminal.print_line(&if missing.secrets.contains(name) {
@@ -105,12 +105,13 @@ pub fn rehearse(app: &App, stack: &Stack, missing: &Missing) -> Result<(), Failu
 pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
     let mut changed = Vec::new();
     for StackFile { spec, .. } in &stack.secrets {
-        let is_used = stack.services.iter().any(|service| service.spec.names_secret(&spec.name));
+        let is_used = stack.services.iter().any(|service| service.spec.uses_secret(&spec.name));
         let answer = app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec()).await;
         let (secret, is_new) = match answer {
             // No service uses this secret, so the stack works without it.
-            Err(failure) if !is_used && lacks_them(&failure) => {
-                app.terminal.say(&format!("warning: secret {} was not created: {failure}", spec.name));
+            Err(failure) if !is_used && is_unsupported(&failure) => {
+                app.terminal
+                    .print_stderr(&format!("warning: secret {} was not created: {failure}", spec.name));
                 continue;
             }
             answer => answer?,
@@ -143,7 +144,7 @@ pub async fn renew_etags(
     for (name, etag) in etags.iter_mut() {
         let service = app.api.service(name).await?;
         let spec = ServiceSpec::try_from(service.spec.unwrap_or_default());
-        if spec.is_ok_and(|spec| secrets.iter().any(|secret| spec.names_secret(secret))) {
+        if spec.is_ok_and(|spec| secrets.iter().any(|secret| spec.uses_secret(secret))) {
             *etag = service.etag;
         }
     }
@@ -178,14 +179,14 @@ pub async fn prune(
     secrets: &[StackFile],
 ) -> Result<(), Failure> {
     let keeps = |files: &[StackFile], name: &str| files.iter().any(|file| file.spec.name == name);
-    for config in known(app.api.configs().await)? {
+    for config in empty_if_unsupported(app.api.configs().await)? {
         let Some(spec) = &config.spec else { continue };
         let is_ours = spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
         if is_ours && !keeps(configs, &spec.name) && removed(app.api.delete_config(&config.id).await)? {
             app.print_done(&config, &format!("config {} removed", spec.name))?;
         }
     }
-    for secret in known(app.api.secrets().await)? {
+    for secret in empty_if_unsupported(app.api.secrets().await)? {
         let is_ours = secret.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
         if is_ours && !keeps(secrets, &secret.name) && removed(app.api.delete_secret(&secret.name).await)? {
             app.print_done(&secret, &format!("secret {} removed", secret.name))?;
@@ -195,15 +196,15 @@ pub async fn prune(
 }
 
 /// Returns the listed objects, or an empty list if the cluster does not support this kind of object.
-fn known<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
+fn empty_if_unsupported<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
     match listed {
-        Err(failure) if lacks_them(&failure) => Ok(Vec::new()),
+        Err(failure) if is_unsupported(&failure) => Ok(Vec::new()),
         listed => listed,
     }
 }
 
 /// Whether the masters are too old for this kind of object, or have no cluster key.
-fn lacks_them(failure: &Failure) -> bool {
+fn is_unsupported(failure: &Failure) -> bool {
     matches!(failure, Failure::Refused(refusal)
         if matches!(refusal.code, Code::Unimplemented | Code::FailedPrecondition))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_compose::suggest;
-use skein_output::{Column, Format, Row, column, json, text};
+use skein_output::{Column, OutputFormat, TableRow, column, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
     v1::{
@@ -50,7 +50,7 @@ Keys (skein cluster config shows their current values):
   volume_backups.s3_endpoint             S3 endpoint URL
   volume_backups.s3_region               region of the bucket
   volume_backups.s3_secret               secret containing ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
-pub struct Args {
+pub struct ClusterConfigArgs {
     /// Set a value; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
@@ -59,7 +59,7 @@ pub struct Args {
     pub unset: Vec<String>,
 }
 
-struct Key {
+struct SettingKey {
     name: &'static str,
     read: fn(&ClusterConfig) -> Option<String>,
     /// `None` resets the setting to its default.
@@ -69,7 +69,7 @@ struct Key {
 /// Defines a setting below the scheduling weights.
 macro_rules! weight {
     ($name:literal, $field:ident) => {
-        Key {
+        SettingKey {
             name: $name,
             read: |config| {
                 let weights = config.scheduling.as_ref()?.weights.as_ref()?;
@@ -87,7 +87,7 @@ macro_rules! weight {
 /// Defines a rebalance setting.
 macro_rules! rebalance {
     ($name:literal, $field:ident) => {
-        Key {
+        SettingKey {
             name: $name,
             read: |config| Some(config.scheduling.as_ref()?.rebalance.as_ref()?.$field?.to_string()),
             write: |config, text| {
@@ -101,7 +101,7 @@ macro_rules! rebalance {
 /// Defines a volume backup setting.
 macro_rules! volume_backups {
     ($name:literal, $field:ident) => {
-        Key {
+        SettingKey {
             name: $name,
             read: |config| {
                 Some(config.volume_backups.as_ref()?.$field.clone()).filter(|text| !text.is_empty())
@@ -115,13 +115,13 @@ macro_rules! volume_backups {
     };
 }
 
-const KEYS: &[Key] = &[
-    Key { name: "scheduling.strategy", read: read_strategy, write: write_strategy },
+const KEYS: &[SettingKey] = &[
+    SettingKey { name: "scheduling.strategy", read: read_strategy, write: write_strategy },
     weight!("scheduling.weights.priority", priority),
     weight!("scheduling.weights.resources", resources),
     weight!("scheduling.weights.constraints", constraints),
     weight!("scheduling.weights.utilisation", utilisation),
-    Key {
+    SettingKey {
         name: "scheduling.preemption_gap",
         read: |config| Some(config.scheduling.as_ref()?.preemption_gap?.to_string()),
         write: |config, text| {
@@ -130,10 +130,10 @@ const KEYS: &[Key] = &[
         },
     },
     rebalance!("scheduling.rebalance.enabled", enabled),
-    Key { name: "scheduling.rebalance.interval", read: read_interval, write: write_interval },
+    SettingKey { name: "scheduling.rebalance.interval", read: read_interval, write: write_interval },
     rebalance!("scheduling.rebalance.min_gain_percent", min_gain_percent),
     rebalance!("scheduling.rebalance.max_moves", max_moves),
-    Key {
+    SettingKey {
         name: "networking.service_addresses",
         read: |config| {
             Some(config.networking.as_ref()?.service_addresses.clone()).filter(|text| !text.is_empty())
@@ -144,7 +144,7 @@ const KEYS: &[Key] = &[
             Ok(())
         },
     },
-    Key {
+    SettingKey {
         name: "monitoring.interval",
         read: |config| Some(shown(config.monitoring?.interval?)),
         write: |config, text| {
@@ -152,7 +152,7 @@ const KEYS: &[Key] = &[
             Ok(())
         },
     },
-    Key { name: "monitoring.sampling", read: read_sampling, write: write_sampling },
+    SettingKey { name: "monitoring.sampling", read: read_sampling, write: write_sampling },
     volume_backups!("volume_backups.location", location),
     volume_backups!("volume_backups.password_secret", password_secret),
     volume_backups!("volume_backups.s3_endpoint", s3_endpoint),
@@ -201,7 +201,7 @@ fn read_sampling(config: &ClusterConfig) -> Option<String> {
 }
 
 fn write_sampling(config: &mut ClusterConfig, text: Option<&str>) -> Result<(), String> {
-    let sampling: Option<skein_common::monitoring::Sampling> = parsed(text)?;
+    let sampling: Option<skein_common::monitoring::SamplingMode> = parsed(text)?;
     monitoring(config).set_sampling(sampling.map_or(Sampling::Unspecified, Sampling::from));
     Ok(())
 }
@@ -228,7 +228,7 @@ fn duration(text: Option<&str>) -> Result<Option<prost_types::Duration>, String>
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
     let known = app.api.cluster_config().await?;
     if args.set.is_empty() && args.unset.is_empty() {
         return show(app, &known);
@@ -244,7 +244,7 @@ pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
     show(app, &now)
 }
 
-fn changed(mut config: ClusterConfig, args: &Args) -> Result<ClusterConfig, Failure> {
+fn changed(mut config: ClusterConfig, args: &ClusterConfigArgs) -> Result<ClusterConfig, Failure> {
     let usage = |text: String| Failure::Usage(text);
     for pair in &args.set {
         let (name, value) = pair.split_once('=').ok_or_else(|| {
@@ -258,22 +258,22 @@ fn changed(mut config: ClusterConfig, args: &Args) -> Result<ClusterConfig, Fail
     Ok(config)
 }
 
-fn key(name: &str) -> Result<&'static Key, Failure> {
+fn key(name: &str) -> Result<&'static SettingKey, Failure> {
     KEYS.iter().find(|key| key.name == name).ok_or_else(|| {
         let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
-        let meant = suggest::question(name, known.iter().copied());
+        let meant = suggest::did_you_mean(name, known.iter().copied());
         let meant = meant.unwrap_or_else(|| format!("valid settings are {}", known.join(", ")));
         Failure::Usage(format!("there is no setting {name}\n{meant}"))
     })
 }
 
 fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
-    if matches!(app.format, Format::Json | Format::Yaml) {
-        return app.print_one(&Whole(known.clone()));
+    if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
+        return app.print_one(&ClusterConfigOutput(known.clone()));
     }
     let (set, effective) =
         (known.config.clone().unwrap_or_default(), known.effective.clone().unwrap_or_default());
-    let settings = KEYS.iter().map(|key| Setting {
+    let settings = KEYS.iter().map(|key| SettingRow {
         name: key.name,
         value: (key.read)(&effective).unwrap_or_default(),
         is_set: (key.read)(&set).is_some(),
@@ -281,9 +281,9 @@ fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
     app.print_list(&settings.collect::<Vec<_>>())
 }
 
-struct Whole(GetClusterConfigResponse);
+struct ClusterConfigOutput(GetClusterConfigResponse);
 
-impl Row for Whole {
+impl TableRow for ClusterConfigOutput {
     const COLUMNS: &'static [Column] = &[];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -299,13 +299,13 @@ impl Row for Whole {
     }
 }
 
-struct Setting {
+struct SettingRow {
     name: &'static str,
     value: String,
     is_set: bool,
 }
 
-impl Row for Setting {
+impl TableRow for SettingRow {
     const COLUMNS: &'static [Column] = &[column("KEY"), column("VALUE"), column("FROM")];
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
@@ -318,7 +318,7 @@ impl Row for Setting {
     }
 
     fn json(&self) -> Value {
-        Value::String(Row::name(self))
+        Value::String(TableRow::name(self))
     }
 }
 
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_read_as_it_was_written() {
+    fn every_setting_round_trips() {
         let texts = [
             "binpack",
             "5",
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_words_are_usage() {
+    fn invalid_settings_are_usage_errors() {
         for (set, unset) in [
             ("scheduling.strategy=tight", ""),
             ("scheduling.rebalance.enabled=yes", ""),
@@ -370,7 +370,7 @@ mod tests {
             ("", "colour"),
         ] {
             let list = |text: &str| if text.is_empty() { vec![] } else { vec![text.to_owned()] };
-            let args = Args { set: list(set), unset: list(unset) };
+            let args = ClusterConfigArgs { set: list(set), unset: list(unset) };
             assert!(
                 matches!(changed(ClusterConfig::default(), &args), Err(Failure::Usage(_))),
                 "{set}{unset}"

@@ -11,7 +11,7 @@ use crate::{app::App, command::token::print_new, failure::Failure};
 
 /// Print the command that joins a new machine to the cluster
 #[derive(Debug, clap::Subcommand)]
-pub enum Args {
+pub enum JoinTokenCommand {
     Node(NodeArgs),
     Master(MasterArgs),
 }
@@ -46,10 +46,10 @@ pub struct MasterArgs {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: JoinTokenCommand) -> Result<(), Failure> {
     let valid_for = |duration: Option<Duration>| duration.map(duration_to_wire);
     match args {
-        Args::Node(NodeArgs { uses, node, valid_for: life }) => {
+        JoinTokenCommand::Node(NodeArgs { uses, node, valid_for: life }) => {
             let node = node.unwrap_or_default();
             let request = CreateTokenRequest {
                 kind: TokenKind::Node.into(),
@@ -62,7 +62,7 @@ pub async fn run(app: &App, args: Args) -> Result<(), Failure> {
             let about = "run this on the new node, replacing ADDRESS with the address that other nodes use to reach it";
             print_new(app, &created, about, |token| node_line(token, &node))
         }
-        Args::Master(MasterArgs { valid_for: life }) => {
+        JoinTokenCommand::Master(MasterArgs { valid_for: life }) => {
             let request = CreateTokenRequest {
                 kind: TokenKind::Master.into(),
                 valid_for: valid_for(life),

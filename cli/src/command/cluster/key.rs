@@ -7,7 +7,7 @@ use std::path::Path;
 
 use skein_proto::v1::ReplaceClusterKeyResponse;
 
-use crate::{app::App, command::secret::typed, failure::Failure};
+use crate::{app::App, command::secret::read_secret_input, failure::Failure};
 
 /// Length of the pin prefix that identifies a key.
 const SHORT: usize = 12;
@@ -52,14 +52,14 @@ pub struct UnlockArgs {}
 pub async fn rotate(app: &App) -> Result<(), Failure> {
     app.on_interrupt("the key may still be rotated: check skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
-    app.report(&done(&replaced))?;
+    app.report(&rotation_summary(&replaced))?;
     app.terminal.note(
         "next: if you keep a copy of cluster.key, replace it; the new key can also decrypt old backups",
     );
     Ok(())
 }
 
-fn done(replaced: &ReplaceClusterKeyResponse) -> String {
+fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
     let id: String = replaced.cluster_pin.chars().take(SHORT).collect();
     let mut text = format!("the cluster has a new key, {id}; the old key is no longer accepted\n");
     for file in &replaced.outdated_files {
@@ -86,7 +86,7 @@ pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
 /// # Errors
 /// When the command fails.
 pub async fn unlock(app: &App) -> Result<(), Failure> {
-    let typed = typed(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
+    let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
     let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();
     app.api.unlock_master(unlock_key).await?;
     app.report("the master is unlocked and is starting\n")
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_the_masters_do_not_write_are_named() {
+    fn rotation_lists_outdated_key_files() {
         let file = OutdatedKeyFile {
             master: "m2".to_owned(),
             path: "/etc/skein/cluster.key".to_owned(),
@@ -110,7 +110,7 @@ mod tests {
             outdated_files: vec![file],
         };
         assert_eq!(
-            done(&replaced),
+            rotation_summary(&replaced),
             "the cluster has a new key, 0123456789ab; the old key is no longer accepted\n\
              m2: /etc/skein/cluster.key has the old key: replace it with /var/lib/skein/master/cluster.key\n"
         );

@@ -16,7 +16,7 @@ use crate::{app::App, failure::Failure};
 Examples:
   skein cluster secure             list nodes and clients that still connect without TLS
   skein cluster secure --finish    reject plaintext connections from now on")]
-pub struct Args {
+pub struct SecureArgs {
     /// Accept only TLS connections from now on
     #[arg(long)]
     pub finish: bool,
@@ -27,7 +27,7 @@ pub struct Args {
 
 /// # Errors
 /// When the command fails.
-pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
+pub async fn run(app: &App, args: &SecureArgs) -> Result<(), Failure> {
     if args.finish {
         app.api.require_tls(args.force).await?;
         return app.report("the masters now accept only encrypted connections\n");
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_named_and_then_the_next_command() {
+    fn progress_lists_plaintext_peers_and_the_next_command() {
         let client = |address: &str| PlainClient {
             address: address.to_owned(),
             call: "NodeService/ListNodes".to_owned(),

@@ -63,7 +63,7 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
         let path = names(&entry.path()?)?;
         let root = match &root {
             Some(root) => root,
-            None => root.insert(Root::new(&entry, &path, to, is_content)?),
+            None => root.insert(ExtractionRoot::new(&entry, &path, to, is_content)?),
         };
         let path = root.place(&path)?;
         match entry.header().entry_type() {
@@ -111,13 +111,13 @@ fn names(path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The destination of the copied file or directory.
-struct Root {
+struct ExtractionRoot {
     path: PathBuf,
     /// The number of leading path components in the archive that correspond to the root.
     depth: usize,
 }
 
-impl Root {
+impl ExtractionRoot {
     fn new(first: &Entry<impl Read>, path: &[PathBuf], to: &Path, is_content: bool) -> io::Result<Self> {
         let is_folder = first.header().entry_type() == EntryType::Directory;
         let refused = |why: &str| Err(io::Error::other(format!("{}: {why}", to.display())));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_comes_out_as_it_went_in() {
+    fn directory_round_trips_through_an_archive() {
         let folder = tempfile::tempdir().unwrap();
         let (from, to) = (folder.path().join("site"), folder.path().join("copy"));
         fs::create_dir_all(from.join("css")).unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_goes_into_a_folder_or_gets_a_new_name() {
+    fn file_is_unpacked_into_a_directory_or_renamed() {
         let folder = tempfile::tempdir().unwrap();
         let from = folder.path().join("a");
         fs::write(&from, "one").unwrap();

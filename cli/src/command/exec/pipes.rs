@@ -14,34 +14,37 @@ use tokio::sync::{mpsc, oneshot};
 
 const PIECE: usize = skein_proto::STDIN_PIECE;
 
-pub(super) struct Pipes {
-    pub(super) out: Out,
-    pub(super) input: Input,
+pub(super) struct StdioPipes {
+    pub(super) out: OutputWriters,
+    pub(super) input: StdinReader,
 }
 
 /// Chunks of standard input.
-pub(super) struct Input(Option<mpsc::Receiver<Bytes>>);
+pub(super) struct StdinReader(Option<mpsc::Receiver<Bytes>>);
 
 /// Standard output and standard error.
-pub(super) struct Out {
-    stdout: Writer,
-    stderr: Writer,
+pub(super) struct OutputWriters {
+    stdout: ThreadedWriter,
+    stderr: ThreadedWriter,
 }
 
-struct Writer {
+struct ThreadedWriter {
     pieces: mpsc::Sender<Bytes>,
     /// Receives the result of the thread, until it has been taken.
     ended: Option<oneshot::Receiver<io::Result<()>>>,
 }
 
-impl Pipes {
+impl StdioPipes {
     pub(super) fn open(interactive: bool) -> Self {
-        let out = Out { stdout: Writer::start(io::stdout()), stderr: Writer::start(io::stderr()) };
-        Self { out, input: if interactive { Input::start() } else { Input(None) } }
+        let out = OutputWriters {
+            stdout: ThreadedWriter::start(io::stdout()),
+            stderr: ThreadedWriter::start(io::stderr()),
+        };
+        Self { out, input: if interactive { StdinReader::start() } else { StdinReader(None) } }
     }
 }
 
-impl Input {
+impl StdinReader {
     fn start() -> Self {
         let (sender, pieces) = mpsc::channel(1);
         thread::spawn(move || {
@@ -68,7 +71,7 @@ impl Input {
     }
 }
 
-impl Writer {
+impl ThreadedWriter {
     fn start(mut to: impl Write + Send + 'static) -> Self {
         let (pieces, mut waiting) = mpsc::channel::<Bytes>(1);
         let (sender, ended) = oneshot::channel();
@@ -109,7 +112,7 @@ impl Writer {
     }
 }
 
-impl Out {
+impl OutputWriters {
     pub(super) async fn stdout(&mut self, piece: Bytes) -> io::Result<()> {
         self.stdout.write(piece).await
     }

@@ -6,62 +6,63 @@
 use std::collections::HashMap;
 
 use skein_output::{
-    self as output, Format,
+    self as output, OutputFormat,
     text::{self, printable},
 };
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
-use super::Args;
+use super::LogsArgs;
 use crate::{app::App, failure::Failure};
 
 /// Seconds and nanoseconds.
-pub type At = (i64, i32);
+pub type LineTimestamp = (i64, i32);
 
 /// Time of the last line of an instance, and how many lines had that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
-    pub at: At,
+pub struct LogCursor {
+    pub at: LineTimestamp,
     pub lines: u32,
 }
 
 /// The last line of each instance that had been shown when a stream was opened.
-pub type Floor = HashMap<String, Mark>;
+pub type LogCursors = HashMap<String, LogCursor>;
 
 /// Terminal colors, assigned to instances in turn. Red is omitted, because it signals errors.
 const COLOURS: [u8; 10] = [36, 33, 32, 35, 34, 96, 93, 92, 95, 94];
 /// Disables colours, see <https://no-color.org>.
 const NO_COLOR: &str = "NO_COLOR";
 
-pub struct Printer<'a> {
+pub struct LogPrinter<'a> {
     app: &'a App,
-    args: &'a Args,
-    shown: Floor,
+    args: &'a LogsArgs,
+    shown: LogCursors,
     prefix_width: usize,
     /// Names of the instances in the order of their first lines. `None` disables colours.
     coloured: Option<Vec<String>>,
 }
 
-impl<'a> Printer<'a> {
-    pub fn new(app: &'a App, args: &'a Args) -> Self {
+impl<'a> LogPrinter<'a> {
+    pub fn new(app: &'a App, args: &'a LogsArgs) -> Self {
         let is_wanted = app.environment.get(NO_COLOR).is_none_or(String::is_empty);
         let coloured = (app.terminal.out_is_terminal && is_wanted).then(Vec::new);
-        Self { app, args, shown: Floor::new(), prefix_width: 0, coloured }
+        Self { app, args, shown: LogCursors::new(), prefix_width: 0, coloured }
     }
 
-    pub fn shown(&self) -> &Floor {
+    pub fn shown(&self) -> &LogCursors {
         &self.shown
     }
 
     /// Shows one line, unless it was already shown before its stream was opened.
-    pub fn show(&mut self, message: &StreamLogsResponse, floor: &mut Floor) -> Result<(), Failure> {
+    pub fn show(&mut self, message: &StreamLogsResponse, floor: &mut LogCursors) -> Result<(), Failure> {
         let at = message.at.as_ref().map_or((0, 0), |at| (at.seconds, at.nanos));
-        if is_below(&message.instance_id, at, floor) {
+        if was_already_shown(&message.instance_id, at, floor) {
             return Ok(());
         }
-        let mark = self.shown.entry(message.instance_id.clone()).or_insert(Mark { at, lines: 0 });
-        *mark = if mark.at == at { Mark { at, lines: mark.lines + 1 } } else { Mark { at, lines: 1 } };
+        let mark = self.shown.entry(message.instance_id.clone()).or_insert(LogCursor { at, lines: 0 });
+        *mark =
+            if mark.at == at { LogCursor { at, lines: mark.lines + 1 } } else { LogCursor { at, lines: 1 } };
         let line = match self.app.format {
-            Format::Json => output::json::of_message("StreamLogsResponse", message).to_string(),
+            OutputFormat::Json => output::json::of_message("StreamLogsResponse", message).to_string(),
             _ => self.line(message),
         };
         Ok(self.app.terminal.print_line(&line)?)
@@ -71,7 +72,7 @@ impl<'a> Printer<'a> {
         let mut line = String::new();
         if !self.args.no_prefix {
             let mark = if message.stream() == LogStream::Stderr { '!' } else { '|' };
-            let writer = writer(message, self.args.previous);
+            let writer = instance_label(message, self.args.previous);
             self.prefix_width = self.prefix_width.max(writer.chars().count());
             let prefix = format!("{writer:width$} {mark} ", width = self.prefix_width);
             line.push_str(&match &mut self.coloured {
@@ -93,7 +94,7 @@ impl<'a> Printer<'a> {
 
 /// Returns the instance and its attempt, such as `shop_web.3 #2`. Several exited instances can have the same name, so
 /// they are shown with their id.
-fn writer(message: &StreamLogsResponse, has_ended: bool) -> String {
+fn instance_label(message: &StreamLogsResponse, has_ended: bool) -> String {
     let mut text = message.instance_name.clone();
     if message.attempt > 0 {
         text.push_str(&format!(" #{}", message.attempt));
@@ -119,7 +120,7 @@ fn coloured(text: &str, place: usize) -> String {
 }
 
 /// Whether a line was shown before its stream was opened.
-fn is_below(instance: &str, at: At, floor: &mut Floor) -> bool {
+fn was_already_shown(instance: &str, at: LineTimestamp, floor: &mut LogCursors) -> bool {
     let Some(mark) = floor.get_mut(instance) else { return false };
     if at < mark.at {
         return true;
@@ -147,21 +148,21 @@ mod tests {
     }
 
     #[test]
-    fn a_line_names_its_instance_and_attempt() {
+    fn line_prefix_shows_instance_and_attempt() {
         let message = |attempt| StreamLogsResponse {
             instance_name: "web.1".to_owned(),
             instance_id: "0c5jk3w2m8q4v".to_owned(),
             attempt,
             ..Default::default()
         };
-        assert_eq!(writer(&message(2), false), "web.1 #2");
-        assert_eq!(writer(&message(1), true), "web.1 #1 0c5jk3w2m8q4v");
-        assert_eq!(writer(&message(0), false), "web.1", "an older agent does not send it");
+        assert_eq!(instance_label(&message(2), false), "web.1 #2");
+        assert_eq!(instance_label(&message(1), true), "web.1 #1 0c5jk3w2m8q4v");
+        assert_eq!(instance_label(&message(0), false), "web.1", "an older agent does not send it");
     }
 
     #[test]
     fn repeated_lines_are_recognised() {
-        let mut floor = Floor::from([("web".to_owned(), Mark { at: (10, 5), lines: 2 })]);
+        let mut floor = LogCursors::from([("web".to_owned(), LogCursor { at: (10, 5), lines: 2 })]);
         for (instance, at, below) in [
             ("db", (1, 0), false),
             ("web", (9, 0), true),
@@ -170,7 +171,7 @@ mod tests {
             ("web", (10, 5), false),
             ("web", (9, 0), false),
         ] {
-            assert_eq!(is_below(instance, at, &mut floor), below, "{instance} {at:?}");
+            assert_eq!(was_already_shown(instance, at, &mut floor), below, "{instance} {at:?}");
         }
     }
 }

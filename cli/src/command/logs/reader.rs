@@ -15,15 +15,15 @@ use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 use super::{
-    Args,
-    printer::{Floor, Printer},
+    LogsArgs,
+    printer::{LogCursors, LogPrinter},
 };
 use crate::{
     api,
     app::App,
-    failure::{Attempt, Failure},
-    masters::{Repeat, Search},
-    watch::{Instances, News, Watch},
+    failure::{FailedMasterAttempt, Failure},
+    masters::{RequestRetry, RetrySafety},
+    watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
 /// Delay before an unreachable instance is retried.
@@ -31,18 +31,18 @@ const AWAY_PAUSE: Duration = Duration::from_secs(2);
 
 /// One message and the index of its stream.
 type StreamMessage = (usize, Result<StreamLogsResponse, Status>);
-type Lines = std::pin::Pin<Box<dyn Stream<Item = StreamMessage>>>;
+type LogMessageStream = std::pin::Pin<Box<dyn Stream<Item = StreamMessage>>>;
 
-pub struct Reader<'a> {
+pub struct LogStreamReader<'a> {
     app: &'a App,
-    args: &'a Args,
+    args: &'a LogsArgs,
     source: Source,
     /// Whether to read the previous container.
     previous: bool,
-    printer: Printer<'a>,
-    streams: SelectAll<Lines>,
+    printer: LogPrinter<'a>,
+    streams: SelectAll<LogMessageStream>,
     /// For each stream, by index, the lines that it may repeat.
-    floors: Vec<Floor>,
+    floors: Vec<LogCursors>,
     /// Instances whose output could not be read, by name, with the reason.
     failed: BTreeMap<String, String>,
     /// Errors that have already been shown.
@@ -54,18 +54,18 @@ pub struct Reader<'a> {
     taken_up: BTreeSet<String>,
     /// Instances created after this revision are new.
     known: u64,
-    search: Option<Search<'a>>,
+    search: Option<RequestRetry<'a>>,
     address: String,
 }
 
-impl<'a> Reader<'a> {
-    pub fn new(app: &'a App, args: &'a Args, source: Source, previous: bool) -> Self {
+impl<'a> LogStreamReader<'a> {
+    pub fn new(app: &'a App, args: &'a LogsArgs, source: Source, previous: bool) -> Self {
         Self {
             app,
             args,
             source,
             previous,
-            printer: Printer::new(app, args),
+            printer: LogPrinter::new(app, args),
             streams: SelectAll::new(),
             floors: Vec::new(),
             failed: BTreeMap::new(),
@@ -84,8 +84,8 @@ impl<'a> Reader<'a> {
     pub async fn run(mut self) -> Result<(), Failure> {
         let mut news = match &self.source {
             Source::Service(id) if self.args.follow => {
-                let subject = Instances { service: id.clone(), node: String::new() };
-                Some(Watch::new(&self.app.api.masters, subject))
+                let subject = InstancesSubject { service: id.clone(), node: String::new() };
+                Some(ResumableWatch::new(&self.app.api.masters, subject))
             }
             _ => None,
         };
@@ -99,10 +99,10 @@ impl<'a> Reader<'a> {
             tokio::select! {
                 // The next item is `None` once the last stream has ended.
                 heard = self.streams.next(), if is_open => if let Some(heard) = heard {
-                    self.hear(heard).await?;
+                    self.handle_message(heard).await?;
                 },
-                told = next(&mut news) => self.consider(told?, &news).await?,
-                () = sleep_until(self.ask_again), if is_away => self.ask_for_away().await?,
+                told = next(&mut news) => self.follow_if_new(told?, &news).await?,
+                () = sleep_until(self.ask_again), if is_away => self.retry_unreachable().await?,
             }
         }
     }
@@ -142,16 +142,16 @@ impl<'a> Reader<'a> {
                     self.address = address;
                     return Ok(());
                 }
-                Err(status) if is_passing(status.code()) => self.lost(address, &status).await?,
+                Err(status) if is_transient(status.code()) => self.lost(address, &status).await?,
                 Err(status) => return Err(status.into()),
             }
         }
     }
 
-    async fn hear(&mut self, (number, heard): StreamMessage) -> Result<(), Failure> {
+    async fn handle_message(&mut self, (number, heard): StreamMessage) -> Result<(), Failure> {
         let message = match heard {
             Ok(message) => message,
-            Err(status) if is_passing(status.code()) => {
+            Err(status) if is_transient(status.code()) => {
                 self.lost(self.address.clone(), &status).await?;
                 return self.begin().await;
             }
@@ -175,23 +175,23 @@ impl<'a> Reader<'a> {
         let text = format!("{name}: {}", printable(&error));
         let lasts = self.failed.insert(name, error.clone()).as_ref() == Some(&error);
         if (lasts || !self.args.follow) && self.said.insert(text.clone()) {
-            self.app.terminal.say(&text);
+            self.app.terminal.print_stderr(&text);
         }
         Ok(())
     }
 
     /// Opens a stream for an instance that was created after the command started.
-    async fn consider(
+    async fn follow_if_new(
         &mut self,
-        told: News<Instance>,
-        watch: &Option<Watch<'a, Instances>>,
+        told: WatchUpdate<Instance>,
+        watch: &Option<ResumableWatch<'a, InstancesSubject>>,
     ) -> Result<(), Failure> {
         match told {
-            News::All(_) => {
-                self.known = self.known.min(watch.as_ref().map_or(u64::MAX, Watch::revision));
+            WatchUpdate::All(_) => {
+                self.known = self.known.min(watch.as_ref().map_or(u64::MAX, ResumableWatch::revision));
                 Ok(())
             }
-            News::Changed(instance) => {
+            WatchUpdate::Changed(instance) => {
                 let writes = matches!(phase(&instance), Phase::Running | Phase::Ready);
                 let is_new = instance.created_revision > self.known && !self.away.contains(&instance.id);
                 if is_new && writes && self.taken_up.insert(instance.id.clone()) {
@@ -199,14 +199,14 @@ impl<'a> Reader<'a> {
                 }
                 Ok(())
             }
-            News::Gone(instance) => {
+            WatchUpdate::Gone(instance) => {
                 self.away.remove(&instance.id);
                 Ok(())
             }
         }
     }
 
-    async fn ask_for_away(&mut self) -> Result<(), Failure> {
+    async fn retry_unreachable(&mut self) -> Result<(), Failure> {
         for instance in std::mem::take(&mut self.away) {
             match self.open_one(instance).await {
                 // The instance no longer exists.
@@ -231,13 +231,16 @@ impl<'a> Reader<'a> {
     }
 
     async fn lost(&mut self, address: String, status: &Status) -> Result<(), Failure> {
-        self.app.api.masters.move_on();
-        self.wait(Attempt { address, reason: status.message().to_owned() }).await
+        self.app.api.masters.fail_over();
+        self.wait(FailedMasterAttempt { address, reason: status.message().to_owned() }).await
     }
 
-    async fn wait(&mut self, attempt: Attempt) -> Result<(), Failure> {
+    async fn wait(&mut self, attempt: FailedMasterAttempt) -> Result<(), Failure> {
         let masters = &self.app.api.masters;
-        self.search.get_or_insert_with(|| Search::begin(masters, Repeat::Read)).pause(attempt, None).await
+        self.search
+            .get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read))
+            .pause(attempt, None)
+            .await
     }
 
     fn end(&self) -> Result<(), Failure> {
@@ -252,11 +255,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-const fn is_passing(code: Code) -> bool {
+const fn is_transient(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal | Code::Aborted)
 }
 
-async fn next(watch: &mut Option<Watch<'_, Instances>>) -> Result<News<Instance>, Failure> {
+async fn next(
+    watch: &mut Option<ResumableWatch<'_, InstancesSubject>>,
+) -> Result<WatchUpdate<Instance>, Failure> {
     match watch {
         Some(watch) => watch.next().await,
         None => std::future::pending().await,

@@ -3,14 +3,14 @@
 use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Row, column, json, service::name, wide};
+use skein_output::{Column, TableRow, column, json, service::name, wide};
 use skein_proto::v1::{RolloutControl, Service, ServiceGeneration, ServiceSpec};
 
 use crate::{
     app::App,
     completion, difference,
     failure::Failure,
-    progress::{self, Goal, WaitArgs},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// Roll back a service to an earlier generation
@@ -112,7 +112,7 @@ pub async fn resume(app: &App, args: &ResumeArgs) -> Result<(), Failure> {
 }
 
 async fn follow(app: &App, service: &Service, wait: &WaitArgs) -> Result<(), Failure> {
-    progress::wait(app, vec![Goal::running(service)], wait).await
+    progress::wait(app, vec![WaitGoal::running(service)], wait).await
 }
 
 /// # Errors
@@ -120,7 +120,7 @@ async fn follow(app: &App, service: &Service, wait: &WaitArgs) -> Result<(), Fai
 pub async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
     let generations = app.api.generations(&args.service).await?;
     let specs: Vec<Value> = generations.iter().map(|kept| spec(kept.spec.as_ref())).collect();
-    let entry = |(position, kept): (usize, ServiceGeneration)| Entry {
+    let entry = |(position, kept): (usize, ServiceGeneration)| GenerationRow {
         is_present: position == 0,
         changes: match (specs.get(position + 1), specs.get(position)) {
             (Some(before), Some(now)) => {
@@ -130,7 +130,7 @@ pub async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
         },
         kept,
     };
-    let entries: Vec<Entry> = generations.into_iter().enumerate().map(entry).collect();
+    let entries: Vec<GenerationRow> = generations.into_iter().enumerate().map(entry).collect();
     app.print_list(&entries)
 }
 
@@ -139,14 +139,14 @@ fn spec(spec: Option<&ServiceSpec>) -> Value {
 }
 
 /// A retained generation and its changes.
-struct Entry {
+struct GenerationRow {
     kept: ServiceGeneration,
     is_present: bool,
     /// Compared with the previous generation.
     changes: Vec<String>,
 }
 
-impl Row for Entry {
+impl TableRow for GenerationRow {
     const COLUMNS: &'static [Column] =
         &[column("GENERATION"), column("INSTANCES"), column("IMAGE"), wide("PRESENT"), column("CHANGED")];
 

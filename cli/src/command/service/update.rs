@@ -20,9 +20,9 @@ use skein_proto::{
 use crate::{
     app::App,
     command::each,
-    completion, docker,
+    completion, docker_compat,
     failure::Failure,
-    progress::{self, Goal, WaitArgs},
+    progress::{self, WaitArgs, WaitGoal},
 };
 
 /// Container label with the time of the last restart. It changes the spec, and so causes a rollout.
@@ -44,16 +44,16 @@ Examples:
   skein service update shop_web --env MODE=fast --env-rm DEBUG
   skein service update shop_web --image nginx:1.28 --update-order start-first --update-parallelism 2"
 )]
-pub struct Args {
+pub struct UpdateArgs {
     /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
     #[command(flatten)]
-    pub change: Change,
+    pub change: SpecChangeArgs,
     #[command(flatten)]
     pub wait: WaitArgs,
     #[command(flatten)]
-    pub ignored: docker::Ignored,
+    pub ignored: docker_compat::IgnoredDockerFlags,
 }
 
 /// Restart services by replacing their instances, without changing any settings
@@ -74,7 +74,7 @@ pub struct RestartArgs {
 
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(required = true, multiple = true)]
-pub struct Change {
+pub struct SpecChangeArgs {
     /// Container image
     #[arg(long)]
     pub image: Option<String>,
@@ -119,7 +119,7 @@ pub struct Change {
     pub update_parallelism: Option<u32>,
     /// Whether to stop the old instance first or start the new one first
     #[arg(long, value_name = "ORDER", value_enum)]
-    pub update_order: Option<Order>,
+    pub update_order: Option<UpdateOrderArg>,
     /// Delay between replacements
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub update_delay: Option<Duration>,
@@ -131,7 +131,7 @@ pub struct Change {
     pub update_max_failure_ratio: Option<u16>,
     /// Action to take if the rollout fails
     #[arg(long, value_name = "ACTION", value_enum)]
-    pub update_failure_action: Option<Action>,
+    pub update_failure_action: Option<FailureActionArg>,
     /// Number of instances to update before waiting for skein service promote; 0 disables canaries
     #[arg(long, value_name = "N")]
     pub canary: Option<u32>,
@@ -141,13 +141,13 @@ pub struct Change {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Order {
+pub enum UpdateOrderArg {
     StopFirst,
     StartFirst,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Action {
+pub enum FailureActionArg {
     Pause,
     Continue,
     Rollback,
@@ -166,21 +166,21 @@ fn parse_part(text: &str) -> Result<u16, String> {
 
 /// # Errors
 /// When the cluster rejects the change, or the rollout does not complete in time.
-pub async fn run(app: &App, args: &Args) -> Result<(), Failure> {
-    args.ignored.tell(&app.terminal);
+pub async fn run(app: &App, args: &UpdateArgs) -> Result<(), Failure> {
+    args.ignored.report_ignored(&app.terminal);
     let service = change(app, &args.service, &args.change).await?;
     app.print_done(&service, &format!("{} updated", name(&service)))?;
-    progress::wait(app, vec![Goal::running(&service)], &args.wait).await
+    progress::wait(app, vec![WaitGoal::running(&service)], &args.wait).await
 }
 
 /// # Errors
 /// As [`run`].
 pub async fn restart(app: &App, args: &RestartArgs) -> Result<(), Failure> {
-    let force = Change { force: true, ..Change::default() };
+    let force = SpecChangeArgs { force: true, ..SpecChangeArgs::default() };
     let restarted = each(app, &args.services, async |service| {
         let service = change(app, &service, &force).await?;
         app.print_done(&service, &format!("{} restarting", name(&service)))?;
-        Ok(Goal::running(&service))
+        Ok(WaitGoal::running(&service))
     })
     .await?;
     progress::wait(app, restarted, &args.wait).await
@@ -204,13 +204,13 @@ pub async fn keep_restarts(app: &App, stack: &mut Stack) -> Result<Vec<Service>,
     Ok(services)
 }
 
-async fn change(app: &App, service: &str, change: &Change) -> Result<Service, Failure> {
+async fn change(app: &App, service: &str, change: &SpecChangeArgs) -> Result<Service, Failure> {
     let mut tries = 0;
     loop {
         tries += 1;
         let known = app.api.service(service).await?;
         let mut spec = known.spec.clone().unwrap_or_default();
-        change.make(&mut spec)?;
+        change.apply_to(&mut spec)?;
         match Box::pin(app.api.update(&known.id, spec, &known.etag)).await {
             Err(failure) if failure.is_conflict() && tries < MOST_TRIES => {}
             answer => return answer,
@@ -218,8 +218,8 @@ async fn change(app: &App, service: &str, change: &Change) -> Result<Service, Fa
     }
 }
 
-impl Change {
-    fn make(&self, spec: &mut ServiceSpec) -> Result<(), Failure> {
+impl SpecChangeArgs {
+    fn apply_to(&self, spec: &mut ServiceSpec) -> Result<(), Failure> {
         if let Some(replicas) = self.replicas {
             match &mut spec.mode {
                 Some(Mode::Replicated(mode)) => mode.replicas = Some(replicas),
@@ -241,20 +241,20 @@ impl Change {
             let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
             container.labels.insert(RESTARTED.to_owned(), now);
         }
-        self.place(spec);
-        self.limit(spec);
-        self.roll(spec.update.get_or_insert_default());
+        self.apply_placement(spec);
+        self.apply_resources(spec);
+        self.apply_update_policy(spec.update.get_or_insert_default());
         Ok(())
     }
 
-    fn place(&self, spec: &mut ServiceSpec) {
+    fn apply_placement(&self, spec: &mut ServiceSpec) {
         let placement = spec.placement.get_or_insert_default();
         placement.constraints.retain(|known| !self.constraint_rm.contains(known));
         placement.constraints.extend(self.constraint.iter().cloned());
         placement.priority = self.priority.or(placement.priority);
     }
 
-    fn limit(&self, spec: &mut ServiceSpec) {
+    fn apply_resources(&self, spec: &mut ServiceSpec) {
         let set = |amounts: &mut Resources, cpu: Option<u64>, memory: Option<u64>| {
             amounts.cpu_millis = cpu.unwrap_or(amounts.cpu_millis);
             amounts.memory_bytes = memory.unwrap_or(amounts.memory_bytes);
@@ -264,19 +264,19 @@ impl Change {
         set(resources.reservation.get_or_insert_default(), self.reserve_cpu, self.reserve_memory);
     }
 
-    fn roll(&self, update: &mut UpdatePolicy) {
+    fn apply_update_policy(&self, update: &mut UpdatePolicy) {
         update.parallelism = self.update_parallelism.or(update.parallelism);
         if let Some(order) = self.update_order {
             update.set_order(match order {
-                Order::StopFirst => UpdateOrder::StopFirst,
-                Order::StartFirst => UpdateOrder::StartFirst,
+                UpdateOrderArg::StopFirst => UpdateOrder::StopFirst,
+                UpdateOrderArg::StartFirst => UpdateOrder::StartFirst,
             });
         }
         if let Some(action) = self.update_failure_action {
             update.set_failure_action(match action {
-                Action::Pause => FailureAction::Pause,
-                Action::Continue => FailureAction::Continue,
-                Action::Rollback => FailureAction::Rollback,
+                FailureActionArg::Pause => FailureAction::Pause,
+                FailureActionArg::Continue => FailureAction::Continue,
+                FailureActionArg::Rollback => FailureAction::Rollback,
             });
         }
         update.delay = self.update_delay.map(duration_to_wire).or(update.delay);
@@ -295,28 +295,28 @@ mod tests {
     use super::*;
     use crate::{args::Cli, command::Command};
 
-    fn change_of(line: &str) -> Change {
+    fn change_of(line: &str) -> SpecChangeArgs {
         let cli = Cli::try_parse_from(format!("skein service update web {line}").split_whitespace());
         match cli.unwrap().command {
-            Some(Command::Service(super::super::Command::Update(args))) => args.change,
+            Some(Command::Service(super::super::ServiceCommand::Update(args))) => args.change,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn what_is_not_named_stays() {
+    fn unspecified_fields_are_unchanged() {
         let mut spec = ServiceSpec::default();
         change_of(
             "--image a --env A=1 --env B=x=y --label t=1 --replicas 3 --constraint x --limit-memory 1G",
         )
-        .make(&mut spec)
+        .apply_to(&mut spec)
         .unwrap();
         change_of(
             "--env-rm A --update-order start-first --update-max-failure-ratio 0.5 --canary 1 --priority 9",
         )
-        .make(&mut spec)
+        .apply_to(&mut spec)
         .unwrap();
-        change_of("--reserve-cpu 0.5 --constraint y --constraint-rm x").make(&mut spec).unwrap();
+        change_of("--reserve-cpu 0.5 --constraint y --constraint-rm x").apply_to(&mut spec).unwrap();
         let container = spec.container.clone().unwrap();
         assert_eq!(container.image, "a");
         assert_eq!(container.environment, [("B".to_owned(), "x=y".to_owned())].into());
@@ -333,11 +333,11 @@ mod tests {
             (UpdateOrder::StartFirst, 500, 1)
         );
         spec.mode = Some(Mode::Global(Default::default()));
-        assert!(change_of("--replicas 3").make(&mut spec).is_err());
+        assert!(change_of("--replicas 3").apply_to(&mut spec).is_err());
     }
 
     #[test]
-    fn something_must_change() {
+    fn missing_or_invalid_flags_are_rejected() {
         for line in
             ["", "--env A", "--update-order sideways", "--limit-memory lots", "--update-max-failure-ratio 2"]
         {

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use skein_compose::alerts::AlertFile;
-use skein_output::Format;
-use skein_simulate::alert::{self, Recording, Span, figures, replay, table};
+use skein_output::OutputFormat;
+use skein_simulate::alert::{self, RecordedSeries, TimeSpan, replay, results_json, table};
 
-use super::{Input, print};
+use super::{InputFile, print};
 use crate::{failure::Failure, terminal::Terminal};
 
 /// Replay a time series through alert rules and show when they would have fired
@@ -19,7 +19,7 @@ use crate::{failure::Failure, terminal::Terminal};
 #[command(after_help = "Examples:\n  \
     skein simulate alert --rules rules.yaml --series cpu.csv\n  \
     skein simulate alert --rules examples/alert-quality.yaml --series elb_request_count_8c0756.csv --windows windows.json --json")]
-pub struct Args {
+pub struct SimulateAlertArgs {
     /// YAML file in the format of skein alert apply; only the rules are used
     #[arg(long, value_name = "FILE")]
     rules: PathBuf,
@@ -37,20 +37,20 @@ pub struct Args {
     json: bool,
 }
 
-pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
-    let series = Recording::read(Input::read(&args.series)?.file()).map_err(Failure::Usage)?;
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAlertArgs) -> Result<(), Failure> {
+    let series = RecordedSeries::read(InputFile::read(&args.series)?.file()).map_err(Failure::Usage)?;
     series.notes.iter().for_each(|note| terminal.note(note));
-    let rules = Input::read(&args.rules)?;
+    let rules = InputFile::read(&args.rules)?;
     let rules = AlertFile::read(&rules.name, &rules.text).map_err(Failure::File)?;
     let windows = windows(args)?;
     let (reports, windows) = (replay(&rules.config, &series.values), windows.as_deref());
-    let format = if args.json { Format::Json } else { format };
-    print(terminal, format, &figures(&reports, windows), &table(&reports, windows))
+    let format = if args.json { OutputFormat::Json } else { format };
+    print(terminal, format, &results_json(&reports, windows), &table(&reports, windows))
 }
 
-fn windows(args: &Args) -> Result<Option<Vec<Span>>, Failure> {
+fn windows(args: &SimulateAlertArgs) -> Result<Option<Vec<TimeSpan>>, Failure> {
     let Some(path) = &args.windows else { return Ok(None) };
     let file = args.series.file_name().unwrap_or_default().to_string_lossy();
     let name = args.name.as_deref().unwrap_or(&file);
-    alert::windows(Input::read(path)?.file(), name).map(Some).map_err(Failure::Usage)
+    alert::windows(InputFile::read(path)?.file(), name).map(Some).map_err(Failure::Usage)
 }

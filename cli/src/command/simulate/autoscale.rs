@@ -4,16 +4,16 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use skein_common::service::{AutoscaleMode, AutoscalePolicy};
 use skein_compose as compose;
-use skein_output::Format;
+use skein_output::OutputFormat;
 use skein_simulate::autoscale::{
     chart, document,
-    reference::{self, Reference},
-    replay::{self, Setting},
-    series::Series,
+    reference::{self, BaselineScaler},
+    replay::{self, ReplaySettings},
+    series::DemandSeries,
     table,
 };
 
-use super::{Input, print};
+use super::{InputFile, print};
 use crate::{failure::Failure, terminal::Terminal};
 
 /// Replay a demand series through the autoscaler and show the cost and unmet demand
@@ -27,7 +27,7 @@ use crate::{failure::Failure, terminal::Terminal};
     skein simulate autoscale --policy policy.yaml --series demand.csv --capacity-per-instance 2000\n  \
     skein simulate autoscale --policy policy.yaml --series demand.csv --capacity-per-instance 5 \
     --start-delay 5m --mode reactive --json --svg demand.svg")]
-pub struct Args {
+pub struct SimulateAutoscaleArgs {
     /// YAML file containing the autoscale policy
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
@@ -74,34 +74,34 @@ fn mode(text: &str) -> Result<AutoscaleMode, String> {
     })
 }
 
-pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulateAutoscaleArgs) -> Result<(), Failure> {
     let policy = policy(args)?;
-    let series = Series::read(Input::read(&args.series)?.file()).map_err(Failure::Usage)?;
+    let series = DemandSeries::read(InputFile::read(&args.series)?.file()).map_err(Failure::Usage)?;
     series.notes.iter().for_each(|note| terminal.note(note));
     let capacity = args.capacity_per_instance;
-    let setting = Setting::new(&policy, capacity, args.start_delay).map_err(Failure::Usage)?;
+    let setting = ReplaySettings::new(&policy, capacity, args.start_delay).map_err(Failure::Usage)?;
     let report = replay::run(&setting, &series);
     if let Some(path) = &args.svg {
         let picture = chart::render(&series, &report, capacity);
         fs::write(path, picture).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
     }
-    let format = if args.json { Format::Json } else { format };
+    let format = if args.json { OutputFormat::Json } else { format };
     let mut others = Vec::new();
-    let is_table = matches!(format, Format::Table | Format::Wide);
+    let is_table = matches!(format, OutputFormat::Table | OutputFormat::Wide);
     if args.references || (is_table && policy.mode != AutoscaleMode::Reactive) {
         let as_now = AutoscalePolicy { mode: AutoscaleMode::Reactive, ..policy.clone() };
-        let setting = Setting::new(&as_now, capacity, args.start_delay).map_err(Failure::Usage)?;
+        let setting = ReplaySettings::new(&as_now, capacity, args.start_delay).map_err(Failure::Usage)?;
         others.push(("reactive", replay::run(&setting, &series)));
     }
     if args.references {
-        let run = |one: Reference| (one.name(), reference::run(one, &setting, &series));
-        others.extend(Reference::ALL.map(run));
+        let run = |one: BaselineScaler| (one.name(), reference::run(one, &setting, &series));
+        others.extend(BaselineScaler::ALL.map(run));
     }
     print(terminal, format, &document(&report, &others), &table(policy.mode, &report, &others))
 }
 
-fn policy(args: &Args) -> Result<AutoscalePolicy, Failure> {
-    let Input { name, text } = Input::read(&args.policy)?;
+fn policy(args: &SimulateAutoscaleArgs) -> Result<AutoscalePolicy, Failure> {
+    let InputFile { name, text } = InputFile::read(&args.policy)?;
     let mut policy = compose::policy(&name, &text).map_err(|found| {
         let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
         Failure::Usage(lines.join("\n"))

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use skein_common::placement::Strategy;
-use skein_output::Format;
-use skein_simulate::placement::{MAX_INSTANCES, Protocol, Replay, Trace, figures, table};
+use skein_common::placement::PlacementStrategy;
+use skein_output::OutputFormat;
+use skein_simulate::placement::{FgdProtocol, MAX_INSTANCES, PlacementReplay, Trace, results_json, table};
 
-use super::{Input, print};
+use super::{InputFile, print};
 use crate::{failure::Failure, terminal::Terminal};
 
 /// Simulate placement with a workload trace and show how well the nodes are utilized
@@ -20,7 +20,7 @@ use crate::{failure::Failure, terminal::Terminal};
 #[command(after_help = "Examples:\n  \
     skein simulate placement --nodes nodes.csv --instances instances.csv --strategy balanced\n  \
     skein simulate placement --nodes nodes.csv --instances instances.csv --fgd-protocol --seed 3 --json")]
-pub struct Args {
+pub struct SimulatePlacementArgs {
     /// CSV file listing the nodes
     #[arg(long, value_name = "FILE")]
     nodes: PathBuf,
@@ -28,8 +28,8 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     instances: PathBuf,
     /// Placement strategy: spread, binpack or balanced
-    #[arg(long, value_name = "STRATEGY", default_value_t = Strategy::Spread)]
-    strategy: Strategy,
+    #[arg(long, value_name = "STRATEGY", default_value_t = PlacementStrategy::Spread)]
+    strategy: PlacementStrategy,
     /// Shuffle the instances and repeat some of them until they request 130% of all GPUs
     #[arg(long)]
     fgd_protocol: bool,
@@ -41,11 +41,11 @@ pub struct Args {
     json: bool,
 }
 
-pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failure> {
-    let trace = Trace::read(Input::read(&args.nodes)?.file(), Input::read(&args.instances)?.file());
+pub fn run(terminal: &Terminal, format: OutputFormat, args: &SimulatePlacementArgs) -> Result<(), Failure> {
+    let trace = Trace::read(InputFile::read(&args.nodes)?.file(), InputFile::read(&args.instances)?.file());
     let trace = trace.map_err(Failure::Usage)?;
     trace.notes.iter().for_each(|note| terminal.note(note));
-    let protocol = args.fgd_protocol.then_some(Protocol { seed: args.seed });
+    let protocol = args.fgd_protocol.then_some(FgdProtocol { seed: args.seed });
     if args.fgd_protocol && trace.count() > MAX_INSTANCES {
         let message = format!(
             "--fgd-protocol shuffles at most {MAX_INSTANCES} instances; the file has {}",
@@ -53,6 +53,11 @@ pub fn run(terminal: &Terminal, format: Format, args: &Args) -> Result<(), Failu
         );
         return Err(Failure::Usage(message));
     }
-    let report = Replay::new(&trace, protocol).run(args.strategy).map_err(Failure::Usage)?;
-    print(terminal, if args.json { Format::Json } else { format }, &figures(&report), &table(&trace, &report))
+    let report = PlacementReplay::new(&trace, protocol).run(args.strategy).map_err(Failure::Usage)?;
+    print(
+        terminal,
+        if args.json { OutputFormat::Json } else { format },
+        &results_json(&report),
+        &table(&trace, &report),
+    )
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Row, column, json, text, wide};
+use skein_output::{Column, TableRow, column, json, text, wide};
 use skein_proto::v1::{Instance, InstanceUsage};
 
 use crate::{app::App, failure::Failure};
@@ -37,7 +37,7 @@ pub async fn fetch(app: &App, service: &str) -> Result<Vec<InstanceRow>, Failure
     Ok(found)
 }
 
-impl Row for InstanceRow {
+impl TableRow for InstanceRow {
     const COLUMNS: &'static [Column] = &[
         column("INSTANCE"),
         column("NODE"),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Row, column, json, text, wide};
+use skein_output::{Column, TableRow, column, json, text, wide};
 use skein_proto::v1::NodeUsage;
 
 use crate::{app::App, failure::Failure};
@@ -23,7 +23,7 @@ pub async fn fetch(app: &App) -> Result<Vec<NodeRow>, Failure> {
     Ok(rows)
 }
 
-impl Row for NodeRow {
+impl TableRow for NodeRow {
     const COLUMNS: &'static [Column] = &[
         column("NODE"),
         column("CPU"),

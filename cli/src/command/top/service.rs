@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_output::{Column, Row, column, json, text, wide};
+use skein_output::{Column, TableRow, column, json, text, wide};
 use skein_proto::v1::ServiceUsage;
 
 use crate::{app::App, failure::Failure};
@@ -31,7 +31,7 @@ pub async fn fetch(app: &App) -> Result<Vec<ServiceRow>, Failure> {
     Ok(rows)
 }
 
-impl Row for ServiceRow {
+impl TableRow for ServiceRow {
     const COLUMNS: &'static [Column] = &[
         column("SERVICE"),
         column("READY"),

@@ -4,15 +4,15 @@ use std::sync::OnceLock;
 
 use skein_common::access::Digest;
 use skein_proto::v1::{self, TokenKind, access_service_server::AccessService};
-use skein_security::{Purpose, TokenText};
+use skein_security::{TokenPurpose, TokenText};
 use tonic::{Code, Request, Response, Status, transport::server::UdsConnectInfo};
 
-use super::{Answer, Fake, not_found, status};
+use super::{FakeMasterServer, FakeResult, not_found, status};
 
 /// Returns the token that every login receives.
 pub fn api_token() -> String {
     static TOKEN: OnceLock<String> = OnceLock::new();
-    TOKEN.get_or_init(|| TokenText::generate(Purpose::Api, Digest([7; 32])).to_string()).clone()
+    TOKEN.get_or_init(|| TokenText::generate(TokenPurpose::Api, Digest([7; 32])).to_string()).clone()
 }
 
 /// Returns the token of a call.
@@ -28,20 +28,23 @@ fn bearer<T>(request: &Request<T>) -> Result<String, Status> {
 }
 
 #[tonic::async_trait]
-impl AccessService for Fake {
-    async fn login(&self, request: Request<v1::LoginRequest>) -> Answer<v1::LoginResponse> {
+impl AccessService for FakeMasterServer {
+    async fn login(&self, request: Request<v1::LoginRequest>) -> FakeResult<v1::LoginResponse> {
         let world = self.call("login", request.into_inner().token)?;
         let user = world.users.first().cloned();
         Ok(Response::new(v1::LoginResponse { token: api_token(), user, expires_at: None }))
     }
 
-    async fn get_authority(&self, _: Request<v1::GetAuthorityRequest>) -> Answer<v1::GetAuthorityResponse> {
+    async fn get_authority(
+        &self,
+        _: Request<v1::GetAuthorityRequest>,
+    ) -> FakeResult<v1::GetAuthorityResponse> {
         drop(self.call("get_authority", "")?);
         let certificate = "-----BEGIN CERTIFICATE-----\n".to_owned();
         Ok(Response::new(v1::GetAuthorityResponse { certificate }))
     }
 
-    async fn get_security(&self, _: Request<v1::GetSecurityRequest>) -> Answer<v1::GetSecurityResponse> {
+    async fn get_security(&self, _: Request<v1::GetSecurityRequest>) -> FakeResult<v1::GetSecurityResponse> {
         drop(self.call("get_security", "")?);
         Ok(Response::new(v1::GetSecurityResponse {
             has_cluster_key: true,
@@ -55,19 +58,22 @@ impl AccessService for Fake {
         }))
     }
 
-    async fn require_tls(&self, request: Request<v1::RequireTlsRequest>) -> Answer<v1::RequireTlsResponse> {
+    async fn require_tls(
+        &self,
+        request: Request<v1::RequireTlsRequest>,
+    ) -> FakeResult<v1::RequireTlsResponse> {
         drop(self.call("require_tls", request.into_inner().force)?);
         Ok(Response::new(v1::RequireTlsResponse {}))
     }
 
-    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> Answer<v1::GetCallerResponse> {
+    async fn get_caller(&self, request: Request<v1::GetCallerRequest>) -> FakeResult<v1::GetCallerResponse> {
         let token = bearer(&request)?;
         let world = self.call("get_caller", &token)?;
         let user = world.users.first().filter(|_| token != "root").cloned();
         Ok(Response::new(v1::GetCallerResponse { user }))
     }
 
-    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> Answer<v1::SetUserResponse> {
+    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> FakeResult<v1::SetUserResponse> {
         let user = request.into_inner().user.unwrap_or_default();
         let mut world = self.call("set_user", &user.name)?;
         world.users.retain(|known| known.name != user.name);
@@ -75,11 +81,14 @@ impl AccessService for Fake {
         Ok(Response::new(v1::SetUserResponse { user: Some(user) }))
     }
 
-    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> Answer<v1::ListUsersResponse> {
+    async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> FakeResult<v1::ListUsersResponse> {
         Ok(Response::new(v1::ListUsersResponse { users: self.call("list_users", "")?.users.clone() }))
     }
 
-    async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> Answer<v1::DeleteUserResponse> {
+    async fn delete_user(
+        &self,
+        request: Request<v1::DeleteUserRequest>,
+    ) -> FakeResult<v1::DeleteUserResponse> {
         let name = request.into_inner().name;
         let world = self.call("delete_user", &name)?;
         let known = world.users.iter().any(|user| user.name == name);
@@ -90,7 +99,7 @@ impl AccessService for Fake {
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,
-    ) -> Answer<v1::CreateTokenResponse> {
+    ) -> FakeResult<v1::CreateTokenResponse> {
         let request = request.into_inner();
         let life = request.valid_for.map(|life| life.seconds);
         let key = format!("{} {life:?} {} {}", request.user, request.uses, request.node_name);
@@ -109,7 +118,10 @@ impl AccessService for Fake {
         }))
     }
 
-    async fn list_tokens(&self, request: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
+    async fn list_tokens(
+        &self,
+        request: Request<v1::ListTokensRequest>,
+    ) -> FakeResult<v1::ListTokensResponse> {
         drop(self.call("list_tokens", request.into_inner().user)?);
         Ok(Response::new(v1::ListTokensResponse::default()))
     }
@@ -117,7 +129,7 @@ impl AccessService for Fake {
     async fn revoke_token(
         &self,
         request: Request<v1::RevokeTokenRequest>,
-    ) -> Answer<v1::RevokeTokenResponse> {
+    ) -> FakeResult<v1::RevokeTokenResponse> {
         drop(self.call("revoke_token", request.into_inner().token)?);
         Ok(Response::new(v1::RevokeTokenResponse {}))
     }

@@ -6,13 +6,13 @@ use skein_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Fake, Words, not_found, words};
+use super::{FakeMasterServer, FakeResult, ScriptedStream, not_found, scripted_stream};
 
 #[tonic::async_trait]
-impl NodeService for Fake {
-    type WatchNodesStream = Words<v1::WatchNodesResponse>;
+impl NodeService for FakeMasterServer {
+    type WatchNodesStream = ScriptedStream<v1::WatchNodesResponse>;
 
-    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Answer<v1::GetNodeResponse> {
+    async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> FakeResult<v1::GetNodeResponse> {
         let wanted = request.into_inner().node;
         let world = self.call("get_node", &wanted)?;
         let name = |node: &v1::Node| node.description.clone().unwrap_or_default().name;
@@ -21,12 +21,15 @@ impl NodeService for Fake {
         Ok(Response::new(v1::GetNodeResponse { node: Some(node) }))
     }
 
-    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+    async fn list_nodes(&self, request: Request<v1::ListNodesRequest>) -> FakeResult<v1::ListNodesResponse> {
         let world = self.call("list_nodes", request.into_inner().consistency)?;
         Ok(Response::new(v1::ListNodesResponse { nodes: world.nodes.clone(), ..Default::default() }))
     }
 
-    async fn update_node(&self, request: Request<v1::UpdateNodeRequest>) -> Answer<v1::UpdateNodeResponse> {
+    async fn update_node(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> FakeResult<v1::UpdateNodeResponse> {
         let request = request.into_inner();
         let mut labels: Vec<String> =
             request.labels.unwrap_or_default().labels.into_iter().map(|(k, v)| format!("{k}={v}")).collect();
@@ -36,22 +39,28 @@ impl NodeService for Fake {
         Ok(Response::new(v1::UpdateNodeResponse { node: world.nodes.first().cloned() }))
     }
 
-    async fn delete_node(&self, request: Request<v1::DeleteNodeRequest>) -> Answer<v1::DeleteNodeResponse> {
+    async fn delete_node(
+        &self,
+        request: Request<v1::DeleteNodeRequest>,
+    ) -> FakeResult<v1::DeleteNodeResponse> {
         let request = request.into_inner();
         drop(self.call("delete_node", format!("{} force {}", request.node, request.force))?);
         Ok(Response::new(v1::DeleteNodeResponse::default()))
     }
 
-    async fn watch_nodes(&self, _: Request<v1::WatchNodesRequest>) -> Answer<Self::WatchNodesStream> {
+    async fn watch_nodes(&self, _: Request<v1::WatchNodesRequest>) -> FakeResult<Self::WatchNodesStream> {
         Err(Status::unimplemented("watch_nodes"))
     }
 }
 
 #[tonic::async_trait]
-impl EventService for Fake {
-    type WatchEventsStream = Words<v1::WatchEventsResponse>;
+impl EventService for FakeMasterServer {
+    type WatchEventsStream = ScriptedStream<v1::WatchEventsResponse>;
 
-    async fn list_events(&self, request: Request<v1::ListEventsRequest>) -> Answer<v1::ListEventsResponse> {
+    async fn list_events(
+        &self,
+        request: Request<v1::ListEventsRequest>,
+    ) -> FakeResult<v1::ListEventsResponse> {
         let world = self.call("list_events", request.into_inner().subject)?;
         let events = world.events.iter().rev().cloned().collect();
         Ok(Response::new(v1::ListEventsResponse { events, ..Default::default() }))
@@ -60,32 +69,35 @@ impl EventService for Fake {
     async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
-    ) -> Answer<Self::WatchEventsStream> {
+    ) -> FakeResult<Self::WatchEventsStream> {
         let mut world = self.call("watch_events", request.into_inner().after_revision)?;
-        Ok(Response::new(words(world.event_watches.pop_front().unwrap_or_default())))
+        Ok(Response::new(scripted_stream(world.event_watches.pop_front().unwrap_or_default())))
     }
 }
 
 #[tonic::async_trait]
-impl ClusterService for Fake {
-    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> Answer<v1::GetStatusResponse> {
+impl ClusterService for FakeMasterServer {
+    async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> FakeResult<v1::GetStatusResponse> {
         let world = self.call("get_status", "")?;
         Ok(Response::new(v1::GetStatusResponse { name: self.name.clone(), ..world.status.clone() }))
     }
 
-    async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> Answer<v1::AddMasterResponse> {
+    async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> FakeResult<v1::AddMasterResponse> {
         drop(self.call("add_master", request.into_inner().name)?);
         Ok(Response::new(v1::AddMasterResponse::default()))
     }
 
-    async fn remove_master(&self, _: Request<v1::RemoveMasterRequest>) -> Answer<v1::RemoveMasterResponse> {
+    async fn remove_master(
+        &self,
+        _: Request<v1::RemoveMasterRequest>,
+    ) -> FakeResult<v1::RemoveMasterResponse> {
         Err(Status::unimplemented("remove_master"))
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
-    ) -> Answer<v1::TransferLeadershipResponse> {
+    ) -> FakeResult<v1::TransferLeadershipResponse> {
         let leader = request.into_inner().to;
         drop(self.call("transfer_leadership", leader.clone())?);
         Ok(Response::new(v1::TransferLeadershipResponse { leader }))
@@ -94,7 +106,7 @@ impl ClusterService for Fake {
     async fn get_cluster_config(
         &self,
         request: Request<v1::GetClusterConfigRequest>,
-    ) -> Answer<v1::GetClusterConfigResponse> {
+    ) -> FakeResult<v1::GetClusterConfigResponse> {
         let world = self.call("get_cluster_config", request.into_inner().consistency)?;
         Ok(Response::new(world.config.clone()))
     }
@@ -102,7 +114,7 @@ impl ClusterService for Fake {
     async fn update_cluster_config(
         &self,
         request: Request<v1::UpdateClusterConfigRequest>,
-    ) -> Answer<v1::UpdateClusterConfigResponse> {
+    ) -> FakeResult<v1::UpdateClusterConfigResponse> {
         let request = request.into_inner();
         let mut world = self.call("update_cluster_config", &request.etag)?;
         let config = request.config;
@@ -114,7 +126,7 @@ impl ClusterService for Fake {
         }))
     }
 
-    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> Answer<v1::RebalanceResponse> {
+    async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> FakeResult<v1::RebalanceResponse> {
         let request = request.into_inner();
         let world = self.call("rebalance", format!("{} {}", request.dry_run, request.service))?;
         Ok(Response::new(world.rebalance.clone()))
@@ -123,7 +135,7 @@ impl ClusterService for Fake {
     async fn stop_rebalance(
         &self,
         request: Request<v1::StopRebalanceRequest>,
-    ) -> Answer<v1::StopRebalanceResponse> {
+    ) -> FakeResult<v1::StopRebalanceResponse> {
         drop(self.call("stop_rebalance", request.into_inner().request_id)?);
         Ok(Response::new(v1::StopRebalanceResponse { stopped: true }))
     }

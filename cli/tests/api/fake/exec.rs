@@ -7,15 +7,15 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{Answer, Fake, Words, status};
+use super::{FakeMasterServer, FakeResult, ScriptedStream, status};
 
-impl Fake {
+impl FakeMasterServer {
     /// `web` responds, `flood` writes more than a pipe can buffer, `gone` drops the connection, and other instances are
     /// not running.
     pub async fn answer_exec(
         &self,
         request: Request<Streaming<v1::ExecRequest>>,
-    ) -> Answer<Words<v1::ExecResponse>> {
+    ) -> FakeResult<ScriptedStream<v1::ExecResponse>> {
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|first| first.message);
         let Some(Input::Start(start)) = first else {
@@ -50,7 +50,7 @@ impl Fake {
         &self,
         to: ConnectTo,
         mut requests: Streaming<v1::ExecRequest>,
-    ) -> Answer<Words<v1::ExecResponse>> {
+    ) -> FakeResult<ScriptedStream<v1::ExecResponse>> {
         let kept = match &to {
             ConnectTo::Port(1) => {
                 return Err(status(Code::FailedPrecondition, "EXEC_REFUSED", "port 1: connection refused"));

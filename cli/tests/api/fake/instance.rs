@@ -5,22 +5,22 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Streaming};
 
-use super::{Answer, Fake, Words, snapshot, status, synced, words};
+use super::{FakeMasterServer, FakeResult, ScriptedStream, scripted_stream, snapshot, status, synced};
 
 #[tonic::async_trait]
-impl InstanceService for Fake {
-    type WatchInstancesStream = Words<v1::WatchInstancesResponse>;
-    type StreamLogsStream = Words<v1::StreamLogsResponse>;
-    type ExecStream = Words<v1::ExecResponse>;
+impl InstanceService for FakeMasterServer {
+    type WatchInstancesStream = ScriptedStream<v1::WatchInstancesResponse>;
+    type StreamLogsStream = ScriptedStream<v1::StreamLogsResponse>;
+    type ExecStream = ScriptedStream<v1::ExecResponse>;
 
-    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Answer<Self::ExecStream> {
+    async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> FakeResult<Self::ExecStream> {
         self.answer_exec(request).await
     }
 
     async fn get_instance(
         &self,
         request: Request<v1::GetInstanceRequest>,
-    ) -> Answer<v1::GetInstanceResponse> {
+    ) -> FakeResult<v1::GetInstanceResponse> {
         let id = request.into_inner().instance;
         let world = self.call("get_instance", &id)?;
         let instance = world.instances.iter().find(|instance| instance.id == id).cloned();
@@ -32,7 +32,7 @@ impl InstanceService for Fake {
     async fn list_instance_events(
         &self,
         request: Request<v1::ListInstanceEventsRequest>,
-    ) -> Answer<v1::ListInstanceEventsResponse> {
+    ) -> FakeResult<v1::ListInstanceEventsResponse> {
         drop(self.call("list_instance_events", request.into_inner().instance)?);
         let step = |attempt, phase: v1::Phase, cause: &str, actor: &str| v1::InstanceEvent {
             revision: 7,
@@ -50,7 +50,7 @@ impl InstanceService for Fake {
         Ok(Response::new(v1::ListInstanceEventsResponse { events }))
     }
 
-    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Answer<v1::ExplainResponse> {
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> FakeResult<v1::ExplainResponse> {
         let name = request.into_inner().instance;
         drop(self.call("explain", &name)?);
         let filter =
@@ -87,7 +87,7 @@ impl InstanceService for Fake {
     async fn list_instances(
         &self,
         request: Request<v1::ListInstancesRequest>,
-    ) -> Answer<v1::ListInstancesResponse> {
+    ) -> FakeResult<v1::ListInstancesResponse> {
         let request = request.into_inner();
         let world = self.call("list_instances", &request.service)?;
         let matches = |instance: &&v1::Instance| {
@@ -101,16 +101,19 @@ impl InstanceService for Fake {
     async fn watch_instances(
         &self,
         request: Request<v1::WatchInstancesRequest>,
-    ) -> Answer<Self::WatchInstancesStream> {
+    ) -> FakeResult<Self::WatchInstancesStream> {
         let mut world = self.call("watch_instances", request.into_inner().after_revision)?;
         let script = world.instance_watches.pop_front().unwrap_or_else(|| {
             let all = world.instances.iter().cloned().map(|instance| Ok(snapshot(instance)));
             all.chain([Ok(synced(1))]).collect()
         });
-        Ok(Response::new(words(script)))
+        Ok(Response::new(scripted_stream(script)))
     }
 
-    async fn stream_logs(&self, request: Request<v1::StreamLogsRequest>) -> Answer<Self::StreamLogsStream> {
+    async fn stream_logs(
+        &self,
+        request: Request<v1::StreamLogsRequest>,
+    ) -> FakeResult<Self::StreamLogsStream> {
         let request = request.into_inner();
         let since = request.since.map(|since| since.seconds);
         let mut world = self

@@ -6,11 +6,14 @@ use skein_proto::v1::{
 };
 use tonic::{Request, Response};
 
-use super::{Answer, Fake};
+use super::{FakeMasterServer, FakeResult};
 
 #[tonic::async_trait]
-impl BalanceService for Fake {
-    async fn get_balance(&self, request: Request<v1::GetBalanceRequest>) -> Answer<v1::GetBalanceResponse> {
+impl BalanceService for FakeMasterServer {
+    async fn get_balance(
+        &self,
+        request: Request<v1::GetBalanceRequest>,
+    ) -> FakeResult<v1::GetBalanceResponse> {
         let request = request.into_inner();
         let window = request.window.unwrap_or_default().seconds;
         let key = format!("{} {window} {}", request.service, request.by_node);
@@ -20,29 +23,29 @@ impl BalanceService for Fake {
 }
 
 #[tonic::async_trait]
-impl MetricsService for Fake {
+impl MetricsService for FakeMasterServer {
     async fn query_metrics(
         &self,
         request: Request<v1::QueryMetricsRequest>,
-    ) -> Answer<v1::QueryMetricsResponse> {
+    ) -> FakeResult<v1::QueryMetricsResponse> {
         let request = request.into_inner();
         let range = request.range.unwrap_or_default().seconds;
         let world = self.call("query_metrics", format!("{} {range}", request.expression))?;
         Ok(Response::new(world.figures.get(&request.expression).cloned().unwrap_or_default()))
     }
 
-    async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> Answer<v1::ListMetricsResponse> {
+    async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> FakeResult<v1::ListMetricsResponse> {
         let metrics = self.call("list_metrics", "")?.metrics.clone();
         Ok(Response::new(v1::ListMetricsResponse { metrics }))
     }
 }
 
 #[tonic::async_trait]
-impl UsageService for Fake {
+impl UsageService for FakeMasterServer {
     async fn list_node_usage(
         &self,
         _: Request<v1::ListNodeUsageRequest>,
-    ) -> Answer<v1::ListNodeUsageResponse> {
+    ) -> FakeResult<v1::ListNodeUsageResponse> {
         let nodes = self.call("list_node_usage", "")?.node_usage.clone();
         Ok(Response::new(v1::ListNodeUsageResponse { nodes }))
     }
@@ -50,7 +53,7 @@ impl UsageService for Fake {
     async fn list_instance_usage(
         &self,
         request: Request<v1::ListInstanceUsageRequest>,
-    ) -> Answer<v1::ListInstanceUsageResponse> {
+    ) -> FakeResult<v1::ListInstanceUsageResponse> {
         let instances =
             self.call("list_instance_usage", request.into_inner().service)?.instance_usage.clone();
         Ok(Response::new(v1::ListInstanceUsageResponse { instances }))
@@ -59,7 +62,7 @@ impl UsageService for Fake {
     async fn list_service_usage(
         &self,
         _: Request<v1::ListServiceUsageRequest>,
-    ) -> Answer<v1::ListServiceUsageResponse> {
+    ) -> FakeResult<v1::ListServiceUsageResponse> {
         let services = self.call("list_service_usage", "")?.service_usage.clone();
         Ok(Response::new(v1::ListServiceUsageResponse { services }))
     }

@@ -3,13 +3,16 @@
 use skein_proto::v1::{self, service_service_server::ServiceService};
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Fake, Words};
+use super::{FakeMasterServer, FakeResult, ScriptedStream};
 
 #[tonic::async_trait]
-impl ServiceService for Fake {
-    type WatchServicesStream = Words<v1::WatchServicesResponse>;
+impl ServiceService for FakeMasterServer {
+    type WatchServicesStream = ScriptedStream<v1::WatchServicesResponse>;
 
-    async fn get_service(&self, request: Request<v1::GetServiceRequest>) -> Answer<v1::GetServiceResponse> {
+    async fn get_service(
+        &self,
+        request: Request<v1::GetServiceRequest>,
+    ) -> FakeResult<v1::GetServiceResponse> {
         let request = request.into_inner();
         let service = self.call("get_service", &request.service)?.service(&request.service)?;
         let read_time = self.world.lock().expect("no test panicked with the lock").read_time;
@@ -20,7 +23,7 @@ impl ServiceService for Fake {
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
-    ) -> Answer<v1::ListServicesResponse> {
+    ) -> FakeResult<v1::ListServicesResponse> {
         let request = request.into_inner();
         let world = self.call("list_services", &request.page_token)?;
         let matches = |service: &&v1::Service| {
@@ -39,7 +42,7 @@ impl ServiceService for Fake {
     async fn plan_services(
         &self,
         request: Request<v1::PlanServicesRequest>,
-    ) -> Answer<v1::PlanServicesResponse> {
+    ) -> FakeResult<v1::PlanServicesResponse> {
         let request = request.into_inner();
         let world = self.call("plan_services", &request.plan_etag)?;
         let known = request.specs.iter().filter(|spec| world.services.contains_key(&spec.name));
@@ -52,7 +55,7 @@ impl ServiceService for Fake {
     async fn apply_service(
         &self,
         request: Request<v1::ApplyServiceRequest>,
-    ) -> Answer<v1::ApplyServiceResponse> {
+    ) -> FakeResult<v1::ApplyServiceResponse> {
         let request = request.into_inner();
         let method = if request.validate_only { "validate_service" } else { "apply_service" };
         let mut world = self.call(method, &request.request_id)?;
@@ -82,7 +85,7 @@ impl ServiceService for Fake {
     async fn scale_service(
         &self,
         request: Request<v1::ScaleServiceRequest>,
-    ) -> Answer<v1::ScaleServiceResponse> {
+    ) -> FakeResult<v1::ScaleServiceResponse> {
         let request = request.into_inner();
         let world = self.call("scale_service", &request.request_id)?;
         let mut service = world.service(&request.service)?;
@@ -93,7 +96,7 @@ impl ServiceService for Fake {
     async fn delete_service(
         &self,
         request: Request<v1::DeleteServiceRequest>,
-    ) -> Answer<v1::DeleteServiceResponse> {
+    ) -> FakeResult<v1::DeleteServiceResponse> {
         let request = request.into_inner();
         let mut world = self.call("delete_service", &request.service)?;
         let service = world.service(&request.service)?;
@@ -105,7 +108,7 @@ impl ServiceService for Fake {
     async fn control_rollout(
         &self,
         request: Request<v1::ControlRolloutRequest>,
-    ) -> Answer<v1::ControlRolloutResponse> {
+    ) -> FakeResult<v1::ControlRolloutResponse> {
         let request = request.into_inner();
         let key =
             format!("{} {} {}", request.service, request.control().as_str_name(), request.to_generation);
@@ -114,7 +117,7 @@ impl ServiceService for Fake {
     }
 
     /// Returns the job itself as its run.
-    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> Answer<v1::RunJobResponse> {
+    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> FakeResult<v1::RunJobResponse> {
         let name = request.into_inner().service;
         let run = self.call("run_job", &name)?.service(&name)?;
         Ok(Response::new(v1::RunJobResponse { run: Some(run) }))
@@ -123,7 +126,7 @@ impl ServiceService for Fake {
     async fn control_schedule(
         &self,
         request: Request<v1::ControlScheduleRequest>,
-    ) -> Answer<v1::ControlScheduleResponse> {
+    ) -> FakeResult<v1::ControlScheduleResponse> {
         let request = request.into_inner();
         let key = format!("{} {}", request.service, request.control().as_str_name());
         let service = self.call("control_schedule", key)?.service(&request.service)?;
@@ -133,7 +136,7 @@ impl ServiceService for Fake {
     async fn list_service_generations(
         &self,
         request: Request<v1::ListServiceGenerationsRequest>,
-    ) -> Answer<v1::ListServiceGenerationsResponse> {
+    ) -> FakeResult<v1::ListServiceGenerationsResponse> {
         let name = request.into_inner().service;
         let world = self.call("list_service_generations", &name)?;
         world.service(&name)?;
@@ -143,14 +146,14 @@ impl ServiceService for Fake {
     async fn create_service(
         &self,
         _: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
+    ) -> FakeResult<v1::CreateServiceResponse> {
         Err(Status::unimplemented("create_service"))
     }
 
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::UpdateServiceResponse> {
+    ) -> FakeResult<v1::UpdateServiceResponse> {
         let request = request.into_inner();
         let mut world = self.call("update_service", format!("{} etag {}", request.service, request.etag))?;
         let mut service = world.service(&request.service)?;
@@ -163,7 +166,7 @@ impl ServiceService for Fake {
     async fn watch_services(
         &self,
         _: Request<v1::WatchServicesRequest>,
-    ) -> Answer<Self::WatchServicesStream> {
+    ) -> FakeResult<Self::WatchServicesStream> {
         Err(Status::unimplemented("watch_services"))
     }
 }

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{AutoscaleMode, AutoscalePolicy, Combination, Metric, RateAmount, RateSelect, ScaleRules};
+use super::{
+    AutoscaleMetric, AutoscaleMode, AutoscalePolicy, MetricCombination, RateAmount, RateSelect, ScaleRules,
+};
 use crate::{
     Violations,
     service::{
-        Mode, ServiceSpec,
-        schedule::{Calendar, NoCalendar},
+        ServiceMode, ServiceSpec,
+        schedule::{CalendarError, CronCalendar},
     },
 };
 
@@ -42,7 +44,7 @@ impl AutoscalePolicy {
         if self.capacity_milli == Some(0) {
             bad("capacity", "must be greater than 0".into());
         }
-        if let Combination::Weighted { alpha_permille: 0, beta_permille: 0 } = self.combination {
+        if let MetricCombination::Weighted { alpha_permille: 0, beta_permille: 0 } = self.combination {
             bad("alpha", "alpha and beta cannot both be 0".into());
         }
         if self.tolerance_up_permille > 10_000 {
@@ -70,11 +72,11 @@ impl AutoscalePolicy {
         let mut seen = BTreeSet::new();
         for target in &self.targets {
             let field = match &target.metric {
-                Metric::External { name, .. } if name.is_empty() => {
+                AutoscaleMetric::External { name, .. } if name.is_empty() => {
                     found.add(format!("{at}.targets.external"), "a name is required");
                     continue;
                 }
-                Metric::External { name, .. } => format!("{at}.targets.external[{name}]"),
+                AutoscaleMetric::External { name, .. } => format!("{at}.targets.external[{name}]"),
                 metric => format!("{at}.targets.{metric}"),
             };
             if target.value_milli == 0 {
@@ -86,7 +88,7 @@ impl AutoscalePolicy {
         }
         for (name, source) in &self.sources {
             let at = format!("{at}.targets.external[{name}]");
-            if let Some((leaf, text)) = source.wrong() {
+            if let Some((leaf, text)) = source.invalid_field() {
                 found.add(format!("{at}{leaf}"), text);
             }
             if !self.targets.iter().any(|target| target.metric.to_string() == *name) {
@@ -105,10 +107,10 @@ impl AutoscalePolicy {
         if self.mode == AutoscaleMode::Schedule && self.floors.is_empty() {
             found.add(format!("{at}.floors"), "mode schedule requires at least one floor");
         }
-        if let Combination::Weighted { alpha_permille, beta_permille } = self.combination {
-            let weight = |target: &super::Target| match target.metric.side() {
-                super::Side::Usage => alpha_permille,
-                super::Side::Load => beta_permille,
+        if let MetricCombination::Weighted { alpha_permille, beta_permille } = self.combination {
+            let weight = |target: &super::MetricTarget| match target.metric.side() {
+                super::MetricGroup::Usage => alpha_permille,
+                super::MetricGroup::Load => beta_permille,
             };
             if alpha_permille + beta_permille > 0
                 && !self.targets.is_empty()
@@ -148,10 +150,10 @@ impl AutoscalePolicy {
             if floor.cron.trim().is_empty() {
                 continue;
             }
-            if let Err(error) = Calendar::of(&floor.schedule()) {
+            if let Err(error) = CronCalendar::of(&floor.schedule()) {
                 let leaf = match error {
-                    NoCalendar::Line { .. } | NoCalendar::Never { .. } => "cron",
-                    NoCalendar::Zone { .. } => "time_zone",
+                    CalendarError::Line { .. } | CalendarError::Never { .. } => "cron",
+                    CalendarError::Zone { .. } => "time_zone",
                 };
                 found.add(format!("{at}.floors[{position}].{leaf}"), error.to_string());
             }
@@ -169,23 +171,23 @@ impl AutoscalePolicy {
                 load-balanced port (any mode but host), a route, a floor or an external target";
             found.add("spec.autoscale.min", text);
         }
-        if !matches!(spec.mode, Mode::Replicated { .. }) {
+        if !matches!(spec.mode, ServiceMode::Replicated { .. }) {
             let text = format!("a {} service has no replicas to scale", spec.mode.name());
             found.add("spec.autoscale", text);
         }
         let bounds = [spec.resources.reservation, spec.resources.limit];
         for target in &self.targets {
             let missing = match &target.metric {
-                Metric::Cpu if bounds.iter().all(|bound| bound.cpu_millis == 0) => {
+                AutoscaleMetric::Cpu if bounds.iter().all(|bound| bound.cpu_millis == 0) => {
                     "is relative to the reservation: set resources.reservations.cpus, or a limit"
                 }
-                Metric::Memory if bounds.iter().all(|bound| bound.memory_bytes == 0) => {
+                AutoscaleMetric::Memory if bounds.iter().all(|bound| bound.memory_bytes == 0) => {
                     "is relative to the reservation: set resources.reservations.memory, or a limit"
                 }
-                Metric::Load if self.capacity_milli.is_none() => {
+                AutoscaleMetric::Load if self.capacity_milli.is_none() => {
                     "is relative to the capacity of one instance: set capacity, in requests per second"
                 }
-                Metric::External { name, .. } if !self.sources.contains_key(name) => {
+                AutoscaleMetric::External { name, .. } if !self.sources.contains_key(name) => {
                     "has no source: set prometheus, json or grpc"
                 }
                 _ => continue,
@@ -197,8 +199,9 @@ impl AutoscalePolicy {
     /// Usage and latency are measured only while there are instances, so they cannot wake a service that is scaled to
     /// zero.
     fn can_wake(&self, spec: &ServiceSpec) -> bool {
-        let is_external = |target: &super::Target| matches!(target.metric, Metric::External { .. });
-        spec.can_be_asked() || !self.floors.is_empty() || self.targets.iter().any(is_external)
+        let is_external =
+            |target: &super::MetricTarget| matches!(target.metric, AutoscaleMetric::External { .. });
+        spec.is_load_balanced() || !self.floors.is_empty() || self.targets.iter().any(is_external)
     }
 }
 
@@ -229,15 +232,15 @@ fn check_rules(rules: &ScaleRules, at: &str, found: &mut Violations) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{RatePolicy, ScheduledFloor, Spread, Target};
+    use super::super::{ExternalTargetType, MetricTarget, RatePolicy, ScheduledFloor};
     use super::*;
     use crate::{
         Timestamp,
-        service::{ContainerSpec, PortSpec, Protocol, Publish},
+        service::{ContainerSpec, PortPublishing, PortSpec, Protocol},
     };
 
     fn policy() -> AutoscalePolicy {
-        AutoscalePolicy::new(9).with(Metric::Requests, 10)
+        AutoscalePolicy::new(9).with(AutoscaleMetric::Requests, 10)
     }
 
     fn findings(policy: &AutoscalePolicy) -> String {
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_named_by_its_path() {
+    fn violations_are_reported_by_field_path() {
         type Spoil = fn(&mut AutoscalePolicy);
         let floor = || ScheduledFloor {
             cron: "0 8 * * *".into(),
@@ -268,11 +271,11 @@ mod tests {
             (|p| p.mode = AutoscaleMode::Schedule, "policy.floors"),
             (|p| p.capacity_milli = Some(0), "policy.capacity"),
             (
-                |p| p.combination = Combination::Weighted { alpha_permille: 0, beta_permille: 0 },
+                |p| p.combination = MetricCombination::Weighted { alpha_permille: 0, beta_permille: 0 },
                 "policy.alpha",
             ),
             (
-                |p| p.combination = Combination::Weighted { alpha_permille: 1000, beta_permille: 0 },
+                |p| p.combination = MetricCombination::Weighted { alpha_permille: 1000, beta_permille: 0 },
                 "policy.targets",
             ),
             (|p| p.burst.threshold_percent = 100, "policy.burst.threshold_percent"),
@@ -289,8 +292,9 @@ mod tests {
             (|p| p.down.window = Duration::from_secs(3601), "policy.down.window"),
             (
                 |p| {
-                    let metric = Metric::External { name: String::new(), spread: Spread::Whole };
-                    p.targets.push(Target { metric, value_milli: 1 });
+                    let metric =
+                        AutoscaleMetric::External { name: String::new(), spread: ExternalTargetType::Whole };
+                    p.targets.push(MetricTarget { metric, value_milli: 1 });
                 },
                 "policy.targets.external",
             ),
@@ -318,31 +322,34 @@ mod tests {
     }
 
     #[test]
-    fn a_service_must_have_what_its_targets_are_shares_of() {
+    fn targets_require_their_reservation_capacity_or_source() {
         let mut spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
         for (metric, expected) in [
-            (Metric::Cpu, "resources.reservations.cpus"),
-            (Metric::Memory, "resources.reservations.memory"),
-            (Metric::Load, "capacity"),
-            (Metric::External { name: "queue".into(), spread: Spread::Each }, "no source"),
+            (AutoscaleMetric::Cpu, "resources.reservations.cpus"),
+            (AutoscaleMetric::Memory, "resources.reservations.memory"),
+            (AutoscaleMetric::Load, "capacity"),
+            (
+                AutoscaleMetric::External { name: "queue".into(), spread: ExternalTargetType::Each },
+                "no source",
+            ),
         ] {
             spec.autoscale = Some(Box::new(AutoscalePolicy::new(3).with(metric, 70)));
             let found = spec.violations().to_string();
             assert!(found.contains("spec.autoscale.targets.") && found.contains(expected), "{found}");
         }
         spec.resources.limit.cpu_millis = 500;
-        spec.autoscale = Some(Box::new(AutoscalePolicy::new(3).with(Metric::Cpu, 70)));
+        spec.autoscale = Some(Box::new(AutoscalePolicy::new(3).with(AutoscaleMetric::Cpu, 70)));
         assert_eq!(spec.violations().to_string(), "");
-        spec.autoscale = Some(Box::new(AutoscalePolicy::new(100_001).with(Metric::Cpu, 70)));
+        spec.autoscale = Some(Box::new(AutoscalePolicy::new(100_001).with(AutoscaleMetric::Cpu, 70)));
         assert!(spec.violations().to_string().contains("spec.autoscale.max: "));
-        spec.mode = Mode::Global;
+        spec.mode = ServiceMode::Global;
         assert!(spec.violations().to_string().contains("spec.autoscale: "));
     }
 
     #[test]
-    fn what_may_sleep_can_be_woken() {
+    fn scale_to_zero_requires_a_way_to_wake_the_service() {
         let sleeper = |metric| AutoscalePolicy { min: 0, ..AutoscalePolicy::new(3).with(metric, 70) };
-        let external = Metric::External { name: "queue".into(), spread: Spread::Each };
+        let external = AutoscaleMetric::External { name: "queue".into(), spread: ExternalTargetType::Each };
         let by_calendar = |metric| {
             let floor = ScheduledFloor {
                 cron: "0 8 * * *".into(),
@@ -352,15 +359,15 @@ mod tests {
             };
             AutoscalePolicy { floors: vec![floor], ..sleeper(metric) }
         };
-        let off = AutoscalePolicy { mode: AutoscaleMode::Off, ..sleeper(Metric::Cpu) };
-        let (inside, host) = (Publish::Ingress { port: None }, Publish::Host { port: 80 });
+        let off = AutoscalePolicy { mode: AutoscaleMode::Off, ..sleeper(AutoscaleMetric::Cpu) };
+        let (inside, host) = (PortPublishing::Ingress { port: None }, PortPublishing::Host { port: 80 });
         for (policy, publish, wakes) in [
-            (sleeper(Metric::Cpu), None, false),
-            (sleeper(Metric::InFlight), None, false),
-            (sleeper(Metric::Cpu), Some(host), false),
-            (sleeper(Metric::Cpu), Some(inside), true),
+            (sleeper(AutoscaleMetric::Cpu), None, false),
+            (sleeper(AutoscaleMetric::InFlight), None, false),
+            (sleeper(AutoscaleMetric::Cpu), Some(host), false),
+            (sleeper(AutoscaleMetric::Cpu), Some(inside), true),
             (sleeper(external), None, true),
-            (by_calendar(Metric::Cpu), None, true),
+            (by_calendar(AutoscaleMetric::Cpu), None, true),
             (off, None, true),
         ] {
             let mut spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
@@ -380,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_holds_from_its_time_on_for_a_while() {
+    fn scheduled_floor_applies_for_its_duration() {
         let floor = ScheduledFloor {
             cron: "0 8 * * mon-fri".into(),
             time_zone: "Europe/Berlin".into(),

@@ -20,7 +20,7 @@ const MAX_TEXT: usize = 4096;
 impl MetricSource {
     /// Returns the invalid field and the reason.
     #[must_use]
-    pub fn wrong(&self) -> Option<(&'static str, String)> {
+    pub fn invalid_field(&self) -> Option<(&'static str, String)> {
         let (Self::Prometheus { url: text, query: more }
         | Self::Json { url: text, pointer: more }
         | Self::Grpc { address: text, query: more }) = self;
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_asked_is_said() {
+    fn invalid_sources_are_reported() {
         let prometheus =
             |url: &str, query: &str| MetricSource::Prometheus { url: url.into(), query: query.into() };
         let json = |url: &str, pointer: &str| MetricSource::Json { url: url.into(), pointer: pointer.into() };
@@ -84,7 +84,7 @@ mod tests {
             (grpc("scaler"), Some(".address")),
             (prometheus("http://prometheus:9090", &"x".repeat(5000)), Some("")),
         ] {
-            assert_eq!(source.wrong().map(|(leaf, _)| leaf), leaf, "{source:?}");
+            assert_eq!(source.invalid_field().map(|(leaf, _)| leaf), leaf, "{source:?}");
         }
     }
 }

@@ -16,14 +16,14 @@ const PROBE: Timestamp = Timestamp::from_unix_ms(1_767_225_600_000);
 
 /// The due times of a schedule.
 #[derive(Debug, Clone)]
-pub struct Calendar {
+pub struct CronCalendar {
     cron: Cron,
     zone: TimeZone,
 }
 
 /// Why a schedule has no times.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoCalendar {
+pub enum CalendarError {
     #[error("{line:?} is not a valid cron expression: {reason}")]
     Line { line: String, reason: String },
     #[error("{zone:?} is not a time zone: expected an IANA name such as Europe/Berlin")]
@@ -32,7 +32,7 @@ pub enum NoCalendar {
     Never { line: String },
 }
 
-impl NoCalendar {
+impl CalendarError {
     /// The invalid field of the spec.
     #[must_use]
     pub const fn field(&self) -> &'static str {
@@ -43,26 +43,26 @@ impl NoCalendar {
     }
 }
 
-impl Calendar {
+impl CronCalendar {
     /// # Errors
     /// The expression or the time zone is invalid, or the expression never matches.
-    pub fn of(schedule: &Schedule) -> Result<Self, NoCalendar> {
+    pub fn of(schedule: &Schedule) -> Result<Self, CalendarError> {
         let line = schedule.cron.trim().to_owned();
         let parser = CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
         let cron = match parser.parse(&line) {
             Ok(cron) => cron,
-            Err(error) => return Err(NoCalendar::Line { line, reason: error.to_string() }),
+            Err(error) => return Err(CalendarError::Line { line, reason: error.to_string() }),
         };
         let zone = match schedule.time_zone.as_str() {
             "" => TimeZone::UTC,
             name => TimeZoneDatabase::bundled()
                 .get(name)
-                .map_err(|_| NoCalendar::Zone { zone: name.to_owned() })?,
+                .map_err(|_| CalendarError::Zone { zone: name.to_owned() })?,
         };
         let calendar = Self { cron, zone };
         match calendar.after(PROBE) {
             Some(_) => Ok(calendar),
-            None => Err(NoCalendar::Never { line }),
+            None => Err(CalendarError::Never { line }),
         }
     }
 
@@ -103,9 +103,9 @@ mod tests {
         Timestamp::from_unix_ms(u64::try_from(time.as_millisecond()).expect("after 1970"))
     }
 
-    fn calendar(line: &str, zone: &str) -> Calendar {
+    fn calendar(line: &str, zone: &str) -> CronCalendar {
         let schedule = Schedule { time_zone: zone.to_owned(), ..Schedule::new(line) };
-        Calendar::of(&schedule).unwrap_or_else(|error| panic!("{line} {zone}: {error}"))
+        CronCalendar::of(&schedule).unwrap_or_else(|error| panic!("{line} {zone}: {error}"))
     }
 
     fn times(line: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_say_when() {
+    fn cron_expressions_yield_the_expected_times() {
         for (line, from, then) in [
             ("30 2 * * *", "2026-11-23T21:00:00Z", vec!["11-24T02:30Z", "11-25T02:30Z"]),
             ("*/20 9-10 * * *", "2026-11-23T09:45:00Z", vec!["11-23T10:00Z", "11-23T10:20Z", "11-23T10:40Z"]),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule() {
+    fn invalid_schedules_are_rejected() {
         for (line, zone, field, says) in [
             ("x", "", "spec.schedule.cron", "is not a valid cron expression"),
             ("61 * * * *", "", "spec.schedule.cron", "is not a valid cron expression"),
@@ -202,14 +202,14 @@ mod tests {
             ("@daily", "../etc/passwd", "spec.schedule.time_zone", "is not a time zone"),
         ] {
             let schedule = Schedule { time_zone: zone.to_owned(), ..Schedule::new(line) };
-            let error = Calendar::of(&schedule).expect_err(line);
+            let error = CronCalendar::of(&schedule).expect_err(line);
             assert_eq!(error.field(), field, "{line}");
             assert!(error.to_string().contains(says), "{line}: {error}");
         }
     }
 
     #[test]
-    fn runs_are_called_by_their_time() {
+    fn runs_are_named_after_their_time() {
         for (time, name) in [
             ("2026-11-23T21:15:00Z", "backup-20261123t2115"),
             ("2026-11-23T21:15:07Z", "backup-20261123t211507"),

@@ -7,8 +7,8 @@ use crate::{
     cidr::Cidr,
     config::ConfigMount,
     service::{
-        ActiveCheck, Dependency, DependencyCondition, Healthcheck, Logging, NodeWeight, Probe, ProbeTest,
-        Protocol, Route, Schedule, Ulimit,
+        ActiveCheck, Dependency, DependencyCondition, Healthcheck, LoggingConfig, NodeWeight, Probe,
+        ProbeTest, Protocol, Route, Schedule, Ulimit,
     },
 };
 
@@ -22,12 +22,12 @@ fn valid() -> ServiceSpec {
 }
 
 fn port(container_port: u16, published: Option<u16>) -> PortSpec {
-    let publish = Publish::Ingress { port: published };
+    let publish = PortPublishing::Ingress { port: published };
     PortSpec { container_port, protocol: Protocol::Tcp, publish }
 }
 
 fn job(spec: &mut ServiceSpec, completions: u32, parallelism: u32) {
-    spec.mode = Mode::Job { completions, parallelism };
+    spec.mode = ServiceMode::Job { completions, parallelism };
     spec.restart.condition = RestartCondition::OnFailure;
 }
 
@@ -64,15 +64,15 @@ fn names_and_modes() {
         ("aliases", |spec| spec.aliases = vec!["db".to_owned(); 65]),
         ("aliases[1]", |spec| spec.aliases = vec!["db".to_owned(), "d b".to_owned()]),
         ("aliases[0]", |spec| spec.aliases = vec!["db..local".to_owned()]),
-        ("mode.replicated.replicas", |spec| spec.mode = Mode::Replicated { replicas: 100_001 }),
+        ("mode.replicated.replicas", |spec| spec.mode = ServiceMode::Replicated { replicas: 100_001 }),
         ("mode.job.completions", |spec| job(spec, 0, 0)),
         ("mode.job.completions", |spec| job(spec, 100_001, 0)),
-        ("restart.condition", |spec| spec.mode = Mode::GlobalJob),
+        ("restart.condition", |spec| spec.mode = ServiceMode::GlobalJob),
         ("restart.max_delay", |spec| {
             spec.restart.delay = Some(Duration::from_secs(5));
             spec.restart.max_delay = Some(Duration::from_secs(4));
         }),
-        ("max_unavailable", |spec| spec.disruption = Some(Disruption::MaxUnavailable(0))),
+        ("max_unavailable", |spec| spec.disruption = Some(DisruptionBudget::MaxUnavailable(0))),
         ("monitoring_interval", |spec| spec.monitoring_interval = Some(Duration::ZERO)),
         ("depends_on[0].service", |spec| {
             let service = spec.name.clone();
@@ -100,7 +100,7 @@ fn jobs_and_schedules() {
         ("job_policy.gang", |spec| spec.job.gang = true),
         ("schedule", |spec| {
             scheduled(spec);
-            spec.mode = Mode::Global;
+            spec.mode = ServiceMode::Global;
         }),
         ("name", |spec| {
             scheduled(spec);
@@ -139,7 +139,8 @@ fn containers() {
             spec.container.ulimits.push(Ulimit { name: "nofile".to_owned(), soft: -1, hard: 1 });
         }),
         ("container.logging.driver", |spec| {
-            spec.container.logging = Some(Logging { driver: "json file".into(), ..Logging::default() });
+            spec.container.logging =
+                Some(LoggingConfig { driver: "json file".into(), ..LoggingConfig::default() });
         }),
         ("container.probes.liveness.tcp.port", |spec| {
             spec.container.probes.liveness = Some(Box::new(Probe::new(ProbeTest::Tcp { port: 0 })));
@@ -196,7 +197,7 @@ fn ports_and_routes() {
     check(&[
         ("ports", |spec| spec.ports = vec![port(80, None); 1025]),
         ("ports[0].container_port", |spec| spec.ports[0].container_port = 0),
-        ("ports[0].published_port", |spec| spec.ports[0].publish = Publish::Host { port: 0 }),
+        ("ports[0].published_port", |spec| spec.ports[0].publish = PortPublishing::Host { port: 0 }),
         ("ports[1].published_port", |spec| spec.ports.push(port(81, Some(8080)))),
         ("routes[0].port", |spec| {
             let (host, path) = ("shop.example".to_owned(), "/".to_owned());
@@ -258,7 +259,7 @@ fn balance_shares_and_checks() {
     }
     fn hashed(spec: &mut ServiceSpec, mode: BalanceMode, by: HashBy) {
         spec.balance.mode = mode;
-        spec.balance.algorithm = Algorithm::ConsistentHash { by };
+        spec.balance.algorithm = BalancingAlgorithm::ConsistentHash { by };
     }
     fn weighted(label: &str, weight: u32) -> NodeWeight {
         NodeWeight { label: label.to_owned(), value: String::new(), weight }
@@ -277,10 +278,10 @@ fn balance_shares_and_checks() {
         }),
         ("balance.prefer", |spec| {
             hashed(spec, BalanceMode::Tcp, HashBy::Source);
-            spec.balance.prefer = Some(Prefer::LocalNode);
+            spec.balance.prefer = Some(LocalityPreference::LocalNode);
         }),
         ("balance.zone_label", |spec| {
-            spec.balance.prefer = Some(Prefer::SameZone { label: String::new() });
+            spec.balance.prefer = Some(LocalityPreference::SameZone { label: String::new() });
         }),
         ("balance.hash_by", |spec| hashed(spec, BalanceMode::Tcp, HashBy::Path)),
         ("balance.hash_by", |spec| hashed(spec, BalanceMode::Http, HashBy::Header("a b".to_owned()))),
@@ -291,7 +292,7 @@ fn balance_shares_and_checks() {
         ("balance.check.path", |spec| checked(spec, |check| check.path = Some("healthz".to_owned()))),
         ("balance.check.path", |spec| {
             spec.balance.mode = BalanceMode::Http;
-            spec.balance.upstream = Upstream::H2c;
+            spec.balance.upstream = UpstreamProtocol::H2c;
             checked(spec, |check| check.path = Some("/healthz".to_owned()));
         }),
     ]);

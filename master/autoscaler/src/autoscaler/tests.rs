@@ -3,9 +3,9 @@
 use skein_common::{
     NodeId,
     instance::Instance,
-    load::{Counts, FrontLoad, InstanceLoad, LoadReport, PortLoad},
+    load::{FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
     node::Liveness,
-    service::{AutoscaleMode, BurstPolicy, Publish, ServiceSpec},
+    service::{AutoscaleMode, BurstPolicy, PortPublishing, ServiceSpec},
     usage::InstanceUsage,
 };
 use skein_master_planner::{
@@ -30,7 +30,7 @@ fn busy(instance: &Instance) -> Option<InstanceUsage> {
 }
 
 /// A cluster with one service, whose balancers report the load configured here.
-struct World {
+struct AutoscalerFixture {
     cluster: Cluster,
     keeper: Autoscaler,
     service: ServiceId,
@@ -47,7 +47,7 @@ struct World {
     numbers: Vec<u32>,
 }
 
-impl World {
+impl AutoscalerFixture {
     fn new(policy: AutoscalePolicy, replicas: u32) -> Self {
         let mut cluster = Cluster::new(0);
         for name in ["n1", "n2"] {
@@ -55,7 +55,7 @@ impl World {
             node.balances = true;
             cluster.add_node(node);
         }
-        let web = publishing(replicated("web", replicas), 80, Publish::Ingress { port: None });
+        let web = publishing(replicated("web", replicas), 80, PortPublishing::Ingress { port: None });
         let spec = ServiceSpec { autoscale: Some(Box::new(policy)), ..web };
         let service = cluster.create(spec);
         cluster.settle();
@@ -86,7 +86,7 @@ impl World {
 
     fn report(&self, interval: Duration) -> LoadReport {
         let tries = self.rate * interval.as_secs() / self.nodes.len() as u64;
-        let counts = Counts { tries, ..Counts::default() };
+        let counts = RequestCounts { tries, ..RequestCounts::default() };
         let instance = skein_common::InstanceId::from_random(1);
         let port = PortLoad {
             service: self.service,
@@ -114,7 +114,8 @@ impl World {
 
     /// Runs the leader's work between two passes. Returns how many demand buckets were recorded.
     fn foresee(&mut self) -> usize {
-        let (now, over) = (self.cluster.now, self.keeper.foresee(&self.cluster.state, &self.seen(&[])));
+        let (now, over) =
+            (self.cluster.now, self.keeper.update_forecasts(&self.cluster.state, &self.seen(&[])));
         let recorded = over.as_ref().map_or(0, |(_, demands)| demands.len());
         if let Some((bucket, demands)) = over {
             self.cluster.accept(CommandKind::RecordDemand { bucket, demands });
@@ -152,15 +153,15 @@ impl World {
 
 fn policy(min: u32, max: u32) -> AutoscalePolicy {
     let mut policy = AutoscalePolicy { min, mode: AutoscaleMode::Reactive, ..AutoscalePolicy::new(max) };
-    policy = policy.with(Metric::Requests, 10);
+    policy = policy.with(AutoscaleMetric::Requests, 10);
     policy.burst = BurstPolicy { threshold_percent: 0, window: Duration::ZERO };
     policy.down.window = Duration::from_secs(60);
     policy
 }
 
 #[test]
-fn it_follows_the_load_up_at_once_and_down_after_the_window() {
-    let mut world = World::new(policy(1, 9), 1);
+fn scales_up_immediately_and_down_after_the_window() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 1);
     world.rate = 60;
     world.passes(60);
     assert_eq!((world.number(), world.numbers.clone()), (6, vec![1, 5, 6]), "four more in fifteen seconds");
@@ -172,16 +173,16 @@ fn it_follows_the_load_up_at_once_and_down_after_the_window() {
 }
 
 #[test]
-fn nothing_is_told_while_nothing_changes() {
-    let mut world = World::new(policy(1, 9), 2);
+fn steady_load_produces_no_steps() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 2);
     world.rate = 20;
     world.passes(60);
     assert!((0..20).all(|_| world.conclude().is_empty()));
 }
 
 #[test]
-fn a_node_that_is_silent_may_make_it_grow_but_not_shrink() {
-    let mut world = World::new(policy(1, 9), 4);
+fn missing_node_report_allows_scale_up_but_not_scale_down() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 4);
     world.rate = 40;
     world.passes(60);
     world.silent = world.nodes.first().copied();
@@ -203,9 +204,9 @@ fn a_node_that_is_silent_may_make_it_grow_but_not_shrink() {
 }
 
 #[test]
-fn a_new_leader_goes_on_and_shrinks_nothing_before_its_window() {
+fn failover_does_not_scale_down_before_the_window() {
     for kill_at in 0..24 {
-        let mut world = World::new(policy(1, 9), 1);
+        let mut world = AutoscalerFixture::new(policy(1, 9), 1);
         world.rate = 60;
         for pass in 0..48 {
             if pass == 12 {
@@ -225,8 +226,8 @@ fn a_new_leader_goes_on_and_shrinks_nothing_before_its_window() {
 }
 
 #[test]
-fn a_conclusion_of_a_former_leader_is_not_carried_out_twice() {
-    let mut world = World::new(policy(1, 9), 1);
+fn stale_decision_from_previous_leader_is_ignored() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 1);
     world.rate = 60;
     world.pass();
     world.cluster.scale(world.service, 2);
@@ -240,8 +241,8 @@ fn a_conclusion_of_a_former_leader_is_not_carried_out_twice() {
 }
 
 #[test]
-fn a_new_leader_that_has_heard_nothing_holds() {
-    let mut world = World::new(policy(1, 9), 5);
+fn new_leader_without_reports_keeps_the_replica_count() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 5);
     world.nodes.clear();
     world.nodes.push(NodeId::from_random(99));
     world.silent = world.nodes.first().copied();
@@ -252,8 +253,8 @@ fn a_new_leader_that_has_heard_nothing_holds() {
 }
 
 #[test]
-fn it_sleeps_when_nothing_was_asked_and_wakes_for_what_waits() {
-    let mut world = World::new(policy(0, 9), 1);
+fn scales_to_zero_when_idle_and_wakes_on_waiting_requests() {
+    let mut world = AutoscalerFixture::new(policy(0, 9), 1);
     world.passes(50);
     assert_eq!(world.number(), 1, "its window");
     world.passes(60);
@@ -266,9 +267,10 @@ fn it_sleeps_when_nothing_was_asked_and_wakes_for_what_waits() {
     world.pass();
     assert_eq!(world.number(), 1);
     // This applies to every kind of target.
-    let mut by_latency = AutoscalePolicy { targets: Vec::new(), ..policy(0, 9) }.with(Metric::LatencyP95, 50);
+    let mut by_latency =
+        AutoscalePolicy { targets: Vec::new(), ..policy(0, 9) }.with(AutoscaleMetric::LatencyP95, 50);
     by_latency.activation = 2;
-    let mut world = World::new(by_latency, 0);
+    let mut world = AutoscalerFixture::new(by_latency, 0);
     world.passes(30);
     assert_eq!(world.number(), 0);
     world.waiting = 1;
@@ -277,11 +279,11 @@ fn it_sleeps_when_nothing_was_asked_and_wakes_for_what_waits() {
 }
 
 #[test]
-fn who_waits_waits_for_no_window_and_no_cooldown() {
+fn waking_bypasses_the_window_and_cooldown() {
     let secs = Duration::from_secs;
     let mut slow = AutoscalePolicy { cooldown: secs(600), ..policy(0, 9) };
     slow.up.window = secs(60);
-    let mut world = World::new(slow, 1);
+    let mut world = AutoscalerFixture::new(slow, 1);
     world.passes(120);
     assert_eq!(world.numbers, [1, 0]);
     world.waiting = 1;
@@ -290,9 +292,9 @@ fn who_waits_waits_for_no_window_and_no_cooldown() {
 }
 
 #[test]
-fn what_is_under_way_keeps_it_awake() {
+fn in_flight_requests_prevent_scale_to_zero() {
     // A single connection that stays open for hours: no new requests, no CPU usage.
-    let mut world = World::new(policy(0, 9), 1);
+    let mut world = AutoscalerFixture::new(policy(0, 9), 1);
     world.in_flight = 1;
     world.passes(300);
     assert_eq!(world.numbers, [1]);
@@ -307,10 +309,10 @@ fn what_is_under_way_keeps_it_awake() {
 }
 
 #[test]
-fn what_was_asked_in_an_outage_is_not_asked_now() {
+fn backlog_reported_after_an_outage_is_not_current_load() {
     for silence in [20, 50, 600] {
         let bursts = AutoscalePolicy { burst: BurstPolicy::default(), ..policy(1, 99) };
-        let mut world = World::new(bursts, 4);
+        let mut world = AutoscalerFixture::new(bursts, 4);
         world.rate = 40;
         world.passes(60);
         // Requests continue while there is no leader. Agents report the whole backlog to the next leader.
@@ -321,7 +323,7 @@ fn what_was_asked_in_an_outage_is_not_asked_now() {
             world.foresee();
         }
         assert_eq!(world.numbers, [4], "{silence}");
-        let history = world.cluster.state.demand(world.service, &Metric::Requests).unwrap();
+        let history = world.cluster.state.demand(world.service, &AutoscaleMetric::Requests).unwrap();
         let known: Vec<f64> = history.needs_at(10_000).flatten().collect();
         assert!(
             !known.is_empty() && known.iter().all(|need| (need - 4.0).abs() < 0.1),
@@ -331,9 +333,10 @@ fn what_was_asked_in_an_outage_is_not_asked_now() {
 }
 
 #[test]
-fn requests_under_way_are_counted_as_long_as_they_take() {
-    let by_flight = AutoscalePolicy { targets: Vec::new(), ..policy(1, 9) }.with(Metric::InFlight, 10);
-    let mut world = World::new(by_flight, 1);
+fn in_flight_requests_are_averaged_over_time() {
+    let by_flight =
+        AutoscalePolicy { targets: Vec::new(), ..policy(1, 9) }.with(AutoscaleMetric::InFlight, 10);
+    let mut world = AutoscalerFixture::new(by_flight, 1);
     // Alternating between zero and sixteen requests gives an average of eight.
     for pass in 0..60 {
         world.in_flight = pass % 2 * 8;
@@ -346,8 +349,8 @@ fn requests_under_way_are_counted_as_long_as_they_take() {
 }
 
 #[test]
-fn a_hand_is_a_floor_for_a_window_and_stops_it_at_none() {
-    let mut world = World::new(policy(1, 9), 1);
+fn manual_scale_sets_a_temporary_floor_and_zero_stops() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 1);
     world.rate = 10;
     world.passes(60);
     world.cluster.scale(world.service, 5);
@@ -361,7 +364,7 @@ fn a_hand_is_a_floor_for_a_window_and_stops_it_at_none() {
     world.rate = 100;
     world.passes(120);
     assert_eq!(world.number(), 0, "a user stopped it");
-    let mut world = World::new(policy(0, 9), 3);
+    let mut world = AutoscalerFixture::new(policy(0, 9), 3);
     (world.rate, world.waiting) = (60, 5);
     world.cluster.scale(world.service, 0);
     world.passes(120);
@@ -372,13 +375,13 @@ fn a_hand_is_a_floor_for_a_window_and_stops_it_at_none() {
 }
 
 #[test]
-fn a_clock_that_is_set_takes_nothing_away() {
-    let mut world = World::new(policy(1, 9), 6);
+fn clock_step_does_not_cause_early_scale_down() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 6);
     world.rate = 60;
     world.passes(60);
     world.rate = 10;
     world.cluster.pass(Duration::from_secs(3_600));
-    world.keeper.begin_anew();
+    world.keeper.reset_windows();
     world.passes(50);
     assert_eq!(world.number(), 6);
     world.passes(60);
@@ -386,15 +389,16 @@ fn a_clock_that_is_set_takes_nothing_away() {
 }
 
 #[test]
-fn what_was_asked_is_recorded_every_five_minutes_and_learned_by_the_next_leader() {
-    let mut world = World::new(AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 9) }, 3);
+fn demand_history_is_recorded_and_survives_failover() {
+    let mut world =
+        AutoscalerFixture::new(AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 9) }, 3);
     world.rate = 30;
     let mut recorded = 0;
     for _ in 0..250 {
         world.pass();
         recorded += world.foresee();
     }
-    let history = world.cluster.state.demand(world.service, &Metric::Requests).unwrap().clone();
+    let history = world.cluster.state.demand(world.service, &AutoscaleMetric::Requests).unwrap().clone();
     assert!((3..=5).contains(&history.needs.len()), "{history:?}");
     assert_eq!(recorded, 2 * history.needs.len(), "CPU is recorded beside it");
     assert!(history.needs.iter().all(|need| (2_900..3_100).contains(need)), "{history:?}");
@@ -407,8 +411,8 @@ fn what_was_asked_is_recorded_every_five_minutes_and_learned_by_the_next_leader(
 }
 
 #[test]
-fn a_policy_that_comes_later_knows_the_days_before() {
-    let mut world = World::new(policy(1, 9), 3);
+fn new_policy_uses_previously_recorded_demand() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 3);
     let with_policy = world.cluster.state.service(world.service).unwrap().spec.clone();
     let plain = ServiceSpec { autoscale: None, ..ServiceSpec::clone(&with_policy) };
     world.cluster.update(world.service, reserving(plain, 1_000, 0));
@@ -418,11 +422,12 @@ fn a_policy_that_comes_later_knows_the_days_before() {
         world.pass();
         world.foresee();
     }
-    let needs = |metric: &Metric, target: u64| {
+    let needs = |metric: &AutoscaleMetric, target: u64| {
         let history = world.cluster.state.demand(world.service, metric).unwrap();
         history.needs_at(target * 1_000).map(Option::unwrap).collect::<Vec<_>>()
     };
-    for (metric, target, expected) in [(Metric::Requests, 10, 3.0), (Metric::Cpu, 75, 2.0)] {
+    for (metric, target, expected) in [(AutoscaleMetric::Requests, 10, 3.0), (AutoscaleMetric::Cpu, 75, 2.0)]
+    {
         let needs = needs(&metric, target);
         assert!(needs.len() >= 3, "{needs:?}");
         assert!(needs[1..].iter().all(|need| (need - expected).abs() < 0.1), "{metric}: {needs:?}");
@@ -430,7 +435,7 @@ fn a_policy_that_comes_later_knows_the_days_before() {
     // Ten requests per second are 80 % of the capacity of one instance.
     let hybrid = AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 9) };
     let by_load = AutoscalePolicy { targets: Vec::new(), capacity_milli: Some(12_500), ..hybrid.clone() };
-    for later in [hybrid, by_load.with(Metric::Load, 80)] {
+    for later in [hybrid, by_load.with(AutoscaleMetric::Load, 80)] {
         let later = ServiceSpec { autoscale: Some(Box::new(later)), ..ServiceSpec::clone(&with_policy) };
         world.cluster.update(world.service, later);
         world.pass();
@@ -440,16 +445,17 @@ fn a_policy_that_comes_later_knows_the_days_before() {
 }
 
 #[test]
-fn a_forecast_follows_the_policy() {
+fn policy_change_rebuilds_the_forecaster() {
     let hybrid = AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 30) };
-    let mut world = World::new(hybrid.clone(), 3);
+    let mut world = AutoscalerFixture::new(hybrid.clone(), 3);
     world.rate = 30;
     for _ in 0..60 {
         world.pass();
         world.foresee();
     }
-    let refits =
-        |world: &World, keeper: &mut Autoscaler| keeper.refits(&world.cluster.state, None, world.cluster.now);
+    let refits = |world: &AutoscalerFixture, keeper: &mut Autoscaler| {
+        keeper.refits(&world.cluster.state, None, world.cluster.now)
+    };
     let mut halved = hybrid.clone();
     halved.targets[0].value_milli /= 2;
     let mut surer = halved.clone();
@@ -483,17 +489,17 @@ fn hourly(peak: u64, at: Timestamp) -> u64 {
 }
 
 #[test]
-fn room_is_asked_for_when_a_node_would_come_in_time_and_only_for_who_will_start() {
+fn predicted_growth_requests_nodes_ahead_of_time() {
     for (case, peak, grows) in [("twice as many", 200, true), ("within the tolerance", 102, false)] {
         let hybrid = AutoscalePolicy { mode: AutoscaleMode::Hybrid, ..policy(1, 30) };
-        let mut world = World::new(hybrid, 10);
+        let mut world = AutoscalerFixture::new(hybrid, 10);
         let id = skein_common::PoolId::from_random(1);
         let spec = Arc::new(pool("burst", 0, 5));
         world.cluster.accept(CommandKind::CreatePool { id, spec });
         let begin = DemandHistory::bucket(world.cluster.now);
         for bucket in begin - 2 * 288..begin {
             let need = hourly(peak, Timestamp::from_unix_ms(bucket * 300_000)) * 100;
-            let (metric, need_milli) = (Metric::Requests, u32::try_from(need).unwrap());
+            let (metric, need_milli) = (AutoscaleMetric::Requests, u32::try_from(need).unwrap());
             let demand = DemandBucket { service: world.service, metric, target_milli: 10_000, need_milli };
             world.cluster.accept(CommandKind::RecordDemand { bucket, demands: vec![demand] });
         }
@@ -518,7 +524,7 @@ fn room_is_asked_for_when_a_node_would_come_in_time_and_only_for_who_will_start(
 
 /// Events that can happen between two passes.
 #[derive(Debug, Clone, Copy)]
-enum Chance {
+enum SimulatedEvent {
     Rate(u64),
     Waiting(u32),
     FailOver,
@@ -530,16 +536,16 @@ enum Chance {
     Repeated,
 }
 
-fn chance() -> impl proptest::strategy::Strategy<Value = Chance> {
+fn chance() -> impl proptest::strategy::Strategy<Value = SimulatedEvent> {
     use proptest::prelude::*;
     prop_oneof![
-        4 => prop_oneof![Just(0u64), 1..200u64, Just(u64::MAX / 1000)].prop_map(Chance::Rate),
-        1 => (0..3u32).prop_map(Chance::Waiting),
-        2 => Just(Chance::FailOver),
-        1 => any::<bool>().prop_map(Chance::Silence),
-        1 => (0..14u32).prop_map(Chance::Hand),
-        1 => Just(Chance::ClockSet),
-        2 => Just(Chance::Repeated),
+        4 => prop_oneof![Just(0u64), 1..200u64, Just(u64::MAX / 1000)].prop_map(SimulatedEvent::Rate),
+        1 => (0..3u32).prop_map(SimulatedEvent::Waiting),
+        2 => Just(SimulatedEvent::FailOver),
+        1 => any::<bool>().prop_map(SimulatedEvent::Silence),
+        1 => (0..14u32).prop_map(SimulatedEvent::Hand),
+        1 => Just(SimulatedEvent::ClockSet),
+        2 => Just(SimulatedEvent::Repeated),
     ]
 }
 
@@ -549,26 +555,26 @@ proptest::proptest! {
     /// The replica count always stays within the bounds, no decision is applied twice, and missing reports never cause
     /// a scale-down.
     #[test]
-    fn it_keeps_to_its_bounds_whatever_happens(
+    fn replicas_stay_within_bounds_under_random_events(
         chances in proptest::collection::vec(chance(), 1..60),
         min in 0..3u32,
     ) {
-        let mut world = World::new(policy(min, 9), 3);
+        let mut world = AutoscalerFixture::new(policy(min, 9), 3);
         let mut late: Vec<AutoscaleStep> = Vec::new();
         for chance in chances {
             let before = world.number();
             match chance {
-                Chance::Rate(rate) => world.rate = rate,
-                Chance::Waiting(waiting) => world.waiting = waiting,
-                Chance::FailOver => world.fail_over(),
-                Chance::Silence(silent) => world.silent = world.nodes.first().copied().filter(|_| silent),
-                Chance::Hand(replicas) => {
+                SimulatedEvent::Rate(rate) => world.rate = rate,
+                SimulatedEvent::Waiting(waiting) => world.waiting = waiting,
+                SimulatedEvent::FailOver => world.fail_over(),
+                SimulatedEvent::Silence(silent) => world.silent = world.nodes.first().copied().filter(|_| silent),
+                SimulatedEvent::Hand(replicas) => {
                     let id = world.service;
                     let _ = world.cluster.apply(CommandKind::ScaleService { id, expected: None, replicas, stops: true });
                     proptest::prop_assert!(world.number() == before || world.number() == replicas);
                 }
-                Chance::ClockSet => world.keeper.begin_anew(),
-                Chance::Repeated => {
+                SimulatedEvent::ClockSet => world.keeper.reset_windows(),
+                SimulatedEvent::Repeated => {
                     let decisions = world.conclude();
                     world.cluster.apply(CommandKind::Autoscale { decisions: decisions.clone() });
                     let number = world.number();

@@ -8,10 +8,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{
-    Outlook, float,
-    model::{DAY, MODELS, Samples, samples_of},
+    ForecastResult, float,
+    model::{DAY, DemandSamples, MODELS, samples_of},
     regression::{self, Regression, Terms},
-    shadow::{Shadow, Step},
+    shadow::{ShadowAutoscaler, ShadowStep},
 };
 
 /// Half-life of a shadow's results.
@@ -55,7 +55,7 @@ type Forecasts = [Option<f64>; MODELS.len()];
 
 /// A forecast whose target time has not been reached, and its inputs.
 #[derive(Debug, Clone)]
-struct Due {
+struct PendingForecast {
     forecasts: Forecasts,
     surprised: [bool; MODELS.len()],
     /// The demand if the last change continues.
@@ -65,7 +65,7 @@ struct Due {
     scale: f64,
 }
 
-impl Due {
+impl PendingForecast {
     /// The forecast of a strategy.
     fn forecast(&self, way: Strategy) -> Option<f64> {
         let forecast = self.forecasts[way.model]? * MARGINS[way.margin];
@@ -76,19 +76,19 @@ impl Due {
 
 /// The recent errors of a model.
 #[derive(Debug, Clone, Copy, Default)]
-struct Record {
-    surprise: Quantile,
+struct ModelErrors {
+    surprise: QuantileEstimator,
     error: f64,
 }
 
 /// An online estimate of a quantile of a stream.
 #[derive(Debug, Clone, Copy, Default)]
-struct Quantile {
+struct QuantileEstimator {
     level: f64,
     spread: f64,
 }
 
-impl Quantile {
+impl QuantileEstimator {
     fn push(&mut self, value: f64, quantile: f64) {
         self.spread += (value.abs() - self.spread) * 0.005;
         let below = if value <= self.level { 1.0 } else { 0.0 };
@@ -116,7 +116,7 @@ impl Strategy {
 
 /// The forecasts for one horizon.
 #[derive(Debug, Clone)]
-pub struct Horizon {
+pub struct HorizonForecaster {
     /// The horizon in samples.
     pub ahead: usize,
     /// Cost of underprovisioning relative to overprovisioning, derived from the requested quantile.
@@ -124,16 +124,16 @@ pub struct Horizon {
     /// Capacity of instances at their target, relative to the target.
     room: f64,
     regression: Regression,
-    records: [Record; MODELS.len()],
-    shadows: Vec<Shadow>,
+    records: [ModelErrors; MODELS.len()],
+    shadows: Vec<ShadowAutoscaler>,
     leeway: f64,
     best: usize,
     proofs: u64,
     /// Forecasts whose target time has not been reached, oldest first.
-    due: VecDeque<Due>,
+    due: VecDeque<PendingForecast>,
 }
 
-impl Horizon {
+impl HorizonForecaster {
     /// The horizon is rounded up to whole steps.
     pub fn new(horizon: Duration, step: Duration, quantile: f64) -> Self {
         let ahead = usize::try_from(horizon.as_nanos().div_ceil(step.as_nanos().max(1)));
@@ -143,8 +143,8 @@ impl Horizon {
             odds: quantile / (1.0 - quantile),
             room: ROOM,
             regression: Regression::default(),
-            records: [Record::default(); MODELS.len()],
-            shadows: vec![Shadow::default(); STRATEGIES],
+            records: [ModelErrors::default(); MODELS.len()],
+            shadows: vec![ShadowAutoscaler::default(); STRATEGIES],
             leeway: LEEWAY,
             best: 0,
             proofs: 0,
@@ -152,11 +152,11 @@ impl Horizon {
         }
     }
 
-    pub fn set_room(&mut self, room: f64) {
+    pub fn set_headroom(&mut self, room: f64) {
         self.room = if room.is_finite() && room > 1.0 { room } else { ROOM };
     }
 
-    /// Creates an untrained `Horizon` with the same settings and a coarser step.
+    /// Creates an untrained `HorizonForecaster` with the same settings and a coarser step.
     pub fn coarse(&self, fine: Duration, step: Duration) -> Self {
         let horizon = fine * u32::try_from(self.ahead).unwrap_or(1);
         Self { odds: self.odds, room: self.room, ..Self::new(horizon, step, 0.5) }
@@ -174,15 +174,15 @@ impl Horizon {
     }
 
     /// Makes a forecast after a new sample.
-    pub fn look(&mut self, samples: &Samples) -> Outlook {
+    pub fn update_and_forecast(&mut self, samples: &DemandSamples) -> ForecastResult {
         let now = samples.back(0).unwrap_or_default();
         let scale = samples.mean * SCALE + 1e-9;
-        let surprised = self.judge(now, scale, samples.step);
+        let surprised = self.score_due_forecast(now, scale, samples.step);
         let terms = regression::terms(samples, self.ahead, scale);
         let change = self.regression.change(&terms) * scale;
         let last = samples.back(1).unwrap_or(now);
-        let due = Due {
-            forecasts: MODELS.map(|model| model.foresee(samples, self.ahead, change)),
+        let due = PendingForecast {
+            forecasts: MODELS.map(|model| model.predict_demand(samples, self.ahead, change)),
             surprised,
             surge: now + (now - last) * float(self.ahead as u64),
             now,
@@ -195,7 +195,7 @@ impl Horizon {
     }
 
     /// Evaluates the forecast for the current time. Returns which models were surprised.
-    fn judge(&mut self, now: f64, scale: f64, step: Duration) -> [bool; MODELS.len()] {
+    fn score_due_forecast(&mut self, now: f64, scale: f64, step: Duration) -> [bool; MODELS.len()] {
         let mut surprised = [false; MODELS.len()];
         if self.due.len() < self.ahead {
             return surprised;
@@ -218,18 +218,18 @@ impl Horizon {
         self.leeway *= kept(LEEWAY_FADES);
         let keep = kept(HALF_LIFE);
         let number = usize::try_from(self.proofs).unwrap_or_default();
-        let step = Step { number, then: due.now, now, room: self.room, keep };
+        let step = ShadowStep { number, then: due.now, now, room: self.room, keep };
         for (index, shadow) in self.shadows.iter_mut().enumerate() {
             shadow.step(&step, due.forecast(Strategy::of(index)).unwrap_or(due.now));
         }
         surprised
     }
 
-    fn outlook(&mut self, due: &Due, samples: &Samples) -> Outlook {
+    fn outlook(&mut self, due: &PendingForecast, samples: &DemandSamples) -> ForecastResult {
         self.best = self.best(due, samples.step);
         let best = Strategy::of(self.best);
-        let demand = if self.best == 0 { due.now } else { self.believed(due, best) };
-        Outlook {
+        let demand = if self.best == 0 { due.now } else { self.ensemble_mean(due, best) };
+        ForecastResult {
             demand: demand.max(0.0),
             model: MODELS[best.model].name(),
             error_percent: 100.0 * self.records[best.model].error / samples.mean.max(1e-9),
@@ -243,7 +243,7 @@ impl Horizon {
     }
 
     /// Whether the strategy does better than "as now" within the limits for instances and changes.
-    fn is_worth_it(&self, index: usize, due: &Due) -> bool {
+    fn beats_baseline(&self, index: usize, due: &PendingForecast) -> bool {
         let (one, as_now) = (&self.shadows[index], &self.shadows[0]);
         let costs = (COST * self.odds * as_now.provided).max(CHEAP * (as_now.missed - one.missed));
         due.forecast(Strategy::of(index)).is_some()
@@ -252,7 +252,7 @@ impl Horizon {
             && self.loss(index) < self.loss(0)
     }
 
-    fn best(&self, due: &Due, step: Duration) -> usize {
+    fn best(&self, due: &PendingForecast, step: Duration) -> usize {
         if self.proofs < u64::try_from(samples_of(PROOF, step)).unwrap_or(u64::MAX) {
             return 0;
         }
@@ -260,16 +260,16 @@ impl Horizon {
             let stays = if *index == self.best { STAY } else { 1.0 };
             self.loss(*index) * stays * if Strategy::of(*index).surges { FOLLOWS } else { 1.0 }
         };
-        let worthy = (1..STRATEGIES).filter(|index| self.is_worth_it(*index, due));
+        let worthy = (1..STRATEGIES).filter(|index| self.beats_baseline(*index, due));
         worthy.min_by(|one, other| loss(one).total_cmp(&loss(other))).unwrap_or(0)
     }
 
     /// The mean of the best strategies of the same kind. Strategies that follow surprises are not mixed with others,
     /// because the mean would hide the surprise.
-    fn believed(&self, due: &Due, best: Strategy) -> f64 {
+    fn ensemble_mean(&self, due: &PendingForecast, best: Strategy) -> f64 {
         let alike = (1..STRATEGIES).filter(|index| Strategy::of(*index).surges == best.surges);
         let mut worthy: Vec<(f64, f64)> = alike
-            .filter(|index| self.is_worth_it(*index, due))
+            .filter(|index| self.beats_baseline(*index, due))
             .filter_map(|index| Some((self.loss(index), due.forecast(Strategy::of(index))?)))
             .collect();
         worthy.sort_by(|one, other| one.0.total_cmp(&other.0));

@@ -13,7 +13,7 @@ pub const WEEK: u64 = 7 * DAY;
 
 /// A forecast model.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Model {
+pub enum ForecastModel {
     AsNow,
     /// The demand at the same time yesterday.
     Yesterday,
@@ -32,18 +32,18 @@ pub enum Model {
     },
 }
 
-const fn trend(samples: usize, part: f64) -> Model {
-    Model::Trend { samples, part }
+const fn trend(samples: usize, part: f64) -> ForecastModel {
+    ForecastModel::Trend { samples, part }
 }
 
-const fn season(seconds: u64, seasons: usize, follow: f64) -> Model {
-    Model::Season { seconds, seasons, follow }
+const fn season(seconds: u64, seasons: usize, follow: f64) -> ForecastModel {
+    ForecastModel::Season { seconds, seasons, follow }
 }
 
-pub const MODELS: [Model; 23] = [
-    Model::AsNow,
-    Model::Yesterday,
-    Model::Regression,
+pub const MODELS: [ForecastModel; 23] = [
+    ForecastModel::AsNow,
+    ForecastModel::Yesterday,
+    ForecastModel::Regression,
     trend(1, 0.5),
     trend(1, 1.0),
     trend(2, 0.5),
@@ -66,7 +66,7 @@ pub const MODELS: [Model; 23] = [
     season(WEEK, 1, 1.0),
 ];
 
-impl Model {
+impl ForecastModel {
     pub const fn name(self) -> &'static str {
         match self {
             Self::AsNow => "as now",
@@ -80,7 +80,7 @@ impl Model {
     }
 
     /// The predicted demand `ahead` samples later. `change` is the result of the regression.
-    pub fn foresee(self, samples: &Samples, ahead: usize, change: f64) -> Option<f64> {
+    pub fn predict_demand(self, samples: &DemandSamples, ahead: usize, change: f64) -> Option<f64> {
         let now = samples.back(0)?;
         let forecast = match self {
             Self::AsNow => now,
@@ -100,7 +100,7 @@ impl Model {
 
 /// Past demand at regular steps.
 #[derive(Debug, Clone)]
-pub struct Samples {
+pub struct DemandSamples {
     pub step: Duration,
     /// The last value is the current one.
     values: VecDeque<f64>,
@@ -110,7 +110,7 @@ pub struct Samples {
     pub mean: f64,
 }
 
-impl Samples {
+impl DemandSamples {
     /// `ahead` is the longest horizon in samples.
     pub fn new(step: Duration, ahead: usize) -> Self {
         let most = samples_of(WEEK, step).max(3 * samples_of(DAY, step)) + ahead + 8;

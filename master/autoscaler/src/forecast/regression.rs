@@ -3,7 +3,7 @@
 //! Invariant: the model learns one sample at a time, from forecasts whose target time has been reached (recursive least
 //! squares with a forgetting factor). All of its values stay finite.
 
-use super::model::{DAY, HOUR, Samples, WEEK};
+use super::model::{DAY, DemandSamples, HOUR, WEEK};
 
 const SEASONS: [(u64, usize); 4] = [(HOUR, 1), (DAY, 1), (DAY, 3), (WEEK, 1)];
 const TERMS: usize = 2 + 2 * SEASONS.len();
@@ -34,7 +34,7 @@ impl Default for Regression {
 }
 
 /// The change if the last trend continues, and the changes at the same time in earlier seasons.
-pub fn terms(samples: &Samples, ahead: usize, scale: f64) -> Terms {
+pub fn terms(samples: &DemandSamples, ahead: usize, scale: f64) -> Terms {
     let now = samples.back(0).unwrap_or_default();
     let movement = |length: usize| {
         let before = samples.back(length).unwrap_or(now);

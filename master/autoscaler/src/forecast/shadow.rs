@@ -12,7 +12,7 @@ const WINDOW: usize = 5;
 
 /// A simulated autoscaler. Values are in instances at the target, and the means are exponentially weighted.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Shadow {
+pub struct ShadowAutoscaler {
     have: f64,
     /// The last proposals, as a ring buffer.
     wishes: [f64; WINDOW],
@@ -23,7 +23,7 @@ pub struct Shadow {
 
 /// The input of one simulation step.
 #[derive(Debug, Clone, Copy)]
-pub struct Step {
+pub struct ShadowStep {
     pub number: usize,
     /// The demand when the forecast was made, and now.
     pub then: f64,
@@ -34,10 +34,11 @@ pub struct Step {
     pub keep: f64,
 }
 
-impl Shadow {
-    pub fn step(&mut self, step: &Step, foreseen: f64) {
+impl ShadowAutoscaler {
+    pub fn step(&mut self, step: &ShadowStep, foreseen: f64) {
         let before = self.have.max(1.0);
-        self.wishes[step.number % WINDOW] = wish(before, step.then).max(wish(before, foreseen));
+        self.wishes[step.number % WINDOW] =
+            recommended_replicas(before, step.then).max(recommended_replicas(before, foreseen));
         let largest = self.wishes.iter().copied().fold(1.0, f64::max);
         let newest = self.wishes[step.number % WINDOW];
         self.have = if newest > before { newest } else { before.min(largest) };
@@ -51,7 +52,7 @@ impl Shadow {
     }
 }
 
-fn wish(have: f64, need: f64) -> f64 {
+fn recommended_replicas(have: f64, need: f64) -> f64 {
     let holds = (have * (1.0 - TOLERANCE)..=have * (1.0 + TOLERANCE) + 1e-9).contains(&need);
     if holds { have } else { f64::from(quantity::ceil(need)) }
 }

@@ -5,7 +5,7 @@ use super::*;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Makes a forecast for each minute of a demand, and returns it with the actual value.
-fn replay(minutes: usize, ahead: u64, demand: impl Fn(usize) -> f64) -> Vec<(Outlook, f64, f64)> {
+fn replay(minutes: usize, ahead: u64, demand: impl Fn(usize) -> f64) -> Vec<(ForecastResult, f64, f64)> {
     let mut forecaster = Forecaster::new(MINUTE, MINUTE * u32::try_from(ahead).unwrap(), 500);
     let later = usize::try_from(ahead).unwrap();
     (0..minutes)
@@ -29,7 +29,7 @@ fn a_season_is_found_and_trusted() {
 }
 
 #[test]
-fn what_never_changes_stays_and_noise_is_no_season() {
+fn constant_and_noisy_demand_produce_stable_forecasts() {
     assert!(replay(3_000, 5, |_| 7.0).iter().all(|(outlook, ..)| (outlook.demand - 7.0).abs() < 0.7));
     // Random changes without any pattern.
     let noise = |minute: usize| 50.0 + float(((minute as u64 * 2_654_435_761) >> 7) % 5);
@@ -38,16 +38,16 @@ fn what_never_changes_stays_and_noise_is_no_season() {
 }
 
 #[test]
-fn trust_ends_when_the_season_does() {
+fn forecast_loses_trust_when_seasonality_stops() {
     let demand = |minute: usize| if minute < 1_000 { hourly(minute) } else { 50.0 };
     let outlooks = replay(2_500, 5, demand);
     assert!(outlooks[990].0.trusted);
-    let far = |outlook: &Outlook| outlook.trusted && (outlook.demand - 50.0).abs() > 5.0;
+    let far = |outlook: &ForecastResult| outlook.trusted && (outlook.demand - 50.0).abs() > 5.0;
     assert!(outlooks[2_000..].iter().all(|(outlook, ..)| !far(outlook)));
 }
 
 #[test]
-fn a_surprise_is_taken_to_go_on() {
+fn unexpected_growth_is_extrapolated() {
     let demand = |minute: usize| {
         let base = hourly(minute);
         if minute >= 800 { base + 20.0 * float((minute - 800) as u64) } else { base }
@@ -58,7 +58,7 @@ fn a_surprise_is_taken_to_go_on() {
 }
 
 #[test]
-fn a_higher_quantile_is_higher_and_what_is_no_number_changes_nothing() {
+fn higher_quantile_raises_forecast_and_invalid_samples_are_ignored() {
     let noisy = |minute: usize| hourly(minute) + float((minute as u64 * 7_919) % 13);
     let run = |permille: u16| {
         let mut forecaster = Forecaster::new(MINUTE, MINUTE * 5, permille);
@@ -73,11 +73,11 @@ fn a_higher_quantile_is_higher_and_what_is_no_number_changes_nothing() {
 }
 
 #[test]
-fn one_that_nobody_needs_is_not_trusted() {
+fn forecast_is_untrusted_when_headroom_covers_the_peaks() {
     // 10, and 13 for six minutes of each hour.
     let demand = |minute: usize| if minute % 60 < 6 { 13.0 } else { 10.0 };
     let trusted = |room: f64| {
-        let mut forecaster = Forecaster::new(MINUTE, MINUTE * 5, 500).with_room(room);
+        let mut forecaster = Forecaster::new(MINUTE, MINUTE * 5, 500).with_headroom(room);
         let outlooks: Vec<_> = (0..7_200).map(|minute| forecaster.push(demand(minute))).collect();
         let on = |day: usize| outlooks[1_440 * day..1_440 * (day + 1)].iter().any(|outlook| outlook.trusted);
         (on(0), on(4))

@@ -10,9 +10,10 @@
 use super::*;
 
 /// Current, instances, their CPU (−1 = no reading) and reservations, target, tolerance down and up; `None` = broken.
-type Usage = (&'static str, u32, &'static str, &'static [i64], u64, (u16, u16), &'static [u64], Option<u32>);
+type UsageCase =
+    (&'static str, u32, &'static str, &'static [i64], u64, (u16, u16), &'static [u64], Option<u32>);
 
-const USAGE: [Usage; 12] = [
+const USAGE: [UsageCase; 12] = [
     ("ScaleUp", 3, "RRR", &[300, 500, 700], 30, (100, 100), &[1000; 3], Some(5)),
     ("ScaleUpUnreadyNoScale", 3, "RUU", &[400, 500, 700], 30, (100, 100), &[1000; 3], Some(3)),
     ("ScaleUpIgnoresDeletionPods", 2, "RREE", &[500, 700, -1, -1], 30, (100, 100), &[1000; 4], Some(4)),
@@ -74,8 +75,8 @@ const USAGE: [Usage; 12] = [
 
 /// The replica count that the metrics propose, before windows and rate limits.
 fn wish(policy: &AutoscalePolicy, current: u32, signals: &Signals) -> Option<u32> {
-    let memory = Memory::default();
-    decide(&Question::new(policy, current, signals, &memory, NOW)).wish
+    let memory = ScalingHistory::default();
+    decide(&DecisionInput::new(policy, current, signals, &memory, NOW)).wish
 }
 
 #[test]
@@ -83,20 +84,21 @@ fn usage_with_unready_missing_and_ending_instances() {
     for (name, current, states, usage, target, (down, up), reserved, expected) in USAGE {
         let mut samples = instances(states);
         for ((one, usage), reserved) in samples.iter_mut().zip(usage).zip(reserved) {
-            one.readings.extend(u64::try_from(*usage).ok().map(|usage| (Metric::Cpu, reading(usage))));
-            one.reserved.extend((*reserved > 0).then_some((Metric::Cpu, *reserved)));
+            one.readings
+                .extend(u64::try_from(*usage).ok().map(|usage| (AutoscaleMetric::Cpu, reading(usage))));
+            one.reserved.extend((*reserved > 0).then_some((AutoscaleMetric::Cpu, *reserved)));
         }
         let policy = AutoscalePolicy {
             tolerance_down_permille: down,
             tolerance_up_permille: up,
-            ..AutoscalePolicy::new(1000).with(Metric::Cpu, target)
+            ..AutoscalePolicy::new(1000).with(AutoscaleMetric::Cpu, target)
         };
         assert_eq!(wish(&policy, current, &Signals::of(samples)), expected, "{name}");
     }
 }
 
 #[test]
-fn averages_of_what_instances_tell() {
+fn per_instance_metrics_are_averaged() {
     for (name, current, states, values, target_milli, expected) in [
         ("ScaleUpCMUnreadyHotCpuNoLessScale", 3, "RRU", vec![50_000, 10_000, 30_000], 15_000, 6),
         ("ToleranceCM", 3, "RRR", vec![20_000, 21_000, 21_000], 20_000, 3),
@@ -104,34 +106,41 @@ fn averages_of_what_instances_tell() {
     ] {
         let mut samples = instances(states);
         for (one, value) in samples.iter_mut().zip(values) {
-            one.readings.insert(Metric::Requests, reading(value));
+            one.readings.insert(AutoscaleMetric::Requests, reading(value));
         }
         let mut policy = AutoscalePolicy::new(1000);
-        policy.targets.push(Target { metric: Metric::Requests, value_milli: target_milli });
+        policy.targets.push(MetricTarget { metric: AutoscaleMetric::Requests, value_milli: target_milli });
         assert_eq!(wish(&policy, current, &Signals::of(samples)), Some(expected), "{name}");
     }
 }
 
 #[test]
-fn numbers_of_the_service_as_a_whole() {
+fn service_wide_metrics_match_reference_cases() {
     for (name, spread, current, total_milli, target_milli, expected) in [
-        ("ScaleDownCMObject", Spread::Whole, 5, 12_000, 20_000, 3),
-        ("ScaleUpCMExternal", Spread::Whole, 1, 8_600, 4_400, 2),
-        ("ToleranceCMExternal", Spread::Whole, 3, 8_600, 8_888, 3),
-        ("ScaleDownPerPodCMObject", Spread::Each, 5, 6_000, 2_000, 3),
-        ("ScaleUpPerPodCMExternal", Spread::Each, 3, 8_600, 2_150, 4),
-        ("ExternalPerPodMetricReplicaOverflow", Spread::Each, 1, i64::MAX as u64, 1, 2_147_483_647),
+        ("ScaleDownCMObject", ExternalTargetType::Whole, 5, 12_000, 20_000, 3),
+        ("ScaleUpCMExternal", ExternalTargetType::Whole, 1, 8_600, 4_400, 2),
+        ("ToleranceCMExternal", ExternalTargetType::Whole, 3, 8_600, 8_888, 3),
+        ("ScaleDownPerPodCMObject", ExternalTargetType::Each, 5, 6_000, 2_000, 3),
+        ("ScaleUpPerPodCMExternal", ExternalTargetType::Each, 3, 8_600, 2_150, 4),
+        (
+            "ExternalPerPodMetricReplicaOverflow",
+            ExternalTargetType::Each,
+            1,
+            i64::MAX as u64,
+            1,
+            2_147_483_647,
+        ),
     ] {
-        let metric = Metric::External { name: "lag".into(), spread };
+        let metric = AutoscaleMetric::External { name: "lag".into(), spread };
         let mut policy = AutoscalePolicy::new(u32::MAX);
-        policy.targets.push(Target { metric: metric.clone(), value_milli: target_milli });
+        policy.targets.push(MetricTarget { metric: metric.clone(), value_milli: target_milli });
         let signals = Signals { ready: current, ..Signals::default() }.with(metric, total_milli);
         assert_eq!(wish(&policy, current, &signals), Some(expected), "{name}");
     }
 }
 
 #[test]
-fn bounds_windows_and_metrics_that_say_nothing() {
+fn bounds_windows_and_missing_metrics_match_reference_cases() {
     let fast = || {
         let amount = RateAmount::Percent(700);
         let policies = vec![RatePolicy { amount, period: Duration::from_secs(60) }];
@@ -139,30 +148,39 @@ fn bounds_windows_and_metrics_that_say_nothing() {
     };
     use LimitKind::{DownWindow, Max, Min};
     // Current, min, max, wish, asleep, history (wish, seconds ago), replicas, reason.
-    type Row = (u32, u32, u32, Option<u32>, bool, &'static [(u32, u64)], u32, Reason);
+    type Row = (u32, u32, u32, Option<u32>, bool, &'static [(u32, u64)], u32, ScalingReason);
     let table: [(&str, Row); 8] = [
-        ("ZeroReplicas", (0, 3, 5, None, false, &[], 0, Reason::Stopped)),
-        ("MinReplicasDesiredZero", (3, 2, 5, Some(0), false, &[(0, 600)], 2, Reason::Limited(Min))),
-        ("UpscaleCapGreaterThanMaxReplicas", (3, 1, 20, Some(60), false, &[], 20, Reason::Limited(Max))),
+        ("ZeroReplicas", (0, 3, 5, None, false, &[], 0, ScalingReason::Stopped)),
+        ("MinReplicasDesiredZero", (3, 2, 5, Some(0), false, &[(0, 600)], 2, ScalingReason::Limited(Min))),
+        (
+            "UpscaleCapGreaterThanMaxReplicas",
+            (3, 1, 20, Some(60), false, &[], 20, ScalingReason::Limited(Max)),
+        ),
         (
             "StabilizeDownscale",
-            (4, 1, 5, Some(3), false, &[(10, 600), (4, 60)], 4, Reason::Limited(DownWindow)),
+            (4, 1, 5, Some(3), false, &[(10, 600), (4, 60)], 4, ScalingReason::Limited(DownWindow)),
         ),
-        ("ScaleUpBothMetricsEmpty", (3, 2, 6, None, false, &[], 3, Reason::MetricsBroken)),
-        ("ScaleUpFromZeroIgnoresToleranceCMObject", (0, 0, 6, Some(1), true, &[(0, 0)], 1, Reason::Within)),
+        ("ScaleUpBothMetricsEmpty", (3, 2, 6, None, false, &[], 3, ScalingReason::MetricsBroken)),
+        (
+            "ScaleUpFromZeroIgnoresToleranceCMObject",
+            (0, 0, 6, Some(1), true, &[(0, 0)], 1, ScalingReason::Within),
+        ),
         (
             "ScaleUpFromZeroWhenMinReplicasIncreased",
-            (0, 2, 6, Some(1), true, &[(0, 0)], 2, Reason::Limited(Min)),
+            (0, 2, 6, Some(1), true, &[(0, 0)], 2, ScalingReason::Limited(Min)),
         ),
-        ("ConvertDesiredReplicasWithRules", (1, 0, 10, Some(0), false, &[], 0, Reason::Within)),
+        ("ConvertDesiredReplicasWithRules", (1, 0, 10, Some(0), false, &[], 0, ScalingReason::Within)),
     ];
     for (name, (current, min, max, wish, asleep, history, replicas, reason)) in table {
-        let policy = AutoscalePolicy { up: fast(), ..as_told(min, max) };
+        let policy = AutoscalePolicy { up: fast(), ..queue_policy(min, max) };
         let signals = wish.map(|wish| asks_for(current, wish)).unwrap_or_default();
-        let mut memory = Memory::default();
-        memory.wishes.extend(history.iter().map(|&(replicas, seconds)| Wish { at: ago(seconds), replicas }));
+        let mut memory = ScalingHistory::default();
+        memory.wishes.extend(
+            history.iter().map(|&(replicas, seconds)| RawRecommendation { at: ago(seconds), replicas }),
+        );
         // From zero to one, because a percentage of zero is zero.
-        let question = Question { asleep, ..Question::new(&policy, current, &signals, &memory, NOW) };
+        let question =
+            DecisionInput { asleep, ..DecisionInput::new(&policy, current, &signals, &memory, NOW) };
         let decision = decide(&question);
         assert_eq!((decision.replicas, decision.reason), (replicas, reason), "{name}: {decision}");
     }
@@ -183,15 +201,15 @@ fn windows_of_both_directions() {
         ("NormalizeDesiredReplicasWithBehavior: both", ((300, 300), 2, 3, &[(2, 100), (1, 3)], 2)),
     ];
     for (name, ((up, down), current, wish, history, expected)) in table {
-        let mut policy = as_told(0, 1000);
+        let mut policy = queue_policy(0, 1000);
         policy.up.window = Duration::from_secs(up);
         policy.down.window = Duration::from_secs(down);
-        let mut memory = Memory::default();
-        memory
-            .wishes
-            .extend(history.iter().map(|&(replicas, minutes)| Wish { at: ago(minutes * 60), replicas }));
+        let mut memory = ScalingHistory::default();
+        memory.wishes.extend(
+            history.iter().map(|&(replicas, minutes)| RawRecommendation { at: ago(minutes * 60), replicas }),
+        );
         let signals = asks_for(current, wish);
-        let decision = decide(&Question::new(&policy, current, &signals, &memory, NOW));
+        let decision = decide(&DecisionInput::new(&policy, current, &signals, &memory, NOW));
         assert_eq!(decision.replicas, expected, "{name}: {decision}");
     }
 }
@@ -210,28 +228,28 @@ fn rates_of_both_directions() {
     let select = RateSelect::Max;
     use skein_common::service::RateSelect;
     // Current, wish, min, policies of the direction, changes (by, seconds ago), result.
-    type Row = (u32, u32, u32, Vec<RatePolicy>, &'static [(i64, u64)], u32, Reason);
-    let up = Reason::Limited(UpRate);
-    let down = Reason::Limited(DownRate);
+    type Row = (u32, u32, u32, Vec<RatePolicy>, &'static [(i64, u64)], u32, ScalingReason);
+    let up = ScalingReason::Limited(UpRate);
+    let down = ScalingReason::Limited(DownRate);
     let table: [Row; 8] = [
         (10, 500, 1, vec![some(100, 60), percent(100, 60)], &[], 110, up),
         (10, 50, 1, vec![percent(200, 60)], &[], 30, up),
         (100, 2, 1, vec![some(2, 60), percent(1, 60)], &[], 98, down),
-        (10, 2, 5, vec![percent(100, 60)], &[], 5, Reason::Limited(Min)),
+        (10, 2, 5, vec![percent(100, 60)], &[], 5, ScalingReason::Limited(Min)),
         (100, 500, 1, vec![percent(200, 120)], &[(9, 79), (5, 40), (1, 1)], 255, up),
         (100, 0, 1, vec![percent(50, 120)], &[(-6, 79), (-4, 40), (-2, 1)], 56, down),
-        (10, 5, 1, vec![percent(1000, 120)], &[(-10, 79), (-10, 40), (-10, 1)], 5, Reason::Within),
+        (10, 5, 1, vec![percent(1000, 120)], &[(-10, 79), (-10, 40), (-10, 1)], 5, ScalingReason::Within),
         (10, 50, 1, vec![], &[], 10, up),
     ];
     for (current, wish, min, policies, changes, expected, reason) in table {
-        let mut policy = as_told(min, 1000);
+        let mut policy = queue_policy(min, 1000);
         let rules = if wish > current { &mut policy.up } else { &mut policy.down };
         rules.select = if policies.is_empty() { RateSelect::Disabled } else { select };
         rules.policies = policies;
-        let mut memory = Memory::default();
-        memory.steps.extend(changes.iter().map(|&(by, seconds)| Step { at: ago(seconds), by }));
+        let mut memory = ScalingHistory::default();
+        memory.steps.extend(changes.iter().map(|&(by, seconds)| ReplicaChange { at: ago(seconds), by }));
         let signals = asks_for(current, wish);
-        let decision = decide(&Question::new(&policy, current, &signals, &memory, NOW));
+        let decision = decide(&DecisionInput::new(&policy, current, &signals, &memory, NOW));
         assert_eq!((decision.replicas, decision.reason), (expected, reason), "{current} {wish}: {decision}");
     }
 }
@@ -241,7 +259,7 @@ type PanicStep = (u64, u32, Option<(u64, u64)>, Option<u32>);
 
 /// Simulates Knative's panic mode. It is based on the number of ready instances, allows a tenfold change per step, and
 /// remembers no periods.
-struct Panic {
+struct PanicModeCase {
     target: u64,
     activation: u32,
     down_percent: u32,
@@ -251,14 +269,14 @@ struct Panic {
     steps: &'static [PanicStep],
 }
 
-impl Panic {
+impl PanicModeCase {
     const fn of(target: u64, steps: &'static [PanicStep]) -> Self {
         let (activation, down_percent, threshold_percent, delay) = (1, 90, 200, 0);
         Self { target, activation, down_percent, threshold_percent, delay, begins_with: None, steps }
     }
 
     fn policy(&self) -> AutoscalePolicy {
-        let mut policy = AutoscalePolicy { activation: self.activation, ..as_told(0, 100_000) };
+        let mut policy = AutoscalePolicy { activation: self.activation, ..queue_policy(0, 100_000) };
         policy.targets[0].value_milli = self.target * 1000;
         let rate = |percent| {
             vec![RatePolicy { amount: RateAmount::Percent(percent), period: Duration::from_secs(1) }]
@@ -272,18 +290,18 @@ impl Panic {
 }
 
 #[test]
-fn bursts() {
+fn bursts_match_knative_panic_mode() {
     let table = [
         (
             "ActivationScale",
-            Panic {
+            PanicModeCase {
                 activation: 2,
-                ..Panic::of(10, &[(0, 1, Some((0, 0)), Some(0)), (0, 1, Some((1, 0)), Some(2))])
+                ..PanicModeCase::of(10, &[(0, 1, Some((0, 0)), Some(0)), (0, 1, Some((1, 0)), Some(2))])
             },
         ),
         (
             "UnpanicAfterSlowIncrease",
-            Panic::of(
+            PanicModeCase::of(
                 1,
                 &[
                     (0, 10, Some((11, 25)), Some(25)),
@@ -294,22 +312,28 @@ fn bursts() {
         ),
         (
             "AutoscalerScale/PanicStableLessThanPanic",
-            Panic { begins_with: Some(5), ..Panic::of(1, &[(5, 5, Some((20, 30)), Some(30))]) },
+            PanicModeCase {
+                begins_with: Some(5),
+                ..PanicModeCase::of(1, &[(5, 5, Some((20, 30)), Some(30))])
+            },
         ),
         (
             "AutoscalerScale/DecreaseNonReachable",
-            Panic { down_percent: 100, ..Panic::of(10, &[(0, 100, Some((1, 1)), Some(1))]) },
+            PanicModeCase { down_percent: 100, ..PanicModeCase::of(10, &[(0, 100, Some((1, 1)), Some(1))]) },
         ),
         (
             "RateLimitScaleUp",
-            Panic::of(10, &[(0, 1, Some((1000, 1001)), Some(10)), (0, 10, Some((1000, 1001)), Some(100))]),
+            PanicModeCase::of(
+                10,
+                &[(0, 1, Some((1000, 1001)), Some(10)), (0, 10, Some((1000, 1001)), Some(100))],
+            ),
         ),
         (
             "ScaleDownDelay/gradual",
-            Panic {
+            PanicModeCase {
                 delay: 300,
                 threshold_percent: 10_000,
-                ..Panic::of(
+                ..PanicModeCase::of(
                     10,
                     &[
                         (540, 4, Some((40, 40)), Some(4)),
@@ -321,20 +345,20 @@ fn bursts() {
                 )
             },
         ),
-        ("NoDataNoAutoscale", Panic::of(10, &[(0, 1, None, None)])),
+        ("NoDataNoAutoscale", PanicModeCase::of(10, &[(0, 1, None, None)])),
     ];
     for (name, panic) in table {
         let policy = panic.policy();
         let burst = panic.begins_with.map(|most| Burst { seen: NOW, most });
-        let mut memory = Memory { burst, ..Memory::default() };
+        let mut memory = ScalingHistory { burst, ..ScalingHistory::default() };
         for &(seconds, ready, demand, expected) in panic.steps {
             let mut signals = Signals { ready, ..Signals::default() };
             signals.shared.extend(demand.map(|(long, short)| {
-                (queue(), Shared { value_milli: long * 1000, recent_milli: Some(short * 1000) })
+                (queue(), ServiceReading { value_milli: long * 1000, recent_milli: Some(short * 1000) })
             }));
             memory.steps.clear();
             let now = NOW + Duration::from_secs(seconds);
-            let decision = decide(&Question::new(&policy, ready, &signals, &memory, now));
+            let decision = decide(&DecisionInput::new(&policy, ready, &signals, &memory, now));
             let decided = decision.wish.map(|_| decision.replicas);
             assert_eq!(decided, expected, "{name} at {seconds}: {decision}");
             memory.record(&decision);
@@ -343,7 +367,7 @@ fn bursts() {
 }
 
 #[test]
-fn what_an_instance_counts_as() {
+fn instances_are_classified_by_readiness_and_readings() {
     let secs = Duration::from_secs;
     let (warm_up, delay) = (secs(120), secs(10));
     let sample = |started: Option<u64>, ready, changed: Option<u64>| InstanceSample {
@@ -352,16 +376,18 @@ fn what_an_instance_counts_as() {
         ready_changed: changed.map(ago),
         ..InstanceSample::default()
     };
-    let told = |window: u64| Some(Reading { at: Some(NOW), window: secs(window), ..Reading::default() });
+    let told = |window: u64| {
+        Some(InstanceReading { at: Some(NOW), window: secs(window), ..InstanceReading::default() })
+    };
     let pending = InstanceSample { state: SampleState::Pending, ..InstanceSample::default() };
     for (one, reading, metric, expected) in [
-        (sample(None, false, None), told(60), Metric::Requests, Class::Ready),
-        (sample(Some(60), true, Some(30)), told(60), Metric::Cpu, Class::Unready),
-        (sample(Some(60), true, Some(60)), told(60), Metric::Cpu, Class::Ready),
-        (sample(Some(600), false, Some(540)), told(60), Metric::Cpu, Class::Ready),
-        (sample(Some(600), false, Some(595)), told(60), Metric::Cpu, Class::Unready),
-        (sample(Some(600), true, Some(5)), None, Metric::Cpu, Class::Missing),
-        (pending, None, Metric::Cpu, Class::Unready),
+        (sample(None, false, None), told(60), AutoscaleMetric::Requests, SampleClass::Ready),
+        (sample(Some(60), true, Some(30)), told(60), AutoscaleMetric::Cpu, SampleClass::Unready),
+        (sample(Some(60), true, Some(60)), told(60), AutoscaleMetric::Cpu, SampleClass::Ready),
+        (sample(Some(600), false, Some(540)), told(60), AutoscaleMetric::Cpu, SampleClass::Ready),
+        (sample(Some(600), false, Some(595)), told(60), AutoscaleMetric::Cpu, SampleClass::Unready),
+        (sample(Some(600), true, Some(5)), None, AutoscaleMetric::Cpu, SampleClass::Missing),
+        (pending, None, AutoscaleMetric::Cpu, SampleClass::Unready),
     ] {
         let readings: ByMetric<_> = reading.map(|reading| (metric.clone(), reading)).into_iter().collect();
         let one = InstanceSample { readings, ..one };

@@ -21,23 +21,23 @@ fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
 fn busy(cpu: &[&str]) -> Vec<InstanceSample> {
     let mut samples = instances(&"R".repeat(cpu.len()));
     for (one, cpu) in samples.iter_mut().zip(cpu) {
-        one.reserved.insert(Metric::Cpu, 1_000);
+        one.reserved.insert(AutoscaleMetric::Cpu, 1_000);
         one.ready = *cpu != "starting";
         one.started = (!one.ready).then_some(NOW);
         let used = if one.ready { number(cpu) } else { Some(100) };
-        one.readings.extend(used.map(|percent: u64| (Metric::Cpu, reading(percent * 10))));
+        one.readings.extend(used.map(|percent: u64| (AutoscaleMetric::Cpu, reading(percent * 10))));
     }
     samples
 }
 
 fn decided(policy: &AutoscalePolicy, signals: &Signals) -> Decision {
     let current = u32::try_from(signals.instances.len()).unwrap();
-    decide(&Question::new(policy, current, signals, &Memory::default(), NOW))
+    decide(&DecisionInput::new(policy, current, signals, &ScalingHistory::default(), NOW))
 }
 
 #[test]
-fn a_target() {
-    let policy = AutoscalePolicy::new(100).with(Metric::Cpu, 70);
+fn documented_target_example_matches() {
+    let policy = AutoscalePolicy::new(100).with(AutoscaleMetric::Cpu, 70);
     for row in table("target") {
         let [current, cpu, pressure, expected] = row[..] else { panic!("{row:?}") };
         let decision = decided(&policy, &Signals::of(busy(&vec![cpu; current.parse().unwrap()])));
@@ -47,14 +47,15 @@ fn a_target() {
 }
 
 #[test]
-fn alpha_and_beta() {
-    let largest = AutoscalePolicy::new(100).with(Metric::Cpu, 60).with(Metric::InFlight, 20);
-    let combination = Combination::Weighted { alpha_permille: 600, beta_permille: 400 };
+fn documented_weighted_example_matches() {
+    let largest =
+        AutoscalePolicy::new(100).with(AutoscaleMetric::Cpu, 60).with(AutoscaleMetric::InFlight, 20);
+    let combination = MetricCombination::Weighted { alpha_permille: 600, beta_permille: 400 };
     let weighted = AutoscalePolicy { combination, ..largest.clone() };
     for row in table("weighted") {
         let [cpu, in_flight, _, by_weight, by_largest] = row[..] else { panic!("{row:?}") };
         let total = 4_000 * number::<u64>(in_flight).unwrap();
-        let signals = Signals::of(busy(&[cpu; 4])).with(Metric::InFlight, total);
+        let signals = Signals::of(busy(&[cpu; 4])).with(AutoscaleMetric::InFlight, total);
         for (policy, expected) in [(&weighted, by_weight), (&largest, by_largest)] {
             let wish = decided(policy, &signals).wish.map_or("stays".to_owned(), |wish| wish.to_string());
             assert_eq!(wish, expected, "{row:?}");
@@ -63,8 +64,8 @@ fn alpha_and_beta() {
 }
 
 #[test]
-fn what_is_not_known() {
-    let policy = AutoscalePolicy::new(100).with(Metric::Cpu, 50);
+fn documented_missing_metrics_example_matches() {
+    let policy = AutoscalePolicy::new(100).with(AutoscaleMetric::Cpu, 50);
     for row in table("missing") {
         let cpu: Vec<_> = row[0].split(", ").collect();
         let decision = decided(&policy, &Signals::of(busy(&cpu)));
@@ -73,17 +74,17 @@ fn what_is_not_known() {
 }
 
 #[test]
-fn how_fast() {
-    let policy = AutoscalePolicy { mode: AutoscaleMode::Reactive, ..as_told(1, 100) };
+fn documented_scaling_timeline_matches() {
+    let policy = AutoscalePolicy { mode: AutoscaleMode::Reactive, ..queue_policy(1, 100) };
     let rows: Vec<Vec<u32>> = table("time")
         .into_iter()
         .map(|row| row.into_iter().map(|cell| cell.parse().unwrap()).collect())
         .collect();
-    let (mut memory, mut current) = (Memory::default(), 4);
+    let (mut memory, mut current) = (ScalingHistory::default(), 4);
     for minute in 0..=rows.last().unwrap()[0] {
         let row = rows.iter().rev().find(|row| row[0] <= minute).unwrap();
         let (signals, now) = (asks_for(current, row[1]), NOW + Duration::from_secs(60) * minute);
-        let decision = decide(&Question::new(&policy, current, &signals, &memory, now));
+        let decision = decide(&DecisionInput::new(&policy, current, &signals, &memory, now));
         current = decision.replicas;
         assert_eq!(current, row[2], "minute {minute}: {decision}");
         memory.record(&decision);

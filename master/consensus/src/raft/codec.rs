@@ -18,7 +18,7 @@ use openraft::{
     vote::{RaftLeaderId as _, RaftVote as _},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use skein_master_state::Level;
+use skein_master_state::FeatureLevel;
 
 use super::{
     Entry, LogId, MemberNode, Membership, Payload, Proposal, SnapshotMeta, StoredMembership, TypeConfig,
@@ -35,7 +35,7 @@ const ENTRY_FIELDS: usize = 64;
 /// The type of a framed message or file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
+pub enum FrameKind {
     Append = 1,
     Appended = 2,
     Vote = 3,
@@ -61,7 +61,7 @@ pub enum DecodeError {
     #[error("format version {found} is unknown; this build supports {VERSION}")]
     Version { found: u8 },
     #[error("expected kind {expected:?}, found number {found}")]
-    Kind { expected: Kind, found: u8 },
+    Kind { expected: FrameKind, found: u8 },
     #[error("the checksum does not match: the data is corrupt")]
     Checksum,
     #[error("the content cannot be read")]
@@ -71,23 +71,23 @@ pub enum DecodeError {
 }
 
 /// Encodes `value`, preceded by the header.
-pub fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode<T: Serialize>(kind: FrameKind, value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     encode_into(Vec::new(), kind, value)
 }
 
 /// Like [`encode`], but preallocates the buffer to avoid reallocation.
-pub fn encode_append(append: &Append) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode_append(append: &AppendMessage) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let commands = append.entries.iter().map(|entry| match &entry.payload {
         StoredPayload::Command(proposal) => proposal.bytes().len(),
         StoredPayload::Blank | StoredPayload::Members(_) => 0,
     });
     let bytes = commands.sum::<usize>() + (append.entries.len() + 4) * ENTRY_FIELDS;
-    encode_into(Vec::with_capacity(bytes), Kind::Append, append)
+    encode_into(Vec::with_capacity(bytes), FrameKind::Append, append)
 }
 
 fn encode_into<T: Serialize>(
     mut bytes: Vec<u8>,
-    kind: Kind,
+    kind: FrameKind,
     value: &T,
 ) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     bytes.extend([MAGIC[0], MAGIC[1], VERSION, kind as u8, 0, 0, 0, 0]);
@@ -98,7 +98,7 @@ fn encode_into<T: Serialize>(
 }
 
 /// Validates the header and decodes the value that follows it.
-pub fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode<T: DeserializeOwned>(kind: FrameKind, bytes: &[u8]) -> Result<T, DecodeError> {
     let Some((header, body)) = bytes.split_at_checked(HEADER) else {
         return Err(DecodeError::Short { length: bytes.len() });
     };
@@ -123,40 +123,40 @@ fn checksum(framed: &[u8]) -> u32 {
 
 /// A log id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct LogPosition {
     pub term: u64,
     pub index: u64,
 }
 
-impl From<LogId> for Position {
+impl From<LogId> for LogPosition {
     fn from(id: LogId) -> Self {
         Self { term: term_of(&id), index: id.index }
     }
 }
 
-impl From<Position> for LogId {
-    fn from(position: Position) -> Self {
+impl From<LogPosition> for LogId {
+    fn from(position: LogPosition) -> Self {
         log_id(position.term, position.index)
     }
 }
 
 /// A vote for `member` in `term`. It is committed once a quorum has voted the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ballot {
+pub struct StoredVote {
     pub term: u64,
     pub member: u64,
     pub committed: bool,
 }
 
-impl From<Vote> for Ballot {
+impl From<Vote> for StoredVote {
     fn from(vote: Vote) -> Self {
         let leader = vote.leader_id();
         Self { term: leader.term, member: leader.voted_for, committed: vote.is_committed() }
     }
 }
 
-impl From<Ballot> for Vote {
-    fn from(ballot: Ballot) -> Self {
+impl From<StoredVote> for Vote {
+    fn from(ballot: StoredVote) -> Self {
         Vote::from_leader_id(
             openraft::impls::leader_id_std::LeaderId::new(ballot.term, ballot.member),
             ballot.committed,
@@ -166,12 +166,12 @@ impl From<Ballot> for Vote {
 
 /// The membership. It has two sets of voters during a change (joint consensus).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Members {
+pub struct EncodedMembership {
     pub voters: Vec<BTreeSet<u64>>,
     pub nodes: BTreeMap<u64, MemberNode>,
 }
 
-impl From<&Membership> for Members {
+impl From<&Membership> for EncodedMembership {
     fn from(membership: &Membership) -> Self {
         Self {
             voters: membership.get_joint_config().clone(),
@@ -180,9 +180,9 @@ impl From<&Membership> for Members {
     }
 }
 
-impl TryFrom<Members> for Membership {
+impl TryFrom<EncodedMembership> for Membership {
     type Error = DecodeError;
-    fn try_from(members: Members) -> Result<Self, DecodeError> {
+    fn try_from(members: EncodedMembership) -> Result<Self, DecodeError> {
         if members.voters.is_empty() && members.nodes.is_empty() {
             return Ok(Self::default());
         }
@@ -205,7 +205,7 @@ pub enum StoredPayload {
     /// A new leader's first entry.
     Blank,
     Command(Proposal),
-    Members(Members),
+    Members(EncodedMembership),
 }
 
 impl From<&Entry> for StoredEntry {
@@ -233,13 +233,13 @@ impl StoredEntry {
 
 /// The part of the log that a snapshot covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Coverage {
-    pub last: Option<Position>,
-    pub members_at: Option<Position>,
-    pub members: Members,
+pub struct SnapshotCoverage {
+    pub last: Option<LogPosition>,
+    pub members_at: Option<LogPosition>,
+    pub members: EncodedMembership,
 }
 
-impl From<&SnapshotMeta> for Coverage {
+impl From<&SnapshotMeta> for SnapshotCoverage {
     fn from(meta: &SnapshotMeta) -> Self {
         Self {
             last: meta.last_log_id.map(Into::into),
@@ -249,9 +249,9 @@ impl From<&SnapshotMeta> for Coverage {
     }
 }
 
-impl TryFrom<Coverage> for SnapshotMeta {
+impl TryFrom<SnapshotCoverage> for SnapshotMeta {
     type Error = DecodeError;
-    fn try_from(coverage: Coverage) -> Result<Self, DecodeError> {
+    fn try_from(coverage: SnapshotCoverage) -> Result<Self, DecodeError> {
         Ok(Self {
             last_log_id: coverage.last.map(Into::into),
             last_membership: StoredMembership::new(
@@ -266,15 +266,15 @@ impl TryFrom<Coverage> for SnapshotMeta {
 /// it rejects the file instead of losing parts of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoverageOfLevel {
-    pub coverage: Coverage,
-    pub level: Level,
+    pub coverage: SnapshotCoverage,
+    pub level: FeatureLevel,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Append {
-    pub vote: Ballot,
-    pub previous: Option<Position>,
-    pub committed: Option<Position>,
+pub struct AppendMessage {
+    pub vote: StoredVote,
+    pub previous: Option<LogPosition>,
+    pub committed: Option<LogPosition>,
     pub entries: Vec<StoredEntry>,
     /// One past the last entry that the member has acknowledged to this leader, as far as the leader remembers; 0 means
     /// none.
@@ -286,7 +286,7 @@ pub struct Append {
     pub may_be_empty: Option<bool>,
 }
 
-impl From<&AppendEntriesRequest<TypeConfig>> for Append {
+impl From<&AppendEntriesRequest<TypeConfig>> for AppendMessage {
     fn from(request: &AppendEntriesRequest<TypeConfig>) -> Self {
         Self {
             vote: request.vote.into(),
@@ -299,10 +299,10 @@ impl From<&AppendEntriesRequest<TypeConfig>> for Append {
     }
 }
 
-impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
+impl TryFrom<AppendMessage> for AppendEntriesRequest<TypeConfig> {
     type Error = DecodeError;
     /// Validates openraft's preconditions, so that an invalid message from a peer cannot trigger its assertions.
-    fn try_from(append: Append) -> Result<Self, DecodeError> {
+    fn try_from(append: AppendMessage) -> Result<Self, DecodeError> {
         if !append.vote.committed {
             return Err(DecodeError::Invalid("entries from a candidate: the vote is not committed"));
         }
@@ -313,7 +313,7 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
             if entry.index != expected || entry.term < term || entry.term > append.vote.term {
                 return Err(DecodeError::Invalid("the entries are not consecutive"));
             }
-            before = Some(Position { term: entry.term, index: entry.index });
+            before = Some(LogPosition { term: entry.term, index: entry.index });
         }
         Ok(Self {
             vote: append.vote.into(),
@@ -325,13 +325,13 @@ impl TryFrom<Append> for AppendEntriesRequest<TypeConfig> {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Appended {
-    Matching(Option<Position>),
-    Conflict(Position),
-    HigherVote(Ballot),
+pub enum AppendReply {
+    Matching(Option<LogPosition>),
+    Conflict(LogPosition),
+    HigherVote(StoredVote),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for Appended {
+impl From<StreamAppendResult<TypeConfig>> for AppendReply {
     fn from(result: StreamAppendResult<TypeConfig>) -> Self {
         match result {
             Ok(matching) => Self::Matching(matching.map(Into::into)),
@@ -341,43 +341,43 @@ impl From<StreamAppendResult<TypeConfig>> for Appended {
     }
 }
 
-impl From<Appended> for StreamAppendResult<TypeConfig> {
-    fn from(appended: Appended) -> Self {
+impl From<AppendReply> for StreamAppendResult<TypeConfig> {
+    fn from(appended: AppendReply) -> Self {
         match appended {
-            Appended::Matching(matching) => Ok(matching.map(Into::into)),
-            Appended::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-            Appended::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            AppendReply::Matching(matching) => Ok(matching.map(Into::into)),
+            AppendReply::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
+            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
         }
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct AskVote {
-    pub vote: Ballot,
-    pub last: Option<Position>,
+pub struct VoteMessage {
+    pub vote: StoredVote,
+    pub last: Option<LogPosition>,
     pub leadership_transfer: bool,
     /// The receiver may vote although it has no data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_be_empty: Option<bool>,
 }
 
-impl AskVote {
+impl VoteMessage {
     /// Queries the receiver's log position without requesting a vote: no candidate has term 0.
-    pub const fn for_standing(member: u64) -> Self {
+    pub const fn status_probe(member: u64) -> Self {
         Self {
-            vote: Ballot { term: 0, member, committed: false },
+            vote: StoredVote { term: 0, member, committed: false },
             last: None,
             leadership_transfer: false,
             may_be_empty: None,
         }
     }
 
-    pub const fn is_for_standing(&self) -> bool {
+    pub const fn is_status_probe(&self) -> bool {
         self.vote.term == 0
     }
 }
 
-impl From<VoteRequest<TypeConfig>> for AskVote {
+impl From<VoteRequest<TypeConfig>> for VoteMessage {
     fn from(request: VoteRequest<TypeConfig>) -> Self {
         Self {
             vote: request.vote.into(),
@@ -388,8 +388,8 @@ impl From<VoteRequest<TypeConfig>> for AskVote {
     }
 }
 
-impl From<AskVote> for VoteRequest<TypeConfig> {
-    fn from(ask: AskVote) -> Self {
+impl From<VoteMessage> for VoteRequest<TypeConfig> {
+    fn from(ask: VoteMessage) -> Self {
         let mut request = Self::new(ask.vote.into(), ask.last.map(Into::into));
         request.leadership_transfer = ask.leadership_transfer;
         request
@@ -397,19 +397,19 @@ impl From<AskVote> for VoteRequest<TypeConfig> {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Voted {
-    pub vote: Ballot,
+pub struct VoteReply {
+    pub vote: StoredVote,
     pub granted: bool,
-    pub last: Option<Position>,
+    pub last: Option<LogPosition>,
     /// The sender is ready for the first election. Masters of earlier versions do not send this, and are always ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_part: Option<bool>,
-    /// Set only in responses to [`AskVote::for_standing`].
+    /// Set only in responses to [`VoteMessage::status_probe`].
     #[serde(default, skip_serializing_if = "MasterVersion::is_untold")]
     pub version: MasterVersion,
 }
 
-impl From<VoteResponse<TypeConfig>> for Voted {
+impl From<VoteResponse<TypeConfig>> for VoteReply {
     fn from(response: VoteResponse<TypeConfig>) -> Self {
         Self {
             vote: response.vote.into(),
@@ -421,20 +421,20 @@ impl From<VoteResponse<TypeConfig>> for Voted {
     }
 }
 
-impl From<Voted> for VoteResponse<TypeConfig> {
-    fn from(voted: Voted) -> Self {
+impl From<VoteReply> for VoteResponse<TypeConfig> {
+    fn from(voted: VoteReply) -> Self {
         Self { vote: voted.vote.into(), vote_granted: voted.granted, last_log_id: voted.last.map(Into::into) }
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Transfer {
-    pub from: Ballot,
+pub struct TransferMessage {
+    pub from: StoredVote,
     pub to: u64,
-    pub last: Option<Position>,
+    pub last: Option<LogPosition>,
 }
 
-impl From<&TransferLeaderRequest<TypeConfig>> for Transfer {
+impl From<&TransferLeaderRequest<TypeConfig>> for TransferMessage {
     fn from(request: &TransferLeaderRequest<TypeConfig>) -> Self {
         Self {
             from: (*request.from_leader()).into(),
@@ -444,20 +444,20 @@ impl From<&TransferLeaderRequest<TypeConfig>> for Transfer {
     }
 }
 
-impl From<Transfer> for TransferLeaderRequest<TypeConfig> {
-    fn from(transfer: Transfer) -> Self {
+impl From<TransferMessage> for TransferLeaderRequest<TypeConfig> {
+    fn from(transfer: TransferMessage) -> Self {
         Self::new(transfer.from.into(), transfer.to, transfer.last.map(Into::into))
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Transferred {
+pub enum TransferReply {
     Done,
-    VoteChanged { expected: Ballot, actual: Ballot },
-    NotFlushed { expected: Option<Position>, actual: Option<Position> },
+    VoteChanged { expected: StoredVote, actual: StoredVote },
+    NotFlushed { expected: Option<LogPosition>, actual: Option<LogPosition> },
 }
 
-impl From<TransferLeaderResponse<TypeConfig>> for Transferred {
+impl From<TransferLeaderResponse<TypeConfig>> for TransferReply {
     fn from(response: TransferLeaderResponse<TypeConfig>) -> Self {
         match response {
             Ok(()) => Self::Done,
@@ -471,14 +471,14 @@ impl From<TransferLeaderResponse<TypeConfig>> for Transferred {
     }
 }
 
-impl From<Transferred> for TransferLeaderResponse<TypeConfig> {
-    fn from(transferred: Transferred) -> Self {
+impl From<TransferReply> for TransferLeaderResponse<TypeConfig> {
+    fn from(transferred: TransferReply) -> Self {
         match transferred {
-            Transferred::Done => Ok(()),
-            Transferred::VoteChanged { expected, actual } => {
+            TransferReply::Done => Ok(()),
+            TransferReply::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            Transferred::NotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            TransferReply::NotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: expected.map(Into::into),
                 actual: actual.map(Into::into),
             }),
@@ -489,8 +489,8 @@ impl From<Transferred> for TransferLeaderResponse<TypeConfig> {
 /// The first message of a snapshot transfer. The file's contents follow.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotBegin {
-    pub vote: Ballot,
-    pub coverage: Coverage,
+    pub vote: StoredVote,
+    pub coverage: SnapshotCoverage,
     pub length: u64,
     /// The receiver has the log, but its state has diverged from the majority's. It replaces its state with the
     /// snapshot.
@@ -500,7 +500,7 @@ pub struct SnapshotBegin {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotDone {
-    pub vote: Ballot,
+    pub vote: StoredVote,
 }
 
 impl From<SnapshotDone> for SnapshotResponse<TypeConfig> {

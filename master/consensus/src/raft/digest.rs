@@ -38,17 +38,17 @@ impl ComparedState {
 
 /// Computes the CRC32C of a state's stored form. This encodes the whole state, so call it on a blocking thread.
 pub fn digest(state: &ClusterState) -> io::Result<u32> {
-    let mut sum = Sum { crc: 0, buffer: Vec::with_capacity(BUFFER) };
-    state.without_written().write_to(&mut sum)?;
+    let mut sum = ChecksumWriter { crc: 0, buffer: Vec::with_capacity(BUFFER) };
+    state.comparable().write_to(&mut sum)?;
     Ok(sum.finish())
 }
 
-struct Sum {
+struct ChecksumWriter {
     crc: u32,
     buffer: Vec<u8>,
 }
 
-impl Sum {
+impl ChecksumWriter {
     fn finish(mut self) -> u32 {
         self.add();
         self.crc
@@ -60,7 +60,7 @@ impl Sum {
     }
 }
 
-impl Write for Sum {
+impl Write for ChecksumWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffer.len() + bytes.len() > BUFFER {
             self.add();
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_is_that_of_the_whole_content() {
+    fn digest_survives_reload_and_changes_with_the_state() {
         let mut cluster = Cluster::new(2);
         let web = cluster.create(replicated("web", 3));
         cluster.settle();
@@ -94,19 +94,21 @@ mod tests {
     }
 
     #[test]
-    fn objects_kept_for_repeated_requests_are_left_out() {
+    fn digest_excludes_cached_objects_and_event_messages() {
         let mut cluster = Cluster::new(1);
         let key = RequestKey { id: "r".to_owned(), fingerprint: 1 };
         let id = skein_common::ServiceId::from_random(1);
         let kind = CommandKind::CreateService { id, spec: Arc::new(replicated("web", 1)) };
         cluster.apply_as(Some(key), kind).outcome.unwrap();
-        let upgraded = cluster.state.without_written();
+        let upgraded = cluster.state.comparable();
         assert_ne!(upgraded, cluster.state, "something is remembered");
+        let reworded = upgraded.events().zip(cluster.state.events()).filter(|(a, b)| a.message != b.message);
+        assert_eq!(reworded.count(), cluster.state.events().count());
         assert_eq!(digest(&upgraded).unwrap(), digest(&cluster.state).unwrap());
     }
 
     #[test]
-    fn only_the_state_at_the_asked_revision_is_returned() {
+    fn compared_state_is_returned_once_for_its_revision() {
         let (kept, state) = (ComparedState::default(), Cluster::new(1).state);
         kept.keep(&state);
         assert_eq!(kept.take(Revision(state.revision().0 + 1)), None);

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::Revision;
-use skein_master_state::Change;
+use skein_master_state::StateChange;
 use tokio::sync::watch;
 
 /// Maximum number of batches. At a thousand commands per second, a reader can lag by half a minute.
@@ -26,7 +26,7 @@ const READ_BATCHES: usize = 256;
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChangeBatch {
     pub revision: Revision,
-    pub changes: Vec<Change>,
+    pub changes: Vec<StateChange>,
 }
 
 /// The history after the requested revision has been compacted. Read the state, then watch from its revision.
@@ -129,7 +129,11 @@ impl FeedSource {
     }
 
     /// Follows the changes after `after`, which is itself excluded.
-    pub fn follow(&self, after: Revision, applied: watch::Receiver<Revision>) -> Result<Feed, Compacted> {
+    pub fn follow(
+        &self,
+        after: Revision,
+        applied: watch::Receiver<Revision>,
+    ) -> Result<ChangeFeed, Compacted> {
         let (floor, replaced) = {
             let ring = self.ring();
             (ring.floor, ring.replaced)
@@ -137,13 +141,13 @@ impl FeedSource {
         if after < floor {
             return Err(Compacted { oldest: floor });
         }
-        Ok(Feed { ring: self.clone(), applied, seen: after, replaced })
+        Ok(ChangeFeed { ring: self.clone(), applied, seen: after, replaced })
     }
 }
 
 /// An ordered stream of changes.
 #[derive(Debug)]
-pub struct Feed {
+pub struct ChangeFeed {
     ring: FeedSource,
     applied: watch::Receiver<Revision>,
     seen: Revision,
@@ -151,7 +155,7 @@ pub struct Feed {
     replaced: u64,
 }
 
-impl Feed {
+impl ChangeFeed {
     /// All changes up to this revision have been returned, so a reader can use it as a bookmark.
     #[must_use]
     pub const fn position(&self) -> Revision {
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn readers_resume_where_they_were() {
+    async fn reader_resumes_after_its_revision() {
         let source = FeedSource::with_limits(3, usize::MAX);
         let (applied, receiver) = watch::channel(Revision(4));
         source.push(vec![batch(2), batch(4)]);
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_falls_out_with_its_position() {
+    async fn lagging_reader_is_disconnected_with_a_resume_revision() {
         let source = FeedSource::with_limits(3, usize::MAX);
         let (_applied, receiver) = watch::channel(Revision(9));
         let mut slow = source.follow(Revision(0), receiver.clone()).unwrap();
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replaced_state_ends_feeds_that_knew_the_former_one() {
+    async fn replacing_the_state_closes_existing_feeds() {
         let source = FeedSource::default();
         let (_applied, receiver) = watch::channel(Revision(9));
         let mut up_to_date = source.follow(Revision(9), receiver.clone()).unwrap();
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_bound_the_ring_too() {
+    async fn ring_is_bounded_by_bytes() {
         let source = FeedSource::with_limits(usize::MAX, 3 * (CHANGE_WEIGHT + 10));
         let (_applied, receiver) = watch::channel(Revision(9));
         source.push((1..=9).map(batch).collect());

@@ -14,14 +14,14 @@ use openraft::{
 };
 use serde::Serialize;
 use skein_common::{ClusterId, NodeId, Resources, Timestamp, node::NodeDescription};
-use skein_master_state::{ClusterState, Command, CommandKind, Level, command::Actor};
+use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel, command::Actor};
 
 use super::{
-    codec::{Append, Appended, Ballot, DecodeError, Kind, Position, decode, encode},
+    codec::{AppendMessage, AppendReply, DecodeError, FrameKind, LogPosition, StoredVote, decode, encode},
     fatal::FatalHandler,
-    identity::{Formation, Identity},
+    identity::{FormationId, Identity},
     log_store::{LogOptions, LogStore},
-    snapshot::{SnapshotFolder, read},
+    snapshot::{SnapshotDirectory, read},
     *,
 };
 
@@ -65,7 +65,7 @@ fn commands() -> [Command; 2] {
     };
     let id = NodeId::from_random(7);
     [
-        command(CommandKind::FormCluster { id: ClusterId::from_random(1), level: Level::FIRST }),
+        command(CommandKind::FormCluster { id: ClusterId::from_random(1), level: FeatureLevel::FIRST }),
         command(CommandKind::RegisterNode {
             id,
             description: Arc::new(description),
@@ -91,7 +91,7 @@ fn membership() -> Membership {
 
 fn entries() -> Vec<Entry> {
     let proposals =
-        commands().map(|command| Proposal::encode(command, skein_master_state::Level::FIRST).unwrap());
+        commands().map(|command| Proposal::encode(command, skein_master_state::FeatureLevel::FIRST).unwrap());
     let mut entries = vec![Entry::new_membership(log_id(0, 0), membership()), Entry::new_blank(log_id(1, 1))];
     for (proposal, index) in proposals.into_iter().zip(2..) {
         entries.push(Entry::new_normal(log_id(2, index), proposal));
@@ -101,23 +101,23 @@ fn entries() -> Vec<Entry> {
 
 /// The content of an entry, independent of its encoding: old entries lack fields that were added later.
 #[derive(Debug, PartialEq)]
-enum Meaning {
+enum DecodedPayload {
     Blank,
     Membership(Membership),
     Command(Box<Command>),
 }
 
-fn meanings(entries: &[Entry]) -> Vec<(LogId, Meaning)> {
+fn meanings(entries: &[Entry]) -> Vec<(LogId, DecodedPayload)> {
     let meaning = |entry: &Entry| match &entry.payload {
-        EntryPayload::Blank => Meaning::Blank,
-        EntryPayload::Membership(membership) => Meaning::Membership(membership.clone()),
-        EntryPayload::Normal(proposal) => Meaning::Command(Box::new(proposal.decode().unwrap())),
+        EntryPayload::Blank => DecodedPayload::Blank,
+        EntryPayload::Membership(membership) => DecodedPayload::Membership(membership.clone()),
+        EntryPayload::Normal(proposal) => DecodedPayload::Command(Box::new(proposal.decode().unwrap())),
     };
     entries.iter().map(|entry| (entry.log_id(), meaning(entry))).collect()
 }
 
 fn vote() -> Vote {
-    Ballot { term: 2, member: member_id("m1"), committed: true }.into()
+    StoredVote { term: 2, member: member_id("m1"), committed: true }.into()
 }
 
 fn append() -> AppendEntriesRequest<TypeConfig> {
@@ -156,14 +156,15 @@ async fn write_golden_files() {
     }
     let last_membership = StoredMembership::new(Some(log_id(0, 0)), membership());
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 3)), last_membership };
-    SnapshotFolder::open(&folder.join("snapshots")).unwrap().write(&meta, &state).unwrap();
-    fs::write(folder.join("append"), encode(Kind::Append, &Append::from(&append())).unwrap()).unwrap();
-    let answer = Appended::from(StreamAppendResult::<TypeConfig>::Ok(Some(log_id(2, 3))));
-    fs::write(folder.join("appended"), encode(Kind::Appended, &answer).unwrap()).unwrap();
+    SnapshotDirectory::open(&folder.join("snapshots")).unwrap().write(&meta, &state).unwrap();
+    fs::write(folder.join("append"), encode(FrameKind::Append, &AppendMessage::from(&append())).unwrap())
+        .unwrap();
+    let answer = AppendReply::from(StreamAppendResult::<TypeConfig>::Ok(Some(log_id(2, 3))));
+    fs::write(folder.join("appended"), encode(FrameKind::Appended, &answer).unwrap()).unwrap();
 }
 
 #[tokio::test]
-async fn the_first_logs_still_load() {
+async fn v1_log_still_loads() {
     let folder = copy();
     let (mut log, _closed) = LogStore::open(&folder.path().join("log"), OPTIONS, fatal()).unwrap();
     let mut reader = log.get_log_reader().await;
@@ -175,9 +176,10 @@ async fn the_first_logs_still_load() {
 }
 
 #[test]
-fn the_first_snapshots_still_load() {
+fn v1_snapshot_still_loads() {
     let folder = copy();
-    let newest = SnapshotFolder::open(&folder.path().join("snapshots")).unwrap().newest().unwrap().unwrap();
+    let newest =
+        SnapshotDirectory::open(&folder.path().join("snapshots")).unwrap().newest().unwrap().unwrap();
     let (meta, state) = read(&newest).unwrap();
     assert_eq!(meta.last_log_id, Some(log_id(2, 3)));
     assert_eq!(*meta.last_membership.membership(), membership());
@@ -185,37 +187,38 @@ fn the_first_snapshots_still_load() {
 }
 
 #[test]
-fn the_first_identities_still_load() {
+fn v1_identity_still_loads() {
     let folder = copy();
     let identity = Identity::open(folder.path(), "m1", &[]).unwrap();
     assert_eq!(identity.id(), member_id("m1"));
-    assert_eq!(identity.formation(), Some(Formation::of(&["m1", "m2", "m3"].map(member))));
+    assert_eq!(identity.formation(), Some(FormationId::of(&["m1", "m2", "m3"].map(member))));
 }
 
 #[test]
-fn the_first_messages_are_still_understood() {
+fn v1_messages_still_decode() {
     let bytes = fs::read(golden().join("append")).unwrap();
-    let request = AppendEntriesRequest::try_from(decode::<Append>(Kind::Append, &bytes).unwrap()).unwrap();
+    let request =
+        AppendEntriesRequest::try_from(decode::<AppendMessage>(FrameKind::Append, &bytes).unwrap()).unwrap();
     assert_eq!((request.vote, meanings(&request.entries)), (vote(), meanings(&entries())));
     let bytes = fs::read(golden().join("appended")).unwrap();
-    let answer = StreamAppendResult::from(decode::<Appended>(Kind::Appended, &bytes).unwrap());
+    let answer = StreamAppendResult::from(decode::<AppendReply>(FrameKind::Appended, &bytes).unwrap());
     assert_eq!(answer, Ok(Some(log_id(2, 3))));
 }
 
 #[test]
-fn what_is_unknown_is_refused_not_skipped() {
-    let good = encode(Kind::Append, &Append::from(&append())).unwrap();
+fn unknown_formats_are_rejected() {
+    let good = encode(FrameKind::Append, &AppendMessage::from(&append())).unwrap();
     let changed = |at: usize, to: u8| {
         let mut bytes = good.clone();
         bytes[at] = to;
-        decode::<Append>(Kind::Append, &bytes)
+        decode::<AppendMessage>(FrameKind::Append, &bytes)
     };
     assert!(matches!(changed(0, b'X'), Err(DecodeError::Magic { .. })));
     assert!(matches!(changed(2, 2), Err(DecodeError::Version { found: 2 })));
     assert!(matches!(changed(3, 99), Err(DecodeError::Kind { found: 99, .. })));
     assert!(matches!(changed(good.len() - 1, 0xfe), Err(DecodeError::Checksum)));
     for cut in 0..good.len() {
-        assert!(decode::<Append>(Kind::Append, &good[..cut]).is_err(), "cut at {cut}");
+        assert!(decode::<AppendMessage>(FrameKind::Append, &good[..cut]).is_err(), "cut at {cut}");
     }
 
     #[derive(Serialize)]
@@ -235,9 +238,9 @@ fn what_is_unknown_is_refused_not_skipped() {
 }
 
 #[test]
-fn entries_that_make_no_sense_are_refused() {
-    let refused = |change: fn(&mut Append)| {
-        let mut append = Append::from(&append());
+fn inconsistent_append_requests_are_rejected() {
+    let refused = |change: fn(&mut AppendMessage)| {
+        let mut append = AppendMessage::from(&append());
         change(&mut append);
         AppendEntriesRequest::try_from(append).is_err()
     };
@@ -245,6 +248,6 @@ fn entries_that_make_no_sense_are_refused() {
     assert!(refused(|append| append.vote.committed = false), "a candidate has no entries to send");
     assert!(refused(|append| append.vote.term = 1), "an entry newer than its leader");
     assert!(refused(|append| drop(append.entries.remove(1))), "a hole");
-    assert!(refused(|append| append.previous = Some(Position { term: 1, index: 9 })), "a gap");
+    assert!(refused(|append| append.previous = Some(LogPosition { term: 1, index: 9 })), "a gap");
     assert!(refused(|append| append.entries[3].term = 0), "terms never go back");
 }

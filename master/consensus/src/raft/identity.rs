@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     MemberNode,
-    codec::{self, DecodeError, Kind},
+    codec::{self, DecodeError, FrameKind},
     fnv1a, member_id,
 };
 
@@ -42,7 +42,7 @@ pub enum IdentityError {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct StoredIdentity {
     name: String,
     id: u64,
     formation: Option<u64>,
@@ -50,9 +50,9 @@ struct Stored {
 
 /// Distinguishes the members of different clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Formation(pub u64);
+pub struct FormationId(pub u64);
 
-impl Formation {
+impl FormationId {
     /// Every initial master computes the same value from the same list, in any order.
     #[must_use]
     pub fn of(masters: &[MemberNode]) -> Self {
@@ -82,7 +82,7 @@ struct Inner {
     folder: PathBuf,
     name: String,
     id: u64,
-    formation: OnceLock<Formation>,
+    formation: OnceLock<FormationId>,
     /// Held while the file is written.
     saving: Mutex<()>,
 }
@@ -95,8 +95,8 @@ impl Identity {
             Some(stored) => stored,
             None => {
                 check_initial(name, initial)?;
-                let formation = (!initial.is_empty()).then(|| Formation::of(initial).0);
-                let stored = Stored { name: name.to_owned(), id: member_id(name), formation };
+                let formation = (!initial.is_empty()).then(|| FormationId::of(initial).0);
+                let stored = StoredIdentity { name: name.to_owned(), id: member_id(name), formation };
                 write(folder, &stored).map_err(|source| IdentityError::Io { file: file.clone(), source })?;
                 stored
             }
@@ -106,7 +106,7 @@ impl Identity {
         }
         if stored.formation.is_none() && !initial.is_empty() {
             check_initial(name, initial)?;
-            stored.formation = Some(Formation::of(initial).0);
+            stored.formation = Some(FormationId::of(initial).0);
             write(folder, &stored).map_err(|source| IdentityError::Io { file, source })?;
         }
         Ok(Self::new(folder, stored))
@@ -120,22 +120,23 @@ impl Identity {
     /// The identity of a master that has no data yet. Nothing is written.
     #[must_use]
     pub fn of_new_master(name: &str) -> Self {
-        let stored = Stored { name: name.to_owned(), id: member_id(name), formation: None };
+        let stored = StoredIdentity { name: name.to_owned(), id: member_id(name), formation: None };
         Self::new(Path::new(""), stored)
     }
 
-    fn new(folder: &Path, stored: Stored) -> Self {
+    fn new(folder: &Path, stored: StoredIdentity) -> Self {
         let formation = OnceLock::new();
         if let Some(known) = stored.formation {
-            let _ = formation.set(Formation(known));
+            let _ = formation.set(FormationId(known));
         }
         let (folder, saving) = (folder.to_owned(), Mutex::default());
         Self(Arc::new(Inner { folder, name: stored.name, id: stored.id, formation, saving }))
     }
 
     /// Writes this master's identity, with another formation, to another directory.
-    pub fn write_to(&self, folder: &Path, formation: Formation) -> Result<(), IdentityError> {
-        let stored = Stored { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
+    pub fn write_to(&self, folder: &Path, formation: FormationId) -> Result<(), IdentityError> {
+        let stored =
+            StoredIdentity { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
         write(folder, &stored).map_err(|source| IdentityError::Io { file: folder.join(FILE), source })
     }
 
@@ -150,18 +151,18 @@ impl Identity {
     }
 
     #[must_use]
-    pub fn formation(&self) -> Option<Formation> {
+    pub fn formation(&self) -> Option<FormationId> {
         self.0.formation.get().copied()
     }
 
     /// Whether a peer of `formation` belongs to this cluster. If no formation is known yet, this one is adopted.
-    pub fn admit(&self, formation: Formation) -> io::Result<bool> {
+    pub fn admit(&self, formation: FormationId) -> io::Result<bool> {
         if self.formation().is_none() {
             // A leader makes concurrent calls, which would otherwise all write the same file.
             let _turn = self.0.saving.lock();
             if self.formation().is_none() {
                 let stored =
-                    Stored { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
+                    StoredIdentity { name: self.0.name.clone(), id: self.0.id, formation: Some(formation.0) };
                 write(&self.0.folder, &stored)?;
                 let _ = self.0.formation.set(formation);
             }
@@ -184,9 +185,9 @@ fn check_initial(name: &str, initial: &[MemberNode]) -> Result<(), IdentityError
     Ok(())
 }
 
-fn read(file: &Path) -> Result<Option<Stored>, IdentityError> {
+fn read(file: &Path) -> Result<Option<StoredIdentity>, IdentityError> {
     match fs::read(file) {
-        Ok(bytes) => codec::decode(Kind::Identity, &bytes)
+        Ok(bytes) => codec::decode(FrameKind::Identity, &bytes)
             .map(Some)
             .map_err(|source| IdentityError::Corrupt { file: file.to_owned(), source }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -194,9 +195,9 @@ fn read(file: &Path) -> Result<Option<Stored>, IdentityError> {
     }
 }
 
-fn write(folder: &Path, stored: &Stored) -> io::Result<()> {
-    let bytes = codec::encode(Kind::Identity, stored).map_err(io::Error::other)?;
-    skein_shell::durable_file::replace(folder, FILE, &bytes)
+fn write(folder: &Path, stored: &StoredIdentity) -> io::Result<()> {
+    let bytes = codec::encode(FrameKind::Identity, stored).map_err(io::Error::other)?;
+    skein_os::durable_file::replace(folder, FILE, &bytes)
 }
 
 #[cfg(test)]
@@ -213,29 +214,29 @@ mod tests {
     }
 
     #[test]
-    fn the_first_start_decides() {
+    fn identity_is_fixed_on_first_start() {
         let folder = tempfile::tempdir().unwrap();
         let first = Identity::open(folder.path(), "m1", &masters(&["m1", "m2"])).unwrap();
         let again = Identity::open(folder.path(), "m1", &masters(&["m1", "m9"])).unwrap();
-        assert_eq!(first.formation(), Some(Formation::of(&masters(&["m2", "m1"]))));
+        assert_eq!(first.formation(), Some(FormationId::of(&masters(&["m2", "m1"]))));
         assert_eq!(again.formation(), first.formation());
         let other = Identity::open(folder.path(), "m2", &[]);
         assert!(matches!(other, Err(IdentityError::OtherName { .. })));
     }
 
     #[test]
-    fn who_waits_learns_its_formation_once() {
+    fn joining_master_adopts_a_formation_once() {
         let folder = tempfile::tempdir().unwrap();
         let waiting = Identity::open(folder.path(), "m4", &[]).unwrap();
         assert_eq!(waiting.formation(), None);
-        assert!(waiting.admit(Formation(7)).unwrap());
-        assert!(!waiting.admit(Formation(8)).unwrap());
+        assert!(waiting.admit(FormationId(7)).unwrap());
+        assert!(!waiting.admit(FormationId(8)).unwrap());
         let again = Identity::open(folder.path(), "m4", &[]).unwrap();
-        assert_eq!(again.formation(), Some(Formation(7)));
+        assert_eq!(again.formation(), Some(FormationId(7)));
     }
 
     #[test]
-    fn the_first_calls_of_a_leader_come_together() {
+    fn concurrent_first_calls_adopt_the_formation_safely() {
         for _ in 0..20 {
             let folder = tempfile::tempdir().unwrap();
             let waiting = Identity::open(folder.path(), "m4", &[]).unwrap();
@@ -244,23 +245,23 @@ mod tests {
                 for _ in 0..8 {
                     scope.spawn(|| {
                         start.wait();
-                        assert!(waiting.admit(Formation(7)).unwrap());
+                        assert!(waiting.admit(FormationId(7)).unwrap());
                     });
                 }
             });
             let again = Identity::open(folder.path(), "m4", &[]).unwrap();
-            assert_eq!(again.formation(), Some(Formation(7)));
+            assert_eq!(again.formation(), Some(FormationId(7)));
         }
     }
 
     /// An operator who forgot the initial masters restarts the master with them.
     #[test]
-    fn who_waits_may_begin_a_cluster_after_all() {
+    fn joining_master_can_restart_as_an_initial_master() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Identity::open(folder.path(), "m1", &[]).unwrap().formation(), None);
         let stranger = Identity::open(folder.path(), "m1", &masters(&["m2"]));
         assert!(matches!(stranger, Err(IdentityError::NotInitial { .. })));
-        let formation = Some(Formation::of(&masters(&["m1", "m2"])));
+        let formation = Some(FormationId::of(&masters(&["m1", "m2"])));
         assert_eq!(
             Identity::open(folder.path(), "m1", &masters(&["m1", "m2"])).unwrap().formation(),
             formation
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_contradictions_are_refused() {
+    fn corrupt_identity_and_invalid_initial_masters_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let stranger = Identity::open(folder.path(), "m3", &masters(&["m1", "m2"]));
         assert!(matches!(stranger, Err(IdentityError::NotInitial { .. })));

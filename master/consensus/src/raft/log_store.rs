@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::{
-    index::{CACHE_BYTES, Found, Index},
-    segment::{RECORD_HEADER, Record},
-    writer::{Request, Writer},
+    index::{CACHE_BYTES, EntryLocation, LogIndex},
+    segment::{RECORD_HEADER, SegmentRecord},
+    writer::{LogWriter, WriterRequest},
 };
 use super::{Entry, LogId, TypeConfig, Vote, codec::StoredEntry, fatal::FatalHandler};
 use crate::meter::Meter;
@@ -38,7 +38,7 @@ mod tests;
 mod writer;
 
 pub use recovery::OpenLogError;
-pub use segment::sync_folder;
+pub use segment::sync_directory;
 
 /// Approximate maximum size of one replication message.
 const REPLY_BYTES: usize = 2 << 20;
@@ -60,13 +60,13 @@ impl Default for LogOptions {
 
 /// This member's log. Dropping it stops the writer and releases the directory.
 pub struct LogStore {
-    requests: mpsc::Sender<Request>,
-    index: Arc<Mutex<Index>>,
+    requests: mpsc::Sender<WriterRequest>,
+    index: Arc<Mutex<LogIndex>>,
     syncs: Arc<Meter>,
 }
 
 /// Resolves when the writer has stopped and released the directory.
-pub type Closed = oneshot::Receiver<()>;
+pub type WriterClosed = oneshot::Receiver<()>;
 
 impl LogStore {
     /// Opens the log in `folder`; blocking. Fails if the log is corrupt or the directory is in use.
@@ -74,14 +74,14 @@ impl LogStore {
         folder: &Path,
         options: LogOptions,
         fatal: FatalHandler,
-    ) -> Result<(Self, Closed), OpenLogError> {
+    ) -> Result<(Self, WriterClosed), OpenLogError> {
         let io_error = |source| OpenLogError::Io { folder: folder.to_owned(), source };
         std::fs::create_dir_all(folder).map_err(io_error)?;
         let lock = lock(folder)?;
         let recovered = recovery::recover(folder, options.segment_bytes, options.cache_bytes)?;
         let index = Arc::new(Mutex::new(recovered.index));
         let syncs = Arc::new(Meter::default());
-        let writer = Writer::new(
+        let writer = LogWriter::new(
             folder.to_owned(),
             options.segment_bytes,
             (index.clone(), syncs.clone()),
@@ -112,7 +112,7 @@ impl LogStore {
         self.syncs.clone()
     }
 
-    fn send(&self, request: Request) -> io::Result<()> {
+    fn send(&self, request: WriterRequest) -> io::Result<()> {
         self.requests.send(request).map_err(|_| io::Error::other("the log writer has stopped"))
     }
 }
@@ -143,13 +143,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (saved, answer) = oneshot::channel();
-        self.send(Request::Vote { vote: *vote, saved })?;
+        self.send(WriterRequest::Vote { vote: *vote, saved })?;
         answer.await.map_err(|_| io::Error::other("the log writer has stopped"))?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.index.lock().committed = committed;
-        self.send(Request::Committed(committed))
+        self.send(WriterRequest::Committed(committed))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
@@ -163,7 +163,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         self.index.lock().append(&entries)?;
-        self.send(Request::Append { entries, flushed })
+        self.send(WriterRequest::Append { entries, flushed })
     }
 
     async fn truncate_after(&mut self, keep: Option<LogId>) -> Result<(), io::Error> {
@@ -174,25 +174,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             index.truncate_after(keep.map(|keep| keep.index));
         }
-        self.send(Request::TruncateAfter(keep))
+        self.send(WriterRequest::TruncateAfter(keep))
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.index.lock().purge(upto);
-        self.send(Request::Purge(upto))
+        self.send(WriterRequest::Purge(upto))
     }
 }
 
 /// Reads the log concurrently with its writer.
 #[derive(Clone)]
 pub struct LogReader {
-    index: Arc<Mutex<Index>>,
+    index: Arc<Mutex<LogIndex>>,
 }
 
 impl LogReader {
     /// The term of the saved vote and one past the last index, read atomically.
     #[must_use]
-    pub fn standing(&self) -> (u64, u64) {
+    pub fn term_and_next_index(&self) -> (u64, u64) {
         let index = self.index.lock();
         (index.vote.map_or(0, |vote| vote.leader_id.term), index.next())
     }
@@ -216,7 +216,7 @@ impl LogReader {
             Some(bytes) => within(found, bytes),
             None => found,
         };
-        if found.iter().all(|found| matches!(found, Found::Cached(_))) {
+        if found.iter().all(|found| matches!(found, EntryLocation::Cached(_))) {
             return found.into_iter().map(load).collect();
         }
         tokio::task::spawn_blocking(move || found.into_iter().map(load).collect())
@@ -226,15 +226,15 @@ impl LogReader {
 }
 
 /// Returns the first entries of `found` that together have about this size; at least one.
-fn within(mut found: Vec<Found>, bytes: usize) -> Vec<Found> {
+fn within(mut found: Vec<EntryLocation>, bytes: usize) -> Vec<EntryLocation> {
     let mut size = 0;
     let fitting = found.iter().position(|found| {
         size += match found {
-            Found::Cached(entry) => match &entry.payload {
+            EntryLocation::Cached(entry) => match &entry.payload {
                 openraft::EntryPayload::Normal(proposal) => proposal.bytes().len(),
                 openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 64,
             },
-            Found::InFile { payload, .. } => *payload,
+            EntryLocation::InFile { payload, .. } => *payload,
         };
         size > bytes
     });
@@ -242,10 +242,10 @@ fn within(mut found: Vec<Found>, bytes: usize) -> Vec<Found> {
     found
 }
 
-fn load(found: Found) -> io::Result<Entry> {
+fn load(found: EntryLocation) -> io::Result<Entry> {
     match found {
-        Found::Cached(entry) => Ok(entry),
-        Found::InFile { segment, offset, payload, position } => {
+        EntryLocation::Cached(entry) => Ok(entry),
+        EntryLocation::InFile { segment, offset, payload, position } => {
             let mut bytes = vec![0; segment::record_size(payload)];
             segment.file.read_exact_at(&mut bytes, offset)?;
             let damaged = |what: &str| {
@@ -255,7 +255,8 @@ fn load(found: Found) -> io::Result<Entry> {
                     format!("entry {} in {path} at offset {offset}: {what}", position.index),
                 )
             };
-            let record = Record::parse(&bytes).ok_or_else(|| damaged("the checksum does not match"))?;
+            let record =
+                SegmentRecord::parse(&bytes).ok_or_else(|| damaged("the checksum does not match"))?;
             debug_assert_eq!(record.payload.len() + RECORD_HEADER, payload + RECORD_HEADER);
             let stored: StoredEntry =
                 rmp_serde::from_slice(record.payload).map_err(|error| damaged(&error.to_string()))?;

@@ -28,17 +28,18 @@ use openraft::{
 };
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use skein_os::clock;
 use skein_proto::v1;
-use skein_shell::clock;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use self::peers::{CLOCK_KEY, InvalidAddress, Lane, Peer, Peers, Reason};
+use self::peers::{CLOCK_KEY, InvalidAddress, Peer, Peers, StatusDisplay, TrafficClass};
 use super::{
     MemberNode, TypeConfig, Vote,
     codec::{
-        self, Append, Appended, AskVote, Kind, SnapshotBegin, SnapshotDone, Transfer, Transferred, Voted,
+        self, AppendMessage, AppendReply, FrameKind, SnapshotBegin, SnapshotDone, TransferMessage,
+        TransferReply, VoteMessage, VoteReply,
     },
     snapshot::SnapshotFile,
 };
@@ -71,37 +72,37 @@ impl Network {
         Self { peers }
     }
 
-    fn connection(&self, target: u64, node: &MemberNode, lane: Lane) -> Connection {
+    fn connection(&self, target: u64, node: &MemberNode, lane: TrafficClass) -> PeerConnection {
         let peer = self.peers.get(target, node);
-        if let (Ok(peer), Lane::Log) = (&peer, lane) {
+        if let (Ok(peer), TrafficClass::Log) = (&peer, lane) {
             // openraft keeps a connection for the whole term of a leader, even if its streams break.
-            peer.forget();
+            peer.reset_progress();
         }
-        Connection { peer, lane, peers: self.peers.clone() }
+        PeerConnection { peer, lane, peers: self.peers.clone() }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Connection;
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: u64, node: &MemberNode) -> Connection {
-        self.connection(target, node, Lane::Log)
+    async fn new_client(&mut self, target: u64, node: &MemberNode) -> PeerConnection {
+        self.connection(target, node, TrafficClass::Log)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Connection {
-        self.connection(target, node, Lane::Control)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> PeerConnection {
+        self.connection(target, node, TrafficClass::Control)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &MemberNode) -> Connection {
-        self.connection(target, node, Lane::Snapshot)
+    async fn new_snapshot_client(&mut self, target: u64, node: &MemberNode) -> PeerConnection {
+        self.connection(target, node, TrafficClass::Snapshot)
     }
 }
 
 /// openraft's client for one peer.
 #[derive(Debug)]
-pub struct Connection {
+pub struct PeerConnection {
     peer: Result<Peer, InvalidAddress>,
-    lane: Lane,
+    lane: TrafficClass,
     peers: Peers,
 }
 
@@ -109,22 +110,22 @@ fn unreachable(reason: impl ToString) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason)
 }
 
-fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Bytes, Unreachable<TypeConfig>> {
+fn encode<T: Serialize>(kind: FrameKind, value: &T) -> Result<Bytes, Unreachable<TypeConfig>> {
     codec::encode(kind, value).map(Into::into).map_err(unreachable)
 }
 
-fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, Unreachable<TypeConfig>> {
+fn decode<T: DeserializeOwned>(kind: FrameKind, bytes: &[u8]) -> Result<T, Unreachable<TypeConfig>> {
     codec::decode(kind, bytes).map_err(unreachable)
 }
 
-impl Connection {
+impl PeerConnection {
     fn peer(&self) -> Result<&Peer, Unreachable<TypeConfig>> {
         self.peer.as_ref().map_err(unreachable)
     }
 
-    fn ask(&self, request: VoteRequest<TypeConfig>) -> Result<AskVote, Unreachable<TypeConfig>> {
+    fn ask(&self, request: VoteRequest<TypeConfig>) -> Result<VoteMessage, Unreachable<TypeConfig>> {
         let may_be_empty = Some(self.peers.may_be_empty(self.peer()?.id));
-        Ok(AskVote { may_be_empty, ..request.into() })
+        Ok(VoteMessage { may_be_empty, ..request.into() })
     }
 
     /// Makes one call with a timeout.
@@ -144,13 +145,13 @@ impl Connection {
             peer.round_trip.record(began.elapsed());
             self.peers.read_clock(peer.id, answer.metadata());
         }
-        answer.map(tonic::Response::into_inner).map_err(|status| unreachable(Reason(&status)))
+        answer.map(tonic::Response::into_inner).map_err(|status| unreachable(StatusDisplay(&status)))
     }
 }
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-impl NetStreamAppend<TypeConfig> for Connection {
+impl NetStreamAppend<TypeConfig> for PeerConnection {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
@@ -171,12 +172,12 @@ impl NetStreamAppend<TypeConfig> for Connection {
             let input = commit_notices::merged(input, |request| request.entries.len());
             let requests = stream::once(async { first }).chain(input).filter_map(move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
-                let mut append = Append::from(&request);
+                let mut append = AppendMessage::from(&request);
                 append.may_be_empty = Some(peers.may_be_empty(receiver.id));
                 append.acknowledged = match lane {
                     // openraft sets this to the last entry that the peer has acknowledged.
-                    Lane::Control => append.previous.map_or(0, |previous| previous.index + 1),
-                    Lane::Log | Lane::Snapshot => receiver.acknowledged(),
+                    TrafficClass::Control => append.previous.map_or(0, |previous| previous.index + 1),
+                    TrafficClass::Log | TrafficClass::Snapshot => receiver.acknowledged(),
                 };
                 let message = codec::encode_append(&append);
                 std::future::ready(
@@ -189,7 +190,7 @@ impl NetStreamAppend<TypeConfig> for Connection {
             request.metadata_mut().insert(CLOCK_KEY, clock::now().unix_ms().into());
             let answers =
                 self.call(option.hard_ttl().max(ANSWER_TIMEOUT), client.append_entries(request)).await?;
-            let state = Some(AnswerStream { answers, sent, received: 0, lane: self.lane, peer });
+            let state = Some(AppendResponseStream { answers, sent, received: 0, lane: self.lane, peer });
             Ok(Box::pin(stream::unfold(state, |state| async move {
                 let mut state = state?;
                 match state.next().await.transpose()? {
@@ -201,16 +202,16 @@ impl NetStreamAppend<TypeConfig> for Connection {
     }
 }
 
-struct AnswerStream {
+struct AppendResponseStream {
     answers: Streaming<v1::AppendEntriesResponse>,
     /// Number of requests that were passed to the transport.
     sent: Arc<AtomicU64>,
     received: u64,
-    lane: Lane,
+    lane: TrafficClass,
     peer: Peer,
 }
 
-impl AnswerStream {
+impl AppendResponseStream {
     async fn next(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, Unreachable<TypeConfig>> {
         let mut overdue = false;
         let message = loop {
@@ -224,28 +225,28 @@ impl AnswerStream {
             }
         };
         self.peer.observe(message.as_ref().map(|_| ()));
-        let Some(message) = message.map_err(|status| unreachable(Reason(&status)))? else {
+        let Some(message) = message.map_err(|status| unreachable(StatusDisplay(&status)))? else {
             return Ok(None);
         };
         self.received += 1;
-        let appended = decode::<Appended>(Kind::Appended, &message.payload)?;
-        if let (Appended::Matching(Some(matching)), Lane::Log) = (&appended, self.lane) {
+        let appended = decode::<AppendReply>(FrameKind::Appended, &message.payload)?;
+        if let (AppendReply::Matching(Some(matching)), TrafficClass::Log) = (&appended, self.lane) {
             self.peer.acknowledge(matching.index + 1);
         }
         Ok(Some(appended.into()))
     }
 }
 
-impl NetVote<TypeConfig> for Connection {
+impl NetVote<TypeConfig> for PeerConnection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let payload = encode(Kind::Vote, &self.ask(request)?)?;
-        let mut client = self.peer()?.client(Lane::Control);
+        let payload = encode(FrameKind::Vote, &self.ask(request)?)?;
+        let mut client = self.peer()?.client(TrafficClass::Control);
         let answer = self.call(option.soft_ttl(), client.vote(v1::VoteRequest { payload })).await?;
-        Ok(decode::<Voted>(Kind::Voted, &answer.payload)?.into())
+        Ok(decode::<VoteReply>(FrameKind::Voted, &answer.payload)?.into())
     }
 
     async fn pre_vote(
@@ -253,35 +254,35 @@ impl NetVote<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let payload = encode(Kind::Vote, &self.ask(request)?)?;
-        let mut client = self.peer()?.client(Lane::Control);
+        let payload = encode(FrameKind::Vote, &self.ask(request)?)?;
+        let mut client = self.peer()?.client(TrafficClass::Control);
         let answer = self.call(option.soft_ttl(), client.pre_vote(v1::PreVoteRequest { payload })).await?;
-        Ok(decode::<Voted>(Kind::Voted, &answer.payload)?.into())
+        Ok(decode::<VoteReply>(FrameKind::Voted, &answer.payload)?.into())
     }
 }
 
-impl NetTransferLeader<TypeConfig> for Connection {
+impl NetTransferLeader<TypeConfig> for PeerConnection {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let payload = encode(Kind::Transfer, &Transfer::from(&request))?;
-        let mut client = self.peer()?.client(Lane::Control);
+        let payload = encode(FrameKind::Transfer, &TransferMessage::from(&request))?;
+        let mut client = self.peer()?.client(TrafficClass::Control);
         let call = client.transfer_leader(v1::TransferLeaderRequest { payload });
         let answer = self.call(option.soft_ttl(), call).await?;
-        Ok(decode::<Transferred>(Kind::Transferred, &answer.payload)?.into())
+        Ok(decode::<TransferReply>(FrameKind::Transferred, &answer.payload)?.into())
     }
 }
 
-impl NetBackoff<TypeConfig> for Connection {
+impl NetBackoff<TypeConfig> for PeerConnection {
     fn backoff(&self) -> Option<Backoff> {
         // Use `Config::backoff`, which applies to all of openraft's sleeps.
         None
     }
 }
 
-impl NetSnapshot<TypeConfig> for Connection {
+impl NetSnapshot<TypeConfig> for PeerConnection {
     type SnapshotData = SnapshotFile;
 
     async fn full_snapshot(
@@ -310,10 +311,10 @@ pub async fn send_snapshot(
     let length = file.metadata().await.map_err(unreachable)?.len();
     let begin =
         SnapshotBegin { vote: vote.into(), coverage: (&snapshot.meta).into(), length, replaces_state };
-    let begin = encode(Kind::SnapshotBegin, &begin)?;
+    let begin = encode(FrameKind::SnapshotBegin, &begin)?;
     tracing::info!(master = peer.node.name, bytes = length, "sending a snapshot");
     let (chunks, outgoing) = mpsc::channel(4);
-    let mut client = peer.client(Lane::Snapshot);
+    let mut client = peer.client(TrafficClass::Snapshot);
     let send = async {
         send_file(chunks, begin, file).await?;
         tokio::time::sleep(INSTALL_TIMEOUT).await;
@@ -326,9 +327,9 @@ pub async fn send_snapshot(
         failed = send => failed.map(|never| match never {}),
     };
     peer.observe(answer.as_ref().map(|_| ()));
-    let answer = answer.map_err(|status| unreachable(Reason(&status)))?;
+    let answer = answer.map_err(|status| unreachable(StatusDisplay(&status)))?;
     peer.acknowledge(snapshot.meta.last_log_id.map_or(0, |last| last.index + 1));
-    decode(Kind::SnapshotDone, &answer.get_ref().payload)
+    decode(FrameKind::SnapshotDone, &answer.get_ref().payload)
 }
 
 async fn send_file(

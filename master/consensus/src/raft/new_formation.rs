@@ -23,13 +23,13 @@ use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 
 use super::{
     MemberNode, Membership, SnapshotMeta, StoredMembership,
-    codec::{Ballot, Members},
+    codec::{EncodedMembership, StoredVote},
     fatal::FatalHandler,
     fnv1a,
-    identity::{Formation, Identity, IdentityError},
+    identity::{FormationId, Identity, IdentityError},
     log_id,
-    log_store::{LogOptions, LogStore, OpenLogError, sync_folder},
-    snapshot::{SnapshotError, SnapshotFolder},
+    log_store::{LogOptions, LogStore, OpenLogError, sync_directory},
+    snapshot::{SnapshotDirectory, SnapshotError},
 };
 
 const DAY_MICROS: u128 = 86_400_000_000;
@@ -82,7 +82,7 @@ impl LoneMaster<'_> {
             add(&new)?;
             match fs::metadata(folder) {
                 Ok(old) => {
-                    give_to(&new, &old)?;
+                    chown_recursive(&new, &old)?;
                     fs::set_permissions(&new, old.permissions())?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -101,34 +101,38 @@ impl LoneMaster<'_> {
     }
 
     async fn write(mut self, new: &Path, now: SystemTime) -> Result<(), ReplaceError> {
-        let first = log_id(beyond(self.term, now), beyond(self.index, now));
+        let first = log_id(next_counter_base(self.term, now), next_counter_base(self.index, now));
         let kind = self.first.clone();
         let command = Command { request: None, at: self.state.time(), actor: Actor::User, kind };
         let _ = self.state.apply(Revision(first.index), &command);
         let (id, me) = (self.identity.id(), self.me);
-        let members =
-            Members { voters: vec![BTreeSet::from([id])], nodes: BTreeMap::from([(id, me.clone())]) };
+        let members = EncodedMembership {
+            voters: vec![BTreeSet::from([id])],
+            nodes: BTreeMap::from([(id, me.clone())]),
+        };
         let members = Membership::try_from(members).map_err(io::Error::other)?;
         let meta = SnapshotMeta {
             last_log_id: Some(first),
             last_membership: StoredMembership::new(Some(first), members),
         };
-        SnapshotFolder::open(&new.join("snapshots"))?.write(&meta, &self.state)?;
-        let (mut log, closed) = LogStore::open(&new.join("log"), LogOptions::default(), returned())?;
+        SnapshotDirectory::open(&new.join("snapshots"))?.write(&meta, &self.state)?;
+        let (mut log, closed) =
+            LogStore::open(&new.join("log"), LogOptions::default(), noop_fatal_handler())?;
         log.purge(first).await?;
         // This also waits until the purge is on disk.
-        log.save_vote(&Ballot { term: super::term_of(&first), member: id, committed: false }.into()).await?;
+        log.save_vote(&StoredVote { term: super::term_of(&first), member: id, committed: false }.into())
+            .await?;
         drop(log);
         let _ = closed.await;
         // Members of the old formation are rejected, even if they form a majority of it.
-        let old = self.identity.formation().map(Formation::text);
-        let formation = Formation(fnv1a(format!("{old:?} {} {now:?}", me.name).as_bytes()).max(1));
+        let old = self.identity.formation().map(FormationId::text);
+        let formation = FormationId(fnv1a(format!("{old:?} {} {now:?}", me.name).as_bytes()).max(1));
         Ok(self.identity.write_to(new, formation)?)
     }
 }
 
 /// Instructions for adding the other masters again.
-pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
+pub fn write_rejoin_instructions(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Result {
     if !others.is_empty() {
         writeln!(
             f,
@@ -151,7 +155,7 @@ pub fn add_others(f: &mut fmt::Formatter<'_>, others: &[MemberNode]) -> fmt::Res
 }
 
 /// A handler that does nothing. Errors are also returned to the caller, which is sufficient here.
-pub fn returned() -> FatalHandler {
+pub fn noop_fatal_handler() -> FatalHandler {
     FatalHandler::new(|_| {})
 }
 
@@ -160,7 +164,7 @@ pub fn returned() -> FatalHandler {
 ///
 /// It grows by 50,000 per second, faster than any log. A backup can therefore be restored repeatedly, and each new
 /// master starts above the previous one, even though the backup has no record of it.
-fn beyond(known: u64, now: SystemTime) -> u64 {
+fn next_counter_base(known: u64, now: SystemTime) -> u64 {
     let micros = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let time = u64::try_from((micros << 32) / DAY_MICROS).unwrap_or(0);
     // The clock was set back: continue with the next day.
@@ -174,11 +178,11 @@ fn beside(folder: &Path, what: &str) -> PathBuf {
 }
 
 /// Recursively changes a directory's owner to match `owner`, because root often recovers another user's data.
-fn give_to(path: &Path, owner: &Metadata) -> io::Result<()> {
+fn chown_recursive(path: &Path, owner: &Metadata) -> io::Result<()> {
     lchown(path, Some(owner.uid()), Some(owner.gid()))?;
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {
-            give_to(&entry?.path(), owner)?;
+            chown_recursive(&entry?.path(), owner)?;
         }
     }
     Ok(())
@@ -199,7 +203,7 @@ fn exchange(folder: &Path, new: &Path, kept: &Path) -> Result<Option<PathBuf>, R
         }
         return Err(error);
     }
-    folder.parent().map_or(Ok(()), sync_folder)?;
+    folder.parent().map_or(Ok(()), sync_directory)?;
     // Remove the old directory only if it is empty.
     Ok(Some(kept.to_owned()).filter(|kept| is_old && fs::remove_dir(kept).is_err()))
 }
@@ -211,14 +215,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_new_formation_is_above_the_one_before() {
+    fn new_formation_starts_above_previous_terms_and_indexes() {
         let day = |number: u64, hours: u64| UNIX_EPOCH + Duration::from_hours(24 * number + hours);
-        assert_eq!(beyond(7, day(20_000, 12)), (20_000 << 32) + (1 << 31));
-        let first = beyond(7, day(20_000, 12));
-        let second = beyond(7, day(20_000, 12) + Duration::from_secs(1));
+        assert_eq!(next_counter_base(7, day(20_000, 12)), (20_000 << 32) + (1 << 31));
+        let first = next_counter_base(7, day(20_000, 12));
+        let second = next_counter_base(7, day(20_000, 12) + Duration::from_secs(1));
         assert!(second > first + 49_000);
-        assert_eq!(beyond(first, day(10, 0)), 20_001 << 32, "the clock is wrong");
+        assert_eq!(next_counter_base(first, day(10, 0)), 20_001 << 32, "the clock is wrong");
         // Metrics represent integers exactly up to this value.
-        assert!(beyond(7, day(365 * 200, 0)) < 1 << 53);
+        assert!(next_counter_base(7, day(365 * 200, 0)) < 1 << 53);
     }
 }

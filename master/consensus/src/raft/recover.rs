@@ -18,9 +18,9 @@ use skein_master_state::{ClusterState, CommandKind};
 use super::{
     LogId, MemberNode, StoredMembership,
     identity::{Identity, IdentityError},
-    log_store::{LogOptions, LogStore, OpenLogError, sync_folder},
-    new_formation::{LoneMaster, ReplaceError, add_others, returned},
-    snapshot::{SnapshotError, SnapshotFolder},
+    log_store::{LogOptions, LogStore, OpenLogError, sync_directory},
+    new_formation::{LoneMaster, ReplaceError, noop_fatal_handler, write_rejoin_instructions},
+    snapshot::{SnapshotDirectory, SnapshotError},
     state_machine::StateMachine,
     term_of,
 };
@@ -62,7 +62,7 @@ impl From<OpenLogError> for RecoverError {
 
 /// The result of a recovery. It displays as a description of what was done and what to do next.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredMaster {
     pub me: MemberNode,
     /// The masters that are no longer members.
     pub others: Vec<MemberNode>,
@@ -73,19 +73,19 @@ pub struct Recovered {
     pub kept: PathBuf,
 }
 
-impl fmt::Display for Recovered {
+impl fmt::Display for RecoveredMaster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { me: MemberNode { name, .. }, last, term, .. } = self;
         writeln!(f, "{name} is now the only master of its cluster.")?;
         writeln!(f, "It has everything up to revision {last} of term {term}.")?;
         writeln!(f, "Its old data is in {}; delete it once the cluster is healthy.\n", self.kept.display())?;
         writeln!(f, "next: start {name} as before")?;
-        add_others(f, &self.others)
+        write_rejoin_instructions(f, &self.others)
     }
 }
 
 /// The result of replaying a master's snapshot and log.
-struct Replayed {
+struct ReplayedState {
     last: LogId,
     term: u64,
     members: StoredMembership,
@@ -93,7 +93,7 @@ struct Replayed {
 }
 
 /// Recovers the master whose data is in `data_dir`.
-pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>> {
+pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<RecoveredMaster, RecoverError>> {
     Box::pin(async move {
         let no_data = || RecoverError::NoData { folder: data_dir.to_owned() };
         let folder = match fs::canonicalize(data_dir) {
@@ -102,8 +102,10 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
         };
         let identity = Identity::existing(&folder)?.ok_or_else(no_data)?;
         // The open log keeps the directory locked until recovery finishes.
-        let (mut log, _closed) = LogStore::open(&folder.join("log"), LogOptions::default(), returned())?;
-        let Replayed { last, term, members, state } = replay(&mut log, &folder).await?.ok_or_else(no_data)?;
+        let (mut log, _closed) =
+            LogStore::open(&folder.join("log"), LogOptions::default(), noop_fatal_handler())?;
+        let ReplayedState { last, term, members, state } =
+            replay(&mut log, &folder).await?.ok_or_else(no_data)?;
         let (me, others): (Vec<_>, Vec<_>) = members.nodes().partition(|(id, _)| **id == identity.id());
         let Some((_, me)) = me.first().copied() else {
             return Err(RecoverError::Removed { name: identity.name().to_owned() });
@@ -115,7 +117,13 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<Recovered, RecoverError>
         let first = CommandKind::Observe { reports: Vec::new() };
         let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
-        Ok(Recovered { me, others, last: last.index, term: term_of(&last), kept: kept.unwrap_or_default() })
+        Ok(RecoveredMaster {
+            me,
+            others,
+            last: last.index,
+            term: term_of(&last),
+            kept: kept.unwrap_or_default(),
+        })
     })
 }
 
@@ -130,7 +138,7 @@ pub fn copy_other_files(from: &Path, to: &Path) -> io::Result<()> {
             outcome = outcome.and(copy_entry(&entry, &copy));
         }
     }
-    sync_folder(to)?;
+    sync_directory(to)?;
     outcome
 }
 
@@ -155,10 +163,10 @@ fn copy_entry(entry: &fs::DirEntry, copy: &Path) -> io::Result<()> {
 }
 
 /// Replays the whole log on top of the latest snapshot; `None` if there is neither.
-async fn replay(log: &mut LogStore, folder: &Path) -> Result<Option<Replayed>, RecoverError> {
-    let snapshots = SnapshotFolder::open(&folder.join("snapshots"))?;
-    let (mut machine, published) = StateMachine::open(snapshots, returned())?;
-    let (voted, end) = log.reader().standing();
+async fn replay(log: &mut LogStore, folder: &Path) -> Result<Option<ReplayedState>, RecoverError> {
+    let snapshots = SnapshotDirectory::open(&folder.join("snapshots"))?;
+    let (mut machine, published) = StateMachine::open(snapshots, noop_fatal_handler())?;
+    let (voted, end) = log.reader().term_and_next_index();
     let mut next = machine.applied_state().await?.0.map_or(0, |last| last.index + 1);
     while next < end {
         let entries = log.reader().limited_get_log_entries(next, end).await?;
@@ -173,7 +181,7 @@ async fn replay(log: &mut LogStore, folder: &Path) -> Result<Option<Replayed>, R
     }
     let (last, members) = machine.applied_state().await?;
     let state = ClusterState::clone(&published.state.load());
-    Ok(last.map(|last| Replayed { last, term: voted.max(term_of(&last)), members, state }))
+    Ok(last.map(|last| ReplayedState { last, term: voted.max(term_of(&last)), members, state }))
 }
 
 #[cfg(test)]
@@ -181,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_new_folder_gets_everything_that_it_does_not_have() {
+    fn copy_other_files_does_not_overwrite_existing_files() {
         let folder = tempfile::tempdir().unwrap();
         let (old, new) = (folder.path().join("old"), folder.path().join("new"));
         fs::create_dir_all(old.join("backups/2026")).unwrap();

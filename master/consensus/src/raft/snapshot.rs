@@ -17,11 +17,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_master_state::{ClusterState, Level};
+use skein_master_state::{ClusterState, FeatureLevel};
 
 use super::{
     SnapshotMeta,
-    codec::{self, Coverage, CoverageOfLevel, DecodeError, Kind},
+    codec::{self, CoverageOfLevel, DecodeError, FrameKind, SnapshotCoverage},
     version::TooNew,
 };
 
@@ -60,9 +60,9 @@ impl From<SnapshotError> for io::Error {
 
 /// A member's snapshot directory.
 #[derive(Debug, Clone)]
-pub struct SnapshotFolder(PathBuf);
+pub struct SnapshotDirectory(PathBuf);
 
-impl SnapshotFolder {
+impl SnapshotDirectory {
     /// Opens the directory, and deletes files that were incomplete when the process exited.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         let folder = Self(path.to_owned());
@@ -85,7 +85,7 @@ impl SnapshotFolder {
         SnapshotError::Io { file: file.to_owned(), source }
     }
 
-    fn name(&self, coverage: &Coverage) -> PathBuf {
+    fn name(&self, coverage: &SnapshotCoverage) -> PathBuf {
         let (term, index) = coverage.last.map_or((0, 0), |last| (last.term, last.index));
         self.0.join(format!("snapshot-{index:020}-{term:020}.snap"))
     }
@@ -115,7 +115,7 @@ impl SnapshotFolder {
 
     /// Writes a snapshot; blocking.
     pub fn write(&self, meta: &SnapshotMeta, state: &ClusterState) -> Result<SnapshotFile, SnapshotError> {
-        let coverage = Coverage::from(meta);
+        let coverage = SnapshotCoverage::from(meta);
         let path = self.name(&coverage).with_extension("tmp");
         write_file(&path, &coverage, state).map_err(|source| {
             // A partial file would take space that a full disk needs for everything else.
@@ -126,13 +126,13 @@ impl SnapshotFolder {
     }
 
     /// Renames a complete file to its final name, and removes all older snapshots.
-    pub fn adopt(&self, path: &Path, coverage: &Coverage) -> Result<SnapshotFile, SnapshotError> {
+    pub fn adopt(&self, path: &Path, coverage: &SnapshotCoverage) -> Result<SnapshotFile, SnapshotError> {
         let name = self.name(coverage);
         let adopt = || -> io::Result<()> {
             if path != name {
                 std::fs::rename(path, &name)?;
             }
-            super::log_store::sync_folder(&self.0)?;
+            super::log_store::sync_directory(&self.0)?;
             for entry in std::fs::read_dir(&self.0)? {
                 let file = entry?.path();
                 if file.extension().is_some_and(|extension| extension == "snap") && file < name {
@@ -146,14 +146,14 @@ impl SnapshotFolder {
     }
 }
 
-fn write_file(path: &Path, coverage: &Coverage, state: &ClusterState) -> io::Result<()> {
+fn write_file(path: &Path, coverage: &SnapshotCoverage, state: &ClusterState) -> io::Result<()> {
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(path)?;
     let mut out = BufWriter::new(file);
     let header = match state.level() {
-        Level::FIRST => codec::encode(Kind::SnapshotFile, coverage),
+        FeatureLevel::FIRST => codec::encode(FrameKind::SnapshotFile, coverage),
         level => {
             let coverage = coverage.clone();
-            codec::encode(Kind::SnapshotFileOfLevel, &CoverageOfLevel { coverage, level })
+            codec::encode(FrameKind::SnapshotFileOfLevel, &CoverageOfLevel { coverage, level })
         }
     };
     let header = header.map_err(io::Error::other)?;
@@ -217,7 +217,7 @@ pub fn read(path: &Path) -> Result<(SnapshotMeta, ClusterState), SnapshotError> 
     let mut input = BufReader::with_capacity(BLOCK, file);
     let CoverageOfLevel { coverage, level } =
         read_header(&mut input).map_err(|error| corrupt(error.to_string()))?;
-    if level > Level::NEWEST {
+    if level > FeatureLevel::NEWEST {
         return Err(SnapshotError::Newer { file: path.to_owned(), source: TooNew(level) });
     }
     let meta = coverage.try_into().map_err(|error: DecodeError| corrupt(error.to_string()))?;
@@ -241,9 +241,9 @@ fn read_header(input: &mut impl Read) -> io::Result<CoverageOfLevel> {
     }
     let mut header = vec![0; length as usize];
     input.read_exact(&mut header)?;
-    let coverage = match codec::decode(Kind::SnapshotFile, &header) {
-        Err(DecodeError::Kind { .. }) => codec::decode(Kind::SnapshotFileOfLevel, &header),
-        first => first.map(|coverage| CoverageOfLevel { coverage, level: Level::FIRST }),
+    let coverage = match codec::decode(FrameKind::SnapshotFile, &header) {
+        Err(DecodeError::Kind { .. }) => codec::decode(FrameKind::SnapshotFileOfLevel, &header),
+        first => first.map(|coverage| CoverageOfLevel { coverage, level: FeatureLevel::FIRST }),
     };
     coverage.map_err(|error| invalid(error.to_string()))
 }
@@ -305,16 +305,16 @@ mod tests {
     use super::*;
     use crate::raft::log_id;
 
-    fn written() -> (tempfile::TempDir, SnapshotFolder, PathBuf) {
+    fn written() -> (tempfile::TempDir, SnapshotDirectory, PathBuf) {
         let folder = tempfile::tempdir().unwrap();
-        let snapshots = SnapshotFolder::open(folder.path()).unwrap();
+        let snapshots = SnapshotDirectory::open(folder.path()).unwrap();
         let meta = SnapshotMeta { last_log_id: Some(log_id(3, 70)), ..SnapshotMeta::default() };
         let path = snapshots.write(&meta, &ClusterState::default()).unwrap().path;
         (folder, snapshots, path)
     }
 
     #[test]
-    fn what_is_written_is_read_and_the_older_one_goes() {
+    fn snapshot_round_trips_and_replaces_the_older_one() {
         let (_folder, snapshots, older) = written();
         let meta = SnapshotMeta { last_log_id: Some(log_id(3, 100)), ..SnapshotMeta::default() };
         let newer = snapshots.write(&meta, &ClusterState::default()).unwrap().path;
@@ -324,10 +324,10 @@ mod tests {
     }
 
     #[test]
-    fn a_state_above_the_first_level_has_a_header_that_version_0_1_refuses() {
+    fn higher_level_snapshot_is_rejected_by_version_0_1() {
         let (_folder, snapshots, _older) = written();
         let write = |level: u32, index| {
-            let level: Level = rmp_serde::from_slice(&rmp_serde::to_vec(&level).unwrap()).unwrap();
+            let level: FeatureLevel = rmp_serde::from_slice(&rmp_serde::to_vec(&level).unwrap()).unwrap();
             let mut state = ClusterState::default();
             let actor = skein_master_state::command::Actor::User;
             let raise = skein_master_state::CommandKind::RaiseLevel { level };
@@ -338,17 +338,17 @@ mod tests {
         };
         let (path, meta, state) = write(2, 100);
         let header = std::fs::read(&path).unwrap();
-        let old: Result<Coverage, _> = codec::decode(Kind::SnapshotFile, &header[12..]);
+        let old: Result<SnapshotCoverage, _> = codec::decode(FrameKind::SnapshotFile, &header[12..]);
         assert!(matches!(old, Err(DecodeError::Kind { found: 12, .. })), "{old:?}");
         assert_eq!(read(&path).unwrap(), (meta, state));
 
-        let (path, ..) = write(Level::NEWEST.number() + 1, 101);
+        let (path, ..) = write(FeatureLevel::NEWEST.number() + 1, 101);
         let refused = read(&path).unwrap_err();
         assert!(matches!(refused, SnapshotError::Newer { .. }), "{refused}");
     }
 
     #[test]
-    fn every_flipped_byte_and_every_cut_is_noticed() {
+    fn corruption_and_truncation_are_detected_at_every_offset() {
         let (_folder, _snapshots, path) = written();
         let bytes = std::fs::read(&path).unwrap();
         for at in 0..bytes.len() {

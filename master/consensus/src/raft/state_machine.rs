@@ -16,17 +16,17 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use skein_common::{Revision, service::ServiceSpec};
-use skein_master_state::{ClusterState, Command, CommandKind, Level};
+use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel};
 use tokio::sync::watch;
 
 use super::{
-    Entry, LogId, Response, SnapshotMeta, StoredMembership, TypeConfig,
-    codec::Coverage,
+    ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig,
+    codec::SnapshotCoverage,
     digest::ComparedState,
     fatal::FatalHandler,
     feed::{ChangeBatch, FeedSource},
     log_store::LogReader,
-    snapshot::{self, SnapshotError, SnapshotFile, SnapshotFolder},
+    snapshot::{self, SnapshotDirectory, SnapshotError, SnapshotFile},
     version::TooNew,
 };
 
@@ -39,7 +39,7 @@ const SPACE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The published results of the state machine.
 #[derive(Debug, Clone)]
-pub struct Published {
+pub struct PublishedState {
     pub state: Arc<ArcSwap<ClusterState>>,
     pub applied: watch::Receiver<Revision>,
     pub feed: FeedSource,
@@ -48,7 +48,7 @@ pub struct Published {
 }
 
 /// The snapshot on disk: what it covers, and its path.
-type Kept = Arc<Mutex<Option<(SnapshotMeta, PathBuf)>>>;
+type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, PathBuf)>>>;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 #[derive(Debug)]
@@ -59,8 +59,8 @@ pub struct StateMachine {
     published: Arc<ArcSwap<ClusterState>>,
     applied: watch::Sender<Revision>,
     feed: FeedSource,
-    folder: SnapshotFolder,
-    kept: Kept,
+    folder: SnapshotDirectory,
+    kept: CurrentSnapshot,
     fatal: FatalHandler,
     commands: Arc<CommandMeter>,
     compared: ComparedState,
@@ -68,15 +68,18 @@ pub struct StateMachine {
 
 /// Responses and changes for applied entries that have not been published yet.
 #[derive(Default)]
-struct Pending {
-    answers: Vec<(ApplyResponder<TypeConfig>, Response)>,
+struct UnpublishedResults {
+    answers: Vec<(ApplyResponder<TypeConfig>, ApplyResponse)>,
     changes: Vec<(ChangeBatch, usize)>,
     entries: usize,
 }
 
 impl StateMachine {
     /// Loads the state of the latest snapshot in `folder`; blocking. Fails if the snapshot is corrupt.
-    pub fn open(folder: SnapshotFolder, fatal: FatalHandler) -> Result<(Self, Published), SnapshotError> {
+    pub fn open(
+        folder: SnapshotDirectory,
+        fatal: FatalHandler,
+    ) -> Result<(Self, PublishedState), SnapshotError> {
         let (kept, state) = match folder.newest()? {
             Some(path) => {
                 let (meta, state) = snapshot::read(&path)?;
@@ -107,18 +110,21 @@ impl StateMachine {
             compared: ComparedState::default(),
         };
         let (commands, compared) = (machine.commands.clone(), machine.compared.clone());
-        Ok((machine, Published { state: published, applied: applied_receiver, feed, commands, compared }))
+        Ok((
+            machine,
+            PublishedState { state: published, applied: applied_receiver, feed, commands, compared },
+        ))
     }
 
-    fn apply_entry(&mut self, entry: Entry, pending: &mut Pending) -> io::Result<Response> {
+    fn apply_entry(&mut self, entry: Entry, pending: &mut UnpublishedResults) -> io::Result<ApplyResponse> {
         let index = entry.log_id.index;
         self.last_applied = Some(entry.log_id);
         pending.entries += 1;
         match entry.payload {
-            EntryPayload::Blank => Ok(Response(None)),
+            EntryPayload::Blank => Ok(ApplyResponse(None)),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Ok(Response(None))
+                Ok(ApplyResponse(None))
             }
             EntryPayload::Normal(proposal) => {
                 let command = proposal.decode().map_err(|error| {
@@ -140,7 +146,7 @@ impl StateMachine {
                     let batch = ChangeBatch { revision: Revision(index), changes: applied.changes };
                     pending.changes.push((batch, proposal.bytes().len() + omitted_bytes(&command.kind)));
                 }
-                Ok(Response(Some(applied.outcome)))
+                Ok(ApplyResponse(Some(applied.outcome)))
             }
         }
     }
@@ -151,7 +157,7 @@ impl StateMachine {
         else {
             return Ok(());
         };
-        if *level <= Level::NEWEST {
+        if *level <= FeatureLevel::NEWEST {
             return Ok(());
         }
         let reason = format!("{}; run the version the other masters run", TooNew(*level));
@@ -159,7 +165,7 @@ impl StateMachine {
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
-    fn publish(&self, pending: &mut Pending) {
+    fn publish(&self, pending: &mut UnpublishedResults) {
         if pending.entries == 0 {
             return;
         }
@@ -195,7 +201,7 @@ impl StateMachine {
         }
         self.state = state;
         self.feed.replace(self.state.revision());
-        self.publish(&mut Pending { entries: 1, ..Pending::default() });
+        self.publish(&mut UnpublishedResults { entries: 1, ..UnpublishedResults::default() });
         Ok(())
     }
 
@@ -213,7 +219,7 @@ const fn omitted_bytes(kind: &CommandKind) -> usize {
 }
 
 /// Records a snapshot, unless a newer one was received while it was being written.
-fn keep(kept: &Kept, meta: &SnapshotMeta, file: &SnapshotFile) {
+fn keep(kept: &CurrentSnapshot, meta: &SnapshotMeta, file: &SnapshotFile) {
     let mut kept = kept.lock();
     if kept.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
         *kept = Some((meta.clone(), file.path.clone()));
@@ -222,7 +228,7 @@ fn keep(kept: &Kept, meta: &SnapshotMeta, file: &SnapshotFile) {
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = StateSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.last_applied, self.membership.clone()))
@@ -232,7 +238,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut pending = Pending::default();
+        let mut pending = UnpublishedResults::default();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let response = self.apply_entry(entry, &mut pending)?;
@@ -245,9 +251,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> StateSnapshotBuilder {
         // Both clones are O(1). The builder does the work concurrently with the apply loop.
-        Builder {
+        StateSnapshotBuilder {
             state: self.state.clone(),
             meta: self.meta(),
             folder: self.folder.clone(),
@@ -267,7 +273,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 Some(state) => *state,
                 None => snapshot::read(&received.path)?.1,
             };
-            let file = folder.adopt(&received.path, &Coverage::from(&covered))?;
+            let file = folder.adopt(&received.path, &SnapshotCoverage::from(&covered))?;
             Ok::<_, SnapshotError>((state, file))
         })
         .await
@@ -277,7 +283,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.membership = meta.last_membership.clone();
         self.feed.reset(self.state.revision());
         keep(&self.kept, meta, &file);
-        self.publish(&mut Pending { entries: 1, ..Pending::default() });
+        self.publish(&mut UnpublishedResults { entries: 1, ..UnpublishedResults::default() });
         Ok(())
     }
 
@@ -289,15 +295,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 /// Writes a snapshot of the state at the moment when the builder was created.
 #[derive(Debug)]
-pub struct Builder {
+pub struct StateSnapshotBuilder {
     state: ClusterState,
     meta: SnapshotMeta,
-    folder: SnapshotFolder,
-    kept: Kept,
+    folder: SnapshotDirectory,
+    kept: CurrentSnapshot,
     fatal: FatalHandler,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

@@ -19,7 +19,7 @@ use std::sync::{
 
 /// Whether this master may participate in consensus. All clones share it. Once admitted, a master stays admitted.
 #[derive(Debug, Clone)]
-pub struct Admission(Arc<Flags>);
+pub struct ConsensusAdmission(Arc<Flags>);
 
 #[derive(Debug)]
 struct Flags {
@@ -29,7 +29,7 @@ struct Flags {
     forms: bool,
 }
 
-impl Admission {
+impl ConsensusAdmission {
     /// Creates the admission of a master that was just started.
     #[must_use]
     pub fn new(has_data: bool, forms: bool) -> Self {
@@ -90,8 +90,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_without_data_votes_for_nobody_until_it_is_safe() {
-        let wiped = Admission::new(false, true);
+    fn empty_master_does_not_vote_until_admitted() {
+        let wiped = ConsensusAdmission::new(false, true);
         assert!(!wiped.has_lost_data(), "nobody has asked yet");
         for may_be_empty in [None, Some(false)] {
             assert!(!wiped.admits_candidate(may_be_empty));
@@ -103,19 +103,22 @@ mod tests {
     }
 
     #[test]
-    fn a_master_with_data_always_takes_part() {
-        let admission = Admission::new(true, true);
+    fn master_with_data_is_always_admitted() {
+        let admission = ConsensusAdmission::new(true, true);
         assert!(admission.admits_candidate(None) && admission.admits_leader(Some(false)));
         assert!(!admission.has_lost_data());
     }
 
     #[test]
     fn a_leader_of_an_earlier_version_is_followed() {
-        assert!(Admission::new(false, true).admits_leader(None));
+        assert!(ConsensusAdmission::new(false, true).admits_leader(None));
     }
 
     #[test]
-    fn nobody_waits_for_a_master_that_does_not_know_the_others() {
-        assert!(Admission::new(false, false).is_ready() && !Admission::new(false, true).is_ready());
+    fn master_without_initial_masters_does_not_block_bootstrap() {
+        assert!(
+            ConsensusAdmission::new(false, false).is_ready()
+                && !ConsensusAdmission::new(false, true).is_ready()
+        );
     }
 }

@@ -33,23 +33,23 @@ const FEWEST_AWAITED: usize = 4;
 /// Beyond this size, the fixed cost of a batch is negligible.
 const MOST_AWAITED: usize = 32;
 
-pub(super) type Written =
+pub(super) type RaftWriteResult =
     Result<WriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 /// A caller and its command.
-struct Waiting {
+struct QueuedProposal {
     proposal: Proposal,
-    answer: oneshot::Sender<Written>,
+    answer: oneshot::Sender<RaftWriteResult>,
 }
 
 /// The sending side of the queue.
-pub(super) struct Batches(mpsc::UnboundedSender<Waiting>);
+pub(super) struct ProposalQueue(mpsc::UnboundedSender<QueuedProposal>);
 
-impl Batches {
+impl ProposalQueue {
     /// Returns `None` when the outcome will not be known: the quorum was lost, or the store is stopping.
-    pub async fn write(&self, proposal: Proposal) -> Option<Written> {
+    pub async fn write(&self, proposal: Proposal) -> Option<RaftWriteResult> {
         let (answer, written) = oneshot::channel();
-        self.0.send(Waiting { proposal, answer }).ok()?;
+        self.0.send(QueuedProposal { proposal, answer }).ok()?;
         written.await.ok()
     }
 }
@@ -61,7 +61,7 @@ pub(super) struct Batcher {
     pub leadership: watch::Receiver<Leadership>,
     pub lease: Duration,
     // Bounded by `PROPOSALS_IN_FLIGHT` here and on the masters that forward.
-    waiting: mpsc::UnboundedReceiver<Waiting>,
+    waiting: mpsc::UnboundedReceiver<QueuedProposal>,
 }
 
 impl Batcher {
@@ -70,9 +70,9 @@ impl Batcher {
         id: u64,
         leadership: watch::Receiver<Leadership>,
         lease: Duration,
-    ) -> (Self, Batches) {
+    ) -> (Self, ProposalQueue) {
         let (sender, waiting) = mpsc::unbounded_channel();
-        (Self { raft, id, leadership, lease, waiting }, Batches(sender))
+        (Self { raft, id, leadership, lease, waiting }, ProposalQueue(sender))
     }
 
     /// Runs until `stop`, when consensus is about to shut down.
@@ -105,15 +105,15 @@ impl Batcher {
 /// Busy callers send their next command immediately. Without a short wait for them, they would split into two
 /// alternating groups, and each command would wait for two commits.
 async fn next_batch(
-    waiting: &mut mpsc::UnboundedReceiver<Waiting>,
+    waiting: &mut mpsc::UnboundedReceiver<QueuedProposal>,
     answered: usize,
-) -> Option<(Vec<Proposal>, Vec<oneshot::Sender<Written>>)> {
+) -> Option<(Vec<Proposal>, Vec<oneshot::Sender<RaftWriteResult>>)> {
     let concurrent = answered + waiting.len();
     let awaited = if concurrent < FEWEST_AWAITED { 0 } else { concurrent.min(MOST_AWAITED) };
     let deadline = Instant::now() + RETURN_WITHIN;
     let (mut proposals, mut callers) = (Vec::new(), Vec::new());
     let (mut next, mut bytes) = (Some(waiting.recv().await?), 0);
-    while let Some(Waiting { proposal, answer }) = next {
+    while let Some(QueuedProposal { proposal, answer }) = next {
         if !answer.is_closed() {
             bytes += proposal.bytes().len();
             proposals.push(proposal);
@@ -130,7 +130,7 @@ async fn next_batch(
     Some((proposals, callers))
 }
 
-async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Sender<Written>>) {
+async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Sender<RaftWriteResult>>) {
     let answers = match raft.client_write_many(proposals).await {
         Ok(answers) => answers,
         Err(fatal) => return refuse(callers, &fatal),
@@ -147,7 +147,7 @@ async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Send
     }
 }
 
-fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<Written>>, fatal: &Fatal<TypeConfig>) {
+fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<RaftWriteResult>>, fatal: &Fatal<TypeConfig>) {
     for caller in callers {
         let _ = caller.send(Err(RaftError::Fatal(fatal.clone())));
     }
@@ -155,7 +155,7 @@ fn refuse(callers: impl IntoIterator<Item = oneshot::Sender<Written>>, fatal: &F
 
 #[cfg(test)]
 mod tests {
-    use skein_master_state::{Command, CommandKind, Level, command::Actor};
+    use skein_master_state::{Command, CommandKind, FeatureLevel, command::Actor};
     use tokio::time::sleep_until;
 
     use super::*;
@@ -165,9 +165,9 @@ mod tests {
         let (sender, mut waiting) = mpsc::unbounded_channel();
         let start = Instant::now();
         for at in arrivals {
-            let (batches, at) = (Batches(sender.clone()), start + Duration::from_millis(*at));
+            let (batches, at) = (ProposalQueue(sender.clone()), start + Duration::from_millis(*at));
             let proposal =
-                Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance), Level::NEWEST)
+                Proposal::encode(Command::by(Actor::User, CommandKind::StopRebalance), FeatureLevel::NEWEST)
                     .unwrap();
             tokio::spawn(async move {
                 sleep_until(at).await;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_callers_of_a_busy_cluster_wait_for_each_other() {
+    async fn batching_waits_only_under_concurrent_load() {
         assert_eq!(proposed(1, &[0, 1]).await, (0, 1), "a single caller");
         assert_eq!(proposed(4, &[0, 1, 1, 1, 2]).await, (1, 4), "all are back");
         assert_eq!(proposed(4, &[0, 1, 9]).await, (2, 2), "two stay away");

@@ -10,35 +10,35 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{Raft, Timing, log_store::LogReader, snapshot::SnapshotFolder};
+use crate::raft::{Raft, RaftTiming, log_store::LogReader, snapshot::SnapshotDirectory};
 
 /// Time between two checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) struct Compaction {
+pub(super) struct LogCompactor {
     pub raft: Raft,
     pub log: LogReader,
-    pub snapshots: SnapshotFolder,
-    pub timing: Timing,
+    pub snapshots: SnapshotDirectory,
+    pub timing: RaftTiming,
 }
 
 /// The sizes that determine whether a snapshot is due.
 #[derive(Debug, Clone, Copy, Default)]
-struct Held {
+struct CompactionSizes {
     /// Size of the entries that the latest snapshot does not cover.
     since_snapshot: u64,
     /// Size of the latest snapshot.
     snapshot_bytes: u64,
 }
 
-impl Held {
+impl CompactionSizes {
     /// A snapshot costs as much as the state, so a large state is written less often.
     fn needs_snapshot(self, most: u64) -> bool {
         self.since_snapshot > most.max(self.snapshot_bytes)
     }
 }
 
-impl Compaction {
+impl LogCompactor {
     /// Runs until `stop`, or until consensus has shut down.
     pub async fn run(self, stop: CancellationToken) {
         tokio::select! {
@@ -50,13 +50,13 @@ impl Compaction {
     async fn watch(&self) {
         let mut ticks = interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while self.look().await.is_some() {
+        while self.compact_if_needed().await.is_some() {
             ticks.tick().await;
         }
     }
 
     /// Returns `None` when consensus has stopped.
-    async fn look(&self) -> Option<()> {
+    async fn compact_if_needed(&self) -> Option<()> {
         let (snapshot, purged) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -64,7 +64,7 @@ impl Compaction {
         };
         let since_snapshot = self.log.bytes_from(snapshot.map_or(0, |index| index + 1));
         if since_snapshot > self.timing.snapshot_bytes {
-            let held = Held { since_snapshot, snapshot_bytes: self.snapshots.newest_bytes() };
+            let held = CompactionSizes { since_snapshot, snapshot_bytes: self.snapshots.newest_bytes() };
             if held.needs_snapshot(self.timing.snapshot_bytes) {
                 // openraft ignores this if a snapshot is already being taken.
                 self.raft.trigger().snapshot().await.ok()?;
@@ -89,7 +89,7 @@ mod tests {
         for (since_snapshot, snapshot_bytes, expected) in
             [(64, 0, false), (65, 0, true), (65, 500, false), (501, 500, true)]
         {
-            assert_eq!(Held { since_snapshot, snapshot_bytes }.needs_snapshot(64), expected);
+            assert_eq!(CompactionSizes { since_snapshot, snapshot_bytes }.needs_snapshot(64), expected);
         }
     }
 }

@@ -36,7 +36,7 @@ const PLENTY: u64 = 1 << 30;
 
 /// How much space there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Space {
+enum DiskSpaceLevel {
     #[default]
     Plenty,
     /// The reserve file is allocated.
@@ -45,7 +45,7 @@ enum Space {
     Full,
 }
 
-impl Space {
+impl DiskSpaceLevel {
     /// `free` excludes the reserve while it is allocated, and includes it once it has been released.
     const fn next(self, free: u64) -> Self {
         let room = if matches!(self, Self::Scarce) { free.saturating_add(RESERVE) } else { free };
@@ -64,7 +64,7 @@ impl Space {
 #[derive(Debug)]
 pub(crate) struct DiskSpace {
     folder: PathBuf,
-    space: Mutex<Space>,
+    space: Mutex<DiskSpaceLevel>,
 }
 
 impl DiskSpace {
@@ -76,10 +76,10 @@ impl DiskSpace {
 
     /// Whether new work must be rejected.
     pub(crate) fn is_full(&self) -> bool {
-        *self.lock() == Space::Full
+        *self.lock() == DiskSpaceLevel::Full
     }
 
-    fn lock(&self) -> MutexGuard<'_, Space> {
+    fn lock(&self) -> MutexGuard<'_, DiskSpaceLevel> {
         self.space.lock()
     }
 
@@ -109,19 +109,19 @@ impl DiskSpace {
             return Ok(());
         }
         let (folder, file) = (self.folder.display(), self.folder.join(FILE));
-        if now == Space::Scarce {
+        if now == DiskSpaceLevel::Scarce {
             allocate(&file)?;
         } else {
             remove(&file)?;
         }
         *self.lock() = now;
         match (before, now) {
-            (_, Space::Full) => tracing::error!(
+            (_, DiskSpaceLevel::Full) => tracing::error!(
                 %folder,
                 free_bytes = free,
                 "the disk is full: new work is rejected until space is freed; deletions are still accepted"
             ),
-            (Space::Full, _) => {
+            (DiskSpaceLevel::Full, _) => {
                 tracing::info!(%folder, free_bytes = free, "space was freed: new work is accepted");
             }
             _ => {}
@@ -163,25 +163,25 @@ mod tests {
     #[test]
     fn the_reserve_exists_only_while_space_is_scarce() {
         for (before, free_mib, after) in [
-            (Space::Plenty, 2000, Space::Plenty),
-            (Space::Plenty, 500, Space::Scarce),
-            (Space::Plenty, 95, Space::Full),
+            (DiskSpaceLevel::Plenty, 2000, DiskSpaceLevel::Plenty),
+            (DiskSpaceLevel::Plenty, 500, DiskSpaceLevel::Scarce),
+            (DiskSpaceLevel::Plenty, 95, DiskSpaceLevel::Full),
             // The reserve of 64 MiB is not free.
-            (Space::Scarce, 961, Space::Plenty),
-            (Space::Scarce, 32, Space::Scarce),
-            (Space::Scarce, 31, Space::Full),
+            (DiskSpaceLevel::Scarce, 961, DiskSpaceLevel::Plenty),
+            (DiskSpaceLevel::Scarce, 32, DiskSpaceLevel::Scarce),
+            (DiskSpaceLevel::Scarce, 31, DiskSpaceLevel::Full),
             // Releasing the reserve is not enough to accept new work again.
-            (Space::Full, 95, Space::Full),
-            (Space::Full, 127, Space::Full),
-            (Space::Full, 128, Space::Scarce),
-            (Space::Full, 2000, Space::Plenty),
+            (DiskSpaceLevel::Full, 95, DiskSpaceLevel::Full),
+            (DiskSpaceLevel::Full, 127, DiskSpaceLevel::Full),
+            (DiskSpaceLevel::Full, 128, DiskSpaceLevel::Scarce),
+            (DiskSpaceLevel::Full, 2000, DiskSpaceLevel::Plenty),
         ] {
             assert_eq!(before.next(free_mib * MIB), after, "{before:?} {free_mib}");
         }
     }
 
     #[test]
-    fn the_file_takes_space_and_is_gone_afterwards() {
+    fn reserve_file_is_allocated_and_removed() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(FILE);
         allocate(&file).unwrap();

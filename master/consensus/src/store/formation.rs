@@ -14,9 +14,9 @@ use openraft::errors::{InitializeError, RaftError};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::{
-    MemberNode, Raft, Timing, member_id,
+    MemberNode, Raft, RaftTiming, member_id,
     network::peers::{LogStatus, Peers},
-    voting_without_data::Admission,
+    voting_without_data::ConsensusAdmission,
 };
 
 /// The polling interval: initially, and after `QUIET_ROUNDS`.
@@ -25,17 +25,17 @@ const ASK_LATER: Duration = Duration::from_secs(1);
 /// Rounds before a master logs which others it waits for. Masters that are started together need a moment.
 const QUIET_ROUNDS: u32 = 20;
 
-pub struct Formation {
+pub struct ClusterBootstrap {
     pub raft: Raft,
     pub peers: Peers,
-    pub admission: Admission,
-    pub timing: Timing,
+    pub admission: ConsensusAdmission,
+    pub timing: RaftTiming,
     pub masters: Vec<MemberNode>,
 }
 
 /// The combined responses of the other initial masters.
 #[derive(Debug, PartialEq, Eq)]
-enum Outlook {
+enum BootstrapStatus {
     /// These masters are unreachable.
     Waiting(Vec<String>),
     /// The cluster already exists: the named master has data.
@@ -46,41 +46,41 @@ enum Outlook {
     Ready,
 }
 
-fn judge(answers: &[(String, Option<LogStatus>)]) -> Outlook {
+fn bootstrap_status(answers: &[(String, Option<LogStatus>)]) -> BootstrapStatus {
     let with_data = answers.iter().find(|(_, standing)| matches!(standing, Some(LogStatus::HasData)));
     if let Some((name, _)) = with_data {
-        return Outlook::Exists(name.clone());
+        return BootstrapStatus::Exists(name.clone());
     }
     let silent: Vec<_> =
         answers.iter().filter(|(_, standing)| standing.is_none()).map(|(name, _)| name.clone()).collect();
     if !silent.is_empty() {
-        Outlook::Waiting(silent)
+        BootstrapStatus::Waiting(silent)
     } else if answers.iter().all(|(_, standing)| *standing == Some(LogStatus::New { ready: true })) {
-        Outlook::Ready
+        BootstrapStatus::Ready
     } else {
-        Outlook::New
+        BootstrapStatus::New
     }
 }
 
-fn explain(outlook: &Outlook) {
+fn explain(outlook: &BootstrapStatus) {
     match outlook {
-        Outlook::Waiting(masters) => {
+        BootstrapStatus::Waiting(masters) => {
             let masters = masters.join(", ");
             tracing::warn!(
                 masters,
                 "waiting for all initial masters to respond before bootstrapping a new cluster"
             );
         }
-        Outlook::Exists(master) => tracing::warn!(
+        BootstrapStatus::Exists(master) => tracing::warn!(
             master,
             "this master has no data, but another initial master does; waiting for the leader instead of \
              bootstrapping a new cluster"
         ),
-        Outlook::New | Outlook::Ready => {}
+        BootstrapStatus::New | BootstrapStatus::Ready => {}
     }
 }
 
-impl Formation {
+impl ClusterBootstrap {
     /// The master with the lowest ID proposes first while the others wait, which avoids a split vote. If it does not,
     /// the others proceed after a delay.
     pub async fn run(self, stop: CancellationToken) {
@@ -90,7 +90,7 @@ impl Formation {
         let patience = self.timing.election_max_ms * 2 * u64::try_from(rank).unwrap_or(u64::MAX);
         let ready = async {
             if !self.admission.is_open() {
-                self.everybody_is_new(&members).await;
+                self.wait_until_all_empty(&members).await;
             }
             tokio::time::sleep(Duration::from_millis(patience)).await;
         };
@@ -110,7 +110,7 @@ impl Formation {
     }
 
     /// Returns when all initial masters know that none of them has data. Never returns if one has data.
-    async fn everybody_is_new(&self, members: &BTreeMap<u64, MemberNode>) {
+    async fn wait_until_all_empty(&self, members: &BTreeMap<u64, MemberNode>) {
         let others: Vec<_> = members.iter().filter(|(id, _)| *id != self.raft.node_id()).collect();
         if others.is_empty() {
             // A cluster that was bootstrapped with this master alone may still exist. Its members will contact this
@@ -119,13 +119,17 @@ impl Formation {
         }
         let mut said = None;
         for round in 0_u32.. {
-            let outlook = judge(&join_all(others.iter().map(|(id, node)| self.ask(**id, node))).await);
+            let outlook =
+                bootstrap_status(&join_all(others.iter().map(|(id, node)| self.ask(**id, node))).await);
             let is_claimed = self.admission.has_lost_data();
             match &outlook {
-                Outlook::New | Outlook::Ready if !is_claimed => self.admission.open(),
-                Outlook::New | Outlook::Ready | Outlook::Waiting(_) | Outlook::Exists(_) => {}
+                BootstrapStatus::New | BootstrapStatus::Ready if !is_claimed => self.admission.open(),
+                BootstrapStatus::New
+                | BootstrapStatus::Ready
+                | BootstrapStatus::Waiting(_)
+                | BootstrapStatus::Exists(_) => {}
             }
-            if outlook == Outlook::Ready && !is_claimed {
+            if outlook == BootstrapStatus::Ready && !is_claimed {
                 return;
             }
             if round >= QUIET_ROUNDS && said.as_ref() != Some(&outlook) {
@@ -138,7 +142,7 @@ impl Formation {
 
     async fn ask(&self, id: u64, node: &MemberNode) -> (String, Option<LogStatus>) {
         let standing = match self.peers.get(id, node) {
-            Ok(peer) => peer.standing().await,
+            Ok(peer) => peer.query_log_status().await,
             Err(_) => None,
         };
         (node.name.clone(), standing)
@@ -158,20 +162,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_is_formed_only_when_all_answer_and_none_has_data() {
+    fn bootstrap_requires_all_masters_reachable_and_empty() {
         let new = |ready| Some(LogStatus::New { ready });
         let cases = [
             // Two disks were replaced, and the third master, which has the data, is not up yet.
-            ([new(true), None], Outlook::Waiting(vec!["m3".to_owned()])),
-            ([new(true), Some(LogStatus::HasData)], Outlook::Exists("m3".to_owned())),
-            ([None, Some(LogStatus::HasData)], Outlook::Exists("m3".to_owned())),
-            ([new(true), new(false)], Outlook::New),
-            ([new(true), new(true)], Outlook::Ready),
+            ([new(true), None], BootstrapStatus::Waiting(vec!["m3".to_owned()])),
+            ([new(true), Some(LogStatus::HasData)], BootstrapStatus::Exists("m3".to_owned())),
+            ([None, Some(LogStatus::HasData)], BootstrapStatus::Exists("m3".to_owned())),
+            ([new(true), new(false)], BootstrapStatus::New),
+            ([new(true), new(true)], BootstrapStatus::Ready),
         ];
         for (standings, expected) in cases {
             let answers: Vec<_> = ["m2", "m3"].map(str::to_owned).into_iter().zip(standings).collect();
-            assert_eq!(judge(&answers), expected);
+            assert_eq!(bootstrap_status(&answers), expected);
         }
-        assert_eq!(judge(&[]), Outlook::Ready);
+        assert_eq!(bootstrap_status(&[]), BootstrapStatus::Ready);
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{MemberNode, Raft, Timing, TypeConfig, fatal::FatalHandler};
+use crate::raft::{MemberNode, Raft, RaftTiming, TypeConfig, fatal::FatalHandler};
 
 /// The leader, as this master sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -63,14 +63,14 @@ impl LastHeard {
 pub struct Observer {
     pub raft: Raft,
     pub last_heard: LastHeard,
-    pub timing: Timing,
+    pub timing: RaftTiming,
     pub fatal: FatalHandler,
     pub leadership: watch::Sender<Leadership>,
 }
 
 /// Triggers additional openraft heartbeats while this master is the leader. A fast follower receives them at the
 /// configured interval, and a follower behind a slow link as often as it responds.
-pub async fn beat(raft: Raft, every: Duration, stop: CancellationToken) {
+pub async fn trigger_heartbeats(raft: Raft, every: Duration, stop: CancellationToken) {
     let beating = async {
         let mut tick = tokio::time::interval(every);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_election_is_not_yet_the_loss_of_the_leader() {
+    async fn brief_election_does_not_count_as_leaderless() {
         let led_by = |leader_id| Leadership { leader_id, ..Leadership::default() };
         let (sender, leadership) = watch::channel(led_by(Some(1)));
         let (patience, second) = (Duration::from_secs(10), Duration::from_secs(1));

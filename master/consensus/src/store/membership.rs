@@ -20,12 +20,12 @@ use tokio::time::Instant;
 use tonic::Request;
 
 use super::{
-    Inner, Store,
+    Store, StoreInner,
     propose::{LEADER_PATIENCE, TRY_AGAIN},
 };
 use crate::raft::{
     MemberNode, StoredMembership, TypeConfig, member_id,
-    network::peers::{Lane, Peer, Reason, never_sent},
+    network::peers::{Peer, StatusDisplay, TrafficClass, never_sent},
 };
 
 /// How long the call waits for a new master to catch up. After that the master stays a learner until it has.
@@ -51,7 +51,7 @@ pub enum MembershipError {
 
 /// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     Add(MemberNode),
     Remove(String),
     Lead(Option<String>),
@@ -62,8 +62,8 @@ impl Store {
     /// addresses.
     pub async fn add_master(&self, master: MemberNode) -> Result<(), MembershipError> {
         let id = member_id(&master.name);
-        self.change(Change::Add(master.clone())).await?;
-        self.see(move |members| {
+        self.change(MembershipChange::Add(master.clone())).await?;
+        self.wait_for_membership(move |members| {
             members.get_node(&id) == Some(&master) && members.voter_ids().any(|voter| voter == id)
         })
         .await;
@@ -72,14 +72,14 @@ impl Store {
 
     /// Removes a master, which may be the leader. Removing a master that is not a member changes nothing.
     pub async fn remove_master(&self, name: &str) -> Result<(), MembershipError> {
-        self.change(Change::Remove(name.to_owned())).await?;
-        self.see(|members| members.nodes().all(|(_, node)| node.name != name)).await;
+        self.change(MembershipChange::Remove(name.to_owned())).await?;
+        self.wait_for_membership(|members| members.nodes().all(|(_, node)| node.name != name)).await;
         Ok(())
     }
 
     /// Waits briefly until this master has received a change that the leader has made, because the caller usually reads
     /// the members here next.
-    async fn see(&self, is_so: impl Fn(&StoredMembership) -> bool + Send) {
+    async fn wait_for_membership(&self, is_so: impl Fn(&StoredMembership) -> bool + Send) {
         let is_so = move |metrics: &openraft::RaftMetrics<TypeConfig>| is_so(&metrics.membership_config);
         // A master that is partitioned, or was itself removed, may never receive it.
         let _ = self.0.raft.wait(Some(LEADER_PATIENCE)).metrics(is_so, "a change of the members").await;
@@ -89,7 +89,7 @@ impl Store {
     /// master knows.
     pub async fn transfer_leadership(&self, to: Option<&str>) -> Result<Option<String>, MembershipError> {
         let before = self.0.leadership.borrow().leader_id;
-        self.change(Change::Lead(to.map(str::to_owned))).await?;
+        self.change(MembershipChange::Lead(to.map(str::to_owned))).await?;
         let mut leadership = self.leadership();
         let is_done = leadership.wait_for(|seen| {
             let leads = seen.leader.as_ref().map(|leader| leader.name.as_str());
@@ -100,7 +100,7 @@ impl Store {
         Ok(self.0.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone()))
     }
 
-    fn change(&self, change: Change) -> BoxFuture<'_, Result<(), MembershipError>> {
+    fn change(&self, change: MembershipChange) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let mut patience = Instant::now() + LEADER_PATIENCE;
             let mut delay = TRY_AGAIN;
@@ -118,7 +118,7 @@ impl Store {
                     // The leader was lost during the change. Adding and removing are idempotent, so a retry resumes
                     // where it stopped.
                     Err(MembershipError::Unknown(reason))
-                        if !matches!(change, Change::Lead(_))
+                        if !matches!(change, MembershipChange::Lead(_))
                             && (unknown.is_none() || Instant::now() < patience) =>
                     {
                         if unknown.is_none() {
@@ -132,40 +132,40 @@ impl Store {
                     }
                     result => return result,
                 }
-                self.0.wait_for_news(&mut delay, patience).await;
+                self.0.wait_before_retry(&mut delay, patience).await;
             }
         })
     }
 }
 
-impl Inner {
-    async fn forward_change(&self, leader: u64, change: &Change) -> Result<(), MembershipError> {
+impl StoreInner {
+    async fn forward_change(&self, leader: u64, change: &MembershipChange) -> Result<(), MembershipError> {
         let Some(peer) = self.peer(leader) else { return Err(MembershipError::NoLeader) };
         let wire = match change.clone() {
-            Change::Add(MemberNode { name, api_address, cluster_address }) => {
+            MembershipChange::Add(MemberNode { name, api_address, cluster_address }) => {
                 Wire::Add(v1::change_members_request::Add { name, api_address, cluster_address })
             }
-            Change::Remove(name) => Wire::Remove(name),
-            Change::Lead(to) => Wire::Lead(to.unwrap_or_default()),
+            MembershipChange::Remove(name) => Wire::Remove(name),
+            MembershipChange::Lead(to) => Wire::Lead(to.unwrap_or_default()),
         };
         let mut request = Request::new(v1::ChangeMembersRequest { change: Some(wire) });
         request.set_timeout(CATCH_UP + 2 * CHANGE);
-        match peer.client(Lane::Control).change_members(request).await {
+        match peer.client(TrafficClass::Control).change_members(request).await {
             Ok(answer) if answer.get_ref().not_leader => Err(MembershipError::NoLeader),
             Ok(answer) if answer.get_ref().refusal.is_empty() => Ok(()),
             Ok(answer) => Err(MembershipError::Refused(answer.into_inner().refusal)),
             Err(status) if never_sent(&status) => Err(MembershipError::NoLeader),
-            Err(status) => Err(MembershipError::Unknown(Reason(&status).to_string())),
+            Err(status) => Err(MembershipError::Unknown(StatusDisplay(&status).to_string())),
         }
     }
 
     /// Applies a membership change on the leader.
-    pub(crate) fn change_here(&self, change: Change) -> BoxFuture<'_, Result<(), MembershipError>> {
+    pub(crate) fn change_here(&self, change: MembershipChange) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             match change {
-                Change::Add(master) => self.add(master).await,
-                Change::Remove(name) => self.remove(&name).await,
-                Change::Lead(to) => self.hand_over(to.as_deref()).await,
+                MembershipChange::Add(master) => self.add(master).await,
+                MembershipChange::Remove(name) => self.remove(&name).await,
+                MembershipChange::Lead(to) => self.hand_over(to.as_deref()).await,
             }
         })
     }
@@ -190,7 +190,7 @@ impl Inner {
             None => {
                 self.check_version(&master.name, &peer).await?;
                 // It may have been a member before, with other data.
-                peer.forget();
+                peer.reset_progress();
                 self.change_membership(ChangeMembers::AddNodes(node), false).await?;
             }
             // A master announces its own addresses (`leadership::announce`).
@@ -229,8 +229,10 @@ impl Inner {
         known: &MemberNode,
         master: &MemberNode,
     ) -> Result<(), MembershipError> {
-        let (there, here) =
-            tokio::join!(self.peers.standing_at(id, known), self.peers.standing_at(id, master));
+        let (there, here) = tokio::join!(
+            self.peers.query_log_status_at(id, known),
+            self.peers.query_log_status_at(id, master)
+        );
         let name = &master.name;
         let refusal = if there.is_some() {
             format!("{name} is already a member with different addresses: remove it first")

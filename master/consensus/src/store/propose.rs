@@ -12,16 +12,16 @@ use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::bytes::Bytes;
 use skein_common::{Revision, backoff::Backoff};
-use skein_master_state::{Command, CommandKind, Outcome, Rejection, command::Precondition};
+use skein_master_state::{Command, CommandKind, CommandOutcome, Rejection, command::Precondition};
 use skein_proto::v1::{self, propose_response::Result as Answer};
 use tokio::{sync::watch, time::Instant};
 use tonic::Request;
 
-use super::{Committed, Inner, Leadership, MAX_COMMAND_BYTES, Obstacle, Store};
+use super::{CommittedCommand, Leadership, MAX_COMMAND_BYTES, Store, StoreInner, UpgradeBlocker};
 use crate::raft::{
     Proposal,
-    codec::{self, Kind},
-    network::peers::{Lane, Reason, never_sent},
+    codec::{self, FrameKind},
+    network::peers::{StatusDisplay, TrafficClass, never_sent},
 };
 
 /// How long to wait for a leader, which is usually the length of an election.
@@ -52,7 +52,7 @@ pub enum ProposeError {
     Invalid(#[from] Rejection),
     /// At least one master does not support the command.
     #[error("this requires all masters to run {version} or newer; {obstacle}")]
-    NeedsUpgrade { version: &'static str, obstacle: Obstacle },
+    NeedsUpgrade { version: &'static str, obstacle: UpgradeBlocker },
     #[error("the command has {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
     TooLarge { bytes: usize },
     #[error("the command cannot be encoded")]
@@ -60,8 +60,8 @@ pub enum ProposeError {
 }
 
 /// The result of one attempt.
-pub(crate) enum Attempt {
-    Committed(Committed),
+pub(crate) enum ProposeAttempt {
+    Committed(CommittedCommand),
     /// The command is definitely not in any log. Contains the leader, if known.
     NotProposed {
         leader: Option<u64>,
@@ -75,16 +75,16 @@ impl Store {
     /// Commits a command with the cluster's time. A follower forwards it to the leader, at most once.
     ///
     /// Boxed for the same reason as [`crate::shared`]: many functions await it.
-    pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<Committed, ProposeError>> {
+    pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<CommittedCommand, ProposeError>> {
         Box::pin(self.commit(command))
     }
 
-    async fn commit(&self, command: Command) -> Result<Committed, ProposeError> {
+    async fn commit(&self, command: Command) -> Result<CommittedCommand, ProposeError> {
         command.kind.check()?;
         if self.0.leadership.borrow().is_self {
             self.0.check_space(&command.kind)?;
         }
-        let command = self.fit_to_all(command).await?;
+        let command = self.adapt_to_cluster_level(command).await?;
         let repeatable = command.request.is_some();
         // The semaphore is never closed. Waiting is bounded, because every command in flight has a timeout.
         let _permit = self.0.proposals.acquire().await;
@@ -100,16 +100,16 @@ impl Store {
         let mut delay = TRY_AGAIN;
         loop {
             match inner.attempt(&proposal, hint.take()).await {
-                Attempt::Committed(committed) => return Ok(committed),
-                Attempt::NotProposed { leader } => hint = leader,
-                Attempt::Unknown { reason } if repeatable => {
+                ProposeAttempt::Committed(committed) => return Ok(committed),
+                ProposeAttempt::NotProposed { leader } => hint = leader,
+                ProposeAttempt::Unknown { reason } if repeatable => {
                     if unknown.is_none() {
                         // Wait as long as for a new command, because there may be an election now.
                         patience = Instant::now() + LEADER_PATIENCE;
                     }
                     unknown = Some(reason);
                 }
-                Attempt::Unknown { reason } => return Err(ProposeError::OutcomeUnknown { reason }),
+                ProposeAttempt::Unknown { reason } => return Err(ProposeError::OutcomeUnknown { reason }),
             }
             if Instant::now() >= patience {
                 let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
@@ -118,7 +118,7 @@ impl Store {
                     None => ProposeError::NoLeader { leader },
                 });
             }
-            inner.wait_for_news(&mut delay, patience).await;
+            inner.wait_before_retry(&mut delay, patience).await;
         }
     }
 }
@@ -132,8 +132,8 @@ impl Store {
     }
 }
 
-impl Inner {
-    async fn attempt(&self, proposal: &Proposal, hint: Option<u64>) -> Attempt {
+impl StoreInner {
+    async fn attempt(&self, proposal: &Proposal, hint: Option<u64>) -> ProposeAttempt {
         let leader = hint.or_else(|| self.leadership.borrow().leader_id);
         match leader {
             Some(leader) if leader == self.identity.id() => self.propose_here(proposal.clone()).await,
@@ -146,14 +146,15 @@ impl Inner {
 
     /// Proposes a command that another master forwarded. It is validated again, because that master's version may have
     /// different rules.
-    pub(crate) fn propose_forwarded(&self, proposal: Proposal) -> BoxFuture<'_, Attempt> {
+    pub(crate) fn propose_forwarded(&self, proposal: Proposal) -> BoxFuture<'_, ProposeAttempt> {
         Box::pin(async move {
             match proposal.check(|kind| kind.check().and_then(|()| self.check_space(kind))) {
                 Ok(()) => self.propose_here(proposal).await,
                 // The command is not in any log, so there is no revision to wait for.
-                Err(refused) => {
-                    Attempt::Committed(Committed { revision: Revision::default(), outcome: Err(refused) })
-                }
+                Err(refused) => ProposeAttempt::Committed(CommittedCommand {
+                    revision: Revision::default(),
+                    outcome: Err(refused),
+                }),
             }
         })
     }
@@ -171,70 +172,76 @@ impl Inner {
     }
 
     /// Proposes to this master's own Raft instance, which rejects the proposal if it is not the leader.
-    pub(crate) async fn propose_here(&self, proposal: Proposal) -> Attempt {
+    pub(crate) async fn propose_here(&self, proposal: Proposal) -> ProposeAttempt {
         let written = tokio::select! {
             biased;
             written = self.batches.write(proposal) => written,
             () = self.lost(self.identity.id()) => {
-                return Attempt::Unknown { reason: "the leader lost its quorum".to_owned() };
+                return ProposeAttempt::Unknown { reason: "the leader lost its quorum".to_owned() };
             }
             () = tokio::time::sleep(OUTCOME_PATIENCE) => {
-                return Attempt::Unknown { reason: "timed out waiting for a quorum".to_owned() };
+                return ProposeAttempt::Unknown { reason: "timed out waiting for a quorum".to_owned() };
             }
         };
         match written {
-            None => Attempt::Unknown { reason: "the leader lost its quorum, or is stopping".to_owned() },
+            None => {
+                ProposeAttempt::Unknown { reason: "the leader lost its quorum, or is stopping".to_owned() }
+            }
             Some(Ok(response)) => match response.response.0 {
-                Some(outcome) => {
-                    Attempt::Committed(Committed { revision: Revision(response.log_id.index), outcome })
-                }
-                None => Attempt::Unknown { reason: "the command was not applied".to_owned() },
+                Some(outcome) => ProposeAttempt::Committed(CommittedCommand {
+                    revision: Revision(response.log_id.index),
+                    outcome,
+                }),
+                None => ProposeAttempt::Unknown { reason: "the command was not applied".to_owned() },
             },
             Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
                 let other = forward.leader_id.filter(|leader| *leader != self.identity.id());
-                Attempt::NotProposed { leader: other }
+                ProposeAttempt::NotProposed { leader: other }
             }
-            Some(Err(RaftError::APIError(error))) => Attempt::Unknown { reason: error.to_string() },
+            Some(Err(RaftError::APIError(error))) => ProposeAttempt::Unknown { reason: error.to_string() },
             Some(Err(RaftError::Fatal(fatal))) => {
                 self.check(&fatal);
-                Attempt::Unknown { reason: fatal.to_string() }
+                ProposeAttempt::Unknown { reason: fatal.to_string() }
             }
         }
     }
 
-    async fn forward(&self, leader: u64, command: Bytes) -> Attempt {
-        let Some(peer) = self.peer(leader) else { return Attempt::NotProposed { leader: None } };
-        let mut client = peer.client(Lane::Log);
+    async fn forward(&self, leader: u64, command: Bytes) -> ProposeAttempt {
+        let Some(peer) = self.peer(leader) else { return ProposeAttempt::NotProposed { leader: None } };
+        let mut client = peer.client(TrafficClass::Log);
         let mut request = Request::new(v1::ProposeRequest { command });
         request.set_timeout(OUTCOME_PATIENCE);
         let answer = tokio::select! {
             answer = client.propose(request) => answer,
             () = self.lost(leader) => {
-                return Attempt::Unknown { reason: "the leader was lost during the request".to_owned() };
+                return ProposeAttempt::Unknown { reason: "the leader was lost during the request".to_owned() };
             }
         };
         let answer = match answer {
             Ok(answer) => answer.into_inner().result,
-            Err(status) if never_sent(&status) || refused_at_the_door(&status) => {
-                return Attempt::NotProposed { leader: None };
+            Err(status) if never_sent(&status) || was_rejected_unread(&status) => {
+                return ProposeAttempt::NotProposed { leader: None };
             }
-            Err(status) => return Attempt::Unknown { reason: Reason(&status).to_string() },
+            Err(status) => return ProposeAttempt::Unknown { reason: StatusDisplay(&status).to_string() },
         };
         match answer {
             Some(Answer::Committed(committed)) => self.forwarded(committed).await,
-            Some(Answer::NotProposed(other)) => Attempt::NotProposed {
+            Some(Answer::NotProposed(other)) => ProposeAttempt::NotProposed {
                 leader: Some(other.leader).filter(|other| *other != 0 && *other != leader),
             },
-            Some(Answer::Unknown(unknown)) => Attempt::Unknown { reason: unknown.reason },
-            None => Attempt::Unknown { reason: "the leader's response is empty".to_owned() },
+            Some(Answer::Unknown(unknown)) => ProposeAttempt::Unknown { reason: unknown.reason },
+            None => ProposeAttempt::Unknown { reason: "the leader's response is empty".to_owned() },
         }
     }
 
-    async fn forwarded(&self, committed: v1::propose_response::Committed) -> Attempt {
-        let outcome = match codec::decode::<Result<Outcome, Rejection>>(Kind::Outcome, &committed.outcome) {
+    async fn forwarded(&self, committed: v1::propose_response::Committed) -> ProposeAttempt {
+        let outcome = match codec::decode::<Result<CommandOutcome, Rejection>>(
+            FrameKind::Outcome,
+            &committed.outcome,
+        ) {
             Ok(outcome) => outcome,
             Err(error) => {
-                return Attempt::Unknown {
+                return ProposeAttempt::Unknown {
                     reason: format!("the leader's response cannot be decoded: {error}"),
                 };
             }
@@ -242,7 +249,7 @@ impl Inner {
         let revision = Revision(committed.revision);
         // The caller reads on this master next, and should see its own write.
         let _ = tokio::time::timeout(APPLIED_PATIENCE, self.applied(revision)).await;
-        Attempt::Committed(Committed { revision, outcome })
+        ProposeAttempt::Committed(CommittedCommand { revision, outcome })
     }
 
     /// Resolves when this master has not seen `leader` as the leader for a whole lease.
@@ -261,7 +268,7 @@ impl Inner {
     }
 
     /// Waits for a leadership change or for `delay`, which backs off exponentially.
-    pub(super) async fn wait_for_news(&self, delay: &mut Duration, until: Instant) {
+    pub(super) async fn wait_before_retry(&self, delay: &mut Duration, until: Instant) {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
         let moment = (Instant::now() + *delay).min(until);
@@ -284,6 +291,6 @@ pub(super) async fn lost(mut leadership: watch::Receiver<Leadership>, leader: u6
 }
 
 /// Whether the peer rejected the call before reading the command.
-fn refused_at_the_door(status: &tonic::Status) -> bool {
+fn was_rejected_unread(status: &tonic::Status) -> bool {
     matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::Unimplemented)
 }

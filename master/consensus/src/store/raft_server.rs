@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use skein_common::Revision;
+use skein_os::clock;
 use skein_proto::v1::{
     self,
     raft_service_server::{RaftService, RaftServiceServer},
 };
-use skein_shell::clock;
 use tokio::sync::Semaphore;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -31,13 +31,13 @@ use tonic::{
 use crate::raft::{
     MemberNode, Proposal, TypeConfig,
     codec::{
-        self, Append, Appended, AskVote, Ballot, DecodeError, Kind, Position, SnapshotDone, Transfer,
-        Transferred, Voted,
+        self, AppendMessage, AppendReply, DecodeError, FrameKind, LogPosition, SnapshotDone, StoredVote,
+        TransferMessage, TransferReply, VoteMessage, VoteReply,
     },
-    identity::Formation,
+    identity::FormationId,
     network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
 };
-use crate::store::{Attempt, Change, Committed, MembershipError, Store};
+use crate::store::{CommittedCommand, MembershipChange, MembershipError, ProposeAttempt, Store};
 
 mod receive;
 
@@ -66,7 +66,7 @@ impl RaftServer {
         let number = |key| text(key).and_then(|value| value.parse::<u64>().ok());
         let identity = &self.store.0.identity;
         let (Some(formation), Some(member), Some(target)) =
-            (text(FORMATION_KEY).and_then(Formation::parse), number(MEMBER_KEY), number(TARGET_KEY))
+            (text(FORMATION_KEY).and_then(FormationId::parse), number(MEMBER_KEY), number(TARGET_KEY))
         else {
             return Err(Status::invalid_argument(
                 "the request does not identify the calling master and its cluster",
@@ -101,17 +101,17 @@ impl RaftServer {
     }
 
     /// Reports this master's log position and version, without granting a vote.
-    fn standing(&self) -> Voted {
+    fn status_reply(&self) -> VoteReply {
         let inner = &self.store.0;
-        let (term, next) = inner.log.standing();
+        let (term, next) = inner.log.term_and_next_index();
         let next = next.max(match self.store.changed().borrow().0 {
             0 => 0,
             applied => applied + 1,
         });
-        Voted {
-            vote: Ballot { term: 0, member: inner.identity.id(), committed: false },
+        VoteReply {
+            vote: StoredVote { term: 0, member: inner.identity.id(), committed: false },
             granted: false,
-            last: next.checked_sub(1).map(|index| Position { term, index }),
+            last: next.checked_sub(1).map(|index| LogPosition { term, index }),
             takes_part: Some(inner.admission.is_ready()),
             version: inner.version.clone(),
         }
@@ -125,13 +125,13 @@ impl RaftServer {
     fn answer_vote(&self, request: Request<Bytes>, pre_vote: bool) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
             let candidate = self.admit(request.metadata())?;
-            let ask: AskVote = decode(Kind::Vote, request.get_ref())?;
-            if ask.is_for_standing() {
-                return encode(Kind::Voted, &self.standing());
+            let ask: VoteMessage = decode(FrameKind::Vote, request.get_ref())?;
+            if ask.is_status_probe() {
+                return encode(FrameKind::Voted, &self.status_reply());
             }
             self.refuse_removed(candidate)?;
             if !self.store.0.admission.admits_candidate(ask.may_be_empty) {
-                return encode(Kind::Voted, &self.standing());
+                return encode(FrameKind::Voted, &self.status_reply());
             }
             let raft = &self.store.0.raft;
             let voted = if pre_vote { raft.pre_vote(ask.into()).await } else { raft.vote(ask.into()).await };
@@ -139,21 +139,21 @@ impl RaftServer {
                 Some(fatal) => self.fatal(&fatal),
                 None => Status::internal("the vote failed"),
             })?;
-            encode(Kind::Voted, &Voted::from(voted))
+            encode(FrameKind::Voted, &VoteReply::from(voted))
         })
     }
 }
 
-fn encode<T: Serialize>(kind: Kind, value: &T) -> Result<Bytes, Status> {
+fn encode<T: Serialize>(kind: FrameKind, value: &T) -> Result<Bytes, Status> {
     codec::encode(kind, value).map(Into::into).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn decode<T: DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Result<T, Status> {
+fn decode<T: DeserializeOwned>(kind: FrameKind, bytes: &[u8]) -> Result<T, Status> {
     codec::decode(kind, bytes).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// The error returned by a master that has no data and cannot participate yet.
-fn empty() -> Status {
+fn no_data_error() -> Status {
     let mut status = Status::failed_precondition(
         "this master has no data; it participates once the other masters have made it a learner",
     );
@@ -181,15 +181,18 @@ impl RaftService for RaftServer {
         let leader = self.admit(request.metadata())?;
         self.store.0.peers.read_clock(leader, request.metadata());
         let refused = Arc::new(Mutex::new(None));
-        let requests =
-            Requests { wire: request.into_inner(), refused: refused.clone(), store: self.store.clone() };
+        let requests = AppendRequestStream {
+            wire: request.into_inner(),
+            refused: refused.clone(),
+            store: self.store.clone(),
+        };
         let requests = stream::unfold(requests, |mut requests| async move {
             requests.next().await.map(|request| (request, requests))
         });
         let server = self.clone();
         let answers = self.store.0.raft.stream_append(requests).map(move |answer| match answer {
             Ok(result) => {
-                let payload = encode(Kind::Appended, &Appended::from(result))?;
+                let payload = encode(FrameKind::Appended, &AppendReply::from(result))?;
                 Ok(v1::AppendEntriesResponse { payload })
             }
             Err(fatal) => Err(server.fatal(&fatal)),
@@ -217,7 +220,7 @@ impl RaftService for RaftServer {
     ) -> Result<Response<v1::InstallSnapshotResponse>, Status> {
         self.admit(request.metadata())?;
         let vote = self.receive(request.into_inner()).await?;
-        let payload = encode(Kind::SnapshotDone, &SnapshotDone { vote: vote.into() })?;
+        let payload = encode(FrameKind::SnapshotDone, &SnapshotDone { vote: vote.into() })?;
         Ok(Response::new(v1::InstallSnapshotResponse { payload }))
     }
 
@@ -236,10 +239,10 @@ impl RaftService for RaftServer {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         self.admit(request.metadata())?;
-        let transfer: Transfer = decode(Kind::Transfer, &request.get_ref().payload)?;
+        let transfer: TransferMessage = decode(FrameKind::Transfer, &request.get_ref().payload)?;
         let answer = self.store.0.raft.handle_transfer_leader(transfer.into()).await;
         let answer = answer.map_err(|fatal| self.fatal(&fatal))?;
-        let payload = encode(Kind::Transferred, &Transferred::from(answer))?;
+        let payload = encode(FrameKind::Transferred, &TransferReply::from(answer))?;
         Ok(Response::new(v1::TransferLeaderResponse { payload }))
     }
 
@@ -254,14 +257,14 @@ impl RaftService for RaftServer {
                 Status::failed_precondition(format!("not a command that this build supports: {error}"))
             })?;
         let result = match self.store.0.propose_forwarded(proposal).await {
-            Attempt::Committed(Committed { revision, outcome }) => {
-                let outcome = encode(Kind::Outcome, &outcome)?;
+            ProposeAttempt::Committed(CommittedCommand { revision, outcome }) => {
+                let outcome = encode(FrameKind::Outcome, &outcome)?;
                 answer::Result::Committed(answer::Committed { revision: revision.0, outcome })
             }
-            Attempt::NotProposed { leader } => {
+            ProposeAttempt::NotProposed { leader } => {
                 answer::Result::NotProposed(answer::NotProposed { leader: leader.unwrap_or(0) })
             }
-            Attempt::Unknown { reason } => answer::Result::Unknown(answer::Unknown { reason }),
+            ProposeAttempt::Unknown { reason } => answer::Result::Unknown(answer::Unknown { reason }),
         };
         Ok(Response::new(v1::ProposeResponse { result: Some(result) }))
     }
@@ -291,27 +294,27 @@ impl RaftService for RaftServer {
     }
 }
 
-fn change(request: v1::ChangeMembersRequest) -> Result<Change, Status> {
+fn change(request: v1::ChangeMembersRequest) -> Result<MembershipChange, Status> {
     use v1::change_members_request::{Add, Change as Wire};
     match request.change {
         Some(Wire::Add(Add { name, api_address, cluster_address })) => {
-            Ok(Change::Add(MemberNode { name, api_address, cluster_address }))
+            Ok(MembershipChange::Add(MemberNode { name, api_address, cluster_address }))
         }
-        Some(Wire::Remove(name)) => Ok(Change::Remove(name)),
-        Some(Wire::Lead(to)) => Ok(Change::Lead(Some(to).filter(|to| !to.is_empty()))),
+        Some(Wire::Remove(name)) => Ok(MembershipChange::Remove(name)),
+        Some(Wire::Lead(to)) => Ok(MembershipChange::Lead(Some(to).filter(|to| !to.is_empty()))),
         None => Err(Status::invalid_argument("change is missing")),
     }
 }
 
 /// A leader's requests, as a stream.
-struct Requests {
+struct AppendRequestStream {
     wire: Streaming<v1::AppendEntriesRequest>,
     /// The error with which this side closed the stream.
     refused: Arc<Mutex<Option<Status>>>,
     store: Store,
 }
 
-impl Requests {
+impl AppendRequestStream {
     async fn next(&mut self) -> Option<AppendEntriesRequest<TypeConfig>> {
         // A broken connection is treated as the end of the stream. The leader then opens a new one.
         let message = self.wire.message().await.ok()??;
@@ -330,18 +333,18 @@ impl Requests {
     }
 
     fn read(&self, payload: &[u8]) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-        let append: Append = decode(Kind::Append, payload)?;
+        let append: AppendMessage = decode(FrameKind::Append, payload)?;
         if !self.store.0.admission.admits_leader(append.may_be_empty) {
-            return Err(empty());
+            return Err(no_data_error());
         }
-        self.check_memory(&append)?;
+        self.check_acknowledged_entries(&append)?;
         append.try_into().map_err(|error: DecodeError| Status::invalid_argument(error.to_string()))
     }
 
     /// Compares this member's log with the leader's record of what it has acknowledged. A member that lacks some of it
     /// has lost data and must not vote, because its acknowledgement may have committed the missing entries.
-    fn check_memory(&self, append: &Append) -> Result<(), Status> {
-        let (term, next) = self.store.0.log.standing();
+    fn check_acknowledged_entries(&self, append: &AppendMessage) -> Result<(), Status> {
+        let (term, next) = self.store.0.log.term_and_next_index();
         let known = next.max(self.store.changed().borrow().0 + 1);
         // No quorum depends on the log of a learner.
         let is_trusted = append.may_be_empty == Some(true);

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use tonic::Request;
 
 use super::{
-    Inner, Store,
+    Store, StoreInner,
     propose::{LEADER_PATIENCE, TRY_AGAIN},
 };
-use crate::raft::network::peers::{Lane, Peer};
+use crate::raft::network::peers::{Peer, TrafficClass};
 
 /// A linearizable read fails if the follower does not catch up within this time.
 const APPLY_PATIENCE: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl Store {
                     let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
                     return Err(ReadError::NoLeader { leader });
                 }
-                inner.wait_for_news(&mut delay, patience).await;
+                inner.wait_before_retry(&mut delay, patience).await;
             };
             match tokio::time::timeout(APPLY_PATIENCE, inner.applied(Revision(index))).await {
                 Ok(Some(revision)) => Ok(revision),
@@ -67,12 +67,12 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreInner {
     async fn read_index(&self) -> Option<u64> {
         let leader = self.leadership.borrow().leader_id;
         match leader {
             Some(leader) if leader != self.identity.id() => {
-                let mut client = self.peer(leader)?.client(Lane::Control);
+                let mut client = self.peer(leader)?.client(TrafficClass::Control);
                 let mut request = Request::new(v1::ReadIndexRequest {});
                 request.set_timeout(self.lease());
                 client.read_index(request).await.ok()?.into_inner().index

@@ -16,12 +16,12 @@ use skein_proto::v1;
 use tokio::time::timeout;
 use tonic::Request;
 
-use super::{Inner, ProposeError, Store};
+use super::{ProposeError, Store, StoreInner};
 use crate::raft::{
     LogId, MemberNode, SnapshotMeta, TypeConfig,
     digest::digest,
     member_id,
-    network::{self, peers::Lane},
+    network::{self, peers::TrafficClass},
 };
 
 /// How long a member may take to apply the entry at which states are compared.
@@ -35,7 +35,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The result of a comparison. Members are identified by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Comparison {
+pub struct StateComparison {
     /// The states right after this entry were compared.
     pub revision: Revision,
     /// Members whose state differs from the state of `right`, or else from the leader's.
@@ -48,7 +48,7 @@ pub struct Comparison {
 
 /// The digest of one member.
 #[derive(Debug, Clone)]
-struct Answer {
+struct MemberDigest {
     name: String,
     votes: bool,
     digest: Option<u32>,
@@ -56,13 +56,13 @@ struct Answer {
 
 /// Determines which states have diverged. The state held by a majority of the voters is correct. If all voters have
 /// responded and there is no majority, the leader's state wins, because the cluster already follows its decisions.
-fn judge(leader: &str, revision: Revision, answers: &[Answer]) -> Comparison {
-    let names = |wanted: &dyn Fn(&Answer) -> bool| {
+fn compare_digests(leader: &str, revision: Revision, answers: &[MemberDigest]) -> StateComparison {
+    let names = |wanted: &dyn Fn(&MemberDigest) -> bool| {
         answers.iter().filter(|answer| wanted(answer)).map(|answer| answer.name.clone()).collect()
     };
     let unknown = names(&|answer| answer.digest.is_none());
     let own = answers.iter().find(|answer| answer.name == leader).and_then(|answer| answer.digest);
-    let Some(own) = own else { return Comparison { revision, unknown, ..Comparison::default() } };
+    let Some(own) = own else { return StateComparison { revision, unknown, ..StateComparison::default() } };
     let voters: Vec<_> = answers.iter().filter(|answer| answer.votes).collect();
     let has_majority = |digest: &u32| {
         let equal = voters.iter().filter(|voter| voter.digest.as_ref() == Some(digest)).count();
@@ -79,7 +79,7 @@ fn judge(leader: &str, revision: Revision, answers: &[Answer]) -> Comparison {
         }
         None => None,
     };
-    Comparison { revision, differing, right: holder, unknown }
+    StateComparison { revision, differing, right: holder, unknown }
 }
 
 /// Why the state of a master was not replaced.
@@ -102,18 +102,18 @@ pub enum ReplaceStateError {
 impl Store {
     /// Compares the states of all members right after a new log entry. `replaced` lists the masters whose state was
     /// replaced since the last comparison. Call this only on the leader.
-    pub async fn compare_states(&self, replaced: Vec<String>) -> Result<Comparison, ProposeError> {
+    pub async fn compare_states(&self, replaced: Vec<String>) -> Result<StateComparison, ProposeError> {
         let kind = CommandKind::CompareStates { replaced };
         let command = Command::by(Actor::Controller("comparison".to_owned()), kind);
         let revision = self.propose(command).await?.revision;
         let members = self.0.members();
         let voters: BTreeSet<u64> = members.voter_ids().collect();
-        let asked = members.nodes().map(async |(id, node)| Answer {
+        let asked = members.nodes().map(async |(id, node)| MemberDigest {
             name: node.name.clone(),
             votes: voters.contains(id),
             digest: self.0.digest_of(*id, node, revision).await,
         });
-        let comparison = judge(self.0.identity.name(), revision, &join_all(asked).await);
+        let comparison = compare_digests(self.0.identity.name(), revision, &join_all(asked).await);
         self.0.differing_states().clone_from(&comparison.differing);
         Ok(comparison)
     }
@@ -135,7 +135,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreInner {
     /// The names of the masters whose states differed at the last comparison.
     pub(super) fn differing_states(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.differing.lock()
@@ -148,7 +148,7 @@ impl Inner {
         let mut request = Request::new(v1::GetStateDigestRequest { index: revision.0 });
         request.set_timeout(ANSWER_WITHIN);
         let peer = self.peers.get(member, node).ok()?;
-        let answer = peer.client(Lane::Control).get_state_digest(request).await.ok()?.into_inner();
+        let answer = peer.client(TrafficClass::Control).get_state_digest(request).await.ok()?.into_inner();
         answer.digest.filter(|_| answer.version == self.version.version)
     }
 
@@ -219,16 +219,16 @@ mod tests {
         let answers: Vec<_> = names
             .into_iter()
             .zip(digests)
-            .map(|(name, digest)| Answer { name: name.to_owned(), votes: name != "m4", digest })
+            .map(|(name, digest)| MemberDigest { name: name.to_owned(), votes: name != "m4", digest })
             .collect();
-        let comparison = judge("m1", Revision(7), &answers);
+        let comparison = compare_digests("m1", Revision(7), &answers);
         let silent = digests.iter().filter(|digest| digest.is_none()).count();
         assert_eq!((comparison.revision, comparison.unknown.len()), (Revision(7), silent));
         (comparison.differing.into_iter().collect(), comparison.right)
     }
 
     #[test]
-    fn the_state_of_the_majority_is_right() {
+    fn majority_digest_wins() {
         const ONE: Option<u32> = Some(1);
         const TWO: Option<u32> = Some(2);
         const THREE: Option<u32> = Some(3);
@@ -250,9 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn of_two_voters_the_leader_is_right() {
-        let answer = |name: &str, digest| Answer { name: name.to_owned(), votes: true, digest: Some(digest) };
-        let comparison = judge("m1", Revision(1), &[answer("m1", 1), answer("m2", 2)]);
+    fn leader_digest_wins_with_two_voters() {
+        let answer =
+            |name: &str, digest| MemberDigest { name: name.to_owned(), votes: true, digest: Some(digest) };
+        let comparison = compare_digests("m1", Revision(1), &[answer("m1", 1), answer("m2", 2)]);
         assert_eq!(
             (comparison.differing, comparison.right),
             (["m2".to_owned()].into(), Some("m1".to_owned()))

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use futures_util::{future::BoxFuture, future::join_all};
-use skein_master_state::{Command, Level, command::required_level};
+use skein_master_state::{Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
-use super::{Inner, ProposeError, Store, propose::LEADER_PATIENCE};
+use super::{ProposeError, Store, StoreInner, propose::LEADER_PATIENCE};
 use crate::raft::version::MasterVersion;
 
 /// Timeout for querying a master's version. `skein cluster status` waits one second in total.
@@ -28,7 +28,7 @@ pub struct MemberVersion {
 
 /// Why the cluster is not at a higher level yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum UpgradeBlocker {
     #[error("{master} runs {version}: upgrade it")]
     Earlier { master: String, version: MasterVersion },
     #[error("{master} is unreachable: start it, or remove it with skein cluster remove-master {master}")]
@@ -41,16 +41,16 @@ pub enum Obstacle {
 }
 
 /// The first reason why not all members can use this level.
-fn obstacle(members: &[MemberVersion], needed: Level, delay: Duration) -> Obstacle {
+fn obstacle(members: &[MemberVersion], needed: FeatureLevel, delay: Duration) -> UpgradeBlocker {
     let earlier = members.iter().find_map(|member| {
         let version = member.version.clone().filter(|version| version.level < needed)?;
-        Some(Obstacle::Earlier { master: member.name.clone(), version })
+        Some(UpgradeBlocker::Earlier { master: member.name.clone(), version })
     });
     let silent = || {
         let member = members.iter().find(|member| member.version.is_none())?;
-        Some(Obstacle::Silent { master: member.name.clone() })
+        Some(UpgradeBlocker::Silent { master: member.name.clone() })
     };
-    earlier.or_else(silent).unwrap_or(Obstacle::Recent { delay })
+    earlier.or_else(silent).unwrap_or(UpgradeBlocker::Recent { delay })
 }
 
 impl Store {
@@ -79,7 +79,7 @@ impl Store {
     }
 
     /// What blocks raising the cluster to this master's feature level; `None` if it is already there.
-    pub async fn upgrade_waits_for(&self) -> Option<Obstacle> {
+    pub async fn upgrade_waits_for(&self) -> Option<UpgradeBlocker> {
         let (state, newest) = (self.snapshot(), self.0.version.level);
         if state.cluster_id().is_none() || state.level() >= newest {
             return None;
@@ -95,9 +95,9 @@ impl Store {
     }
 
     /// Strips anything that some master does not support, or rejects the command if it would be meaningless without it.
-    pub async fn fit_to_all(&self, command: Command) -> Result<Command, ProposeError> {
+    pub async fn adapt_to_cluster_level(&self, command: Command) -> Result<Command, ProposeError> {
         let level = self.snapshot().level();
-        if level >= Level::NEWEST || self.allows(&command) {
+        if level >= FeatureLevel::NEWEST || self.allows(&command) {
             return Ok(command);
         }
         let fitted = command.clone().for_level(level);
@@ -115,7 +115,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreInner {
     async fn version_of(&self, member: u64) -> Option<MasterVersion> {
         if member == self.identity.id() {
             return Some(self.version.clone());
@@ -136,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_names_the_master_and_what_to_do() {
-        let newest = || Some(MasterVersion { version: "0.2.0".to_owned(), level: Level::SECOND });
+    fn upgrade_blocker_message_includes_master_and_remedy() {
+        let newest = || Some(MasterVersion { version: "0.2.0".to_owned(), level: FeatureLevel::SECOND });
         let earlier = || Some(MasterVersion::default());
         let cases = [
             ([newest(), earlier(), None], "m2 runs an earlier version: upgrade it"),
@@ -154,7 +154,7 @@ mod tests {
         for (versions, expected) in cases {
             let members = ["m1", "m2", "m3"].map(str::to_owned).into_iter().zip(versions);
             let members: Vec<_> = members.map(|(name, version)| MemberVersion { name, version }).collect();
-            let found = obstacle(&members, Level::SECOND, Duration::from_mins(10));
+            let found = obstacle(&members, FeatureLevel::SECOND, Duration::from_mins(10));
             assert_eq!(found.to_string(), expected);
         }
     }

@@ -11,14 +11,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver as _};
 
-use super::{Inner, Store, membership::MembershipError};
+use super::{Store, StoreInner, membership::MembershipError};
 
 /// Time between two checks of the members.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl Store {
     /// Runs until the store is stopped.
-    pub(super) async fn keep_votes(self) {
+    pub(super) async fn reconcile_voters(self) {
         let looking = async {
             loop {
                 tokio::time::sleep(LOOK_EVERY).await;
@@ -39,7 +39,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreInner {
     async fn adjust_votes(&self) -> Result<(), MembershipError> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let members = metrics.membership_config.clone();
@@ -49,7 +49,7 @@ impl Inner {
             let master = &node.name;
             // With two voters, the leader has everything that was committed, so the other one can simply receive the
             // data again.
-            if voters.contains(id) && peer.is_empty() && voters.len() > 2 {
+            if voters.contains(id) && peer.reported_data_loss() && voters.len() > 2 {
                 let rest = voters.iter().copied().filter(|voter| voter != id).collect();
                 self.check_quorum(master, &members, &rest).await?;
                 self.change_membership(ChangeMembers::RemoveVoters([*id].into()), true).await?;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use skein_common::alert::{AlertRule, NO_SEVERITY};
 
 /// Name, expression, `for` in minutes, severity, summary, description.
-type Line = (&'static str, &'static str, u64, &'static str, &'static str, &'static str);
+type DefaultRuleRow = (&'static str, &'static str, u64, &'static str, &'static str, &'static str);
 
 #[rustfmt::skip]
-const PACK: &[Line] = &[
+const PACK: &[DefaultRuleRow] = &[
     ("Heartbeat", "vector(1)", 0, NO_SEVERITY,
      "Alerting works",
      "Always fires. Send it to a service that notifies you when it stops coming (severity=none reaches only the routes that ask for it)."),
@@ -92,7 +92,7 @@ pub fn default_rules() -> Vec<AlertRule> {
     PACK.iter().map(rule).collect()
 }
 
-fn rule((name, expr, hold_minutes, severity, summary, description): &Line) -> AlertRule {
+fn rule((name, expr, hold_minutes, severity, summary, description): &DefaultRuleRow) -> AlertRule {
     let annotations = [("summary", summary), ("description", description)];
     AlertRule {
         name: (*name).to_owned(),

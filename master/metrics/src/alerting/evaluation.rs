@@ -14,16 +14,16 @@ use std::{
 use skein_common::{
     Timestamp,
     alert::{ALERT_NAME, Alert, AlertPhase, LabelSet, SEVERITY},
-    metric::{MatchOp, Matcher, Selector},
+    metric::{LabelMatcher, MatchOp, SeriesSelector},
 };
-use skein_master_state::alerts::{AlertChange, AlertStep, Alerts, MAX_ALERTS};
+use skein_master_state::alerts::{AlertChange, AlertStep, AlertingState, MAX_ALERTS};
 
 use super::{
     MAX_ALERTS_OF_RULE,
     rules::{Rule, RuleSet},
     template,
 };
-use crate::expression::{Element, Source};
+use crate::expression::{SeriesSource, VectorElement};
 
 /// A new leader's metrics are considered complete after this time. Agents resend theirs within seconds of finding the
 /// leader, so any metric that is still missing does not exist.
@@ -35,7 +35,7 @@ const KEEP_UNTOLD: Duration = Duration::from_hours(24);
 
 /// When this leader started recording metrics.
 #[derive(Debug, Clone, Copy)]
-pub struct Warmth {
+pub struct RecordingSince {
     pub recording_since: Timestamp,
 }
 
@@ -47,21 +47,21 @@ pub struct RuleProblem {
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Judgement {
+pub struct EvaluationResult {
     pub steps: Vec<AlertStep>,
     pub problems: Vec<RuleProblem>,
 }
 
 /// Computes the changes of all alerts at `now`.
 #[must_use]
-pub fn judge(
-    alerts: &Alerts,
+pub fn evaluate_rules(
+    alerts: &AlertingState,
     rules: &RuleSet,
-    source: &impl Source,
+    source: &impl SeriesSource,
     now: Timestamp,
-    warmth: Warmth,
-) -> Judgement {
-    let mut judgement = Judgement::default();
+    warmth: RecordingSince,
+) -> EvaluationResult {
+    let mut judgement = EvaluationResult::default();
     let mut by_rule: BTreeMap<&str, Vec<&Alert>> = BTreeMap::new();
     for alert in alerts.alerts() {
         by_rule.entry(alert.rule()).or_default().push(alert);
@@ -69,9 +69,9 @@ pub fn judge(
     let mut room = MAX_ALERTS.saturating_sub(alerts.alert_count());
     for rule in &rules.rules {
         let known = by_rule.remove(rule.spec.name.as_str()).unwrap_or_default();
-        match holding(alerts, rule, source, now) {
+        match matching_alerts(alerts, rule, source, now) {
             Ok(holding) => {
-                let mut pass = Pass { alerts, rule, source, now, warmth, room: &mut room };
+                let mut pass = RuleEvaluation { alerts, rule, source, now, warmth, room: &mut room };
                 pass.run(&known, holding, &mut judgement.steps);
             }
             Err(problem) => judgement.problems.push(RuleProblem { rule: rule.spec.name.clone(), problem }),
@@ -91,12 +91,12 @@ pub fn judge(
 }
 
 /// The alerts whose condition is currently true, keyed by label set.
-fn holding(
-    alerts: &Alerts,
+fn matching_alerts(
+    alerts: &AlertingState,
     rule: &Rule,
-    source: &impl Source,
+    source: &impl SeriesSource,
     now: Timestamp,
-) -> Result<BTreeMap<LabelSet, Element>, String> {
+) -> Result<BTreeMap<LabelSet, VectorElement>, String> {
     let elements = rule.expression.elements(source, now).map_err(|error| error.to_string())?;
     if elements.len() > MAX_ALERTS_OF_RULE {
         return Err(format!(
@@ -114,7 +114,7 @@ fn holding(
     Ok(holding)
 }
 
-fn alert_labels(alerts: &Alerts, rule: &Rule, element: &Element) -> LabelSet {
+fn alert_labels(alerts: &AlertingState, rule: &Rule, element: &VectorElement) -> LabelSet {
     let mut labels: LabelSet =
         element.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let filled = |text: &String| template::fill(text, &element.labels, element.value);
@@ -137,32 +137,37 @@ fn step(labels: &LabelSet, change: AlertChange) -> AlertStep {
 }
 
 /// Deletes a resolved alert once all receivers have been notified.
-fn forget(alerts: &Alerts, alert: &Alert, now: Timestamp) -> Option<AlertStep> {
+fn forget(alerts: &AlertingState, alert: &Alert, now: Timestamp) -> Option<AlertStep> {
     let since = now.since(alert.resolved_at.unwrap_or(alert.since));
-    let is_owed = || alerts.told().any(|(_, told)| told.firing.contains(&alert.labels));
+    let is_owed = || alerts.notification_log().any(|(_, told)| told.firing.contains(&alert.labels));
     (since > KEEP_UNTOLD || since > KEEP_RESOLVED && !is_owed())
         .then(|| step(&alert.labels, AlertChange::Forget))
 }
 
 /// The evaluation of one rule.
-struct Pass<'a, S> {
-    alerts: &'a Alerts,
+struct RuleEvaluation<'a, S> {
+    alerts: &'a AlertingState,
     rule: &'a Rule,
     source: &'a S,
     now: Timestamp,
-    warmth: Warmth,
+    warmth: RecordingSince,
     /// How many more alerts may be created.
     room: &'a mut usize,
 }
 
-impl<S: Source> Pass<'_, S> {
-    fn run(&mut self, known: &[&Alert], holding: BTreeMap<LabelSet, Element>, steps: &mut Vec<AlertStep>) {
+impl<S: SeriesSource> RuleEvaluation<'_, S> {
+    fn run(
+        &mut self,
+        known: &[&Alert],
+        holding: BTreeMap<LabelSet, VectorElement>,
+        steps: &mut Vec<AlertStep>,
+    ) {
         let mut seen = BTreeSet::new();
         for alert in known {
             seen.insert(&alert.labels);
             let change = match holding.get(&alert.labels) {
-                Some(element) => self.still(alert, element),
-                None => self.no_more(alert),
+                Some(element) => self.on_condition_true(alert, element),
+                None => self.on_condition_false(alert),
             };
             steps.extend(change.map(|change| step(&alert.labels, change)));
         }
@@ -175,24 +180,24 @@ impl<S: Source> Pass<'_, S> {
         }
     }
 
-    fn begin(&self, element: &Element) -> AlertChange {
+    fn begin(&self, element: &VectorElement) -> AlertChange {
         AlertChange::Begin {
             annotations: self.annotations(element),
             value: template::number(element.value),
-            fires: self.rule.spec.hold.is_zero() && self.is_sure(),
+            fires: self.rule.spec.hold.is_zero() && self.may_fire(),
         }
     }
 
-    fn annotations(&self, element: &Element) -> LabelSet {
+    fn annotations(&self, element: &VectorElement) -> LabelSet {
         let annotations = self.rule.spec.annotations.iter();
         annotations
             .map(|(name, text)| (name.clone(), template::fill(text, &element.labels, element.value)))
             .collect()
     }
 
-    fn still(&self, alert: &Alert, element: &Element) -> Option<AlertChange> {
+    fn on_condition_true(&self, alert: &Alert, element: &VectorElement) -> Option<AlertChange> {
         match alert.phase {
-            AlertPhase::Pending if self.now.since(alert.since) >= self.rule.spec.hold && self.is_sure() => {
+            AlertPhase::Pending if self.now.since(alert.since) >= self.rule.spec.hold && self.may_fire() => {
                 let (annotations, value) = (self.annotations(element), template::number(element.value));
                 Some(AlertChange::Fire { annotations, value })
             }
@@ -202,11 +207,11 @@ impl<S: Source> Pass<'_, S> {
         }
     }
 
-    fn no_more(&self, alert: &Alert) -> Option<AlertChange> {
+    fn on_condition_false(&self, alert: &Alert) -> Option<AlertChange> {
         if alert.phase == AlertPhase::Resolved {
             return forget(self.alerts, alert, self.now).map(|step| step.change);
         }
-        if !self.is_known(alert) {
+        if !self.may_resolve(alert) {
             return None;
         }
         let reason = "its condition is no longer true".to_owned();
@@ -226,13 +231,13 @@ impl<S: Source> Pass<'_, S> {
 
     /// Whether an alert may fire when its condition is true. If the expression depends on missing metrics, the alert
     /// stays pending until they are known not to exist.
-    fn is_sure(&self) -> bool {
+    fn may_fire(&self) -> bool {
         !self.rule.expression.asks_absence() || self.is_settled()
     }
 
     /// Whether an alert may resolve when its condition is no longer true. Its metrics must be available again, or the
     /// recording must be complete.
-    fn is_known(&self, alert: &Alert) -> bool {
+    fn may_resolve(&self, alert: &Alert) -> bool {
         if self.is_settled() {
             return true;
         }
@@ -249,7 +254,7 @@ impl<S: Source> Pass<'_, S> {
 }
 
 /// Restricts the selector to the alert's own series, in which each of the alert's labels is either equal or absent.
-fn narrowed(selector: &Selector, alert: &Alert) -> Selector {
+fn narrowed(selector: &SeriesSelector, alert: &Alert) -> SeriesSelector {
     let mut narrowed = selector.clone();
     for (name, value) in &alert.labels {
         if name == ALERT_NAME || name == SEVERITY {
@@ -257,7 +262,7 @@ fn narrowed(selector: &Selector, alert: &Alert) -> Selector {
         }
         // One pattern that matches a missing or an equal label.
         let pattern = format!("|{}", escaped(value));
-        narrowed.matchers.extend(Matcher::new(name.as_str(), MatchOp::Matches, pattern).ok());
+        narrowed.matchers.extend(LabelMatcher::new(name.as_str(), MatchOp::Matches, pattern).ok());
     }
     narrowed
 }

@@ -1,6 +1,6 @@
 //! Uses the routes and the notification log to decide which receivers must be notified of which alerts.
 //!
-//! A notification is logged both before it is sent ([`Notice::intent`]) and afterwards. If the leader fails in between,
+//! A notification is logged both before it is sent ([`DueNotification::intent`]) and afterwards. If the leader fails in between,
 //! the next leader resends it. Receivers may therefore see duplicates, but never miss an alert or its resolution.
 //!
 //! Invariant: a notification is sent only if it contains a change for its receiver or its repeat interval has elapsed.
@@ -16,13 +16,13 @@ use std::{
 use skein_common::{
     Timestamp,
     alert::{
-        ALERT_NAME, Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, NO_SEVERITY, NotifiedState, Receiver,
-        ReceiverKind, Route,
+        ALERT_NAME, Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, GroupKey, LabelSet,
+        NO_SEVERITY, NotifiedState, ReceiverKind,
     },
 };
-use skein_master_state::alerts::{Alerts, Sent};
+use skein_master_state::alerts::{AlertingState, NotificationLogEntry};
 
-use super::{mutes, silences::Matchers};
+use super::{silences::Matchers, suppressed_alerts};
 
 /// Alertmanager considers an alert resolved if it is not resent within this time. Each alert is sent with an end time
 /// this far in the future.
@@ -32,12 +32,12 @@ pub const ALERTMANAGER_REPEAT: Duration = Duration::from_mins(1);
 
 /// A notification that must be sent to a receiver.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Notice {
+pub struct DueNotification {
     pub group: GroupKey,
-    pub receiver: Arc<Receiver>,
+    pub receiver: Arc<AlertReceiverSpec>,
     /// The alerts of the group that the notification contains: firing ones, and resolved ones that the receiver still
     /// considers firing.
-    pub alerts: Vec<NoticeAlert>,
+    pub alerts: Vec<NotificationAlert>,
     /// The notification contains no changes.
     pub is_repeat: bool,
     /// The log entry of the group before the notification.
@@ -47,15 +47,15 @@ pub struct Notice {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct NoticeAlert {
+pub struct NotificationAlert {
     pub alert: Arc<Alert>,
     pub is_firing: bool,
 }
 
-impl Notice {
+impl DueNotification {
     /// A notification that is not recorded in the log.
     #[must_use]
-    pub fn unlogged(group: GroupKey, receiver: Receiver, alerts: Vec<NoticeAlert>) -> Self {
+    pub fn unlogged(group: GroupKey, receiver: AlertReceiverSpec, alerts: Vec<NotificationAlert>) -> Self {
         let (before, after) = Default::default();
         Self { group, receiver: Arc::new(receiver), alerts, is_repeat: false, before, after }
     }
@@ -63,17 +63,17 @@ impl Notice {
     /// The log entry to write before sending. Until the result is known, the receiver may or may not have received the
     /// change. `None` = the log already records this, or the notification contains no change.
     #[must_use]
-    pub fn intent(&self) -> Option<Sent> {
+    pub fn intent(&self) -> Option<NotificationLogEntry> {
         let NotifiedState { at, firing, unsure } = &self.before;
         let (mut firing, mut unsure): (BTreeSet<_>, BTreeSet<_>) =
             (firing.iter().collect(), unsure.iter().collect());
-        let is_news = |one: &&NoticeAlert| one.is_firing != firing.contains(&one.alert.labels);
+        let is_news = |one: &&NotificationAlert| one.is_firing != firing.contains(&one.alert.labels);
         let news: Vec<_> = self.alerts.iter().filter(is_news).map(|one| &one.alert.labels).collect();
         let doubts = unsure.len();
         unsure.extend(news.iter().copied());
         firing.extend(news);
         let owned = |set: BTreeSet<&LabelSet>| set.into_iter().cloned().collect();
-        (unsure.len() > doubts).then(|| Sent {
+        (unsure.len() > doubts).then(|| NotificationLogEntry {
             group: self.group.clone(),
             firing: owned(firing),
             unsure: owned(unsure),
@@ -83,26 +83,26 @@ impl Notice {
 
     /// The log entry to write when the receiver has accepted the notification.
     #[must_use]
-    pub fn taken(&self) -> Sent {
+    pub fn entry_after_delivery(&self) -> NotificationLogEntry {
         self.log(&self.after)
     }
 
     /// The log entry to write when the receiver definitely did not get the notification; `None` if no intent was
     /// logged.
     #[must_use]
-    pub fn refused(&self) -> Option<Sent> {
+    pub fn entry_after_rejection(&self) -> Option<NotificationLogEntry> {
         self.intent().map(|_| self.log(&self.before))
     }
 
-    fn log(&self, told: &NotifiedState) -> Sent {
+    fn log(&self, told: &NotifiedState) -> NotificationLogEntry {
         let NotifiedState { at, firing, unsure } = told.clone();
-        Sent { group: self.group.clone(), firing, unsure, at }
+        NotificationLogEntry { group: self.group.clone(), firing, unsure, at }
     }
 }
 
 /// How a route sends notifications, with all inherited settings filled in.
 #[derive(Debug, Clone)]
-struct Manner {
+struct RouteSettings {
     route: String,
     receiver: String,
     group_by: Vec<String>,
@@ -115,7 +115,7 @@ struct Manner {
 
 /// The alerts of one group.
 #[derive(Default)]
-struct Group {
+struct NotificationGroup {
     firing: Vec<Arc<Alert>>,
     resolved: Vec<Arc<Alert>>,
 }
@@ -123,25 +123,26 @@ struct Group {
 /// Returns the notifications that are due at `now`, and the log entries that are no longer needed. `repeated` holds the
 /// time of each group's last repeat notification that is not in the log.
 #[must_use]
-pub fn notices(
-    alerts: &Alerts,
+pub fn due_notifications(
+    alerts: &AlertingState,
     now: Timestamp,
     repeated: &BTreeMap<GroupKey, Timestamp>,
-) -> (Vec<Notice>, Vec<GroupKey>) {
+) -> (Vec<DueNotification>, Vec<GroupKey>) {
     let config = alerts.config();
-    let receivers: BTreeMap<&str, Arc<Receiver>> =
+    let receivers: BTreeMap<&str, Arc<AlertReceiverSpec>> =
         config.receivers.iter().map(|one| (one.name.as_str(), Arc::new(one.clone()))).collect();
-    let muted = mutes(alerts, now);
-    let mut groups: BTreeMap<GroupKey, (Manner, Group)> = BTreeMap::new();
+    let muted = suppressed_alerts(alerts, now);
+    let mut groups: BTreeMap<GroupKey, (RouteSettings, NotificationGroup)> = BTreeMap::new();
     for alert in alerts.alerts() {
-        for manner in manners(config, &alert.labels) {
+        for manner in matching_routes(config, &alert.labels) {
             let Some(receiver) = receivers.get(manner.receiver.as_str()) else { continue };
             let manner = manner.fit_for(receiver);
             let key = manner.key(&alert.labels);
-            let is_known = alerts.told_of(&key).is_some_and(|told| told.firing.contains(&alert.labels));
-            let is_muted = muted.get(&alert.labels).is_some_and(super::Mute::is_muted);
+            let is_known =
+                alerts.notified_state(&key).is_some_and(|told| told.firing.contains(&alert.labels));
+            let is_muted = muted.get(&alert.labels).is_some_and(super::SuppressionReason::is_muted);
             let repeats = matches!(receiver.kind, ReceiverKind::Alertmanager { .. }) && is_known;
-            let (_, group) = groups.entry(key).or_insert_with(|| (manner, Group::default()));
+            let (_, group) = groups.entry(key).or_insert_with(|| (manner, NotificationGroup::default()));
             match alert.phase {
                 AlertPhase::Firing if !is_muted || repeats => group.firing.push(alert.clone()),
                 AlertPhase::Resolved if is_known => group.resolved.push(alert.clone()),
@@ -152,14 +153,17 @@ pub fn notices(
     let drop = unneeded(alerts, &groups);
     let due = groups.into_iter().filter_map(|(key, (manner, group))| {
         let receiver = receivers.get(key.receiver.as_str())?.clone();
-        let told = alerts.told_of(&key).map(AsRef::as_ref);
+        let told = alerts.notified_state(&key).map(AsRef::as_ref);
         due(key, &manner, group, receiver, told, now, repeated)
     });
     (due.collect(), drop)
 }
 
 /// Log entries without alerts, and those of groups that no longer exist because their route or their alerts are gone.
-fn unneeded(alerts: &Alerts, groups: &BTreeMap<GroupKey, (Manner, Group)>) -> Vec<GroupKey> {
+fn unneeded(
+    alerts: &AlertingState,
+    groups: &BTreeMap<GroupKey, (RouteSettings, NotificationGroup)>,
+) -> Vec<GroupKey> {
     let is_needed = |key: &GroupKey, told: &NotifiedState| {
         groups.get(key).is_some_and(|(_, group)| {
             !group.firing.is_empty()
@@ -168,18 +172,22 @@ fn unneeded(alerts: &Alerts, groups: &BTreeMap<GroupKey, (Manner, Group)>) -> Ve
                 || told.firing.iter().any(|labels| alerts.alert(labels).is_some())
         })
     };
-    alerts.told().filter(|(key, told)| !is_needed(key, told)).map(|(key, _)| key.clone()).collect()
+    alerts
+        .notification_log()
+        .filter(|(key, told)| !is_needed(key, told))
+        .map(|(key, _)| key.clone())
+        .collect()
 }
 
 fn due(
     key: GroupKey,
-    manner: &Manner,
-    group: Group,
-    receiver: Arc<Receiver>,
+    manner: &RouteSettings,
+    group: NotificationGroup,
+    receiver: Arc<AlertReceiverSpec>,
     told: Option<&NotifiedState>,
     now: Timestamp,
     repeated: &BTreeMap<GroupKey, Timestamp>,
-) -> Option<Notice> {
+) -> Option<DueNotification> {
     let known: BTreeSet<&LabelSet> = told.iter().flat_map(|told| told.firing.iter()).collect();
     let unsure: BTreeSet<&LabelSet> = told.iter().flat_map(|told| told.unsure.iter()).collect();
     let is_sure = |labels: &LabelSet| known.contains(labels) && !unsure.contains(labels);
@@ -214,33 +222,34 @@ fn due(
         firing: firing.into_iter().collect(),
         unsure: kept(&unsure).into_iter().collect(),
     };
-    let told_of = |alert: Arc<Alert>, is_firing| NoticeAlert { alert, is_firing };
+    let told_of = |alert: Arc<Alert>, is_firing| NotificationAlert { alert, is_firing };
     let ends =
         group.resolved.into_iter().filter(|_| receiver.send_resolved).map(|alert| told_of(alert, false));
-    let alerts: Vec<NoticeAlert> =
+    let alerts: Vec<NotificationAlert> =
         group.firing.into_iter().map(|alert| told_of(alert, true)).chain(ends).collect();
     let (is_repeat, before) = (told.is_some() && !news && !over, told.cloned().unwrap_or_default());
-    Some(Notice { group: key, receiver, alerts, is_repeat, before, after })
+    Some(DueNotification { group: key, receiver, alerts, is_repeat, before, after })
 }
 
 /// The names of the receivers that are notified of an alert with these labels.
 #[must_use]
 pub fn receivers_of(config: &AlertConfig, labels: &LabelSet) -> Vec<String> {
-    let mut names: Vec<String> = manners(config, labels).into_iter().map(|manner| manner.receiver).collect();
+    let mut names: Vec<String> =
+        matching_routes(config, labels).into_iter().map(|manner| manner.receiver).collect();
     names.retain(|name| !name.is_empty());
     names.sort();
     names.dedup();
     names
 }
 
-fn manners(config: &AlertConfig, labels: &LabelSet) -> Vec<Manner> {
-    let root = Manner {
+fn matching_routes(config: &AlertConfig, labels: &LabelSet) -> Vec<RouteSettings> {
+    let root = RouteSettings {
         route: String::new(),
         receiver: String::new(),
         group_by: vec![ALERT_NAME.to_owned()],
-        group_wait: Route::GROUP_WAIT,
-        group_interval: Route::GROUP_INTERVAL,
-        repeat_interval: Route::REPEAT_INTERVAL,
+        group_wait: AlertRouteSpec::GROUP_WAIT,
+        group_interval: AlertRouteSpec::GROUP_INTERVAL,
+        repeat_interval: AlertRouteSpec::REPEAT_INTERVAL,
         is_asked_for: false,
     };
     let mut found = Vec::new();
@@ -252,7 +261,7 @@ fn manners(config: &AlertConfig, labels: &LabelSet) -> Vec<Manner> {
     // Alerts that need no attention are sent only to receivers of a route that matches them explicitly, and to
     // Alertmanagers, which have their own routes.
     let is_quiet = labels.get(skein_common::alert::SEVERITY).is_some_and(|severity| severity == NO_SEVERITY);
-    found.retain(|manner: &Manner| {
+    found.retain(|manner: &RouteSettings| {
         let is_wanted = !is_quiet || manner.is_asked_for || alertmanagers(&manner.receiver);
         !manner.receiver.is_empty() && is_wanted
     });
@@ -260,8 +269,13 @@ fn manners(config: &AlertConfig, labels: &LabelSet) -> Vec<Manner> {
 }
 
 /// Returns whether the route matched.
-fn descend(route: &Route, above: &Manner, labels: &LabelSet, found: &mut Vec<Manner>) -> bool {
-    if !Matchers::of(&route.matchers).hold(labels) {
+fn descend(
+    route: &AlertRouteSpec,
+    above: &RouteSettings,
+    labels: &LabelSet,
+    found: &mut Vec<RouteSettings>,
+) -> bool {
+    if !Matchers::of(&route.matchers).matches_labels(labels) {
         return false;
     }
     let own = above.under(route);
@@ -279,8 +293,8 @@ fn descend(route: &Route, above: &Manner, labels: &LabelSet, found: &mut Vec<Man
     true
 }
 
-impl Manner {
-    fn under(&self, route: &Route) -> Self {
+impl RouteSettings {
+    fn under(&self, route: &AlertRouteSpec) -> Self {
         let mut matchers = route.matchers.clone();
         matchers.sort();
         let own = format!("{{{}}}", matchers.join(","));
@@ -297,7 +311,7 @@ impl Manner {
     }
 
     /// Disables grouping for an Alertmanager, which groups alerts itself.
-    fn fit_for(mut self, receiver: &Receiver) -> Self {
+    fn fit_for(mut self, receiver: &AlertReceiverSpec) -> Self {
         if matches!(receiver.kind, ReceiverKind::Alertmanager { .. }) {
             self.group_by.clear();
             (self.group_wait, self.group_interval) = (Duration::ZERO, Duration::ZERO);

@@ -52,7 +52,7 @@ pub fn violations(config: &AlertConfig) -> Violations {
         }
         for (kind, texts) in [("labels", &rule.labels), ("annotations", &rule.annotations)] {
             for (name, text) in texts {
-                if let Some(why) = template::wrong(text) {
+                if let Some(why) = template::template_error(text) {
                     found.add(format!("rules[{at}].{kind}.{name}"), why);
                 }
             }

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     SilenceId, Timestamp,
-    alert::{Alert, Inhibition, LabelSet, Silence, matcher},
-    metric::Matcher,
+    alert::{Alert, InhibitionRule, LabelSet, Silence, matcher},
+    metric::LabelMatcher,
 };
-use skein_master_state::alerts::Alerts;
+use skein_master_state::alerts::AlertingState;
 
 /// Why an alert's notifications are suppressed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Mute {
+pub struct SuppressionReason {
     pub silences: Vec<SilenceId>,
     /// The alerts that inhibit it.
     pub inhibited_by: Vec<LabelSet>,
 }
 
-impl Mute {
+impl SuppressionReason {
     #[must_use]
     pub const fn is_muted(&self) -> bool {
         !self.silences.is_empty() || !self.inhibited_by.is_empty()
@@ -25,27 +25,27 @@ impl Mute {
 }
 
 /// Parsed matchers. An invalid one matches nothing.
-pub(super) struct Matchers(Option<Vec<Matcher>>);
+pub(super) struct Matchers(Option<Vec<LabelMatcher>>);
 
 impl Matchers {
     pub(super) fn of(texts: &[String]) -> Self {
         Self(texts.iter().map(|text| matcher(text).ok()).collect())
     }
 
-    pub(super) fn hold(&self, labels: &LabelSet) -> bool {
-        let value = |matcher: &Matcher| labels.get(matcher.label()).map_or("", String::as_str);
+    pub(super) fn matches_labels(&self, labels: &LabelSet) -> bool {
+        let value = |matcher: &LabelMatcher| labels.get(matcher.label()).map_or("", String::as_str);
         self.0.as_ref().is_some_and(|all| all.iter().all(|matcher| matcher.holds(value(matcher))))
     }
 }
 
 /// All firing alerts that are muted at `now`, by their labels.
 #[must_use]
-pub fn mutes(alerts: &Alerts, now: Timestamp) -> BTreeMap<LabelSet, Mute> {
+pub fn suppressed_alerts(alerts: &AlertingState, now: Timestamp) -> BTreeMap<LabelSet, SuppressionReason> {
     let firing: Vec<&Alert> = alerts.firing().map(AsRef::as_ref).collect();
-    let mut found: BTreeMap<LabelSet, Mute> = BTreeMap::new();
+    let mut found: BTreeMap<LabelSet, SuppressionReason> = BTreeMap::new();
     for silence in alerts.silences().filter(|silence| is_active(silence, now)) {
         let matchers = Matchers::of(&silence.matchers);
-        for alert in firing.iter().filter(|alert| matchers.hold(&alert.labels)) {
+        for alert in firing.iter().filter(|alert| matchers.matches_labels(&alert.labels)) {
             found.entry(alert.labels.clone()).or_default().silences.push(silence.id);
         }
     }
@@ -57,9 +57,9 @@ pub fn mutes(alerts: &Alerts, now: Timestamp) -> BTreeMap<LabelSet, Mute> {
 
 /// Whether a silence matches these labels.
 #[must_use]
-pub fn is_silenced(alerts: &Alerts, labels: &LabelSet, now: Timestamp) -> bool {
+pub fn is_silenced(alerts: &AlertingState, labels: &LabelSet, now: Timestamp) -> bool {
     let mut active = alerts.silences().filter(|silence| is_active(silence, now));
-    active.any(|silence| Matchers::of(&silence.matchers).hold(labels))
+    active.any(|silence| Matchers::of(&silence.matchers).matches_labels(labels))
 }
 
 #[must_use]
@@ -68,15 +68,20 @@ fn is_active(silence: &Silence, now: Timestamp) -> bool {
 }
 
 /// As in Alertmanager, an alert that matches both sides inhibits neither itself nor others that match both.
-fn inhibit(inhibition: &Inhibition, firing: &[&Alert], found: &mut BTreeMap<LabelSet, Mute>) {
+fn inhibit(
+    inhibition: &InhibitionRule,
+    firing: &[&Alert],
+    found: &mut BTreeMap<LabelSet, SuppressionReason>,
+) {
     let (source, target) = (Matchers::of(&inhibition.source), Matchers::of(&inhibition.target));
-    let sources: Vec<&&Alert> = firing.iter().filter(|alert| source.hold(&alert.labels)).collect();
-    for alert in firing.iter().filter(|alert| target.hold(&alert.labels)) {
-        let is_both = source.hold(&alert.labels);
+    let sources: Vec<&&Alert> = firing.iter().filter(|alert| source.matches_labels(&alert.labels)).collect();
+    for alert in firing.iter().filter(|alert| target.matches_labels(&alert.labels)) {
+        let is_both = source.matches_labels(&alert.labels);
         let same = |other: &Alert| {
             inhibition.equal.iter().all(|label| other.labels.get(label) == alert.labels.get(label))
         };
-        let by = sources.iter().find(|other| same(other) && !(is_both && target.hold(&other.labels)));
+        let by =
+            sources.iter().find(|other| same(other) && !(is_both && target.matches_labels(&other.labels)));
         if let Some(by) = by {
             found.entry(alert.labels.clone()).or_default().inhibited_by.push(by.labels.clone());
         }

@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use skein_common::{alert::wrong_label, metric::Labels};
+use skein_common::{alert::wrong_label, metric::MetricLabels};
 
 /// Maximum length of the result.
 const MAX_TEXT: usize = 4_096;
@@ -12,11 +12,11 @@ const MAX_TEXT: usize = 4_096;
 enum Part<'a> {
     Text(&'a str),
     Label(&'a str),
-    Value { form: Form },
+    Value { form: ValueFormat },
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum ValueFormat {
     Plain,
     Percent,
     Bytes,
@@ -24,7 +24,7 @@ enum Form {
 }
 
 /// The error in a template; `None` if it is valid.
-pub(super) fn wrong(text: &str) -> Option<String> {
+pub(super) fn template_error(text: &str) -> Option<String> {
     parts(text).err()
 }
 
@@ -46,10 +46,10 @@ fn part(inside: &str) -> Result<Part<'_>, String> {
     }
     let mut words = inside.split('|').map(str::trim);
     let form = match (words.next(), words.next(), words.next()) {
-        (Some("$value"), None, None) => Some(Form::Plain),
-        (Some("$value"), Some("humanizePercentage"), None) => Some(Form::Percent),
-        (Some("$value"), Some("humanize1024"), None) => Some(Form::Bytes),
-        (Some("$value"), Some("humanizeDuration"), None) => Some(Form::Duration),
+        (Some("$value"), None, None) => Some(ValueFormat::Plain),
+        (Some("$value"), Some("humanizePercentage"), None) => Some(ValueFormat::Percent),
+        (Some("$value"), Some("humanize1024"), None) => Some(ValueFormat::Bytes),
+        (Some("$value"), Some("humanizeDuration"), None) => Some(ValueFormat::Duration),
         _ => None,
     };
     form.map(|form| Part::Value { form }).ok_or_else(|| {
@@ -61,7 +61,7 @@ fn part(inside: &str) -> Result<Part<'_>, String> {
 }
 
 /// Expands all placeholders. An invalid template is returned unchanged.
-pub(super) fn fill(text: &str, labels: &Labels, value: f64) -> String {
+pub(super) fn fill(text: &str, labels: &MetricLabels, value: f64) -> String {
     let Ok(parts) = parts(text) else { return text.to_owned() };
     let mut filled = String::new();
     for part in parts {
@@ -98,7 +98,7 @@ pub(super) fn number(value: f64) -> String {
     }
 }
 
-impl Form {
+impl ValueFormat {
     fn show(self, value: f64) -> String {
         match self {
             Self::Plain => number(value),
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn fills_in_labels_and_values() {
-        let labels = Labels::from([("node", "n1")]);
+        let labels = MetricLabels::from([("node", "n1")]);
         for (text, value, expected) in [
             ("node {{ $labels.node }} is down", 1.0, "node n1 is down"),
             ("{{$labels.none}}|{{$value}}", 0.25, "|0.25"),
@@ -165,17 +165,17 @@ mod tests {
             ("{{ $value | humanizeDuration }}", 75.0, "1m 15s"),
             ("no template", 1.0, "no template"),
         ] {
-            assert_eq!(wrong(text), None, "{text}");
+            assert_eq!(template_error(text), None, "{text}");
             assert_eq!(fill(text, &labels, value), expected, "{text}");
         }
     }
 
     #[test]
-    fn everything_else_is_refused() {
+    fn unsupported_template_syntax_is_rejected() {
         for text in
             ["{{ $labels.node", "{{ $labels }}", "{{ range .Alerts }}", "{{ $value | title }}", "{{}}"]
         {
-            assert!(wrong(text).is_some(), "{text}");
+            assert!(template_error(text).is_some(), "{text}");
         }
     }
 }

@@ -1,14 +1,17 @@
 //! Simulates metrics, controller passes, receivers and leader changes.
 
 mod chaos;
-mod stories;
+mod scenarios;
 mod violations;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     Timestamp,
-    alert::{Alert, AlertConfig, AlertPhase, AlertRule, GroupKey, LabelSet, Receiver, ReceiverKind, Route},
+    alert::{
+        Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, AlertRule, GroupKey, LabelSet,
+        ReceiverKind,
+    },
 };
 use skein_master_planner::testing::Cluster;
 use skein_master_state::{CommandKind, alerts::AlertPass};
@@ -31,14 +34,14 @@ pub(super) fn rule(name: &str, expr: &str, hold: u64) -> AlertRule {
     }
 }
 
-pub(super) fn webhook(name: &str) -> Receiver {
+pub(super) fn webhook(name: &str) -> AlertReceiverSpec {
     let kind = ReceiverKind::Webhook { url: format!("http://{name}/"), headers: BTreeMap::new() };
-    Receiver { name: name.to_owned(), kind, send_resolved: true, timeout: None }
+    AlertReceiverSpec { name: name.to_owned(), kind, send_resolved: true, timeout: None }
 }
 
-pub(super) fn alertmanager(name: &str) -> Receiver {
+pub(super) fn alertmanager(name: &str) -> AlertReceiverSpec {
     let kind = ReceiverKind::Alertmanager { urls: vec![format!("http://{name}/")], headers: BTreeMap::new() };
-    Receiver { kind, ..webhook(name) }
+    AlertReceiverSpec { kind, ..webhook(name) }
 }
 
 /// The default rules are off. All alerts go to `hook` immediately and are repeated every hour.
@@ -46,12 +49,12 @@ pub(super) fn config(rules: Vec<AlertRule>) -> AlertConfig {
     AlertConfig {
         disabled: vec!["*".to_owned()],
         rules,
-        route: Route {
+        route: AlertRouteSpec {
             receiver: "hook".to_owned(),
             group_wait: Some(Duration::ZERO),
             group_interval: Some(Duration::from_mins(1)),
             repeat_interval: Some(Duration::from_hours(1)),
-            ..Route::default()
+            ..AlertRouteSpec::default()
         },
         receivers: vec![webhook("hook")],
         ..AlertConfig::default()
@@ -59,7 +62,7 @@ pub(super) fn config(rules: Vec<AlertRule>) -> AlertConfig {
 }
 
 /// The masters, their metrics, and the receivers.
-pub(super) struct Town {
+pub(super) struct AlertingFixture {
     pub(super) cluster: Cluster,
     store: SeriesStore,
     recording_since: Timestamp,
@@ -75,7 +78,7 @@ pub(super) struct Town {
     commands: usize,
 }
 
-impl Town {
+impl AlertingFixture {
     pub(super) fn new(config: AlertConfig) -> Self {
         let mut cluster = Cluster::new(2);
         cluster.accept(CommandKind::ConfigureAlerts { expected: None, config: Arc::new(config) });
@@ -115,7 +118,7 @@ impl Town {
         self.propose(judged);
         let (notices, intents) = self.begin();
         self.propose(intents);
-        let told = self.tell(notices);
+        let told = self.deliver_notifications(notices);
         self.propose(told);
     }
 
@@ -130,25 +133,26 @@ impl Town {
         self.store.record(now, samples);
         let alerts = self.cluster.state.alerts().clone();
         let rules = RuleSet::of(alerts.config());
-        let warmth = Warmth { recording_since: self.recording_since };
-        let judgement = judge(&alerts, &rules, &self.store, now, warmth);
+        let warmth = RecordingSince { recording_since: self.recording_since };
+        let judgement = evaluate_rules(&alerts, &rules, &self.store, now, warmth);
         assert_eq!(judgement.problems, []);
         AlertPass { steps: judgement.steps, ..AlertPass::default() }
     }
 
     /// The notifications that are due, and the log entries to write before sending them.
-    fn begin(&self) -> (Vec<Notice>, AlertPass) {
-        let (notices, drop_groups) = notices(self.cluster.state.alerts(), self.cluster.now, &self.repeated);
-        let sent = notices.iter().filter_map(Notice::intent).collect();
+    fn begin(&self) -> (Vec<DueNotification>, AlertPass) {
+        let (notices, drop_groups) =
+            due_notifications(self.cluster.state.alerts(), self.cluster.now, &self.repeated);
+        let sent = notices.iter().filter_map(DueNotification::intent).collect();
         (notices, AlertPass { drop_groups, sent, ..AlertPass::default() })
     }
 
     /// Sends the notifications. Returns the log entries to write afterwards.
-    fn tell(&mut self, notices: Vec<Notice>) -> AlertPass {
+    fn deliver_notifications(&mut self, notices: Vec<DueNotification>) -> AlertPass {
         let mut pass = AlertPass::default();
         for notice in notices {
             if self.deaf {
-                pass.sent.extend(notice.refused());
+                pass.sent.extend(notice.entry_after_rejection());
                 continue;
             }
             self.told.push(shown(&notice));
@@ -159,7 +163,7 @@ impl Town {
             if notice.is_repeat && is_alertmanager {
                 self.repeated.insert(notice.group.clone(), notice.after.at);
             } else {
-                pass.sent.push(notice.taken());
+                pass.sent.push(notice.entry_after_delivery());
             }
         }
         pass
@@ -178,7 +182,7 @@ impl Town {
     }
 
     /// The notifications that were received since the last call.
-    pub(super) fn heard(&mut self) -> Vec<String> {
+    pub(super) fn take_received(&mut self) -> Vec<String> {
         std::mem::take(&mut self.told)
     }
 
@@ -208,7 +212,7 @@ impl Town {
 }
 
 /// `hook: +n1 -n2`: + is firing, - is resolved.
-fn shown(notice: &Notice) -> String {
+fn shown(notice: &DueNotification) -> String {
     let alerts: Vec<String> = notice
         .alerts
         .iter()

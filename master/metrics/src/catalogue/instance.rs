@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     InstanceId,
-    instance::{Instance, Phase, Slot},
-    metric::Labels,
+    instance::{Instance, InstancePhase, Slot},
+    metric::MetricLabels,
     usage::InstanceUsage,
 };
 use skein_master_state::ClusterState;
 
-use super::{ClusterFacts, Samples, cores, float, service_labels};
+use super::{ClusterFacts, SampleCollector, cores, float, service_labels};
 use crate::series::INSTANCE_LABEL;
 
-pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
-    let mut phases = [0u64; Phase::ALL.len()];
+pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
+    let mut phases = [0u64; InstancePhase::ALL.len()];
     for instance in facts.state.instances() {
         let phase = instance.observed.progress.phase;
-        if let Some(count) = Phase::ALL.iter().position(|one| *one == phase).and_then(|at| phases.get_mut(at))
+        if let Some(count) =
+            InstancePhase::ALL.iter().position(|one| *one == phase).and_then(|at| phases.get_mut(at))
         {
             *count += 1;
         }
@@ -26,8 +27,8 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
             write_usage(samples, facts.state, instance, usage);
         }
     }
-    let none = Labels::default();
-    for (phase, count) in Phase::ALL.iter().zip(phases) {
+    let none = MetricLabels::default();
+    for (phase, count) in InstancePhase::ALL.iter().zip(phases) {
         samples.count("skein_instances", &none.with("phase", phase.to_string().to_lowercase()), count);
     }
     samples.count("skein_instances_pending", &none, facts.state.pending().count() as u64);
@@ -35,7 +36,7 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
 
 /// The resource usage of instances at an earlier time.
 pub(super) fn write_past(
-    samples: &mut Samples,
+    samples: &mut SampleCollector,
     state: &ClusterState,
     usage: &BTreeMap<InstanceId, InstanceUsage>,
 ) {
@@ -44,7 +45,12 @@ pub(super) fn write_past(
     }
 }
 
-fn write_usage(samples: &mut Samples, state: &ClusterState, instance: &Instance, usage: &InstanceUsage) {
+fn write_usage(
+    samples: &mut SampleCollector,
+    state: &ClusterState,
+    instance: &Instance,
+    usage: &InstanceUsage,
+) {
     let slot = match instance.slot {
         Slot::Number(number) => number.to_string(),
         Slot::Node(node) => state.node_name(node),
@@ -73,11 +79,11 @@ fn write_usage(samples: &mut Samples, state: &ClusterState, instance: &Instance,
 
 /// Usage relative to the total, where the total is known.
 fn write_ratios(
-    samples: &mut Samples,
+    samples: &mut SampleCollector,
     state: &ClusterState,
     instance: &Instance,
     usage: &InstanceUsage,
-    labels: &Labels,
+    labels: &MetricLabels,
 ) {
     let resources = state.spec_of(instance).map(|spec| spec.resources).unwrap_or_default();
     let node = instance.node.and_then(|node| state.node(node));

@@ -2,34 +2,34 @@
 //! service as a DaemonSet, a stack as a namespace, and an instance as a pod with one container.
 
 use skein_common::{
-    instance::{Instance, Phase},
-    metric::Labels,
+    instance::{Instance, InstancePhase},
+    metric::MetricLabels,
     rollout::RolloutPhase,
-    service::{Mode, ServiceSpec},
+    service::{ServiceMode, ServiceSpec},
 };
 use skein_master_state::state::Service;
 
-use super::{ClusterFacts, Counts, Samples, cores};
+use super::{ClusterFacts, SampleCollector, ServiceInstanceCounts, cores};
 use crate::series::INSTANCE_LABEL;
 
 /// The namespace of services without a stack.
 const NO_STACK: &str = "default";
 
-fn namespace(spec: &ServiceSpec) -> Labels {
+fn namespace(spec: &ServiceSpec) -> MetricLabels {
     let stack = if spec.stack().is_empty() { NO_STACK } else { spec.stack() };
-    Labels::from([("namespace", stack)])
+    MetricLabels::from([("namespace", stack)])
 }
 
-pub(super) fn write(samples: &mut Samples, service: &Service, counts: &Counts) {
+pub(super) fn write(samples: &mut SampleCollector, service: &Service, counts: &ServiceInstanceCounts) {
     let spec = &service.spec;
     let namespace = namespace(spec);
     match spec.mode {
-        Mode::Replicated { replicas } => {
+        ServiceMode::Replicated { replicas } => {
             let labels = namespace.with("deployment", &spec.name);
             let paused =
                 service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused);
             samples.count("kube_deployment_spec_replicas", &labels, replicas.into());
-            samples.truth("kube_deployment_spec_paused", &labels, paused);
+            samples.put_bool("kube_deployment_spec_paused", &labels, paused);
             samples.count("kube_deployment_status_replicas", &labels, counts.running);
             samples.count("kube_deployment_status_replicas_ready", &labels, counts.ready);
             samples.count("kube_deployment_status_replicas_available", &labels, counts.ready);
@@ -38,12 +38,12 @@ pub(super) fn write(samples: &mut Samples, service: &Service, counts: &Counts) {
             samples.count("kube_deployment_status_replicas_updated", &labels, counts.updated);
             samples.count("kube_deployment_metadata_generation", &labels, service.generation.0);
         }
-        Mode::Global => {
+        ServiceMode::Global => {
             let labels = namespace.with("daemonset", &spec.name);
             samples.count("kube_daemonset_status_desired_number_scheduled", &labels, counts.desired);
             samples.count("kube_daemonset_status_number_ready", &labels, counts.ready);
         }
-        Mode::Job { .. } | Mode::GlobalJob => {}
+        ServiceMode::Job { .. } | ServiceMode::GlobalJob => {}
     }
     if let Some(policy) = &spec.autoscale {
         let labels = namespace.with("horizontalpodautoscaler", &spec.name);
@@ -55,23 +55,23 @@ pub(super) fn write(samples: &mut Samples, service: &Service, counts: &Counts) {
 }
 
 /// Writes every state, with 1 for the current one and 0 for the others, so that leaving a state is visible.
-fn write_status(samples: &mut Samples, instance: &Instance, pod: &Labels) {
+fn write_status(samples: &mut SampleCollector, instance: &Instance, pod: &MetricLabels) {
     let (phase, ready) = match instance.observed.progress.phase {
         _ if instance.lost => ("Unknown", "unknown"),
         phase if phase.is_running() => ("Running", if instance.is_ready() { "true" } else { "false" }),
-        Phase::Stopped => ("Succeeded", "false"),
-        Phase::Failed | Phase::Rejected => ("Failed", "false"),
+        InstancePhase::Stopped => ("Succeeded", "false"),
+        InstancePhase::Failed | InstancePhase::Rejected => ("Failed", "false"),
         _ => ("Pending", "false"),
     };
     for one in ["Pending", "Running", "Succeeded", "Failed", "Unknown"] {
-        samples.truth("kube_pod_status_phase", &pod.with("phase", one), one == phase);
+        samples.put_bool("kube_pod_status_phase", &pod.with("phase", one), one == phase);
     }
     for one in ["true", "false", "unknown"] {
-        samples.truth("kube_pod_status_ready", &pod.with("condition", one), one == ready);
+        samples.put_bool("kube_pod_status_ready", &pod.with("condition", one), one == ready);
     }
 }
 
-pub(super) fn write_instance(samples: &mut Samples, facts: &ClusterFacts<'_>, instance: &Instance) {
+pub(super) fn write_instance(samples: &mut SampleCollector, facts: &ClusterFacts<'_>, instance: &Instance) {
     let Some(spec) = facts.state.spec_of(instance) else { return };
     let id = instance.id.to_string();
     let pod = namespace(spec)

@@ -1,11 +1,11 @@
 //! Control plane metrics: per-master metrics and leader-only metrics.
 
-use skein_common::metric::Labels;
+use skein_common::metric::MetricLabels;
 
-use super::{ClusterFacts, MasterFacts, Samples, float};
+use super::{ClusterFacts, MasterFacts, SampleCollector, float};
 
-pub(super) fn write_leader(samples: &mut Samples, facts: &ClusterFacts<'_>) {
-    let none = Labels::default();
+pub(super) fn write_leader(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
+    let none = MetricLabels::default();
     samples.count("skein_state_revision", &none, facts.state.revision().0);
     samples.count("skein_events", &none, facts.state.events().count() as u64);
     let names = ["skein_planner_seconds", "skein_planner_seconds_sum", "skein_planner_seconds_count"];
@@ -18,7 +18,7 @@ pub(super) fn write_leader(samples: &mut Samples, facts: &ClusterFacts<'_>) {
         samples.known(name, &none, at.map(|at| at.unix_ms() / 1_000));
     }
     if let Some(failed) = facts.backups.restore_failed {
-        samples.truth("skein_master_backup_restore_test_failed", &none, failed);
+        samples.put_bool("skein_master_backup_restore_test_failed", &none, failed);
     }
     samples.put("skein_clock_set_seconds", &none, facts.clock_set.as_secs_f64());
     samples.count("skein_series", &none, facts.series.series as u64);
@@ -30,11 +30,11 @@ pub(super) fn write_leader(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     }
 }
 
-pub(super) fn write(samples: &mut Samples, facts: &MasterFacts) {
-    let (none, labels) = (Labels::default(), Labels::from([("master", facts.name.clone())]));
+pub(super) fn write(samples: &mut SampleCollector, facts: &MasterFacts) {
+    let (none, labels) = (MetricLabels::default(), MetricLabels::from([("master", facts.name.clone())]));
     samples.put("skein_master_info", &labels.with("version", facts.version), 1.0);
-    samples.truth("skein_raft_is_leader", &labels, facts.is_leader);
-    samples.truth("skein_raft_has_leader", &labels, facts.has_leader);
+    samples.put_bool("skein_raft_is_leader", &labels, facts.is_leader);
+    samples.put_bool("skein_raft_has_leader", &labels, facts.has_leader);
     samples.count("skein_raft_term", &labels, facts.term);
     samples.count("skein_raft_last_log_index", &labels, facts.last_log);
     samples.count("skein_raft_committed_index", &labels, facts.committed);
@@ -46,7 +46,7 @@ pub(super) fn write(samples: &mut Samples, facts: &MasterFacts) {
             let lag = facts.last_log.saturating_sub(member.matched.unwrap_or(0));
             let labels = labels.with("member", &member.name);
             samples.count("skein_raft_member_lag_entries", &labels, lag);
-            samples.truth("skein_raft_member_state_differs", &labels, member.state_differs);
+            samples.put_bool("skein_raft_member_state_differs", &labels, member.state_differs);
         }
         for (role, is_voter) in [("voter", true), ("learner", false)] {
             let count = facts.members.iter().filter(|member| member.is_voter == is_voter).count();

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     NodeId,
-    metric::Labels,
+    metric::MetricLabels,
     node::{Availability, Liveness, Node},
-    usage::{HostUsage, Pressure},
+    usage::{HostUsage, PressureStall},
 };
 use skein_master_state::ClusterState;
 
-use super::{ClusterFacts, Samples, cores, float, seconds_since};
+use super::{ClusterFacts, SampleCollector, cores, float, seconds_since};
 
-pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
+pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     write_cluster(samples, facts);
     for node in facts.state.nodes() {
-        let labels = Labels::from([("node", node.description.name.clone())]);
-        write_standing(samples, facts, node, &labels);
-        write_room(samples, facts, node, &labels);
+        let labels = MetricLabels::from([("node", node.description.name.clone())]);
+        write_node_status(samples, facts, node, &labels);
+        write_capacity(samples, facts, node, &labels);
         if let Some(host) = facts.hosts.get(&node.id) {
             write_usage(samples, host, &labels);
         }
@@ -25,14 +25,18 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
 }
 
 /// The resource usage of nodes at an earlier time.
-pub(super) fn write_past(samples: &mut Samples, state: &ClusterState, hosts: &BTreeMap<NodeId, HostUsage>) {
+pub(super) fn write_past(
+    samples: &mut SampleCollector,
+    state: &ClusterState,
+    hosts: &BTreeMap<NodeId, HostUsage>,
+) {
     for (node, host) in hosts.iter().filter_map(|(id, host)| Some((state.node(*id)?, host))) {
-        write_usage(samples, host, &Labels::from([("node", node.description.name.clone())]));
+        write_usage(samples, host, &MetricLabels::from([("node", node.description.name.clone())]));
     }
 }
 
-fn write_cluster(samples: &mut Samples, facts: &ClusterFacts<'_>) {
-    let none = Labels::default();
+fn write_cluster(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
+    let none = MetricLabels::default();
     if let Some(id) = facts.state.cluster_id() {
         samples.put("skein_cluster_info", &none.with("cluster_id", id.to_string()), 1.0);
     }
@@ -48,7 +52,12 @@ fn write_cluster(samples: &mut Samples, facts: &ClusterFacts<'_>) {
     samples.count("skein_sessions", &none, facts.sessions.len() as u64);
 }
 
-fn write_standing(samples: &mut Samples, facts: &ClusterFacts<'_>, node: &Node, labels: &Labels) {
+fn write_node_status(
+    samples: &mut SampleCollector,
+    facts: &ClusterFacts<'_>,
+    node: &Node,
+    labels: &MetricLabels,
+) {
     let what = &node.description;
     let info = labels
         .with("node_id", node.id.to_string())
@@ -58,9 +67,9 @@ fn write_standing(samples: &mut Samples, facts: &ClusterFacts<'_>, node: &Node, 
         .with("agent_version", &what.agent_version)
         .with("runtime_version", &what.runtime_version);
     samples.put("skein_node_info", &info, 1.0);
-    samples.truth("skein_node_up", labels, node.liveness == Liveness::Ready);
-    samples.truth("skein_node_held", labels, facts.held.contains(&node.id));
-    samples.truth("skein_node_session", labels, facts.sessions.contains(&node.id));
+    samples.put_bool("skein_node_up", labels, node.liveness == Liveness::Ready);
+    samples.put_bool("skein_node_held", labels, facts.held.contains(&node.id));
+    samples.put_bool("skein_node_session", labels, facts.sessions.contains(&node.id));
     samples.put("skein_node_liveness_seconds", labels, seconds_since(facts.now, node.liveness_at));
     let status = match node.liveness {
         Liveness::Ready => "true",
@@ -69,12 +78,17 @@ fn write_standing(samples: &mut Samples, facts: &ClusterFacts<'_>, node: &Node, 
     };
     for one in ["true", "false", "unknown"] {
         let labels = labels.with("condition", "Ready").with("status", one);
-        samples.truth("kube_node_status_condition", &labels, one == status);
+        samples.put_bool("kube_node_status_condition", &labels, one == status);
     }
-    samples.truth("kube_node_spec_unschedulable", labels, node.availability != Availability::Active);
+    samples.put_bool("kube_node_spec_unschedulable", labels, node.availability != Availability::Active);
 }
 
-fn write_room(samples: &mut Samples, facts: &ClusterFacts<'_>, node: &Node, labels: &Labels) {
+fn write_capacity(
+    samples: &mut SampleCollector,
+    facts: &ClusterFacts<'_>,
+    node: &Node,
+    labels: &MetricLabels,
+) {
     let occupancy = facts.state.occupancy(node.id);
     let (capacity, allocatable) = (node.description.capacity, node.allocatable());
     let (cpu, memory) = (
@@ -100,7 +114,7 @@ fn write_room(samples: &mut Samples, facts: &ClusterFacts<'_>, node: &Node, labe
     }
 }
 
-fn write_usage(samples: &mut Samples, host: &HostUsage, labels: &Labels) {
+fn write_usage(samples: &mut SampleCollector, host: &HostUsage, labels: &MetricLabels) {
     // A total of zero means that the value was not measured.
     let of = |total: u64, value: u64| (total > 0).then_some(value);
     if host.cpu_total_millis > 0 {
@@ -132,7 +146,7 @@ fn write_usage(samples: &mut Samples, host: &HostUsage, labels: &Labels) {
 }
 
 /// The pressure of each resource for which it is known.
-pub(super) fn pressures(pressure: Pressure) -> impl Iterator<Item = (&'static str, f64)> {
+pub(super) fn pressures(pressure: PressureStall) -> impl Iterator<Item = (&'static str, f64)> {
     let all =
         [("cpu", pressure.cpu_permille), ("memory", pressure.memory_permille), ("io", pressure.io_permille)];
     all.into_iter().filter_map(|(resource, permille)| Some((resource, f64::from(permille?) / 1_000.0)))

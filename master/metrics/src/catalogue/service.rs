@@ -4,21 +4,24 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     InstanceId, Timestamp,
-    instance::{Desired, Phase},
-    metric::Labels,
+    instance::{DesiredState, InstancePhase},
+    metric::MetricLabels,
     rollout::RolloutPhase,
-    service::{JobPhase, Mode},
+    service::{JobPhase, ServiceMode},
     usage::InstanceUsage,
 };
 use skein_master_state::{ClusterState, state::Service};
 
-use super::{ClusterFacts, Counts, QUANTILES, Samples, cores, float, seconds_since, service_labels};
+use super::{
+    ClusterFacts, QUANTILES, SampleCollector, ServiceInstanceCounts, cores, float, seconds_since,
+    service_labels,
+};
 
-pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
+pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     for service in facts.state.services().filter(|service| !service.deleting) {
         let labels = service_labels(facts.state, service.id);
         let counts = count(facts.state, service);
-        write_standing(samples, facts, service, &labels, &counts);
+        write_service_status(samples, facts, service, &labels, &counts);
         write_rollout(samples, facts, service, &labels);
         write_usage(samples, facts.state, facts.usage, service, &labels);
         if !service.spec.ports.is_empty() || !service.spec.routes.is_empty() {
@@ -31,14 +34,19 @@ pub(super) fn write(samples: &mut Samples, facts: &ClusterFacts<'_>) {
             samples.count("skein_autoscale_max", &labels, policy.max.into());
             samples.count("skein_autoscale_desired", &labels, counts.desired);
             let last = service.autoscale.as_ref().and_then(|state| state.last.as_ref());
-            samples.truth("skein_autoscale_metric_broken", &labels, last.is_some_and(|last| last.broken));
+            samples.put_bool("skein_autoscale_metric_broken", &labels, last.is_some_and(|last| last.broken));
         }
     }
 }
 
 /// Reports the replica whose last successful backup is oldest. For a replica without one, the deadline counts from its
 /// first failed backup, or else from the service's last update.
-fn write_backups(samples: &mut Samples, state: &ClusterState, service: &Service, labels: &Labels) {
+fn write_backups(
+    samples: &mut SampleCollector,
+    state: &ClusterState,
+    service: &Service,
+    labels: &MetricLabels,
+) {
     let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
         return;
     };
@@ -55,12 +63,12 @@ fn write_backups(samples: &mut Samples, state: &ClusterState, service: &Service,
     samples.known("skein_service_backup_overdue_timestamp_seconds", labels, overdue.map(seconds));
 }
 
-fn count(state: &ClusterState, service: &Service) -> Counts {
-    let mut counts = Counts::default();
+fn count(state: &ClusterState, service: &Service) -> ServiceInstanceCounts {
+    let mut counts = ServiceInstanceCounts::default();
     let mut live = 0;
     for instance in state.instances_of(service.id) {
         let phase = instance.observed.progress.phase;
-        let wanted = instance.desired == Desired::Run && !instance.lost;
+        let wanted = instance.desired == DesiredState::Run && !instance.lost;
         let runs = wanted && phase.is_running();
         live += u64::from(instance.is_live());
         counts.running += u64::from(runs);
@@ -68,7 +76,7 @@ fn count(state: &ClusterState, service: &Service) -> Counts {
         counts.updated += u64::from(runs && state.is_current(instance));
         counts.pending += u64::from(instance.is_live() && instance.node.is_none());
         let done = service.spec.mode.is_job()
-            && phase == Phase::Stopped
+            && phase == InstancePhase::Stopped
             && instance.observed.exit_code == Some(0)
             && !instance.lost
             && state.is_current(instance);
@@ -77,20 +85,20 @@ fn count(state: &ClusterState, service: &Service) -> Counts {
     counts.completed += service.job.as_ref().map_or(0, |run| run.done.len() as u64);
     counts.desired = match service.spec.mode {
         _ if service.deleting || service.schedule.is_some() => 0,
-        Mode::Replicated { replicas } => replicas.into(),
-        Mode::Job { completions, .. } => completions.into(),
-        Mode::GlobalJob => live + counts.completed,
-        Mode::Global => live,
+        ServiceMode::Replicated { replicas } => replicas.into(),
+        ServiceMode::Job { completions, .. } => completions.into(),
+        ServiceMode::GlobalJob => live + counts.completed,
+        ServiceMode::Global => live,
     };
     counts
 }
 
-fn write_standing(
-    samples: &mut Samples,
+fn write_service_status(
+    samples: &mut SampleCollector,
     facts: &ClusterFacts<'_>,
     service: &Service,
-    labels: &Labels,
-    counts: &Counts,
+    labels: &MetricLabels,
+    counts: &ServiceInstanceCounts,
 ) {
     let spec = &service.spec;
     let info = labels
@@ -107,7 +115,7 @@ fn write_standing(
     if spec.mode.is_job() {
         samples.count("skein_job_completed", labels, counts.completed);
         let failed = service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Failed);
-        samples.truth("skein_job_failed", labels, failed);
+        samples.put_bool("skein_job_failed", labels, failed);
     } else {
         samples.count("skein_service_missing", labels, counts.desired.saturating_sub(counts.ready));
     }
@@ -116,8 +124,13 @@ fn write_standing(
     samples.count("skein_service_failures_total", labels, happened.failures);
 }
 
-fn write_rollout(samples: &mut Samples, facts: &ClusterFacts<'_>, service: &Service, labels: &Labels) {
-    let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_under_way()) else { return };
+fn write_rollout(
+    samples: &mut SampleCollector,
+    facts: &ClusterFacts<'_>,
+    service: &Service,
+    labels: &MetricLabels,
+) {
+    let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else { return };
     let phase = match rollout.phase {
         RolloutPhase::Running => "running",
         RolloutPhase::AwaitingPromotion => "awaiting_promotion",
@@ -131,7 +144,7 @@ fn write_rollout(samples: &mut Samples, facts: &ClusterFacts<'_>, service: &Serv
 
 /// The resource usage of services at an earlier time.
 pub(super) fn write_past(
-    samples: &mut Samples,
+    samples: &mut SampleCollector,
     state: &ClusterState,
     usage: &BTreeMap<InstanceId, InstanceUsage>,
 ) {
@@ -141,11 +154,11 @@ pub(super) fn write_past(
 }
 
 fn write_usage(
-    samples: &mut Samples,
+    samples: &mut SampleCollector,
     state: &ClusterState,
     usage: &BTreeMap<InstanceId, InstanceUsage>,
     service: &Service,
-    labels: &Labels,
+    labels: &MetricLabels,
 ) {
     let measured: Vec<(&InstanceUsage, _)> = state
         .instances_of(service.id)
@@ -176,7 +189,12 @@ fn write_usage(
     ratio("memory", "limit", memory, limit.memory_bytes);
 }
 
-fn write_load(samples: &mut Samples, facts: &ClusterFacts<'_>, service: &Service, labels: &Labels) {
+fn write_load(
+    samples: &mut SampleCollector,
+    facts: &ClusterFacts<'_>,
+    service: &Service,
+    labels: &MetricLabels,
+) {
     let load = facts.load.service(service.id);
     // Without a report the load is unknown, not zero.
     if load.nodes == 0 {

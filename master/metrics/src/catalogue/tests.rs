@@ -9,41 +9,45 @@ use std::{
 use skein_common::{
     ClusterId, ConfigId, InstanceId, NodeId, PoolId, Resources, Timestamp,
     config::{ConfigRef, ConfigSpec},
-    instance::{Phase, Slot},
-    load::{Counts as LoadCounts, Endings, InstanceLoad, Latencies, LoadReport, LoadSums, PortLoad},
+    instance::{InstancePhase, Slot},
+    load::{
+        InstanceLoad, LatencyHistogram, LoadReport, LoadSums, PortLoad, RequestCounts as LoadCounts,
+        ResultCounts,
+    },
     pool::{ExecProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
     service::{
-        AutoscalePolicy, BackupMethod, BackupPolicy, Metric, Mode, Publish, RestartCondition, Route, RouteTls,
+        AutoscaleMetric, AutoscalePolicy, BackupMethod, BackupPolicy, PortPublishing, RestartCondition,
+        Route, RouteTls, ServiceMode,
     },
-    usage::{HostUsage, InstanceUsage, Pressure},
+    usage::{HostUsage, InstanceUsage, PressureStall},
 };
 use skein_master_planner::testing::{self, Cluster, Planning};
 use skein_master_state::{
-    CommandKind, Level,
+    CommandKind, FeatureLevel,
     alerts::{AlertChange, AlertPass, AlertStep},
     volume_backups::{VolumeChange, VolumeCommand},
 };
 
 use super::{
-    BackupFacts, ClusterFacts, MASTERS, MasterFacts, MemberFacts, StoreFacts, Timing, expose, find,
+    BackupFacts, ClusterFacts, DurationSummary, MASTERS, MasterFacts, MemberFacts, StoreFacts, expose, find,
     of_cluster, of_master,
 };
 use crate::{
     alerting::{AlertFacts, ReceiverTally},
     instance_counters::InstanceCounters,
-    series::{Sample, Selector},
+    series::{Sample, SeriesSelector},
 };
 
 fn busy() -> (Cluster, InstanceCounters) {
     let mut cluster = Cluster::new(3);
-    cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level: Level::FIRST });
+    cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level: FeatureLevel::FIRST });
     let mut web = testing::publishing(
         testing::reserving(testing::replicated("web", 2), 500, 64 << 20),
         80,
-        Publish::Ingress { port: Some(8080) },
+        PortPublishing::Ingress { port: Some(8080) },
     );
     web.resources.limit = web.resources.reservation;
-    web.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(Metric::Cpu, 80_000)));
+    web.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(AutoscaleMetric::Cpu, 80_000)));
     let words = vec!["sh".to_owned()];
     let method = BackupMethod::Dump { dump: words.clone(), load: words };
     web.backup =
@@ -56,17 +60,17 @@ fn busy() -> (Cluster, InstanceCounters) {
     }
     cluster.create(testing::global("sidecar"));
     let mut job = testing::spec("job");
-    job.mode = Mode::Job { completions: 2, parallelism: 0 };
+    job.mode = ServiceMode::Job { completions: 2, parallelism: 0 };
     job.restart.condition = RestartCondition::OnFailure;
     cluster.create(job);
     cluster.create(testing::reserving(testing::replicated("greedy", 1), 1 << 40, 0));
     cluster.settle();
     let mut tally = InstanceCounters::default();
-    tally.look(&cluster.state);
+    tally.update_from_state(&cluster.state);
     let first = cluster.live(web)[0].id;
-    cluster.report(first, Phase::Failed);
+    cluster.report(first, InstancePhase::Failed);
     cluster.settle();
-    tally.look(&cluster.state);
+    tally.update_from_state(&cluster.state);
     let mut next = (*cluster.state.service(web).unwrap().spec).clone();
     next.container.image = "other:2".to_owned();
     cluster.update(web, next);
@@ -89,7 +93,7 @@ fn alarming(cluster: &mut Cluster) {
     let spec = ConfigSpec { name: "tls".to_owned(), labels: BTreeMap::new(), content };
     cluster.accept(CommandKind::CreateConfig { id: ConfigId::from_random(1), spec: Arc::new(spec) });
     let site = testing::replicated("site", 0);
-    let mut site = testing::publishing(site, 80, Publish::Ingress { port: None });
+    let mut site = testing::publishing(site, 80, PortPublishing::Ingress { port: None });
     let tls = RouteTls { certificate: ConfigRef::named("tls"), key: None, redirect_from: None };
     site.routes = vec![Route {
         host: String::new(),
@@ -108,7 +112,8 @@ fn alarming(cluster: &mut Cluster) {
 }
 
 /// The kernel reports no pressure for I/O.
-const PRESSURE: Pressure = Pressure { cpu_permille: Some(100), memory_permille: Some(0), io_permille: None };
+const PRESSURE: PressureStall =
+    PressureStall { cpu_permille: Some(100), memory_permille: Some(0), io_permille: None };
 
 fn busy_usage(instance: InstanceId, at: Timestamp) -> InstanceUsage {
     InstanceUsage {
@@ -170,9 +175,9 @@ fn samples() -> Vec<Sample> {
     let usage = cluster.state.instances().map(|instance| (instance.id, busy_usage(instance.id, cluster.now)));
     let usage = usage.collect();
     let web = cluster.state.service_by_name("web").unwrap().id;
-    let mut latencies = Latencies::default();
+    let mut latencies = LatencyHistogram::default();
     latencies.record(Duration::from_millis(5));
-    let endings = Endings { ok: 90, server_errors: 10, ..Endings::default() };
+    let endings = ResultCounts { ok: 90, server_errors: 10, ..ResultCounts::default() };
     let counts = LoadCounts { tries: 100, endings, latencies: latencies.clone(), ..LoadCounts::default() };
     let instance = cluster.live(web)[0].id;
     let report = LoadReport {
@@ -189,7 +194,7 @@ fn samples() -> Vec<Sample> {
     };
     let node = cluster.node("n1");
     let load = LoadSums::of([(node, [&report])]);
-    let planner = Timing { count: 1, seconds: 0.5, lately: latencies.clone() };
+    let planner = DurationSummary { count: 1, seconds: 0.5, lately: latencies.clone() };
     let facts = ClusterFacts {
         certificate_expiry: |pem| {
             pem.starts_with(b"certificate").then_some(Timestamp::from_unix_ms(1_798_085_757_000))
@@ -223,7 +228,7 @@ fn samples() -> Vec<Sample> {
             matched: Some(7),
             state_differs: true,
         }],
-        fsync: Timing { count: 1, seconds: 0.001, lately: latencies },
+        fsync: DurationSummary { count: 1, seconds: 0.001, lately: latencies },
         commands: BTreeMap::from([(("user".to_owned(), true), 4)]),
         ..MasterFacts::default()
     }));
@@ -231,13 +236,13 @@ fn samples() -> Vec<Sample> {
 }
 
 fn value(samples: &[Sample], selector: &str) -> Vec<f64> {
-    let selector: Selector = selector.parse().expect(selector);
+    let selector: SeriesSelector = selector.parse().expect(selector);
     let found = samples.iter().filter(|sample| selector.selects(sample.name, &sample.labels));
     found.map(|sample| sample.value).collect()
 }
 
 #[test]
-fn every_name_is_in_the_catalogue_and_told() {
+fn emitted_metrics_match_the_catalogue() {
     let samples = samples();
     let told: BTreeSet<&str> = samples.iter().map(|sample| sample.name).collect();
     let known: BTreeSet<&str> = MASTERS.iter().map(|metric| metric.name).collect();
@@ -263,7 +268,7 @@ fn every_name_is_in_the_catalogue_and_told() {
 }
 
 #[test]
-fn figures_are_right() {
+fn metric_values_are_correct() {
     let samples = samples();
     for (selector, expected) in [
         ("skein_nodes{liveness=\"ready\"}", vec![3.0]),
@@ -308,7 +313,7 @@ fn figures_are_right() {
 }
 
 #[test]
-fn the_text_has_one_head_for_each_family() {
+fn exposition_has_one_header_per_family() {
     let text = expose(samples());
     let heads: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     let names: BTreeSet<&str> = heads.iter().filter_map(|head| head.split(' ').next()).collect();
@@ -319,13 +324,13 @@ fn the_text_has_one_head_for_each_family() {
 }
 
 #[test]
-fn counters_outlive_what_they_counted() {
+fn instance_counters_do_not_count_twice() {
     let (mut cluster, mut tally) = busy();
     let web = cluster.state.service_by_name("web").unwrap().id;
     assert_eq!(tally.of(web).failures, 1);
     cluster.settle();
-    tally.look(&cluster.state);
+    tally.update_from_state(&cluster.state);
     let before = tally.of(web);
-    tally.look(&cluster.state);
+    tally.update_from_state(&cluster.state);
     assert_eq!(tally.of(web), before);
 }

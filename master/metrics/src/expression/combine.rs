@@ -2,28 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::metric::Labels;
+use skein_common::metric::MetricLabels;
 
 use super::{
-    Binary, BinaryOp, Matching, Side,
-    value::{Element, EvalError, Evaluated, Value, group},
+    BinaryExpr, BinaryOp, Matching, Side,
+    value::{EvalError, Evaluated, ExprValue, VectorElement, group},
 };
 
-pub(super) fn combine(binary: &Binary, left: Value, right: Value) -> Evaluated<Value> {
+pub(super) fn combine(binary: &BinaryExpr, left: ExprValue, right: ExprValue) -> Evaluated<ExprValue> {
     Ok(match (left, right) {
-        (Value::Scalar(left), Value::Scalar(right)) => {
-            Value::Scalar(calculate(binary.op, left, right).unwrap_or_else(|| flag(binary.op, left, right)))
-        }
-        (Value::Vector(elements), Value::Scalar(right)) => Value::Vector(
+        (ExprValue::Scalar(left), ExprValue::Scalar(right)) => ExprValue::Scalar(
+            calculate(binary.op, left, right).unwrap_or_else(|| flag(binary.op, left, right)),
+        ),
+        (ExprValue::Vector(elements), ExprValue::Scalar(right)) => ExprValue::Vector(
             elements.into_iter().filter_map(|one| with_number(binary, one, right, false)).collect(),
         ),
-        (Value::Scalar(left), Value::Vector(elements)) => Value::Vector(
+        (ExprValue::Scalar(left), ExprValue::Vector(elements)) => ExprValue::Vector(
             elements.into_iter().filter_map(|one| with_number(binary, one, left, true)).collect(),
         ),
-        (Value::Vector(left), Value::Vector(right)) if binary.op.is_set() => {
-            Value::Vector(set(binary, left, right))
+        (ExprValue::Vector(left), ExprValue::Vector(right)) if binary.op.is_set() => {
+            ExprValue::Vector(set(binary, left, right))
         }
-        (Value::Vector(left), Value::Vector(right)) => Value::Vector(join(binary, left, right)?),
+        (ExprValue::Vector(left), ExprValue::Vector(right)) => ExprValue::Vector(join(binary, left, right)?),
     })
 }
 
@@ -58,7 +58,7 @@ fn flag(op: BinaryOp, left: f64, right: f64) -> f64 {
 }
 
 /// A comparison keeps the value or drops the element.
-fn result(binary: &Binary, left: f64, right: f64, kept: f64) -> Option<f64> {
+fn result(binary: &BinaryExpr, left: f64, right: f64, kept: f64) -> Option<f64> {
     if let Some(number) = calculate(binary.op, left, right) {
         return Some(number);
     }
@@ -68,19 +68,24 @@ fn result(binary: &Binary, left: f64, right: f64, kept: f64) -> Option<f64> {
     holds(binary.op, left, right).then_some(kept)
 }
 
-fn with_number(binary: &Binary, mut element: Element, number: f64, is_left: bool) -> Option<Element> {
+fn with_number(
+    binary: &BinaryExpr,
+    mut element: VectorElement,
+    number: f64,
+    is_left: bool,
+) -> Option<VectorElement> {
     let kept = element.value;
     let (left, right) = if is_left { (number, kept) } else { (kept, number) };
     element.value = result(binary, left, right, kept)?;
     Some(element)
 }
 
-fn key(labels: &Labels, matching: &Matching) -> Labels {
+fn key(labels: &MetricLabels, matching: &Matching) -> MetricLabels {
     matching.on.as_ref().map_or_else(|| labels.clone(), |on| group(labels, on))
 }
 
-fn set(binary: &Binary, left: Vec<Element>, right: Vec<Element>) -> Vec<Element> {
-    let keys = |elements: &[Element]| -> BTreeSet<Labels> {
+fn set(binary: &BinaryExpr, left: Vec<VectorElement>, right: Vec<VectorElement>) -> Vec<VectorElement> {
+    let keys = |elements: &[VectorElement]| -> BTreeSet<MetricLabels> {
         elements.iter().map(|one| key(&one.labels, &binary.matching)).collect()
     };
     match binary.op {
@@ -92,20 +97,24 @@ fn set(binary: &Binary, left: Vec<Element>, right: Vec<Element>) -> Vec<Element>
         op => {
             let known = keys(&right);
             let wanted = op == BinaryOp::And;
-            let stays = |one: &Element| known.contains(&key(&one.labels, &binary.matching)) == wanted;
+            let stays = |one: &VectorElement| known.contains(&key(&one.labels, &binary.matching)) == wanted;
             left.into_iter().filter(stays).collect()
         }
     }
 }
 
-fn join(binary: &Binary, left: Vec<Element>, right: Vec<Element>) -> Evaluated<Vec<Element>> {
+fn join(
+    binary: &BinaryExpr,
+    left: Vec<VectorElement>,
+    right: Vec<VectorElement>,
+) -> Evaluated<Vec<VectorElement>> {
     let matching = &binary.matching;
     // Iterates over `many` and looks up the elements of `one`.
     let swapped = matching.many == Some(Side::Right);
     let (many, one) = if swapped { (right, left) } else { (left, right) };
     let (many_side, one_side) = if swapped { ("right", "left") } else { ("left", "right") };
-    let ambiguous = |side, labels: &Labels| EvalError::Ambiguous { side, labels: labels.to_string() };
-    let mut known: BTreeMap<Labels, Element> = BTreeMap::new();
+    let ambiguous = |side, labels: &MetricLabels| EvalError::Ambiguous { side, labels: labels.to_string() };
+    let mut known: BTreeMap<MetricLabels, VectorElement> = BTreeMap::new();
     for element in one {
         let key = key(&element.labels, matching);
         if known.contains_key(&key) {
@@ -122,8 +131,10 @@ fn join(binary: &Binary, left: Vec<Element>, right: Vec<Element>) -> Evaluated<V
         }
         let (left, right) = if swapped { (other.value, element.value) } else { (element.value, other.value) };
         if let Some(value) = result(binary, left, right, left) {
-            joined
-                .push(Element { labels: joined_labels(binary, &element.labels, &other.labels, key), value });
+            joined.push(VectorElement {
+                labels: joined_labels(binary, &element.labels, &other.labels, key),
+                value,
+            });
         }
     }
     Ok(joined)
@@ -131,7 +142,12 @@ fn join(binary: &Binary, left: Vec<Element>, right: Vec<Element>) -> Evaluated<V
 
 /// The labels of the result, as in Prometheus: with `on` or `ignoring` the labels that were compared, with `group_left`
 /// those of the "many" side.
-fn joined_labels(binary: &Binary, many: &Labels, one: &Labels, key: Labels) -> Labels {
+fn joined_labels(
+    binary: &BinaryExpr,
+    many: &MetricLabels,
+    one: &MetricLabels,
+    key: MetricLabels,
+) -> MetricLabels {
     let matching = &binary.matching;
     if matching.many.is_some() {
         let include = matching.include.iter().filter_map(|name| Some((name, one.get(name)?)));

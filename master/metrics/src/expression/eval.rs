@@ -7,20 +7,20 @@ use std::{
 
 use skein_common::{
     Timestamp,
-    metric::{Labels, MatchOp, NAME_LABEL, Selector},
+    metric::{MatchOp, MetricLabels, NAME_LABEL, SeriesSelector},
 };
 
 use super::{
-    AggregateOp, Expression, Function, Grouping, Node, combine,
-    over_time::{self, Window},
-    value::{Element, EvalError, Evaluated, Value, group},
+    AggregateOp, ExprNode, Expression, Function, Grouping, combine,
+    over_time::{self, RangeWindow},
+    value::{EvalError, Evaluated, ExprValue, VectorElement, group},
 };
 use crate::series::{Point, STALE_AFTER, Series, SeriesStore};
 
 /// The source of the time series.
-pub trait Source {
+pub trait SeriesSource {
     /// The matching series with their points in (`from`, `to`]. If `is_now` is set, stale series are omitted.
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series>;
+    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series>;
 
     /// Maximum age of a series' latest point for the series to count as current.
     fn lookback(&self) -> Duration {
@@ -28,8 +28,8 @@ pub trait Source {
     }
 }
 
-impl Source for SeriesStore {
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series> {
+impl SeriesSource for SeriesStore {
+    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, is_now: bool) -> Vec<Series> {
         let mut found = if is_now { self.select(selector, from) } else { self.history(selector, from) };
         for series in &mut found {
             series.points.retain(|point| point.at > from && point.at <= to);
@@ -44,7 +44,7 @@ impl Expression {
     ///
     /// # Errors
     /// The elements of two vectors cannot be matched uniquely.
-    pub fn evaluate(&self, source: &impl Source, now: Timestamp) -> Result<Value, EvalError> {
+    pub fn evaluate(&self, source: &impl SeriesSource, now: Timestamp) -> Result<ExprValue, EvalError> {
         value(&self.root, source, now)
     }
 
@@ -52,13 +52,17 @@ impl Expression {
     ///
     /// # Errors
     /// As [`Self::evaluate`], and when two elements have the same labels.
-    pub fn elements(&self, source: &impl Source, now: Timestamp) -> Result<Vec<Element>, EvalError> {
+    pub fn elements(
+        &self,
+        source: &impl SeriesSource,
+        now: Timestamp,
+    ) -> Result<Vec<VectorElement>, EvalError> {
         let elements = match self.evaluate(source, now)? {
-            Value::Scalar(number) if number != 0.0 => {
-                vec![Element { labels: Labels::default(), value: number }]
+            ExprValue::Scalar(number) if number != 0.0 => {
+                vec![VectorElement { labels: MetricLabels::default(), value: number }]
             }
-            Value::Scalar(_) => Vec::new(),
-            Value::Vector(elements) => elements,
+            ExprValue::Scalar(_) => Vec::new(),
+            ExprValue::Vector(elements) => elements,
         };
         unique(elements)
     }
@@ -66,20 +70,20 @@ impl Expression {
     /// The result at `now` for display. A number is one element, and elements of a plain selector keep their names.
     ///
     /// # Errors As [`Self::elements`].
-    pub fn named(&self, source: &impl Source, now: Timestamp) -> Result<Vec<Element>, EvalError> {
-        let Node::Select { selector, offset, .. } = &self.root else {
+    pub fn named(&self, source: &impl SeriesSource, now: Timestamp) -> Result<Vec<VectorElement>, EvalError> {
+        let ExprNode::Select { selector, offset, .. } = &self.root else {
             return unique(elements(self.evaluate(source, now)?));
         };
         let found = newest(selector, *offset, source, now);
         let named = found.map(|(series, point)| {
             let labels = series.labels.with(NAME_LABEL, series.name);
-            Element { labels, value: point.value }
+            VectorElement { labels, value: point.value }
         });
         Ok(named.collect())
     }
 }
 
-fn unique(elements: Vec<Element>) -> Evaluated<Vec<Element>> {
+fn unique(elements: Vec<VectorElement>) -> Evaluated<Vec<VectorElement>> {
     let mut seen = BTreeSet::new();
     for element in &elements {
         if !seen.insert(&element.labels) {
@@ -89,32 +93,39 @@ fn unique(elements: Vec<Element>) -> Evaluated<Vec<Element>> {
     Ok(elements)
 }
 
-fn value(node: &Node, source: &impl Source, now: Timestamp) -> Evaluated<Value> {
+fn value(node: &ExprNode, source: &impl SeriesSource, now: Timestamp) -> Evaluated<ExprValue> {
     Ok(match node {
-        Node::Number(number) => Value::Scalar(*number),
-        Node::Select { selector, offset, .. } => Value::Vector(instant(selector, *offset, source, now)),
-        Node::Negate(body) => each(value(body, source, now)?, |number| -number),
-        Node::Binary(binary) => {
+        ExprNode::Number(number) => ExprValue::Scalar(*number),
+        ExprNode::Select { selector, offset, .. } => {
+            ExprValue::Vector(instant(selector, *offset, source, now))
+        }
+        ExprNode::Negate(body) => each(value(body, source, now)?, |number| -number),
+        ExprNode::Binary(binary) => {
             let (left, right) = (value(&binary.left, source, now)?, value(&binary.right, source, now)?);
             combine::combine(binary, left, right)?
         }
-        Node::Aggregate { op, grouping, body } => {
-            Value::Vector(aggregate(*op, grouping, elements(value(body, source, now)?)))
+        ExprNode::Aggregate { op, grouping, body } => {
+            ExprValue::Vector(aggregate(*op, grouping, elements(value(body, source, now)?)))
         }
-        Node::Call { function, arguments } => call(*function, arguments, source, now)?,
+        ExprNode::Call { function, arguments } => call(*function, arguments, source, now)?,
     })
 }
 
-fn instant(selector: &Selector, offset: Duration, source: &impl Source, now: Timestamp) -> Vec<Element> {
+fn instant(
+    selector: &SeriesSelector,
+    offset: Duration,
+    source: &impl SeriesSource,
+    now: Timestamp,
+) -> Vec<VectorElement> {
     newest(selector, offset, source, now)
-        .map(|(series, point)| Element { labels: series.labels, value: point.value })
+        .map(|(series, point)| VectorElement { labels: series.labels, value: point.value })
         .collect()
 }
 
 fn newest(
-    selector: &Selector,
+    selector: &SeriesSelector,
     offset: Duration,
-    source: &impl Source,
+    source: &impl SeriesSource,
     now: Timestamp,
 ) -> impl Iterator<Item = (Series, Point)> {
     let to = now - offset;
@@ -125,36 +136,36 @@ fn newest(
     })
 }
 
-fn each(value: Value, change: impl Fn(f64) -> f64) -> Value {
+fn each(value: ExprValue, change: impl Fn(f64) -> f64) -> ExprValue {
     match value {
-        Value::Scalar(number) => Value::Scalar(change(number)),
-        Value::Vector(mut elements) => {
+        ExprValue::Scalar(number) => ExprValue::Scalar(change(number)),
+        ExprValue::Vector(mut elements) => {
             elements.iter_mut().for_each(|element| element.value = change(element.value));
-            Value::Vector(elements)
+            ExprValue::Vector(elements)
         }
     }
 }
 
-pub(super) fn elements(value: Value) -> Vec<Element> {
+pub(super) fn elements(value: ExprValue) -> Vec<VectorElement> {
     match value {
-        Value::Scalar(value) => vec![Element { labels: Labels::default(), value }],
-        Value::Vector(elements) => elements,
+        ExprValue::Scalar(value) => vec![VectorElement { labels: MetricLabels::default(), value }],
+        ExprValue::Vector(elements) => elements,
     }
 }
 
-const fn scalar(value: &Value) -> f64 {
+const fn scalar(value: &ExprValue) -> f64 {
     match value {
-        Value::Scalar(number) => *number,
-        Value::Vector(_) => f64::NAN,
+        ExprValue::Scalar(number) => *number,
+        ExprValue::Vector(_) => f64::NAN,
     }
 }
 
-fn aggregate(op: AggregateOp, grouping: &Grouping, elements: Vec<Element>) -> Vec<Element> {
-    let mut groups: BTreeMap<Labels, Vec<f64>> = BTreeMap::new();
+fn aggregate(op: AggregateOp, grouping: &Grouping, elements: Vec<VectorElement>) -> Vec<VectorElement> {
+    let mut groups: BTreeMap<MetricLabels, Vec<f64>> = BTreeMap::new();
     for element in elements {
         groups.entry(group(&element.labels, grouping)).or_default().push(element.value);
     }
-    let one = |(labels, values): (Labels, Vec<f64>)| {
+    let one = |(labels, values): (MetricLabels, Vec<f64>)| {
         #[allow(clippy::cast_precision_loss)] // Never that many.
         let count = values.len() as f64;
         let value = match op {
@@ -165,22 +176,28 @@ fn aggregate(op: AggregateOp, grouping: &Grouping, elements: Vec<Element>) -> Ve
             AggregateOp::Count => count,
             AggregateOp::Stddev => over_time::stddev(&values),
         };
-        Element { labels, value }
+        VectorElement { labels, value }
     };
     groups.into_iter().map(one).collect()
 }
 
-fn call(function: Function, arguments: &[Node], source: &impl Source, now: Timestamp) -> Evaluated<Value> {
+fn call(
+    function: Function,
+    arguments: &[ExprNode],
+    source: &impl SeriesSource,
+    now: Timestamp,
+) -> Evaluated<ExprValue> {
     #[allow(clippy::cast_precision_loss)] // Milliseconds of our times are exact in a float.
     let unix = |at: Timestamp| at.unix_ms() as f64 / 1000.0;
-    let of =
-        |at: usize| arguments.get(at).map_or(Ok(Value::Scalar(f64::NAN)), |node| value(node, source, now));
+    let of = |at: usize| {
+        arguments.get(at).map_or(Ok(ExprValue::Scalar(f64::NAN)), |node| value(node, source, now))
+    };
     Ok(match function {
-        Function::Time => Value::Scalar(unix(now)),
-        Function::Vector => Value::Vector(elements(of(0)?)),
+        Function::Time => ExprValue::Scalar(unix(now)),
+        Function::Vector => ExprValue::Vector(elements(of(0)?)),
         Function::Scalar => match elements(of(0)?).as_slice() {
-            [only] => Value::Scalar(only.value),
-            _ => Value::Scalar(f64::NAN),
+            [only] => ExprValue::Scalar(only.value),
+            _ => ExprValue::Scalar(f64::NAN),
         },
         Function::Abs => each(of(0)?, f64::abs),
         Function::Ceil => each(of(0)?, f64::ceil),
@@ -196,11 +213,11 @@ fn call(function: Function, arguments: &[Node], source: &impl Source, now: Times
             each(of(0)?, |number| number.min(most))
         }
         Function::Timestamp => match arguments.first() {
-            Some(Node::Select { selector, offset, .. }) => {
+            Some(ExprNode::Select { selector, offset, .. }) => {
                 let found = newest(selector, *offset, source, now);
-                Value::Vector(
+                ExprValue::Vector(
                     found
-                        .map(|(series, last)| Element { labels: series.labels, value: unix(last.at) })
+                        .map(|(series, last)| VectorElement { labels: series.labels, value: unix(last.at) })
                         .collect(),
                 )
             }
@@ -218,38 +235,44 @@ fn call(function: Function, arguments: &[Node], source: &impl Source, now: Times
 }
 
 /// If there is no data, returns one element labeled with the selector's equality matchers.
-fn absent(is_absent: bool, node: Option<&Node>) -> Value {
+fn absent(is_absent: bool, node: Option<&ExprNode>) -> ExprValue {
     if !is_absent {
-        return Value::Vector(Vec::new());
+        return ExprValue::Vector(Vec::new());
     }
     let labels = match node {
-        Some(Node::Select { selector, .. }) => {
+        Some(ExprNode::Select { selector, .. }) => {
             let fixed = selector.matchers.iter().filter(|matcher| matcher.op() == MatchOp::Equal);
             fixed.map(|matcher| (matcher.label(), matcher.value())).collect()
         }
-        _ => Labels::default(),
+        _ => MetricLabels::default(),
     };
-    Value::Vector(vec![Element { labels, value: 1.0 }])
+    ExprValue::Vector(vec![VectorElement { labels, value: 1.0 }])
 }
 
 /// The window of a range selector, and the series in it.
 fn windows(
-    node: Option<&Node>,
-    source: &impl Source,
+    node: Option<&ExprNode>,
+    source: &impl SeriesSource,
     now: Timestamp,
 ) -> ((Timestamp, Timestamp), Vec<Series>) {
-    let Some(Node::Select { selector, range: Some(range), offset }) = node else {
+    let Some(ExprNode::Select { selector, range: Some(range), offset }) = node else {
         return ((now, now), Vec::new());
     };
     let (from, to) = (now - *offset - *range, now - *offset);
     ((from, to), source.find(selector, from, to, false))
 }
 
-fn over(function: Function, node: Option<&Node>, number: f64, source: &impl Source, now: Timestamp) -> Value {
+fn over(
+    function: Function,
+    node: Option<&ExprNode>,
+    number: f64,
+    source: &impl SeriesSource,
+    now: Timestamp,
+) -> ExprValue {
     let ((from, to), found) = windows(node, source, now);
     let elements = found.into_iter().filter_map(|series| {
-        let value = over_time::apply(function, &Window { points: &series.points, from, to }, number)?;
-        Some(Element { labels: series.labels, value })
+        let value = over_time::apply(function, &RangeWindow { points: &series.points, from, to }, number)?;
+        Some(VectorElement { labels: series.labels, value })
     });
-    Value::Vector(elements.collect())
+    ExprValue::Vector(elements.collect())
 }

@@ -16,7 +16,7 @@ pub(super) enum Token {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Placed {
+pub(super) struct PositionedToken {
     pub(super) token: Token,
     pub(super) line: usize,
     pub(super) column: usize,
@@ -29,7 +29,7 @@ const SYMBOLS: [&str; 21] = [
 ];
 
 /// Tokenizes a string. The last token is [`Token::End`].
-pub(super) fn lex(text: &str) -> Result<Vec<Placed>, ParseError> {
+pub(super) fn lex(text: &str) -> Result<Vec<PositionedToken>, ParseError> {
     let mut reader = Reader { rest: text, line: 1, column: 1 };
     let mut tokens = Vec::new();
     loop {
@@ -37,7 +37,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<Placed>, ParseError> {
         let (line, column) = (reader.line, reader.column);
         let token = reader.token()?;
         let is_end = token == Token::End;
-        tokens.push(Placed { token, line, column });
+        tokens.push(PositionedToken { token, line, column });
         if is_end {
             return Ok(tokens);
         }

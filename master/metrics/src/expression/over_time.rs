@@ -8,14 +8,14 @@ use super::Function;
 use crate::series::Point;
 
 /// The points in the window, oldest first, and the limits of the window.
-pub(super) struct Window<'a> {
+pub(super) struct RangeWindow<'a> {
     pub(super) points: &'a [Point],
     pub(super) from: Timestamp,
     pub(super) to: Timestamp,
 }
 
 /// `None` = there are too few points.
-pub(super) fn apply(function: Function, window: &Window<'_>, number: f64) -> Option<f64> {
+pub(super) fn apply(function: Function, window: &RangeWindow<'_>, number: f64) -> Option<f64> {
     let values = || window.points.iter().map(|point| point.value);
     let last = window.points.last()?;
     #[allow(clippy::cast_precision_loss)] // Never that many points.
@@ -34,9 +34,9 @@ pub(super) fn apply(function: Function, window: &Window<'_>, number: f64) -> Opt
         Function::Rate => growth(window, true)? / seconds(window.to.since(window.from)),
         Function::Increase => growth(window, true)?,
         Function::Delta => growth(window, false)?,
-        Function::Deriv => line(window)?.0,
+        Function::Deriv => linear_regression(window)?.0,
         Function::PredictLinear => {
-            let (slope, now) = line(window)?;
+            let (slope, now) = linear_regression(window)?;
             slope.mul_add(number, now)
         }
         _ => return None,
@@ -47,7 +47,7 @@ fn seconds(duration: Duration) -> f64 {
     duration.as_secs_f64()
 }
 
-fn steps(window: &Window<'_>, counts: impl Fn(f64, f64) -> bool) -> f64 {
+fn steps(window: &RangeWindow<'_>, counts: impl Fn(f64, f64) -> bool) -> f64 {
     let pairs = window.points.windows(2).filter(|pair| matches!(pair, [a, b] if counts(a.value, b.value)));
     #[allow(clippy::cast_precision_loss)] // Never that many points.
     let steps = pairs.count() as f64;
@@ -83,7 +83,7 @@ fn quantile(share: f64, mut values: Vec<f64>) -> f64 {
 
 /// `extrapolatedRate` in Prometheus: the growth between the first and the last point. It is extrapolated to the limits
 /// of the window when the points are close to them. A counter is not extrapolated below zero.
-fn growth(window: &Window<'_>, is_counter: bool) -> Option<f64> {
+fn growth(window: &RangeWindow<'_>, is_counter: bool) -> Option<f64> {
     let (first, last) = (window.points.first()?, window.points.last()?);
     if window.points.len() < 2 {
         return None;
@@ -115,7 +115,7 @@ fn growth(window: &Window<'_>, is_counter: bool) -> Option<f64> {
 }
 
 /// Linear regression (least squares). Returns the slope per second, and the value at the end of the window.
-fn line(window: &Window<'_>) -> Option<(f64, f64)> {
+fn linear_regression(window: &RangeWindow<'_>) -> Option<(f64, f64)> {
     if window.points.len() < 2 {
         return None;
     }

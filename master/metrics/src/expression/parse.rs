@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use skein_common::metric::{MatchOp, Matcher, Selector};
+use skein_common::metric::{LabelMatcher, MatchOp, SeriesSelector};
 
 use super::{
-    AggregateOp, Binary, BinaryOp, Function, Grouping, MAX_DEPTH, MAX_EXPRESSION, MAX_PARTS, Matching, Node,
-    ParseError, Side, Type,
-    lex::{Placed, Token, lex},
+    AggregateOp, BinaryExpr, BinaryOp, ExprNode, Function, Grouping, MAX_DEPTH, MAX_EXPRESSION, MAX_PARTS,
+    Matching, ParseError, Side, Type,
+    lex::{PositionedToken, Token, lex},
 };
 
 const MAX_MATCHERS: usize = 32;
 const KEYWORDS: [&str; 11] =
     ["and", "or", "unless", "by", "without", "on", "ignoring", "bool", "offset", "group_left", "group_right"];
 
-pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
+pub(super) fn parse(text: &str) -> Result<ExprNode, ParseError> {
     if text.len() > MAX_EXPRESSION {
         let reason = format!("an expression may have at most {MAX_EXPRESSION} characters");
         return Err(ParseError { line: 1, column: 1, reason });
@@ -34,7 +34,7 @@ pub(super) fn parse(text: &str) -> Result<Node, ParseError> {
 }
 
 struct Parser {
-    tokens: Vec<Placed>,
+    tokens: Vec<PositionedToken>,
     at: usize,
     depth: usize,
     parts: usize,
@@ -42,12 +42,12 @@ struct Parser {
 
 /// A position for error messages.
 #[derive(Debug, Clone, Copy)]
-struct Position {
+struct ExprPosition {
     line: usize,
     column: usize,
 }
 
-impl Position {
+impl ExprPosition {
     fn error(self, reason: impl Into<String>) -> ParseError {
         ParseError { line: self.line, column: self.column, reason: reason.into() }
     }
@@ -60,9 +60,9 @@ impl Parser {
         self.tokens.get(self.at).map_or(&Token::End, |placed| &placed.token)
     }
 
-    fn here(&self) -> Position {
+    fn here(&self) -> ExprPosition {
         let last = self.tokens.get(self.at).or(self.tokens.last());
-        last.map_or(Position { line: 1, column: 1 }, |placed| Position {
+        last.map_or(ExprPosition { line: 1, column: 1 }, |placed| ExprPosition {
             line: placed.line,
             column: placed.column,
         })
@@ -108,7 +108,7 @@ impl Parser {
     }
 
     /// Counts one more operator or selector.
-    fn count(&mut self, at: Position) -> Parsed<()> {
+    fn count(&mut self, at: ExprPosition) -> Parsed<()> {
         self.parts += 1;
         if self.parts <= MAX_PARTS {
             return Ok(());
@@ -117,14 +117,14 @@ impl Parser {
     }
 
     /// Parses operators that bind more tightly than `weakest`.
-    fn expression(&mut self, weakest: u8) -> Parsed<Node> {
+    fn expression(&mut self, weakest: u8) -> Parsed<ExprNode> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err(self.here().error(format!("nested more than {MAX_DEPTH} levels deep")));
         }
         let mut left_at = self.here();
         let mut left = self.unary()?;
-        while let Some(op) = self.operator().filter(|op| op.strength() > weakest) {
+        while let Some(op) = self.operator().filter(|op| op.precedence() > weakest) {
             let op_at = self.here();
             self.count(op_at)?;
             self.at += 1;
@@ -132,11 +132,11 @@ impl Parser {
             let matching = self.matching(op)?;
             let right_at = self.here();
             // Only the power operator is right-associative.
-            let bound = op.strength() - u8::from(op == BinaryOp::Power);
+            let bound = op.precedence() - u8::from(op == BinaryOp::Power);
             let right = self.expression(bound)?;
-            let binary = Binary { op, left, right, is_bool, matching };
+            let binary = BinaryExpr { op, left, right, is_bool, matching };
             check_binary(&binary, left_at, op_at, right_at)?;
-            left = Node::Binary(Box::new(binary));
+            left = ExprNode::Binary(Box::new(binary));
             left_at = op_at;
         }
         self.depth -= 1;
@@ -199,35 +199,35 @@ impl Parser {
         Ok(matching)
     }
 
-    fn unary(&mut self) -> Parsed<Node> {
+    fn unary(&mut self) -> Parsed<ExprNode> {
         let at = self.here();
         if self.takes("+") {
             return self.unary_body(at);
         }
         if self.takes("-") {
             return Ok(match self.unary_body(at)? {
-                Node::Number(number) => Node::Number(-number),
-                body => Node::Negate(Box::new(body)),
+                ExprNode::Number(number) => ExprNode::Number(-number),
+                body => ExprNode::Negate(Box::new(body)),
             });
         }
         self.primary()
     }
 
     /// A unary sign binds less tightly than the power operator, and more tightly than all others.
-    fn unary_body(&mut self, at: Position) -> Parsed<Node> {
-        let body = self.expression(BinaryOp::Multiply.strength())?;
+    fn unary_body(&mut self, at: ExprPosition) -> Parsed<ExprNode> {
+        let body = self.expression(BinaryOp::Multiply.precedence())?;
         if body.gives() == Type::Range {
             return Err(at.error("a range vector cannot have a sign"));
         }
         Ok(body)
     }
 
-    fn primary(&mut self) -> Parsed<Node> {
+    fn primary(&mut self) -> Parsed<ExprNode> {
         let at = self.here();
         match self.peek().clone() {
             Token::Number(number) => {
                 self.at += 1;
-                Ok(Node::Number(number))
+                Ok(ExprNode::Number(number))
             }
             Token::Symbol("(") => {
                 self.at += 1;
@@ -244,13 +244,13 @@ impl Parser {
         }
     }
 
-    fn named(&mut self, word: String, at: Position) -> Parsed<Node> {
+    fn named(&mut self, word: String, at: ExprPosition) -> Parsed<ExprNode> {
         if KEYWORDS.contains(&word.to_ascii_lowercase().as_str()) {
             return Err(at.error(format!("unexpected `{word}`")));
         }
         match word.to_ascii_lowercase().as_str() {
-            "inf" => return Ok(Node::Number(f64::INFINITY)),
-            "nan" => return Ok(Node::Number(f64::NAN)),
+            "inf" => return Ok(ExprNode::Number(f64::INFINITY)),
+            "nan" => return Ok(ExprNode::Number(f64::NAN)),
             _ => {}
         }
         let opens = matches!(self.peek(), Token::Symbol("("));
@@ -271,7 +271,7 @@ impl Parser {
         self.call(function, &word, at)
     }
 
-    fn aggregation(&mut self, op: AggregateOp) -> Parsed<Node> {
+    fn aggregation(&mut self, op: AggregateOp) -> Parsed<ExprNode> {
         let before = self.grouping()?;
         self.expect("(")?;
         let at = self.here();
@@ -282,7 +282,7 @@ impl Parser {
         self.expect(")")?;
         let after = if before.is_none() { self.grouping()? } else { None };
         let grouping = before.or(after).unwrap_or(Grouping::By(Vec::new()));
-        Ok(Node::Aggregate { op, grouping, body: Box::new(body) })
+        Ok(ExprNode::Aggregate { op, grouping, body: Box::new(body) })
     }
 
     fn grouping(&mut self) -> Parsed<Option<Grouping>> {
@@ -307,7 +307,7 @@ impl Parser {
         Ok(labels)
     }
 
-    fn call(&mut self, function: Function, name: &str, at: Position) -> Parsed<Node> {
+    fn call(&mut self, function: Function, name: &str, at: ExprPosition) -> Parsed<ExprNode> {
         self.expect("(")?;
         let takes = function.takes();
         let mut arguments = Vec::new();
@@ -326,10 +326,10 @@ impl Parser {
             let (wanted, given) = (takes.len(), arguments.len());
             return Err(at.error(format!("{name} takes {wanted} argument(s), not {given}")));
         }
-        Ok(Node::Call { function, arguments })
+        Ok(ExprNode::Call { function, arguments })
     }
 
-    fn selection(&mut self, name: String, at: Position) -> Parsed<Node> {
+    fn selection(&mut self, name: String, at: ExprPosition) -> Parsed<ExprNode> {
         self.count(at)?;
         let mut matchers = Vec::new();
         if self.takes("{") {
@@ -348,10 +348,10 @@ impl Parser {
         }
         let range = if self.takes("[") { Some(self.range()?) } else { None };
         let offset = if self.takes_word("offset") { self.duration()? } else { Duration::ZERO };
-        Ok(Node::Select { selector: Selector { name, matchers }, range, offset })
+        Ok(ExprNode::Select { selector: SeriesSelector { name, matchers }, range, offset })
     }
 
-    fn matcher(&mut self) -> Parsed<Matcher> {
+    fn matcher(&mut self) -> Parsed<LabelMatcher> {
         let at = self.here();
         let label = self.word("a label name")?;
         let op = match self.peek() {
@@ -366,7 +366,7 @@ impl Parser {
             return Err(self.unexpected("a quoted value"));
         };
         self.at += 1;
-        Matcher::new(label, op, value).map_err(|reason| at.error(reason))
+        LabelMatcher::new(label, op, value).map_err(|reason| at.error(reason))
     }
 
     fn range(&mut self) -> Parsed<Duration> {
@@ -408,7 +408,12 @@ const fn described(wanted: Type) -> &'static str {
     }
 }
 
-fn check_binary(binary: &Binary, left_at: Position, op_at: Position, right_at: Position) -> Parsed<()> {
+fn check_binary(
+    binary: &BinaryExpr,
+    left_at: ExprPosition,
+    op_at: ExprPosition,
+    right_at: ExprPosition,
+) -> Parsed<()> {
     let (left, right) = (binary.left.gives(), binary.right.gives());
     for (side, at) in [(left, left_at), (right, right_at)] {
         if side == Type::Range {

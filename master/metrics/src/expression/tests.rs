@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    metric::{Labels, Selector},
+    metric::{MetricLabels, SeriesSelector},
 };
 
 use super::*;
@@ -13,10 +13,10 @@ use crate::series::{Point, Series};
 /// The time of evaluation, in seconds after the epoch.
 const NOW: u64 = 10_000;
 
-struct World(Vec<Series>);
+struct FixedSeries(Vec<Series>);
 
-impl Source for World {
-    fn find(&self, selector: &Selector, from: Timestamp, to: Timestamp, _: bool) -> Vec<Series> {
+impl SeriesSource for FixedSeries {
+    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, _: bool) -> Vec<Series> {
         let mut found: Vec<Series> =
             self.0.iter().filter(|one| selector.selects(one.name, &one.labels)).cloned().collect();
         for series in &mut found {
@@ -39,11 +39,11 @@ fn series(name: &'static str, labels: &[(&str, &str)], values: &[f64]) -> Series
     Series { name, labels: labels.iter().copied().collect(), points: points.collect() }
 }
 
-fn world() -> World {
+fn world() -> FixedSeries {
     let growing: Vec<f64> = (0..21).map(|step| 100.0 + 3.0 * f64::from(step)).collect();
     let mut restarted: Vec<f64> = (0..21).map(|step| 10.0 * f64::from(step)).collect();
     restarted[20] = 5.0;
-    World(vec![
+    FixedSeries(vec![
         series("up", &[("node", "n1"), ("zone", "a")], &[1.0]),
         series("up", &[("node", "n2"), ("zone", "a")], &[0.0]),
         series("up", &[("node", "n3"), ("zone", "b")], &[1.0]),
@@ -58,8 +58,8 @@ fn world() -> World {
 fn shown(text: &str) -> String {
     let expression: Expression = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
     match expression.evaluate(&world(), at(NOW)) {
-        Ok(Value::Scalar(number)) => format!("{number}"),
-        Ok(Value::Vector(elements)) => {
+        Ok(ExprValue::Scalar(number)) => format!("{number}"),
+        Ok(ExprValue::Vector(elements)) => {
             let mut shown: Vec<String> = elements
                 .iter()
                 .map(|one| format!("{}{}", one.labels, (one.value * 1000.0).round() / 1000.0))
@@ -72,7 +72,7 @@ fn shown(text: &str) -> String {
 }
 
 #[test]
-fn expressions_mean_what_they_mean_in_prometheus() {
+fn expressions_follow_prometheus_semantics() {
     for (text, expected) in [
         // Numbers and operator precedence.
         ("1 + 2 * 3 ^ 2", "19"),
@@ -152,7 +152,7 @@ fn expressions_mean_what_they_mean_in_prometheus() {
 }
 
 #[test]
-fn what_does_not_parse_names_line_and_column() {
+fn parse_errors_report_line_and_column() {
     for (text, line, column, reason) in [
         ("", 1, 1, "expected a number, a name, a function or `(`, found the end of the expression"),
         ("up >", 1, 5, "found the end of the expression"),
@@ -192,7 +192,7 @@ fn what_does_not_parse_names_line_and_column() {
 
 /// Long expressions give deep trees, and server threads have stacks of 2 MiB.
 #[test]
-fn no_expression_is_too_deep_for_a_thread() {
+fn deepest_expression_fits_in_a_2_mib_stack() {
     let with_2_mib = std::thread::Builder::new().stack_size(2 << 20).spawn(|| {
         let long = "1+".repeat(2_000) + "1";
         let error = long.parse::<Expression>().unwrap_err().to_string();
@@ -208,7 +208,7 @@ fn no_expression_is_too_deep_for_a_thread() {
 }
 
 #[test]
-fn it_is_known_what_an_expression_reads() {
+fn expression_reports_its_selectors_and_lookback() {
     let text = "predict_linear(used[1h] offset 5m, 60) > size or absent(up) or absent_over_time(up[2d])";
     let expression: Expression = text.parse().unwrap();
     let read: Vec<String> = expression.selections().iter().map(|(one, _)| one.to_string()).collect();
@@ -218,9 +218,9 @@ fn it_is_known_what_an_expression_reads() {
 }
 
 #[test]
-fn elements_of_a_rule_are_told_apart() {
+fn rule_elements_must_have_unique_labels() {
     let of = |text: &str| text.parse::<Expression>().unwrap().elements(&world(), at(NOW));
-    assert_eq!(of("1").unwrap(), [Element { labels: Labels::default(), value: 1.0 }]);
+    assert_eq!(of("1").unwrap(), [VectorElement { labels: MetricLabels::default(), value: 1.0 }]);
     assert_eq!(of("0").unwrap(), []);
     let error = of("{__name__=~\"size|used\"}").unwrap_err();
     assert_eq!(error.to_string(), "multiple results have the same labels {node=\"n1\"}");
@@ -229,7 +229,7 @@ fn elements_of_a_rule_are_told_apart() {
 proptest::proptest! {
     /// No input causes a panic, and every expression that parses can be evaluated.
     #[test]
-    fn any_text_ends_in_a_result(words in proptest::collection::vec(0usize..WORDS.len(), 0..12)) {
+    fn arbitrary_input_never_panics(words in proptest::collection::vec(0usize..WORDS.len(), 0..12)) {
         let text: Vec<&str> = words.iter().map(|word| WORDS[*word]).collect();
         if let Ok(expression) = text.join(" ").parse::<Expression>() {
             let _ = expression.elements(&world(), at(NOW));

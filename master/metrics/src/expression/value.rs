@@ -1,21 +1,21 @@
 //! The results and errors of evaluating an expression.
 
-use skein_common::metric::Labels;
+use skein_common::metric::MetricLabels;
 
 use super::Grouping;
 
 /// A value with its labels.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Element {
-    pub labels: Labels,
+pub struct VectorElement {
+    pub labels: MetricLabels,
     pub value: f64,
 }
 
 /// The result of an expression.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum ExprValue {
     Scalar(f64),
-    Vector(Vec<Element>),
+    Vector(Vec<VectorElement>),
 }
 
 /// Why a valid expression cannot be evaluated.
@@ -33,7 +33,7 @@ pub enum EvalError {
 pub(super) type Evaluated<T> = Result<T, EvalError>;
 
 /// The labels that identify the group.
-pub(super) fn group(labels: &Labels, grouping: &Grouping) -> Labels {
+pub(super) fn group(labels: &MetricLabels, grouping: &Grouping) -> MetricLabels {
     let kept = |name: &str| match grouping {
         Grouping::By(names) => names.iter().any(|by| by == name),
         Grouping::Without(names) => !names.iter().any(|without| without == name),

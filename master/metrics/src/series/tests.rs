@@ -21,9 +21,9 @@ fn values(store: &SeriesStore, selector: &str, from: u64) -> Vec<Vec<(u64, f64)>
 }
 
 #[test]
-fn what_was_recorded_is_told_as_it_was() {
+fn recorded_points_are_returned_unchanged() {
     let mut store = SeriesStore::default();
-    assert!(store.is_empty() && store.select(&Selector::named("a"), at(0)).is_empty());
+    assert!(store.is_empty() && store.select(&SeriesSelector::named("a"), at(0)).is_empty());
     for (seconds, value) in [(0, 1.0), (15, 1.0), (30, 1.0), (45, 2.0), (60, 2.0), (75, 1.0)] {
         store.record(at(seconds), [sample("a", &[("node", "n1")], value), sample("b", &[], 0.0)]);
     }
@@ -41,14 +41,14 @@ fn what_was_recorded_is_told_as_it_was() {
 }
 
 #[test]
-fn what_is_not_recorded_any_more_is_gone_and_gaps_stay_gaps() {
+fn stale_series_are_hidden_and_gaps_are_preserved() {
     let mut store = SeriesStore::default();
     store.record(at(0), [sample("a", &[("node", "n1")], 1.0), sample("a", &[("node", "n2")], 1.0)]);
     for seconds in [15, 30, 45, 60] {
         store.record(at(seconds), [sample("a", &[("node", "n1")], 1.0)]);
     }
     assert_eq!(values(&store, "a", 0).len(), 1);
-    assert_eq!(store.history(&Selector::named("a"), at(0)).len(), 2);
+    assert_eq!(store.history(&SeriesSelector::named("a"), at(0)).len(), 2);
     store.record(at(120), [sample("a", &[("node", "n2")], 1.0)]);
     assert_eq!(values(&store, "a", 0), [vec![(0, 1.0), (120, 1.0)]]);
     store.forget(&"a{node=\"n2\"}".parse().unwrap());
@@ -56,7 +56,7 @@ fn what_is_not_recorded_any_more_is_gone_and_gaps_stay_gaps() {
 }
 
 #[test]
-fn the_past_can_be_told_later() {
+fn earlier_samples_can_be_backfilled() {
     let mut store = SeriesStore::default();
     store.record(at(60), [sample("a", &[], 7.0)]);
     for (seconds, value) in [(0, 1.0), (15, 1.0), (45, 5.0), (30, 3.0), (60, 9.0)] {
@@ -70,7 +70,7 @@ fn the_past_can_be_told_later() {
 }
 
 #[test]
-fn history_ends_and_that_of_instances_ends_earlier() {
+fn instance_series_have_shorter_retention() {
     let mut store = SeriesStore::default();
     for number in 0..600u32 {
         let value = f64::from(number);
@@ -79,11 +79,11 @@ fn history_ends_and_that_of_instances_ends_earlier() {
     }
     let kept = values(&store, "a", 0);
     assert_eq!(kept.iter().map(Vec::len).collect::<Vec<_>>(), [241, 61]);
-    assert_eq!(store.dropped(), Dropped::default());
+    assert_eq!(store.dropped(), DroppedCounts::default());
 }
 
 #[test]
-fn services_have_figures_however_many_instances_there_are() {
+fn service_series_evict_instance_series_when_full() {
     let mut store = SeriesStore::new(SeriesLimits { series: 100, ..SeriesLimits::default() });
     let names: Vec<String> = (0..200).map(|number| format!("{number:03}")).collect();
     let instances = || names.iter().map(|name| sample("pod", &[(INSTANCE_LABEL, name)], 1.0));
@@ -93,14 +93,14 @@ fn services_have_figures_however_many_instances_there_are() {
             names.iter().take(services).map(|name| sample("missing", &[("service", name)], 2.0));
         // These samples come last, but are kept in preference to the others.
         store.record(at(round * 15), instances().chain(of_services));
-        assert_eq!(store.select(&Selector::named("missing"), at(round * 15)).len(), services);
+        assert_eq!(store.select(&SeriesSelector::named("missing"), at(round * 15)).len(), services);
         assert_eq!(store.len(), 100, "the rest of the room is for instances");
     }
     assert!(store.dropped().samples > 0);
 }
 
 #[test]
-fn nothing_makes_it_grow_beyond_its_limits() {
+fn store_stays_within_its_limits() {
     let limits = SeriesLimits { series: 50, runs: 500, ..SeriesLimits::default() };
     let mut store = SeriesStore::new(limits);
     for round in 0..100u32 {

@@ -8,16 +8,16 @@ const fn s(seconds: u64) -> Duration {
 }
 
 /// A leader that took over at 0 s with a fresh heartbeat from every node, and the state that results from its verdicts.
-struct Leader {
+struct TestLeader {
     cluster: Cluster,
     liveness: FailureDetector,
 }
 
-impl Leader {
+impl TestLeader {
     fn new(nodes: usize) -> Self {
         let cluster = Cluster::new(nodes);
         let mut liveness = Self::begin(&cluster, s(0));
-        cluster.state.nodes().for_each(|node| liveness.heard(node.id, s(0)));
+        cluster.state.nodes().for_each(|node| liveness.record_heartbeat(node.id, s(0)));
         Self { cluster, liveness }
     }
 
@@ -27,18 +27,20 @@ impl Leader {
 
     /// Records a heartbeat from these nodes every 2 s between `from` and `until`, and evaluates liveness when it is
     /// due.
-    fn run(&mut self, heard: &[&str], from: u64, until: u64) -> Judgement {
-        let mut last = Judgement::default();
+    fn run(&mut self, heard: &[&str], from: u64, until: u64) -> LivenessEvaluation {
+        let mut last = LivenessEvaluation::default();
         for second in from..=until {
             if second % 2 == 0 {
-                heard.iter().for_each(|name| self.liveness.heard(self.cluster.node(name), s(second)));
+                heard
+                    .iter()
+                    .for_each(|name| self.liveness.record_heartbeat(self.cluster.node(name), s(second)));
             }
             last = self.judge(s(second));
         }
         last
     }
 
-    fn judge(&mut self, now: Duration) -> Judgement {
+    fn judge(&mut self, now: Duration) -> LivenessEvaluation {
         let judgement = self.liveness.judge(&self.cluster.state, now);
         let verdicts = judgement.verdicts.clone();
         self.cluster.accept(skein_master_state::CommandKind::JudgeNodes { verdicts });
@@ -65,8 +67,8 @@ fn node_number(name: &str) -> usize {
 
 /// The node's stream broke after its Hello, but the log contains the Hello.
 #[test]
-fn whoever_registered_counts_as_heard() {
-    let mut leader = Leader::new(3);
+fn registration_counts_as_a_heartbeat() {
+    let mut leader = TestLeader::new(3);
     leader.run(&["n1", "n2"], 0, 30);
     assert_eq!(leader.picture(), "RRD");
     let node = leader.cluster.state.node_by_name("n3").unwrap().clone();
@@ -84,8 +86,8 @@ fn whoever_registered_counts_as_heard() {
 }
 
 #[test]
-fn silence_leads_to_unknown_then_down_and_a_word_back() {
-    let mut leader = Leader::new(3);
+fn missed_heartbeats_lead_to_unknown_then_down_until_one_arrives() {
+    let mut leader = TestLeader::new(3);
     for (until, then) in [(5, "RRR"), (6, "RRU"), (9, "RRU"), (10, "RRD"), (60, "RRD")] {
         leader.run(&["n1", "n2"], until.max(1) - 1, until);
         assert_eq!(leader.picture(), then, "at {until} s");
@@ -97,21 +99,21 @@ fn silence_leads_to_unknown_then_down_and_a_word_back() {
 }
 
 #[test]
-fn it_wakes_when_something_may_turn() {
-    let mut leader = Leader::new(2);
+fn wake_time_is_the_next_possible_liveness_change() {
+    let mut leader = TestLeader::new(2);
     assert_eq!(leader.judge(s(0)).wake_at, Some(s(6)));
-    leader.liveness.heard(leader.cluster.node("n1"), s(5));
+    leader.liveness.record_heartbeat(leader.cluster.node("n1"), s(5));
     assert_eq!(leader.judge(s(6)).wake_at, Some(s(10)));
     assert_eq!(leader.judge(s(10)).wake_at, Some(s(11)));
 }
 
 #[test]
-fn a_new_leader_is_patient_with_who_was_ready() {
-    let mut leader = Leader::new(4);
+fn new_leader_grants_ready_nodes_a_grace_period() {
+    let mut leader = TestLeader::new(4);
     let [unknown, down] = ["n3", "n4"].map(|name| leader.cluster.node(name));
     leader.cluster.judge(unknown, Liveness::Unknown);
     leader.cluster.judge(down, Liveness::Down);
-    leader.liveness = Leader::begin(&leader.cluster, s(100));
+    leader.liveness = TestLeader::begin(&leader.cluster, s(100));
     for (until, then) in [
         (100, "RRUD"),
         (103, "RRUD"),
@@ -127,11 +129,11 @@ fn a_new_leader_is_patient_with_who_was_ready() {
 }
 
 #[test]
-fn grace_may_be_longer_than_the_usual_patience() {
+fn grace_period_may_exceed_the_down_timeout() {
     let cluster = Cluster::new(2);
     let config = LivenessConfig { grace: s(60), ..LivenessConfig::default() };
     let mut liveness = FailureDetector::new(config, s(0), cluster.state.nodes().map(AsRef::as_ref));
-    liveness.heard(cluster.node("n1"), s(55));
+    liveness.record_heartbeat(cluster.node("n1"), s(55));
     assert_eq!(liveness.judge(&cluster.state, s(55)).verdicts, []);
     let verdicts = liveness.judge(&cluster.state, s(56)).verdicts;
     assert_eq!(verdicts.iter().map(|v| v.liveness).collect::<Vec<_>>(), [Liveness::Unknown]);
@@ -140,7 +142,7 @@ fn grace_may_be_longer_than_the_usual_patience() {
 }
 
 #[test]
-fn the_brake_holds_a_mass_loss() {
+fn brake_holds_nodes_at_unknown_after_a_mass_failure() {
     for (nodes, alive, then) in [
         // Up to two nodes, or up to a fifth, are considered dead.
         (3, 1, "RDD"),
@@ -153,7 +155,7 @@ fn the_brake_holds_a_mass_loss() {
         (1, 0, "U"),
         (2, 0, "UU"),
     ] {
-        let mut leader = Leader::new(nodes);
+        let mut leader = TestLeader::new(nodes);
         let names: Vec<_> = (1..=alive).map(|number| format!("n{number}")).collect();
         let heard: Vec<_> = names.iter().map(String::as_str).collect();
         let judgement = leader.run(&heard, 1, 300);
@@ -163,19 +165,19 @@ fn the_brake_holds_a_mass_loss() {
 }
 
 #[test]
-fn the_brake_sees_losses_that_are_not_simultaneous() {
-    let mut leader = Leader::new(5);
+fn brake_detects_staggered_failures() {
+    let mut leader = TestLeader::new(5);
     // Four nodes behind one switch, whose last heartbeats were up to 2 s apart.
     for (name, last) in [("n2", 0), ("n3", 1), ("n4", 1), ("n5", 2)] {
-        leader.liveness.heard(leader.cluster.node(name), s(last));
+        leader.liveness.record_heartbeat(leader.cluster.node(name), s(last));
     }
     leader.run(&["n1"], 2, 30);
     assert_eq!(leader.picture(), "RUUUU");
 }
 
 #[test]
-fn the_brake_is_released_by_those_who_come_back() {
-    let mut leader = Leader::new(6);
+fn brake_is_released_when_enough_nodes_return() {
+    let mut leader = TestLeader::new(6);
     leader.run(&["n1"], 1, 100);
     assert_eq!(leader.picture(), "RUUUUU");
     let reason = &leader.cluster.state.node_by_name("n2").unwrap().liveness_reason;
@@ -190,8 +192,8 @@ fn the_brake_is_released_by_those_who_come_back() {
 }
 
 #[test]
-fn an_operator_removes_what_is_held() {
-    let mut leader = Leader::new(4);
+fn operator_can_remove_a_held_node() {
+    let mut leader = TestLeader::new(4);
     leader.run(&["n1"], 1, 20);
     assert_eq!(leader.picture(), "RUUU");
     let id = leader.cluster.node("n2");
@@ -201,8 +203,8 @@ fn an_operator_removes_what_is_held() {
 }
 
 #[test]
-fn slow_losses_are_believed_two_a_minute() {
-    let mut leader = Leader::new(6);
+fn brake_allows_two_node_failures_per_minute() {
+    let mut leader = TestLeader::new(6);
     leader.run(&["n1", "n2", "n3", "n4", "n5"], 1, 20);
     leader.run(&["n1", "n2", "n3", "n4"], 21, 40);
     leader.run(&["n1", "n2", "n3"], 41, 60);
@@ -212,17 +214,17 @@ fn slow_losses_are_believed_two_a_minute() {
 }
 
 #[test]
-fn a_new_leader_holds_what_its_predecessor_held() {
-    let mut leader = Leader::new(6);
+fn brake_stays_engaged_after_a_leader_change() {
+    let mut leader = TestLeader::new(6);
     leader.run(&["n1"], 1, 60);
-    leader.liveness = Leader::begin(&leader.cluster, s(1_000));
+    leader.liveness = TestLeader::begin(&leader.cluster, s(1_000));
     leader.run(&["n1"], 1_000, 1_200);
     assert_eq!(leader.picture(), "RUUUUU");
 }
 
 #[test]
-fn who_joins_counts_as_heard_and_who_leaves_is_forgotten() {
-    let mut leader = Leader::new(3);
+fn joining_nodes_start_ready_and_removed_nodes_are_untracked() {
+    let mut leader = TestLeader::new(3);
     leader.run(&["n1", "n2", "n3"], 1, 20);
     leader.cluster.add_node(crate::testing::node("n4"));
     leader.run(&["n1", "n2", "n3"], 21, 26);
@@ -236,7 +238,7 @@ fn who_joins_counts_as_heard_and_who_leaves_is_forgotten() {
 }
 
 #[test]
-fn large_clusters_beat_more_slowly() {
+fn heartbeat_interval_grows_with_cluster_size() {
     let config = LivenessConfig::default();
     for (nodes, millis) in [(1, 2_000), (4_000, 2_000), (5_000, 2_500), (20_000, 10_000)] {
         assert_eq!(config.heartbeat(nodes), Duration::from_millis(millis), "{nodes}");
@@ -246,11 +248,11 @@ fn large_clusters_beat_more_slowly() {
 
 /// One node returns just as the other becomes unresponsive. The one that returned counts as alive.
 #[test]
-fn who_has_just_come_back_counts_as_alive() {
-    let mut leader = Leader::new(2);
+fn node_that_just_returned_counts_as_alive() {
+    let mut leader = TestLeader::new(2);
     leader.run(&["n2"], 1, 10);
     assert_eq!(leader.picture(), "DR");
-    leader.liveness.heard(leader.cluster.node("n1"), s(20));
+    leader.liveness.record_heartbeat(leader.cluster.node("n1"), s(20));
     leader.judge(s(20));
     assert_eq!(leader.picture(), "RD");
 }
@@ -259,21 +261,21 @@ proptest::proptest! {
     /// For any history: a node with a recent heartbeat is never Down, a heartbeat makes a node Ready, and the nodes are
     /// never all marked Down.
     #[test]
-    fn nobody_is_given_up_rashly(
+    fn nodes_are_never_marked_down_prematurely(
         nodes in 1..8usize,
         steps in proptest::collection::vec((1..12u64, proptest::bits::u8::ANY, 0..40u8), 1..60),
     ) {
-        let mut leader = Leader::new(nodes);
+        let mut leader = TestLeader::new(nodes);
         let mut heard = vec![0; nodes];
         let (mut now, mut since) = (0, 0);
         for (pass, speaking, change) in steps {
             now += pass;
             if change == 0 {
-                leader.liveness = Leader::begin(&leader.cluster, s(now));
+                leader.liveness = TestLeader::begin(&leader.cluster, s(now));
                 since = now;
             }
             for (number, heard) in heard.iter_mut().enumerate().filter(|(number, _)| speaking >> number & 1 == 1) {
-                leader.liveness.heard(leader.cluster.node(&format!("n{}", number + 1)), s(now));
+                leader.liveness.record_heartbeat(leader.cluster.node(&format!("n{}", number + 1)), s(now));
                 *heard = now;
             }
             let before = leader.picture();
@@ -291,13 +293,13 @@ proptest::proptest! {
 }
 
 #[test]
-fn nodes_down_for_long_do_not_raise_the_limit_of_the_brake() {
-    let mut leader = Leader::new(20);
+fn long_dead_nodes_do_not_raise_the_brake_threshold() {
+    let mut leader = TestLeader::new(20);
     for number in 11..=20 {
         let id = leader.cluster.node(&format!("n{number}"));
         leader.cluster.judge(id, Liveness::Down);
     }
-    leader.liveness = Leader::begin(&leader.cluster, s(100));
+    leader.liveness = TestLeader::begin(&leader.cluster, s(100));
     let names: Vec<_> = (1..=10).map(|number| format!("n{number}")).collect();
     let heard: Vec<_> = names.iter().map(String::as_str).collect();
     leader.run(&heard, 100, 200);
@@ -307,17 +309,17 @@ fn nodes_down_for_long_do_not_raise_the_limit_of_the_brake() {
 }
 
 #[test]
-fn a_node_whose_engine_hangs_is_lost_though_its_agent_speaks() {
-    let mut leader = Leader::new(3);
+fn node_with_a_hung_engine_is_marked_down() {
+    let mut leader = TestLeader::new(3);
     let node = leader.cluster.node("n3");
-    leader.liveness.know_silent_engines([node].into());
+    leader.liveness.set_unresponsive_engines([node].into());
     for (until, then) in [(5, "RRR"), (6, "RRU"), (10, "RRD")] {
         leader.run(&["n1", "n2"], until, until);
         assert_eq!(leader.picture(), then, "at {until} s");
     }
     let reason = &leader.cluster.state.node(node).unwrap().liveness_reason;
     assert_eq!(reason, "the container engine does not answer");
-    leader.liveness.know_silent_engines(BTreeSet::new());
+    leader.liveness.set_unresponsive_engines(BTreeSet::new());
     leader.run(&["n1", "n2", "n3"], 12, 12);
     assert_eq!(leader.picture(), "RRR");
 }

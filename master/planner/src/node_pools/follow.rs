@@ -18,8 +18,8 @@ use skein_master_state::{
 };
 
 use super::{
-    CREATE, LIST, Listing, Listings, Machine, MachineState, PoolController, fresh, is_machine, machine_of,
-    provision_timeout,
+    CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, fresh,
+    is_machine, machine_of, provision_timeout,
 };
 
 /// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
@@ -27,7 +27,7 @@ const MOOT_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) fn steps(
     state: &ClusterState,
-    listings: &Listings,
+    listings: &ProviderListings,
     now: Timestamp,
     keeper: &PoolController,
 ) -> Vec<PoolStep> {
@@ -42,7 +42,7 @@ pub(super) fn steps(
         }
         let mut met = BTreeSet::new();
         if let Some(listing) = listing {
-            meet(pool, listing, &mut met, &mut add);
+            match_machines(pool, listing, &mut met, &mut add);
         }
         for record in pool.nodes.values().filter(|record| !met.contains(&record.name)) {
             if let Some((change, reason)) = next(state, pool, record, listing, now, keeper) {
@@ -54,7 +54,7 @@ pub(super) fn steps(
 }
 
 /// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).
-fn recovery(pool: &Pool, listing: Option<&Listing>, now: Timestamp) -> Option<&'static str> {
+fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> Option<&'static str> {
     if pool.trouble.is_empty() || pool.trouble.starts_with(DELETE_FAILED) {
         return None;
     }
@@ -64,14 +64,14 @@ fn recovery(pool: &Pool, listing: Option<&Listing>, now: Timestamp) -> Option<&'
     }
     // If a node were still needed, it would have been requested again long before this.
     let is_moot = pool.retry_at.is_none_or(|at| now.since(at) >= MOOT_AFTER);
-    (is_moot && pool.count(PoolPhase::is_on_its_way) == 0)
+    (is_moot && pool.count(PoolPhase::is_provisioning) == 0)
         .then_some("the nodes that failed are no longer needed")
 }
 
 /// Matches the provider's machines with the pool's records.
-fn meet(
+fn match_machines(
     pool: &Pool,
-    listing: &Listing,
+    listing: &ProviderListing,
     met: &mut BTreeSet<String>,
     add: &mut impl FnMut(&str, PoolChange, String),
 ) {
@@ -79,7 +79,7 @@ fn meet(
         pool.nodes.values().any(|node| node.provider_id.as_deref() == Some(machine.provider_id.as_str()))
     };
     let mut counted: Vec<&PoolNode> =
-        pool.nodes.values().filter(|node| is_unmet(pool, node, listing)).collect();
+        pool.nodes.values().filter(|node| awaits_unnamed_machine(pool, node, listing)).collect();
     counted.sort_by_key(|node| (node.asked_at, node.name.clone()));
     let mut counted = counted.into_iter();
     for machine in listing.machines.iter().filter(|machine| !is_known(machine)) {
@@ -100,7 +100,7 @@ fn meet(
 }
 
 /// Whether the node was requested by count rather than by name, and has no machine yet.
-fn is_unmet(pool: &Pool, node: &PoolNode, listing: &Listing) -> bool {
+fn awaits_unnamed_machine(pool: &Pool, node: &PoolNode, listing: &ProviderListing) -> bool {
     !pool.spec.provider.takes_names()
         && node.phase == PoolPhase::Asked
         && node.provider_id.is_none()
@@ -111,7 +111,7 @@ fn next(
     state: &ClusterState,
     pool: &Pool,
     record: &PoolNode,
-    listing: Option<&Listing>,
+    listing: Option<&ProviderListing>,
     now: Timestamp,
     keeper: &PoolController,
 ) -> Option<(PoolChange, String)> {
@@ -156,12 +156,12 @@ fn next(
         }
         PoolPhase::Deleting => {
             if record.node.is_none()
-                && let Some(late) = state.nodes().find(|node| is_of(pool, record, node))
+                && let Some(late) = state.nodes().find(|node| matches_record(pool, record, node))
             {
                 return Some((PoolChange::Join { node: late.id }, String::new()));
             }
             let silent = node.is_none_or(|node| node.liveness != Liveness::Ready);
-            let gone = unlisted && silent && keeper.has_taken_back(pool, record);
+            let gone = unlisted && silent && keeper.has_withdrawn_request(pool, record);
             gone.then(|| (PoolChange::Gone, record.reason.clone()))
         }
     }
@@ -171,11 +171,11 @@ fn arrival(
     state: &ClusterState,
     pool: &Pool,
     record: &PoolNode,
-    listing: Option<&Listing>,
+    listing: Option<&ProviderListing>,
     unlisted: bool,
     now: Timestamp,
 ) -> Option<(PoolChange, String)> {
-    if let Some(node) = state.nodes().find(|node| is_of(pool, record, node)) {
+    if let Some(node) = state.nodes().find(|node| matches_record(pool, record, node)) {
         return Some((PoolChange::Join { node: node.id }, String::new()));
     }
     if let Some(MachineState::Failed(message)) =
@@ -193,7 +193,7 @@ fn arrival(
 }
 
 /// Whether this cluster node is the machine that the record describes.
-fn is_of(pool: &Pool, record: &PoolNode, node: &Node) -> bool {
+fn matches_record(pool: &Pool, record: &PoolNode, node: &Node) -> bool {
     let taken = || pool.nodes.values().any(|other| other.name != record.name && other.node == Some(node.id));
     node.label(POOL_LABEL) == Some(pool.spec.name.as_str())
         && node.liveness == Liveness::Ready

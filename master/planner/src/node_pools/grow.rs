@@ -17,8 +17,8 @@ use skein_master_state::{
 };
 
 use super::{
-    Listings, NodeOperation, fresh, is_held,
-    trial::{self, Trial},
+    NodeOperation, ProviderListings, fresh, is_held,
+    trial::{self, PlacementTrial},
 };
 
 /// Assumed until a pool has been measured.
@@ -30,7 +30,7 @@ const NAMED: usize = 3;
 
 /// The nodes to request and to keep.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Growth {
+pub struct GrowthPlan {
     pub asks: Vec<GrowthRequest>,
     /// Nodes that were about to be removed, and are kept.
     pub keeps: Vec<PoolStep>,
@@ -50,16 +50,16 @@ pub struct GrowthRequest {
 }
 
 /// The effect of a number of nodes of one pool.
-struct Offer<'a> {
+struct PoolOffer<'a> {
     pool: &'a Pool,
     nodes: u32,
     placed: usize,
     left: usize,
     wasted_permille: u64,
-    trial: Trial,
+    trial: PlacementTrial,
 }
 
-impl Growth {
+impl GrowthPlan {
     #[must_use]
     pub fn is_nothing(&self) -> bool {
         self.asks.is_empty() && self.keeps.is_empty()
@@ -67,28 +67,28 @@ impl Growth {
 
     /// Returns what would be requested without waiting for a batch.
     #[must_use]
-    pub fn plan(state: &ClusterState, listings: &Listings, now: Timestamp) -> Self {
+    pub fn plan(state: &ClusterState, listings: &ProviderListings, now: Timestamp) -> Self {
         let mut growth = Self::default();
         if state.pools().all(|pool| pool.spec.provider.is_static()) {
             return growth;
         }
         let mut given = BTreeMap::new();
         growth.demand_sizes(state, listings, now, &mut given);
-        let mut trial = Trial::new(state, now);
-        trial.welcome(state, listings, now);
+        let mut trial = PlacementTrial::new(state, now);
+        trial.add_provisioning_nodes(state, listings, now);
         for ask in &growth.asks {
             let Some(pool) = state.pool(ask.pool) else { continue };
             if let Some(template) = trial::template(pool, listings, now) {
                 trial.join(pool, &template, ask.nodes);
             }
         }
-        for (service, replicas) in foreseen(state, now) {
+        for (service, replicas) in predicted_replicas(state, now) {
             trial.scale(service, replicas);
         }
         trial.place();
         growth.unplaced = trial.unplaced().len();
         if growth.unplaced > 0 {
-            growth.keep_leaving(state, &mut trial);
+            growth.cancel_removals(state, &mut trial);
         }
         if growth.unplaced > 0 {
             growth.ask_pools(state, listings, now, trial, &mut given);
@@ -100,17 +100,17 @@ impl Growth {
     fn demand_sizes(
         &mut self,
         state: &ClusterState,
-        listings: &Listings,
+        listings: &ProviderListings,
         now: Timestamp,
         given: &mut BTreeMap<PoolId, u32>,
     ) {
         for pool in state.pools().filter(|pool| !is_held(pool, NodeOperation::Create, now)) {
-            let least = pool.held_at(now).unwrap_or(0).max(pool.spec.min);
+            let least = pool.manual_size_at(now).unwrap_or(0).max(pool.spec.min);
             let missing = least.saturating_sub(pool.staying()).min(pool.room_to_grow(now));
             if missing == 0 || fresh(listings, pool, now).is_none() {
                 continue;
             }
-            let reason = match pool.held_at(now) {
+            let reason = match pool.manual_size_at(now) {
                 Some(size) if size >= pool.spec.min => format!("manually set to {size} nodes"),
                 _ => format!("at least {} nodes", pool.spec.min),
             };
@@ -119,7 +119,7 @@ impl Growth {
     }
 
     /// Cancels pending node removals, which is preferable to requesting new nodes.
-    fn keep_leaving(&mut self, state: &ClusterState, trial: &mut Trial) {
+    fn cancel_removals(&mut self, state: &ClusterState, trial: &mut PlacementTrial) {
         for pool in state.pools().filter(|pool| pool.manual.is_none()) {
             let leaving = [PoolPhase::Cordoned, PoolPhase::Draining];
             for record in pool.nodes.values().filter(|node| leaving.contains(&node.phase)) {
@@ -143,13 +143,13 @@ impl Growth {
     fn ask_pools(
         &mut self,
         state: &ClusterState,
-        listings: &Listings,
+        listings: &ProviderListings,
         now: Timestamp,
-        mut trial: Trial,
+        mut trial: PlacementTrial,
         given: &mut BTreeMap<PoolId, u32>,
     ) {
         while self.unplaced > 0 {
-            let mut best: Option<Offer<'_>> = None;
+            let mut best: Option<PoolOffer<'_>> = None;
             for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
                 let room = pool.room_to_grow(now).saturating_sub(given.get(&pool.id).copied().unwrap_or(0));
                 let Some(template) = trial::template(pool, listings, now) else { continue };
@@ -179,7 +179,7 @@ impl Growth {
 }
 
 /// Why no node is requested from a pool that would help.
-fn refusal(pool: &Pool, listings: &Listings, now: Timestamp, room: u32) -> Option<String> {
+fn refusal(pool: &Pool, listings: &ProviderListings, now: Timestamp, room: u32) -> Option<String> {
     let spec = &pool.spec;
     if room == 0 {
         let machines = pool.machines();
@@ -189,7 +189,7 @@ fn refusal(pool: &Pool, listings: &Listings, now: Timestamp, room: u32) -> Optio
             "it cannot scale up: its limits or its hourly budget are exhausted".to_owned()
         });
     }
-    if let Some(size) = pool.held_at(now) {
+    if let Some(size) = pool.manual_size_at(now) {
         return Some(format!("it cannot scale up: it is manually set to {size} nodes"));
     }
     if is_held(pool, NodeOperation::Create, now) {
@@ -205,7 +205,7 @@ fn refusal(pool: &Pool, listings: &Listings, now: Timestamp, room: u32) -> Optio
 }
 
 /// Lower is better.
-fn rank<'o>(offer: &'o Offer<'_>) -> (Reverse<u32>, u64, u64, &'o str) {
+fn rank<'o>(offer: &'o PoolOffer<'_>) -> (Reverse<u32>, u64, u64, &'o str) {
     let spec = &offer.pool.spec;
     let placed = u64::try_from(offer.placed.max(1)).unwrap_or(1);
     let cost = spec.cost_milli.saturating_mul(u64::from(offer.nodes)).saturating_mul(1_000) / placed;
@@ -214,12 +214,12 @@ fn rank<'o>(offer: &'o Offer<'_>) -> (Reverse<u32>, u64, u64, &'o str) {
 
 /// The smallest number of the pool's nodes that helps as many instances as the largest number would.
 fn offer<'a>(
-    trial: &Trial,
+    trial: &PlacementTrial,
     pool: &'a Pool,
     template: &NodeTemplate,
     room: u32,
     unplaced: usize,
-) -> Option<Offer<'a>> {
+) -> Option<PoolOffer<'a>> {
     let attempt = |nodes: u32| {
         let mut with = trial.clone();
         let joined = with.join(pool, template, nodes);
@@ -227,7 +227,7 @@ fn offer<'a>(
         (with.unplaced().len(), with, joined)
     };
     let (mut low, mut high) = (0, 1);
-    let mut best: Option<(u32, usize, Trial, Vec<NodeId>)> = None;
+    let mut best: Option<(u32, usize, PlacementTrial, Vec<NodeId>)> = None;
     loop {
         let (left, with, joined) = attempt(high);
         let helps = left < best.as_ref().map_or(unplaced, |(_, least, ..)| *least);
@@ -251,10 +251,10 @@ fn offer<'a>(
         }
     }
     let wasted_permille = 1_000_u64.saturating_sub(with.filled_permille(&joined));
-    Some(Offer { pool, nodes, placed: unplaced - left, left, wasted_permille, trial: with })
+    Some(PoolOffer { pool, nodes, placed: unplaced - left, left, wasted_permille, trial: with })
 }
 
-fn reason(before: &Trial, best: &Offer<'_>) -> String {
+fn reason(before: &PlacementTrial, best: &PoolOffer<'_>) -> String {
     let still = best.trial.unplaced();
     let state = &before.dry_run.state;
     let helped: Vec<String> = before
@@ -277,7 +277,7 @@ pub fn start_time(state: &ClusterState) -> Option<Duration> {
 }
 
 /// Replicas that services will need by the time a node requested now would be ready. Their forecasts use that horizon.
-pub(super) fn foreseen(state: &ClusterState, now: Timestamp) -> Vec<(ServiceId, u32)> {
+pub(super) fn predicted_replicas(state: &ClusterState, now: Timestamp) -> Vec<(ServiceId, u32)> {
     let needs = state.services().filter(|service| !service.deleting).filter_map(|service| {
         let need = service.autoscale.as_ref()?.foreseen.as_ref()?;
         let matters = now.since(need.at) < LATE;

@@ -14,7 +14,7 @@ use skein_common::{
 };
 use skein_master_state::state::ClusterState;
 
-use super::{Listings, NodeOperation, fresh, grow, is_held, quiet, trial::Trial};
+use super::{NodeOperation, ProviderListings, fresh, grow, is_held, quiet_period, trial::PlacementTrial};
 
 /// Maximum number of concurrent node removals per pool.
 const MOST_LEAVING: u32 = 5;
@@ -23,7 +23,7 @@ const MOST_TRIED: usize = 32;
 
 /// A node that is not needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Idle {
+pub struct IdleNode {
     pub pool: PoolId,
     pub node: String,
     /// The node is removed after being idle for this long, …
@@ -33,7 +33,7 @@ pub struct Idle {
     pub reason: String,
 }
 
-struct Candidate<'a> {
+struct RemovalCandidate<'a> {
     pool: &'a Pool,
     record: &'a PoolNode,
     id: NodeId,
@@ -44,12 +44,12 @@ struct Candidate<'a> {
 /// Nodes that are not needed, the emptiest first. All of them could be removed together.
 pub(super) fn idle(
     state: &ClusterState,
-    listings: &Listings,
+    listings: &ProviderListings,
     now: Timestamp,
     since: &BTreeMap<(PoolId, String), Timestamp>,
-) -> Vec<Idle> {
-    let arriving = state.pools().any(|pool| pool.count(PoolPhase::is_on_its_way) > 0);
-    let mut candidates: Vec<Candidate<'_>> = Vec::new();
+) -> Vec<IdleNode> {
+    let arriving = state.pools().any(|pool| pool.count(PoolPhase::is_provisioning) > 0);
+    let mut candidates: Vec<RemovalCandidate<'_>> = Vec::new();
     if !arriving {
         for pool in state.pools().filter(|pool| may_shrink(pool, listings, now)) {
             candidates.extend(of_pool(state, pool, now));
@@ -73,7 +73,7 @@ pub(super) fn idle(
     let mut room: BTreeMap<PoolId, u32> = BTreeMap::new();
     let mut idle = Vec::new();
     for one in candidates.into_iter().take(MOST_TRIED) {
-        let room = room.entry(one.pool.id).or_insert_with(|| room_of(one.pool, now, one.at_once));
+        let room = room.entry(one.pool.id).or_insert_with(|| removable_count(one.pool, now, one.at_once));
         if *room == 0 {
             continue;
         }
@@ -86,15 +86,15 @@ pub(super) fn idle(
         }
         *room -= 1;
         trial = without;
-        let quiet = quiet(one.pool, fresh(listings, one.pool, now));
-        idle.push(told(&one, quiet, now));
+        let quiet = quiet_period(one.pool, fresh(listings, one.pool, now));
+        idle.push(to_idle_node(&one, quiet, now));
     }
     idle
 }
 
-fn told(one: &Candidate<'_>, quiet: Duration, now: Timestamp) -> Idle {
+fn to_idle_node(one: &RemovalCandidate<'_>, quiet: Duration, now: Timestamp) -> IdleNode {
     let (pool, node) = (one.pool.id, one.record.name.clone());
-    let reason = match (one.pool.held_at(now), one.instances) {
+    let reason = match (one.pool.manual_size_at(now), one.instances) {
         (Some(size), _) if one.at_once => format!("manually set to {size} nodes"),
         (None, _) if one.at_once => format!("at most {} nodes", one.pool.spec.max),
         (_, 0) => format!("it was empty for {} s", quiet.as_secs()),
@@ -102,25 +102,25 @@ fn told(one: &Candidate<'_>, quiet: Duration, now: Timestamp) -> Idle {
             format!("for {} s, its {count} instances would have fit on other nodes", quiet.as_secs())
         }
     };
-    Idle { pool, node, quiet, at_once: one.at_once, reason }
+    IdleNode { pool, node, quiet, at_once: one.at_once, reason }
 }
 
 /// The state once all leaving nodes have gone and all predicted demand has arrived.
-fn trial(state: &ClusterState, now: Timestamp) -> Trial {
-    let mut trial = Trial::new(state, now);
+fn trial(state: &ClusterState, now: Timestamp) -> PlacementTrial {
+    let mut trial = PlacementTrial::new(state, now);
     let leaving = state.pools().flat_map(|pool| pool.nodes.values()).filter(|node| !node.phase.is_staying());
     leaving.filter_map(|record| record.node).for_each(|id| trial.leave(id));
-    for (service, replicas) in grow::foreseen(state, now) {
+    for (service, replicas) in grow::predicted_replicas(state, now) {
         trial.scale(service, replicas);
     }
     trial.place();
     trial
 }
 
-fn may_shrink(pool: &Pool, listings: &Listings, now: Timestamp) -> bool {
+fn may_shrink(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> bool {
     let cooled = pool.last_grown_at.is_none_or(|at| now.since(at) >= pool.spec.pace.cooldown());
     let by_hand = surplus(pool, now) > 0;
-    let held = pool.held_at(now).is_some();
+    let held = pool.manual_size_at(now).is_some();
     !is_held(pool, NodeOperation::Delete, now)
         && fresh(listings, pool, now).is_some()
         && pool.room_to_shrink(now) > 0
@@ -129,11 +129,11 @@ fn may_shrink(pool: &Pool, listings: &Listings, now: Timestamp) -> bool {
 
 /// Number of nodes that a user wants removed.
 fn surplus(pool: &Pool, now: Timestamp) -> u32 {
-    let most = pool.held_at(now).unwrap_or(pool.spec.max).min(pool.spec.max);
+    let most = pool.manual_size_at(now).unwrap_or(pool.spec.max).min(pool.spec.max);
     pool.staying().saturating_sub(most)
 }
 
-fn room_of(pool: &Pool, now: Timestamp, at_once: bool) -> u32 {
+fn removable_count(pool: &Pool, now: Timestamp, at_once: bool) -> u32 {
     let leaving = pool.count(|phase| matches!(phase, PoolPhase::Cordoned | PoolPhase::Draining));
     let room = pool.room_to_shrink(now).min(MOST_LEAVING.saturating_sub(leaving));
     if at_once { room.min(surplus(pool, now)) } else { room }
@@ -143,7 +143,7 @@ fn of_pool<'a>(
     state: &'a ClusterState,
     pool: &'a Pool,
     now: Timestamp,
-) -> impl Iterator<Item = Candidate<'a>> {
+) -> impl Iterator<Item = RemovalCandidate<'a>> {
     let at_once = surplus(pool, now) > 0;
     pool.nodes.values().filter(|record| record.phase == PoolPhase::Joined).filter_map(move |record| {
         let node = record.node.and_then(|id| state.node(id))?;
@@ -151,7 +151,7 @@ fn of_pool<'a>(
         let live: Vec<_> = state.instances_on(node.id).filter(|i| i.occupies().is_some()).collect();
         let movable = live.iter().all(|instance| is_movable(state, instance));
         let instances = live.iter().filter(|i| !is_per_node(state, i)).count();
-        (well && movable).then_some(Candidate { pool, record, id: node.id, instances, at_once })
+        (well && movable).then_some(RemovalCandidate { pool, record, id: node.id, instances, at_once })
     })
 }
 

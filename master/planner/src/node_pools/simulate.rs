@@ -1,6 +1,6 @@
 //! Predicts what pools would do now, optionally with different pools or more replicas, on a copy of the state.
 //!
-//! Invariant: [`Growth`] and `shrink` make the decisions. A provider that has not reported anything is assumed to work.
+//! Invariant: [`GrowthPlan`] and `shrink` make the decisions. A provider that has not reported anything is assumed to work.
 //! Batching and quiet periods are ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -11,14 +11,14 @@ use skein_master_state::{
     state::ClusterState,
 };
 
-use super::{Growth, Listing, Listings, shrink};
+use super::{GrowthPlan, ProviderListing, ProviderListings, shrink};
 use crate::orchestrator::dry_run::DryRun;
 
 const MOST_PASSES: usize = 16;
 
 /// What the pools would do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Simulated {
+pub struct PoolForecast {
     pub pools: Vec<SimulatedPool>,
     /// Instances that would still not fit on any node.
     pub unplaced: usize,
@@ -42,9 +42,9 @@ pub fn simulate(
     state: &ClusterState,
     specs: Vec<PoolSpec>,
     replicas: &BTreeMap<ServiceId, u32>,
-    mut listings: Listings,
+    mut listings: ProviderListings,
     now: Timestamp,
-) -> Result<Simulated, Rejection> {
+) -> Result<PoolForecast, Rejection> {
     let mut dry_run = DryRun::new(state, now);
     for (number, spec) in specs.into_iter().enumerate() {
         let known = dry_run.state.pool_by_name(&spec.name).map(|pool| pool.id);
@@ -73,9 +73,9 @@ pub fn simulate(
     }
     let state = &dry_run.state;
     for pool in state.pools() {
-        listings.entry(pool.id).or_insert_with(|| Listing { at: now, ..Listing::default() });
+        listings.entry(pool.id).or_insert_with(|| ProviderListing { at: now, ..ProviderListing::default() });
     }
-    let growth = Growth::plan(state, &listings, now);
+    let growth = GrowthPlan::plan(state, &listings, now);
     let idle =
         if growth.is_nothing() { shrink::idle(state, &listings, now, &BTreeMap::new()) } else { Vec::new() };
     let pools = state.pools().map(|pool| {
@@ -90,5 +90,5 @@ pub fn simulate(
             note: growth.notes.get(&pool.id).cloned().unwrap_or_default(),
         }
     });
-    Ok(Simulated { pools: pools.collect(), unplaced: growth.unplaced })
+    Ok(PoolForecast { pools: pools.collect(), unplaced: growth.unplaced })
 }

@@ -12,16 +12,19 @@ use skein_common::{
     pool::{
         ExternalGrpcProvider, ManualSize, Pool, PoolActionKind, PoolPace, PoolPhase, PoolSpec, ProviderSpec,
     },
-    service::{AutoscalePolicy, Metric, Mode, RestartCondition, ServiceSpec},
+    service::{AutoscaleMetric, AutoscalePolicy, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{
-    CommandKind, Outcome,
+    CommandKind, CommandOutcome,
     command::{AutoscaleStep, PoolChange, PoolStep},
     invariant,
-    scaling_decision::{DecisionRecord, ForeseenNeed, Reason},
+    scaling_decision::{DecisionRecord, ForeseenNeed, ScalingReason},
 };
 
-use super::{Call, Failures, Listing, Listings, Machine, MachineState, NodeOperation, PoolController};
+use super::{
+    Machine, MachineState, NodeFailures, NodeOperation, PoolController, ProviderCall, ProviderListing,
+    ProviderListings,
+};
 use crate::testing::{
     Cluster, EPOCH, GIB, POOL_QUIET as QUIET, Planning, mix, node, pool, replicated, reserving,
 };
@@ -42,10 +45,10 @@ fn big(name: &str, replicas: u32) -> ServiceSpec {
 }
 
 /// The cluster, its leader's pool controller, and a provider that carries out every call.
-struct World {
+struct PoolTestCluster {
     cluster: Cluster,
     keeper: PoolController,
-    listings: Listings,
+    listings: ProviderListings,
     /// By pool, then by the provider's id.
     machines: BTreeMap<PoolId, BTreeMap<String, Machine>>,
     /// Number of machines that the provider can create; `None` = any number.
@@ -53,18 +56,18 @@ struct World {
     calls: Vec<(NodeOperation, String)>,
 }
 
-impl World {
+impl PoolTestCluster {
     fn new(nodes: usize) -> Self {
         let cluster = Cluster::new(nodes);
         let keeper = PoolController::new(cluster.now, GRACE);
-        let (listings, machines) = (Listings::new(), BTreeMap::new());
+        let (listings, machines) = (ProviderListings::new(), BTreeMap::new());
         Self { cluster, keeper, listings, machines, quota: None, calls: Vec::new() }
     }
 
     fn add(&mut self, spec: PoolSpec) -> PoolId {
         let id = PoolId::from_random(self.cluster.bits());
         let made = self.cluster.accept(CommandKind::CreatePool { id, spec: Arc::new(spec) });
-        assert_eq!(made.outcome, Ok(Outcome::Pool(id)));
+        assert_eq!(made.outcome, Ok(CommandOutcome::Pool(id)));
         id
     }
 
@@ -76,7 +79,7 @@ impl World {
         for pool in self.cluster.state.pools() {
             let machines = self.machines.get(&pool.id).into_iter().flatten();
             let machines = machines.map(|(_, machine)| machine.clone()).collect();
-            let listing = Listing { at: self.cluster.now, machines, ..Listing::default() };
+            let listing = ProviderListing { at: self.cluster.now, machines, ..ProviderListing::default() };
             self.listings.insert(pool.id, listing);
         }
     }
@@ -92,7 +95,8 @@ impl World {
                 counter += 1;
                 mix(counter)
             };
-            let steps = self.keeper.look(&self.cluster.state, &self.listings, self.cluster.now, &mut bits);
+            let steps =
+                self.keeper.next_steps(&self.cluster.state, &self.listings, self.cluster.now, &mut bits);
             if steps.is_empty() {
                 break;
             }
@@ -105,9 +109,9 @@ impl World {
         }
     }
 
-    fn call(&mut self, call: &Call) {
+    fn call(&mut self, call: &ProviderCall) {
         self.calls.extend(call.nodes.iter().map(|node| (call.verb, node.name.clone())));
-        let (machines, mut failures) = (self.machines.entry(call.pool).or_default(), Failures::new());
+        let (machines, mut failures) = (self.machines.entry(call.pool).or_default(), NodeFailures::new());
         for record in &call.nodes {
             match call.verb {
                 NodeOperation::Create if self.quota.is_some_and(|quota| machines.len() >= quota) => {
@@ -128,7 +132,7 @@ impl World {
                 }
             }
         }
-        let steps = self.keeper.ended(call, &failures);
+        let steps = self.keeper.steps_after_call(call, &failures);
         if !steps.is_empty() {
             self.cluster.accept(CommandKind::PoolSteps { steps });
         }
@@ -159,7 +163,7 @@ impl World {
     }
 
     /// Number of events of this kind.
-    fn told(&self, reason: &str) -> usize {
+    fn event_count(&self, reason: &str) -> usize {
         self.cluster.state.events().filter(|event| event.reason == reason).count()
     }
 
@@ -173,8 +177,8 @@ impl World {
 }
 
 #[test]
-fn a_burst_is_asked_for_once_and_goes_when_it_is_quiet() {
-    let mut world = World::new(1);
+fn burst_requests_nodes_once_and_releases_them_when_idle() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 5));
     let web = world.cluster.create(big("web", 3));
     world.pass(seconds(1));
@@ -201,7 +205,7 @@ fn a_burst_is_asked_for_once_and_goes_when_it_is_quiet() {
 }
 
 /// Records an autoscaler forecast that has not been acted on yet.
-fn foresee(world: &mut World, service: ServiceId, replicas: u32, after: Duration) {
+fn foresee(world: &mut PoolTestCluster, service: ServiceId, replicas: u32, after: Duration) {
     let (state, now) = (&world.cluster.state, world.cluster.now);
     let known = state.service(service).expect("a service");
     let current = known.spec.replicas().unwrap_or_default();
@@ -211,7 +215,7 @@ fn foresee(world: &mut World, service: ServiceId, replicas: u32, after: Duration
         replicas: current,
         ready: current,
         wish: None,
-        reason: Reason::MetricsBroken,
+        reason: ScalingReason::MetricsBroken,
         proposals: Vec::new(),
         limits: Vec::new(),
         broken: false,
@@ -230,11 +234,11 @@ fn foresee(world: &mut World, service: ServiceId, replicas: u32, after: Duration
 }
 
 #[test]
-fn what_is_foreseen_finds_its_nodes_there_or_lets_them_go() {
+fn predicted_demand_provisions_nodes_and_releases_unused_ones() {
     for comes in [true, false] {
-        let mut world = World::new(1);
+        let mut world = PoolTestCluster::new(1);
         let burst = world.add(pool("burst", 0, 5));
-        let policy = AutoscalePolicy::new(9).with(Metric::Requests, 10);
+        let policy = AutoscalePolicy::new(9).with(AutoscaleMetric::Requests, 10);
         let web = world.cluster.create(ServiceSpec { autoscale: Some(Box::new(policy)), ..big("web", 1) });
         world.live(seconds(10));
         assert_eq!(world.phases(burst), []);
@@ -254,7 +258,7 @@ fn what_is_foreseen_finds_its_nodes_there_or_lets_them_go() {
 }
 
 #[test]
-fn who_is_asked() {
+fn pool_selection_considers_priority_and_cost() {
     type Change = fn(&mut PoolSpec);
     type Case<'a> = (&'a str, Change, Change, &'a [(&'a str, u32)]);
     let cases: &[Case<'_>] = &[
@@ -292,7 +296,7 @@ fn who_is_asked() {
         ),
     ];
     for (case, one, other, expected) in cases {
-        let mut world = World::new(1);
+        let mut world = PoolTestCluster::new(1);
         let (mut a, mut b) = (pool("a", 0, 5), pool("b", 0, 5));
         one(&mut a);
         other(&mut b);
@@ -308,8 +312,8 @@ fn who_is_asked() {
 }
 
 #[test]
-fn nobody_is_asked_for_what_no_node_would_help() {
-    let mut world = World::new(1);
+fn no_node_is_requested_for_unsatisfiable_constraints() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 5));
     let mut spec = big("web", 3);
     spec.placement.constraints = vec!["node.labels.zone == nowhere".parse().unwrap()];
@@ -320,8 +324,8 @@ fn nobody_is_asked_for_what_no_node_would_help() {
 }
 
 #[test]
-fn a_minimum_and_a_size_by_hand() {
-    let mut world = World::new(1);
+fn pool_respects_its_minimum_and_manual_size() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 1, 4));
     world.live(seconds(5));
     assert_eq!(world.phases(burst), [PoolPhase::Joined]);
@@ -350,8 +354,8 @@ fn a_minimum_and_a_size_by_hand() {
 }
 
 #[test]
-fn what_holds_a_removal_back() {
-    type Prepare = fn(&mut World);
+fn node_removal_is_blocked_while_the_node_is_needed() {
+    type Prepare = fn(&mut PoolTestCluster);
     let cases: &[(&str, Prepare, bool)] = &[
         ("nothing", |_| {}, true),
         ("a silent node", |world| world.cluster.judge(world.cluster.node("n1"), Liveness::Unknown), false),
@@ -364,7 +368,7 @@ fn what_holds_a_removal_back() {
             "a job",
             |world| {
                 let mut job = reserving(replicated("job", 1), 100, GIB);
-                job.mode = Mode::Job { completions: 1, parallelism: 0 };
+                job.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
                 job.restart.condition = RestartCondition::OnFailure;
                 let id = on_pool(world, job);
                 assert!(!world.cluster.live(id).is_empty());
@@ -388,7 +392,7 @@ fn what_holds_a_removal_back() {
         ),
     ];
     for (case, prepare, goes) in cases {
-        let mut world = World::new(1);
+        let mut world = PoolTestCluster::new(1);
         let burst = world.add(pool("burst", 0, 3));
         let n1 = world.cluster.create(big("n1", 1));
         let more = world.cluster.create(big("web", 1));
@@ -397,7 +401,7 @@ fn what_holds_a_removal_back() {
         assert!(!world.cluster.live(n1).is_empty());
         prepare(&mut world);
         world.cluster.scale(more, 0);
-        let left = |world: &World| world.phases(burst).is_empty();
+        let left = |world: &PoolTestCluster| world.phases(burst).is_empty();
         for _ in 0..(QUIET.as_secs() + 40) {
             world.pass(seconds(1));
             // Jobs continue.
@@ -410,7 +414,7 @@ fn what_holds_a_removal_back() {
 }
 
 /// A service that starts on the pool's node, but could run anywhere.
-fn on_pool(world: &mut World, mut spec: ServiceSpec) -> ServiceId {
+fn on_pool(world: &mut PoolTestCluster, mut spec: ServiceSpec) -> ServiceId {
     spec.placement.constraints = vec!["node.pool == burst".parse().unwrap()];
     let id = world.cluster.create(spec.clone());
     world.cluster.plan_out();
@@ -427,8 +431,8 @@ fn on_pool(world: &mut World, mut spec: ServiceSpec) -> ServiceId {
 }
 
 #[test]
-fn growing_and_shrinking_are_a_cool_down_apart() {
-    let mut world = World::new(1);
+fn cooldown_separates_scale_up_and_scale_down() {
+    let mut world = PoolTestCluster::new(1);
     let mut spec = pool("burst", 0, 3);
     (spec.pace.quiet, spec.pace.cooldown) = (Some(seconds(5)), Some(seconds(100)));
     let burst = world.add(spec);
@@ -448,8 +452,8 @@ fn growing_and_shrinking_are_a_cool_down_apart() {
 }
 
 #[test]
-fn a_removal_is_called_off_when_somebody_needs_the_node() {
-    let mut world = World::new(1);
+fn removal_is_canceled_when_the_node_is_needed_again() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 3));
     world.cluster.create(big("full", 1));
     let web = world.cluster.create(big("web", 1));
@@ -458,9 +462,10 @@ fn a_removal_is_called_off_when_somebody_needs_the_node() {
     world.cluster.scale(web, 0);
     world.live(seconds(2));
     let name = world.pool(burst).nodes.keys().next().cloned().unwrap();
-    let look = |world: &mut World| {
+    let look = |world: &mut PoolTestCluster| {
         world.list();
-        let steps = world.keeper.look(&world.cluster.state, &world.listings, world.cluster.now, &mut || 7);
+        let steps =
+            world.keeper.next_steps(&world.cluster.state, &world.listings, world.cluster.now, &mut || 7);
         world.cluster.accept(CommandKind::PoolSteps { steps });
         world.cluster.plan_out();
     };
@@ -481,8 +486,8 @@ fn a_removal_is_called_off_when_somebody_needs_the_node() {
 }
 
 #[test]
-fn one_that_never_comes_is_given_up_and_another_pool_asked() {
-    let mut world = World::new(1);
+fn provisioning_timeout_falls_back_to_another_pool() {
+    let mut world = PoolTestCluster::new(1);
     let mut slow = pool("slow", 0, 3);
     (slow.priority, slow.pace.provision_timeout) = (1, Some(seconds(30)));
     let (slow, other) = (world.add(slow), world.add(pool("other", 0, 3)));
@@ -503,8 +508,8 @@ fn one_that_never_comes_is_given_up_and_another_pool_asked() {
 }
 
 #[test]
-fn a_failed_creation_backs_off_and_is_told_once() {
-    let mut world = World::new(1);
+fn failed_creation_backs_off_and_is_reported_once() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 3));
     world.cluster.create(big("web", 2));
     world.quota = Some(0);
@@ -517,7 +522,7 @@ fn a_failed_creation_backs_off_and_is_told_once() {
     assert_eq!((failed.len(), pool.trouble.as_str()), (3, "create: no quota"));
     let gaps: Vec<_> = failed.windows(2).map(|pair| pair[1].since(pair[0]).as_secs()).collect();
     assert!((30..45).contains(&gaps[0]) && (60..75).contains(&gaps[1]), "{gaps:?}");
-    assert_eq!(world.told("PoolProviderFailed"), 1);
+    assert_eq!(world.event_count("PoolProviderFailed"), 1);
     world.quota = None;
     for _ in 0..120 {
         world.pass(seconds(1));
@@ -529,8 +534,8 @@ fn a_failed_creation_backs_off_and_is_told_once() {
 }
 
 #[test]
-fn what_can_be_made_of_a_call_is_kept_and_what_cannot_is_one_failure() {
-    let mut world = World::new(1);
+fn partial_creation_keeps_its_nodes_and_counts_as_one_failure() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 10));
     let web = world.cluster.create(big("web", 9));
     world.quota = Some(5);
@@ -539,7 +544,7 @@ fn what_can_be_made_of_a_call_is_kept_and_what_cannot_is_one_failure() {
     assert_eq!(world.cluster.live(web).iter().filter(|instance| instance.is_ready()).count(), 6);
     let pool = world.pool(burst);
     assert_eq!((pool.failures, pool.trouble.as_str()), (1, "create: no quota"));
-    assert_eq!(world.told("PoolProviderFailed"), 1);
+    assert_eq!(world.event_count("PoolProviderFailed"), 1);
     // The backoff is the same as after a single failure.
     world.quota = None;
     world.live(seconds(35));
@@ -548,8 +553,8 @@ fn what_can_be_made_of_a_call_is_kept_and_what_cannot_is_one_failure() {
 }
 
 #[test]
-fn nodes_that_never_come_are_one_failure_which_is_over_when_nobody_needs_them() {
-    let mut world = World::new(1);
+fn provisioning_timeouts_are_one_failure_that_clears_without_demand() {
+    let mut world = PoolTestCluster::new(1);
     let mut slow = pool("slow", 0, 8);
     slow.pace.provision_timeout = Some(seconds(30));
     let slow = world.add(slow);
@@ -559,7 +564,7 @@ fn nodes_that_never_come_are_one_failure_which_is_over_when_nobody_needs_them() 
     }
     let pool = world.pool(slow);
     assert_eq!((pool.failures, pool.trouble.as_str()), (1, "no agent registered within 30 s"));
-    assert_eq!((world.created(), world.told("PoolProviderFailed")), (8, 1));
+    assert_eq!((world.created(), world.event_count("PoolProviderFailed")), (8, 1));
     world.cluster.scale(web, 1);
     for _ in 0..100 {
         world.pass(seconds(1));
@@ -569,8 +574,8 @@ fn nodes_that_never_come_are_one_failure_which_is_over_when_nobody_needs_them() 
 }
 
 #[test]
-fn a_provider_that_lies_takes_nothing_away() {
-    let mut world = World::new(1);
+fn wrong_provider_listing_removes_no_live_nodes() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 3));
     let web = world.cluster.create(big("web", 3));
     world.live(seconds(6));
@@ -596,8 +601,8 @@ fn a_provider_that_lies_takes_nothing_away() {
 }
 
 #[test]
-fn a_new_leader_asks_again_only_when_the_old_one_cannot_be_asking() {
-    let mut world = World::new(1);
+fn new_leader_retries_creation_only_after_the_call_timeout() {
+    let mut world = PoolTestCluster::new(1);
     let mut spec = pool("burst", 0, 3);
     spec.pace.call_timeout = Some(seconds(20));
     let burst = world.add(spec);
@@ -607,7 +612,7 @@ fn a_new_leader_asks_again_only_when_the_old_one_cannot_be_asking() {
     world.cluster.pass(seconds(2));
     world.list();
     let mut bits = || 7;
-    let steps = world.keeper.look(&world.cluster.state, &world.listings, world.cluster.now, &mut bits);
+    let steps = world.keeper.next_steps(&world.cluster.state, &world.listings, world.cluster.now, &mut bits);
     world.cluster.accept(CommandKind::PoolSteps { steps });
     world.keeper = PoolController::new(world.cluster.now, GRACE);
     for _ in 0..18 {
@@ -621,8 +626,8 @@ fn a_new_leader_asks_again_only_when_the_old_one_cannot_be_asking() {
 }
 
 #[test]
-fn machines_that_are_only_counted_find_their_records() {
-    let mut world = World::new(1);
+fn machines_requested_by_count_are_matched_to_records() {
+    let mut world = PoolTestCluster::new(1);
     let mut spec = pool("group", 0, 5);
     spec.provider = counted();
     let group = world.add(spec);
@@ -653,8 +658,8 @@ fn machines_that_are_only_counted_find_their_records() {
 }
 
 #[test]
-fn steps_that_no_longer_fit_change_nothing() {
-    let mut world = World::new(1);
+fn stale_pool_steps_are_skipped() {
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 1, 1));
     world.live(seconds(5));
     let before = world.pool(burst);

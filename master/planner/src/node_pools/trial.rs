@@ -8,34 +8,39 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     constraint::POOL_LABEL,
-    instance::{Desired, Slot},
+    instance::{DesiredState, Slot},
     node::{Availability, Liveness, NodeDescription, Platform},
     pool::{NodeTemplate, Pool, PoolPhase},
 };
 use skein_master_state::{command::CommandKind, state::ClusterState};
 
-use super::{Listings, fresh};
+use super::{ProviderListings, fresh};
 use crate::orchestrator::dry_run::DryRun;
 
 /// Plans have a size limit, so placing everything may take several passes.
 const MOST_PASSES: usize = 16;
 
 #[derive(Debug, Clone)]
-pub(super) struct Trial {
+pub(super) struct PlacementTrial {
     pub(super) dry_run: DryRun,
     joined: u64,
 }
 
-impl Trial {
+impl PlacementTrial {
     /// Starts from a copy of the current state.
     pub(super) fn new(state: &ClusterState, now: Timestamp) -> Self {
         Self { dry_run: DryRun::new(state, now), joined: 0 }
     }
 
     /// Adds the machines that are being provisioned.
-    pub(super) fn welcome(&mut self, state: &ClusterState, listings: &Listings, now: Timestamp) {
+    pub(super) fn add_provisioning_nodes(
+        &mut self,
+        state: &ClusterState,
+        listings: &ProviderListings,
+        now: Timestamp,
+    ) {
         for pool in state.pools() {
-            let coming = pool.count(PoolPhase::is_on_its_way);
+            let coming = pool.count(PoolPhase::is_provisioning);
             if let Some(template) = template(pool, listings, now).filter(|_| coming > 0) {
                 self.join(pool, &template, coming);
             }
@@ -122,7 +127,7 @@ impl Trial {
     /// node.
     pub(super) fn unplaced(&self) -> BTreeSet<InstanceId> {
         let pending = self.dry_run.state.pending();
-        let pending = pending.filter(|i| i.desired == Desired::Run && !matches!(i.slot, Slot::Node(_)));
+        let pending = pending.filter(|i| i.desired == DesiredState::Run && !matches!(i.slot, Slot::Node(_)));
         pending.map(|instance| instance.id).collect()
     }
 
@@ -151,7 +156,7 @@ impl Trial {
 }
 
 /// Properties of the pool's future nodes: what the user set, else what the provider reports.
-pub(super) fn template(pool: &Pool, listings: &Listings, now: Timestamp) -> Option<NodeTemplate> {
+pub(super) fn template(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> Option<NodeTemplate> {
     let own = &pool.spec.template;
     if own.capacity.cpu_millis > 0 && own.capacity.memory_bytes > 0 {
         return Some(own.clone());

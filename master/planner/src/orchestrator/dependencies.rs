@@ -8,8 +8,8 @@
 //! See `draft` for how instances are held back, and `apply` in `master/state` for the release.
 
 use skein_common::{
-    instance::{Desired, Instance, Phase},
-    service::{Dependency, DependencyCondition, JobPhase, Mode},
+    instance::{DesiredState, Instance, InstancePhase},
+    service::{Dependency, DependencyCondition, JobPhase, ServiceMode},
 };
 use skein_master_state::state::{ClusterState, Service};
 
@@ -36,7 +36,7 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
 /// Instances that should run now. Instances of earlier generations are being replaced.
 fn current<'a>(state: &'a ClusterState, service: &'a Service) -> impl Iterator<Item = &'a Instance> {
     let wanted = state.instances_of(service.id).map(AsRef::as_ref);
-    wanted.filter(|i| i.desired == Desired::Run && !state.is_out_of_reach(i) && state.is_current(i))
+    wanted.filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
 }
 
 fn is_started(state: &ClusterState, service: &Service) -> bool {
@@ -45,7 +45,7 @@ fn is_started(state: &ClusterState, service: &Service) -> bool {
     let is_over = service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Completed);
     let begun = |instance: &Instance| {
         let phase = instance.observed.progress.phase;
-        phase.is_running() || (phase == Phase::Stopped && instance.observed.exit_code == Some(0))
+        phase.is_running() || (phase == InstancePhase::Stopped && instance.observed.exit_code == Some(0))
     };
     nothing_to_run || is_over || current(state, service).any(begun)
 }
@@ -56,20 +56,22 @@ fn is_healthy(state: &ClusterState, service: &Service) -> bool {
     }
     let is_ready = |instance: &&Instance| {
         let observed = &instance.observed;
-        let done = observed.progress.phase == Phase::Stopped && observed.exit_code.unwrap_or(0) == 0;
+        let done = observed.progress.phase == InstancePhase::Stopped && observed.exit_code.unwrap_or(0) == 0;
         instance.is_ready() || done
     };
     let ready = current(state, service).filter(is_ready).count();
     let wanted = match service.spec.mode {
-        Mode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
+        ServiceMode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
         // The planner keeps one instance on every eligible node.
-        Mode::Global | Mode::GlobalJob | Mode::Job { .. } => current(state, service).count().max(1),
+        ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
+            current(state, service).count().max(1)
+        }
     };
     ready >= wanted
 }
 
 /// Whether a job that must complete has failed. The service then cannot start until a user intervenes.
-pub(super) fn waits_in_vain(state: &ClusterState, service: &Service) -> bool {
+pub(super) fn has_failed_dependency(state: &ClusterState, service: &Service) -> bool {
     let must_complete =
         service.spec.depends_on.iter().filter(|one| one.condition != DependencyCondition::Started);
     let mut jobs = must_complete.filter_map(|one| state.service_by_name(&one.service));

@@ -9,22 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
-    instance::{Desired, Instance, Slot},
+    instance::{DesiredState, Instance, Slot},
     node::Node,
     service::Generation,
 };
 use skein_master_state::{
-    command::{DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, Release, RolloutStep, ScheduleStep},
+    command::{
+        DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
+        ScheduleStep,
+    },
     state::{ClusterState, Service},
 };
 
 pub use self::queue::explain;
-use super::{Planned, dependencies, retries};
+use super::{PlannerOutput, dependencies, retries};
 
 /// Maximum number of parts of one kind in a plan. About 4,000 creations take less than one megabyte in the log.
 pub const MAX_PARTS: usize = 4_096;
 
-pub(super) struct Draft<'a> {
+pub(super) struct PlanDraft<'a> {
     pub(super) state: &'a ClusterState,
     pub(super) now: Timestamp,
     ids: &'a mut dyn FnMut() -> InstanceId,
@@ -38,7 +41,7 @@ pub(super) struct Draft<'a> {
     awaited: BTreeMap<ServiceId, Option<String>>,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> PlanDraft<'a> {
     pub(super) fn new(
         state: &'a ClusterState,
         now: Timestamp,
@@ -56,18 +59,18 @@ impl<'a> Draft<'a> {
         }
     }
 
-    pub(super) fn finish(mut self) -> Planned {
+    pub(super) fn finish(mut self) -> PlannerOutput {
         // If a move cannot be placed, the running instance continues alone.
         self.plan.create.retain(|new| new.placed.is_some() || new.beside.is_none() || new.moves_to.is_none());
-        Planned { plan: self.plan, wake_at: self.wake_at }
+        PlannerOutput { plan: self.plan, wake_at: self.wake_at }
     }
 
     /// Whether this plan stops or abandons the instance.
-    pub(super) fn ends(&self, instance: InstanceId) -> bool {
+    pub(super) fn stops_instance(&self, instance: InstanceId) -> bool {
         self.changed.contains(&instance)
     }
 
-    pub(super) fn loses(&self, instance: &Instance) -> bool {
+    pub(super) fn is_instance_lost(&self, instance: &Instance) -> bool {
         instance.lost || self.lost.contains(&instance.id)
     }
 
@@ -103,7 +106,9 @@ impl<'a> Draft<'a> {
         if !self.awaited.contains_key(&service.id) {
             let missing = dependencies::missing(self.state, service);
             if missing.is_none() {
-                self.plan.released.push(Release { service: service.id, generation: service.generation });
+                self.plan
+                    .released
+                    .push(DependencyRelease { service: service.id, generation: service.generation });
             }
             self.awaited.insert(service.id, missing);
         }
@@ -127,7 +132,7 @@ impl<'a> Draft<'a> {
         &mut self,
         service: &Service,
         (slot, generation): (Slot, Generation),
-        retry: retries::Retry,
+        retry: retries::SlotRetry,
         beside: Option<InstanceId>,
     ) {
         if self.is_full(self.plan.create.len()) {
@@ -149,7 +154,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Does nothing if the instance already has this desired state.
-    pub(super) fn set_desired(&mut self, instance: &Instance, desired: Desired, reason: &str) {
+    pub(super) fn set_desired(&mut self, instance: &Instance, desired: DesiredState, reason: &str) {
         if instance.desired < desired && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             let (instance, reason) = (instance.id, reason.to_owned());
@@ -159,19 +164,19 @@ impl<'a> Draft<'a> {
 
     /// Stops the instance, unless it has terminated by the time the plan is applied.
     pub(super) fn evict(&mut self, instance: &Instance, reason: String) {
-        if !self.ends(instance.id) && !self.is_full(self.plan.desire.len()) {
+        if !self.stops_instance(instance.id) && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
-            let (instance, desired) = (instance.id, Desired::Stop);
+            let (instance, desired) = (instance.id, DesiredState::Stop);
             self.plan.desire.push(DesiredChange { instance, desired, lost: false, only_live: true, reason });
         }
     }
 
     /// Frees the slot of an instance whose node is down.
-    pub(super) fn lose(&mut self, instance: &Instance, reason: String) {
+    pub(super) fn mark_lost(&mut self, instance: &Instance, reason: String) {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let desired = Desired::Remove;
+            let desired = DesiredState::Remove;
             let instance = instance.id;
             self.plan.desire.push(DesiredChange { instance, desired, lost: true, only_live: false, reason });
         }

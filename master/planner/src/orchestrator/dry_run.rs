@@ -7,16 +7,16 @@ pub mod changes;
 use skein_common::{
     InstanceId, Revision, ServiceId, Timestamp,
     cluster::{RebalanceConfig, RebalanceGoal},
-    instance::{Desired, Instance, News, Observed, Phase, Progress},
+    instance::{AttemptProgress, DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus},
     node::Liveness,
 };
 use skein_master_state::{
-    command::{Actor, Command, CommandKind, Rejection, Report},
-    invariant::{self, Broken},
+    command::{Actor, AgentInstanceReport, Command, CommandKind, Rejection},
+    invariant::{self, InvariantViolation},
     state::ClusterState,
 };
 
-use super::{Planned, Scope, rebalance};
+use super::{PlanScope, PlannerOutput, rebalance};
 use crate::scheduler::RebalanceMove;
 
 /// Maximum number of planner passes in a dry run.
@@ -49,7 +49,7 @@ impl DryRun {
     }
 
     /// Runs one pass of the planner and applies it. The plan is empty when there is nothing to do.
-    pub fn pass(&mut self) -> Planned {
+    pub fn pass(&mut self) -> PlannerOutput {
         let mut next = self.next_id;
         let state = &self.state;
         let mut ids = || loop {
@@ -60,7 +60,7 @@ impl DryRun {
                 return id;
             }
         };
-        let planned = super::plan(state, &Scope::All, self.now, &mut ids);
+        let planned = super::plan(state, &PlanScope::All, self.now, &mut ids);
         self.next_id = next;
         if !planned.plan.is_empty() {
             // A plan is never rejected.
@@ -75,32 +75,35 @@ impl DryRun {
     }
 
     /// Every reachable agent carries out its assignments. Returns whether there was anything to do.
-    pub fn obey(&mut self) -> bool {
-        let reports: Vec<_> = self.state.instances().filter_map(|i| self.obedience(i)).collect();
+    pub fn run_agents(&mut self) -> bool {
+        let reports: Vec<_> = self.state.instances().filter_map(|i| self.simulated_report(i)).collect();
         !reports.is_empty() && self.command(CommandKind::Observe { reports }).is_ok()
     }
 
-    fn obedience(&self, instance: &Instance) -> Option<Report> {
+    fn simulated_report(&self, instance: &Instance) -> Option<AgentInstanceReport> {
         let node = instance.node?;
         self.state.node(node).filter(|node| node.liveness == Liveness::Ready)?;
-        let Progress { attempt, phase } = instance.observed.progress;
+        let AttemptProgress { attempt, phase } = instance.observed.progress;
         let observed = |attempt, phase| {
-            let progress = Progress { attempt, phase };
-            News::Observed(Observed::of(progress, self.now))
+            let progress = AttemptProgress { attempt, phase };
+            ReportedStatus::Observed(ObservedState::of(progress, self.now))
         };
         let news = match instance.desired {
-            Desired::Remove => News::Gone,
-            Desired::Run | Desired::Stop if phase.is_terminal() => return None,
-            Desired::Stop => observed(attempt, Phase::Stopped),
-            Desired::Run if self.state.spec_of(instance).is_some_and(|spec| spec.mode.is_job()) => {
-                let done = Progress { attempt, phase: Phase::Stopped };
-                News::Observed(Observed { exit_code: Some(0), ..Observed::of(done, self.now) })
+            DesiredState::Remove => ReportedStatus::Gone,
+            DesiredState::Run | DesiredState::Stop if phase.is_terminal() => return None,
+            DesiredState::Stop => observed(attempt, InstancePhase::Stopped),
+            DesiredState::Run if self.state.spec_of(instance).is_some_and(|spec| spec.mode.is_job()) => {
+                let done = AttemptProgress { attempt, phase: InstancePhase::Stopped };
+                ReportedStatus::Observed(ObservedState {
+                    exit_code: Some(0),
+                    ..ObservedState::of(done, self.now)
+                })
             }
-            Desired::Run if phase == Phase::Ready => return None,
-            Desired::Run if phase < Phase::Ready => observed(attempt, Phase::Ready),
-            Desired::Run => observed(attempt.saturating_add(1), Phase::Ready),
+            DesiredState::Run if phase == InstancePhase::Ready => return None,
+            DesiredState::Run if phase < InstancePhase::Ready => observed(attempt, InstancePhase::Ready),
+            DesiredState::Run => observed(attempt.saturating_add(1), InstancePhase::Ready),
         };
-        Some(Report { node, instance: instance.id, news })
+        Some(AgentInstanceReport { node, instance: instance.id, news })
     }
 
     /// Alternates between planner and agents until neither has anything left to do.
@@ -111,7 +114,7 @@ impl DryRun {
     fn settle_within(&mut self, passes: usize) {
         for _ in 0..passes {
             let planned = !self.pass().plan.is_empty();
-            if !self.obey() && !planned {
+            if !self.run_agents() && !planned {
                 return;
             }
         }
@@ -122,7 +125,7 @@ impl DryRun {
 ///
 /// # Errors
 /// Returns the invariants that are violated before or after planning.
-pub fn restored(state: &ClusterState, now: Timestamp) -> Result<ClusterState, Vec<Broken>> {
+pub fn restored(state: &ClusterState, now: Timestamp) -> Result<ClusterState, Vec<InvariantViolation>> {
     check(state)?;
     let mut dry_run = DryRun::new(state, now);
     dry_run.settle_within(RESTORE_PASSES);
@@ -130,14 +133,14 @@ pub fn restored(state: &ClusterState, now: Timestamp) -> Result<ClusterState, Ve
     Ok(dry_run.state)
 }
 
-fn check(state: &ClusterState) -> Result<(), Vec<Broken>> {
+fn check(state: &ClusterState) -> Result<(), Vec<InvariantViolation>> {
     let broken = invariant::check(state);
     if broken.is_empty() { Ok(()) } else { Err(broken) }
 }
 
 /// A move that a rebalancing would make.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Move {
+pub struct PredictedMove {
     pub service: ServiceId,
     /// Service and slot.
     pub name: String,
@@ -154,7 +157,7 @@ pub fn moves(
     goal: RebalanceGoal,
     service: Option<ServiceId>,
     now: Timestamp,
-) -> Result<Vec<Move>, Rejection> {
+) -> Result<Vec<PredictedMove>, Rejection> {
     let mut dry_run = DryRun::new(state, now);
     let mut config = state.settings().config.as_ref().clone();
     // The pace changes when instances move, not which.
@@ -179,9 +182,9 @@ pub fn moves(
             let Some(instance) = before.instance(shift.instance) else { continue };
             let name = before.instance_name(instance);
             let start_first = new.beside.is_some();
-            moves.push(Move { service: new.service, name, start_first, shift: shift.clone() });
+            moves.push(PredictedMove { service: new.service, name, start_first, shift: shift.clone() });
         }
-        if !dry_run.obey() && planned.is_empty() {
+        if !dry_run.run_agents() && planned.is_empty() {
             break;
         }
     }
@@ -194,7 +197,7 @@ mod tests {
     use crate::testing::{Cluster, Planning as _, replicated};
 
     #[test]
-    fn the_planner_goes_on_with_a_restored_state() {
+    fn planner_resumes_from_a_restored_state() {
         let mut cluster = Cluster::new(3);
         cluster.create(replicated("web", 2));
         cluster.settle();
@@ -205,7 +208,8 @@ mod tests {
         // The backup was taken before the planner saw the service.
         cluster.create(replicated("new", 3));
         let after = restored(&cluster.state, later).unwrap();
-        let ready = after.instances().filter(|instance| instance.observed.progress.phase == Phase::Ready);
+        let ready =
+            after.instances().filter(|instance| instance.observed.progress.phase == InstancePhase::Ready);
         assert_eq!(ready.count(), 5);
         assert_eq!(cluster.state.instances().count(), 2, "the original does not change");
     }

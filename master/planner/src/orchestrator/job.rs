@@ -15,32 +15,32 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     Timestamp,
-    instance::{Desired, Phase, Slot},
+    instance::{DesiredState, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
-    service::{JobPhase, JobRun, Mode},
+    service::{JobPhase, JobRun, ServiceMode},
 };
 use skein_master_state::command::{JobStep, JobVerdict};
 
 use super::{
-    draft::Draft,
-    retries::{self, Retry},
+    draft::PlanDraft,
+    retries::{self, SlotRetry},
     rollout,
-    slots::{Hold, Slots, misplaced, suits},
+    slots::{ServiceSlots, SlotHolder, misplaced, suits},
 };
 
 /// Maximum number of nodes listed in a job's result.
 const MOST_NAMED: usize = 10;
 
-pub(super) fn advance<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
+pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     let service = slots.service;
     let Some(run) = &service.job else { return };
     match run.phase {
-        JobPhase::Running => go_on(draft, slots, run),
-        JobPhase::Completed | JobPhase::Failed => wind_up(draft, slots, run),
+        JobPhase::Running => advance_run(draft, slots, run),
+        JobPhase::Completed | JobPhase::Failed => clean_up_finished(draft, slots, run),
     }
 }
 
-fn go_on<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
+fn advance_run<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, run: &JobRun) {
     leave_drained(draft, slots);
     let wanted = wanted(draft, slots);
     retire(draft, slots, &wanted);
@@ -49,87 +49,89 @@ fn go_on<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
         return;
     }
     retry_failed(draft, slots);
-    let alive = slots.held().filter(|(_, hold)| matches!(hold, Hold::Live(_) | Hold::Created)).count();
+    let alive =
+        slots.held().filter(|(_, hold)| matches!(hold, SlotHolder::Live(_) | SlotHolder::Created)).count();
     let room = match slots.service.spec.mode {
-        Mode::Job { parallelism: 0, .. } | Mode::GlobalJob | Mode::Replicated { .. } | Mode::Global => {
-            usize::MAX
-        }
-        Mode::Job { parallelism, .. } => usize::try_from(parallelism).unwrap_or(usize::MAX),
+        ServiceMode::Job { parallelism: 0, .. }
+        | ServiceMode::GlobalJob
+        | ServiceMode::Replicated { .. }
+        | ServiceMode::Global => usize::MAX,
+        ServiceMode::Job { parallelism, .. } => usize::try_from(parallelism).unwrap_or(usize::MAX),
     };
     let free = wanted.into_iter().filter(|slot| !slots.is_held(*slot) && !is_done(slots, run, *slot));
     let free: Vec<_> = free.collect();
     for slot in free.into_iter().take(room.saturating_sub(alive)) {
-        let retry = Retry { failures: slots.failures_before(slot), ..Retry::default() };
+        let retry = SlotRetry { failures: slots.failures_before(slot), ..SlotRetry::default() };
         slots.create(draft, slot, retry);
     }
 }
 
 /// Instances that have started may run until the drain's deadline; others stop immediately. An instance that finishes
 /// before the plan is applied stays done, so a later pass decides whether to restart its slot.
-fn leave_drained<'a>(draft: &mut Draft<'a>, slots: &Slots<'a>) {
+fn leave_drained<'a>(draft: &mut PlanDraft<'a>, slots: &ServiceSlots<'a>) {
     for instance in slots.live() {
         let Some(node) = instance.node.filter(|node| node.availability == Availability::Drained) else {
             continue;
         };
-        let has_begun = instance.observed.progress.phase >= Phase::Starting;
-        if !has_begun || rollout::is_overdue(draft, Hold::Live(instance)) {
+        let has_begun = instance.observed.progress.phase >= InstancePhase::Starting;
+        if !has_begun || rollout::is_overdue(draft, SlotHolder::Live(instance)) {
             draft.evict(&instance, format!("node {} is drained", node.description.name));
         }
     }
 }
 
 /// Retires slots of an earlier run, and slots that are no longer wanted.
-fn retire<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, wanted: &BTreeSet<Slot>) {
+fn retire<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, wanted: &BTreeSet<Slot>) {
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
         let earlier = hold.instance().is_some_and(|instance| instance.generation != slots.service.generation);
         if earlier {
             slots.retire(draft, slot, "a new run of the job has started");
-        } else if !wanted.contains(&slot) && !matches!(hold, Hold::Completed(_)) {
+        } else if !wanted.contains(&slot) && !matches!(hold, SlotHolder::Completed(_)) {
             slots.remove(draft, slot, "the job no longer includes its node");
         }
     }
 }
 
-fn retry_failed<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
+fn retry_failed<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
-        let Hold::Failed(instance) = hold else { continue };
+        let SlotHolder::Failed(instance) = hold else { continue };
         let retry = retries::retry(&instance, draft.now);
         // Every failure in the run counts, including in-place restarts, regardless of how long the instance ran.
         let failures = slots.failures_before(slot).saturating_add(1);
-        draft.set_desired(&instance, Desired::Stop, "");
-        slots.create(draft, slot, Retry { failures, ..retry });
+        draft.set_desired(&instance, DesiredState::Stop, "");
+        slots.create(draft, slot, SlotRetry { failures, ..retry });
     }
 }
 
-fn wanted(draft: &Draft<'_>, slots: &Slots<'_>) -> BTreeSet<Slot> {
+fn wanted(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> BTreeSet<Slot> {
     let spec = &slots.service.spec;
     match spec.mode {
-        Mode::Job { completions, .. } => (1..=completions).map(Slot::Number).collect(),
-        Mode::GlobalJob => {
-            let nodes = draft.state.nodes().filter(|node| takes_part(slots, node));
+        ServiceMode::Job { completions, .. } => (1..=completions).map(Slot::Number).collect(),
+        ServiceMode::GlobalJob => {
+            let nodes = draft.state.nodes().filter(|node| includes_node(slots, node));
             nodes.map(|node| Slot::Node(node.id)).collect()
         }
-        Mode::Replicated { .. } | Mode::Global => BTreeSet::new(),
+        ServiceMode::Replicated { .. } | ServiceMode::Global => BTreeSet::new(),
     }
 }
 
 /// Whether a global job includes this node: it may start there, or already has.
-fn takes_part(slots: &Slots<'_>, node: &Node) -> bool {
+fn includes_node(slots: &ServiceSlots<'_>, node: &Node) -> bool {
     let may_wait = || node.liveness != Liveness::Down && misplaced(node, &slots.service.spec).is_none();
     match slots.hold(Slot::Node(node.id)) {
-        Hold::Completed(_) => true,
-        Hold::Live(instance) if instance.node.is_some() => true,
-        Hold::Live(_) | Hold::Failed(_) => may_wait(),
-        Hold::Free | Hold::Created => node.availability == Availability::Active && may_wait(),
+        SlotHolder::Completed(_) => true,
+        SlotHolder::Live(instance) if instance.node.is_some() => true,
+        SlotHolder::Live(_) | SlotHolder::Failed(_) => may_wait(),
+        SlotHolder::Free | SlotHolder::Created => node.availability == Availability::Active && may_wait(),
     }
 }
 
 /// Eligible nodes on which a global job did not run, with the reasons; empty = none.
-fn left_out(draft: &Draft<'_>, slots: &Slots<'_>) -> String {
+fn skipped_nodes(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> String {
     let spec = &slots.service.spec;
-    if spec.mode != Mode::GlobalJob {
+    if spec.mode != ServiceMode::GlobalJob {
         return String::new();
     }
     let reason = |node: &Node| match (node.liveness, node.availability) {
@@ -154,21 +156,21 @@ fn left_out(draft: &Draft<'_>, slots: &Slots<'_>) -> String {
 }
 
 fn verdict(
-    draft: &mut Draft<'_>,
-    slots: &Slots<'_>,
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
     run: &JobRun,
     wanted: &BTreeSet<Slot>,
 ) -> Option<(JobVerdict, String)> {
     let policy = slots.service.spec.job;
     let failures = failures(slots).saturating_add(run.past_failures);
     if failures > u64::from(policy.backoff_limit) {
-        let last = slots.last_words().map(|words| format!(", last: {words}")).unwrap_or_default();
+        let last = slots.latest_message().map(|words| format!(", last: {words}")).unwrap_or_default();
         let reason = format!("{failures} failures, more than the limit of {}{last}", policy.backoff_limit);
         return Some((JobVerdict::Fail, reason));
     }
     let done = |slot: &Slot| is_done(slots, run, *slot);
     if !wanted.is_empty() && wanted.iter().all(done) {
-        return Some((JobVerdict::Complete, left_out(draft, slots)));
+        return Some((JobVerdict::Complete, skipped_nodes(draft, slots)));
     }
     // The deadline counts from the time when the job's dependencies are met.
     if slots.service.waits {
@@ -185,29 +187,29 @@ fn verdict(
 }
 
 /// Whether the slot's instance exited with code 0. Its record may have been removed with its node.
-fn is_done(slots: &Slots<'_>, run: &JobRun, slot: Slot) -> bool {
+fn is_done(slots: &ServiceSlots<'_>, run: &JobRun, slot: Slot) -> bool {
     slots.is_completed(slot) || matches!(slot, Slot::Number(number) if run.done.contains(&number))
 }
 
 /// Failures in the current run: in-place restarts and abandoned instances.
-fn failures(slots: &Slots<'_>) -> u64 {
-    let of_slot = |hold: Hold<'_>| match hold {
-        Hold::Live(instance) | Hold::Completed(instance) | Hold::Failed(instance) => {
-            let over = u64::from(matches!(hold, Hold::Failed(_)));
+fn failures(slots: &ServiceSlots<'_>) -> u64 {
+    let of_slot = |hold: SlotHolder<'_>| match hold {
+        SlotHolder::Live(instance) | SlotHolder::Completed(instance) | SlotHolder::Failed(instance) => {
+            let over = u64::from(matches!(hold, SlotHolder::Failed(_)));
             let restarts = instance.observed.failed_attempts();
             u64::from(instance.failures) + u64::from(restarts) + over
         }
-        Hold::Free | Hold::Created => 0,
+        SlotHolder::Free | SlotHolder::Created => 0,
     };
     slots.held().map(|(_, hold)| of_slot(hold)).sum()
 }
 
 /// Stops live instances, keeps the records of terminated ones, and removes the service when its TTL expires.
-fn wind_up<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>, run: &JobRun) {
+fn clean_up_finished<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, run: &JobRun) {
     let held: Vec<_> = slots.held().collect();
     for (_, hold) in held {
-        if let Hold::Live(instance) = hold {
-            draft.set_desired(&instance, Desired::Stop, "the job has finished");
+        if let SlotHolder::Live(instance) = hold {
+            draft.set_desired(&instance, DesiredState::Stop, "the job has finished");
         }
     }
     let ttl = slots.service.spec.job.ttl_after_finished;

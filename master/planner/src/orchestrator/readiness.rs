@@ -7,15 +7,15 @@
 //! See `rollout` and `slots` for how the planner reacts, and `grpc/view` in `master` for the counts that users see.
 
 use skein_common::{
-    instance::{Desired, Instance, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
     rollout::{Rollout, RolloutPhase},
-    service::{JobPhase, JobRun, Mode},
+    service::{JobPhase, JobRun, ServiceMode},
 };
 
 use skein_master_state::state::{ClusterState, Service};
 
-use super::{dependencies, retries::is_given_up, slots::suits};
+use super::{dependencies, retries::has_exhausted_restarts, slots::suits};
 
 /// What a deployment should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum DeploymentStatus {
 
 /// What prevents a service from running as specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum ObstacleCause {
     Deleting,
     WaitingForDependencies,
     RollingOut,
@@ -48,7 +48,7 @@ pub enum Cause {
     RecoveryOpen,
 }
 
-impl Cause {
+impl ObstacleCause {
     /// A stable, machine-readable name that never changes.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -72,123 +72,129 @@ impl Cause {
 
 /// Why a service is not running as specified. If there is no obstacle, it is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Readiness {
-    pub obstacle: Option<Obstacle>,
+pub struct ServiceReadiness {
+    pub obstacle: Option<ReadinessObstacle>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Obstacle {
-    pub cause: Cause,
+pub struct ReadinessObstacle {
+    pub cause: ObstacleCause,
     /// Human-readable description.
     pub message: String,
 }
 
-impl Readiness {
+impl ServiceReadiness {
     #[must_use]
-    pub fn standing(&self) -> DeploymentStatus {
+    pub fn deployment_status(&self) -> DeploymentStatus {
         match self.obstacle.as_ref().map(|obstacle| obstacle.cause) {
             None => DeploymentStatus::Healthy,
             Some(
-                Cause::Deleting
-                | Cause::WaitingForDependencies
-                | Cause::RollingOut
-                | Cause::RollingBack
-                | Cause::InstancesNotReady
-                | Cause::JobRunning,
+                ObstacleCause::Deleting
+                | ObstacleCause::WaitingForDependencies
+                | ObstacleCause::RollingOut
+                | ObstacleCause::RollingBack
+                | ObstacleCause::InstancesNotReady
+                | ObstacleCause::JobRunning,
             ) => DeploymentStatus::Converging,
-            Some(Cause::AwaitingPromotion) => DeploymentStatus::AwaitingPromotion,
+            Some(ObstacleCause::AwaitingPromotion) => DeploymentStatus::AwaitingPromotion,
             Some(
-                Cause::RolloutPaused
-                | Cause::RolledBack
-                | Cause::DependencyFailed
-                | Cause::RestartsExhausted
-                | Cause::JobFailed
-                | Cause::RecoveryOpen,
+                ObstacleCause::RolloutPaused
+                | ObstacleCause::RolledBack
+                | ObstacleCause::DependencyFailed
+                | ObstacleCause::RestartsExhausted
+                | ObstacleCause::JobFailed
+                | ObstacleCause::RecoveryOpen,
             ) => DeploymentStatus::Failed,
         }
     }
 }
 
 #[must_use]
-pub fn readiness(state: &ClusterState, service: &Service) -> Readiness {
+pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
     let obstacle = if state.recovery().is_some() {
         let message =
             "a recovery is in progress: nothing is started or stopped until you run skein recovery finish";
-        obstacle(Cause::RecoveryOpen, message.to_owned())
+        obstacle(ObstacleCause::RecoveryOpen, message.to_owned())
     } else if service.deleting {
-        obstacle(Cause::Deleting, "the service is being deleted".to_owned())
+        obstacle(ObstacleCause::Deleting, "the service is being deleted".to_owned())
     } else if service.spec.schedule.is_some() {
         // The runs of a schedule are separate services.
         None
     } else if let Some(run) = &service.job {
         of_job(run)
     } else {
-        held_up(service)
+        rollout_obstacle(service)
             .or_else(|| dependencies(state, service))
             .or_else(|| instances(state, service))
-            .or_else(|| watched(service))
+            .or_else(|| monitoring_obstacle(service))
     };
-    Readiness { obstacle }
+    ServiceReadiness { obstacle }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every caller wants an option")]
-const fn obstacle(cause: Cause, message: String) -> Option<Obstacle> {
-    Some(Obstacle { cause, message })
+const fn obstacle(cause: ObstacleCause, message: String) -> Option<ReadinessObstacle> {
+    Some(ReadinessObstacle { cause, message })
 }
 
-fn of_job(run: &JobRun) -> Option<Obstacle> {
+fn of_job(run: &JobRun) -> Option<ReadinessObstacle> {
     match run.phase {
         JobPhase::Completed => None,
-        JobPhase::Running => obstacle(Cause::JobRunning, "the job runs".to_owned()),
-        JobPhase::Failed => obstacle(Cause::JobFailed, format!("the job has failed: {}", run.reason)),
+        JobPhase::Running => obstacle(ObstacleCause::JobRunning, "the job runs".to_owned()),
+        JobPhase::Failed => obstacle(ObstacleCause::JobFailed, format!("the job has failed: {}", run.reason)),
     }
 }
 
 /// The rollout cannot continue automatically, or was rolled back.
-fn held_up(service: &Service) -> Option<Obstacle> {
+fn rollout_obstacle(service: &Service) -> Option<ReadinessObstacle> {
     let rollout = service.rollout.as_ref()?;
     let generation = rollout.generation;
     match (rollout.phase, &rollout.rolled_back_because) {
         (RolloutPhase::Paused, _) => {
             let message = format!("the rollout of generation {generation} is paused: {}", rollout.reason);
-            obstacle(Cause::RolloutPaused, message)
+            obstacle(ObstacleCause::RolloutPaused, message)
         }
         (RolloutPhase::AwaitingPromotion, _) => obstacle(
-            Cause::AwaitingPromotion,
+            ObstacleCause::AwaitingPromotion,
             format!("the canaries of generation {generation} are ready: promote them or roll back"),
         ),
         // A later change that needed no rollout, such as another number of replicas, supersedes the failure.
-        (RolloutPhase::Completed, Some(failure)) if service.updated_at <= rollout.started_at => {
-            obstacle(Cause::RolledBack, format!("the last rollout failed and was rolled back: {failure}"))
-        }
+        (RolloutPhase::Completed, Some(failure)) if service.updated_at <= rollout.started_at => obstacle(
+            ObstacleCause::RolledBack,
+            format!("the last rollout failed and was rolled back: {failure}"),
+        ),
         (RolloutPhase::Completed | RolloutPhase::Running, _) => None,
     }
 }
 
-fn dependencies(state: &ClusterState, service: &Service) -> Option<Obstacle> {
+fn dependencies(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
     let message = service.waits.then(|| dependencies::missing(state, service)).flatten()?;
-    let in_vain = dependencies::waits_in_vain(state, service);
-    obstacle(if in_vain { Cause::DependencyFailed } else { Cause::WaitingForDependencies }, message)
+    let in_vain = dependencies::has_failed_dependency(state, service);
+    obstacle(
+        if in_vain { ObstacleCause::DependencyFailed } else { ObstacleCause::WaitingForDependencies },
+        message,
+    )
 }
 
 /// Fewer instances than desired are Ready with the current spec.
-fn instances(state: &ClusterState, service: &Service) -> Option<Obstacle> {
+fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
     let all = state.instances_of(service.id).map(AsRef::as_ref);
     let current: Vec<&Instance> = all
-        .filter(|i| i.desired == Desired::Run && !state.is_out_of_reach(i) && state.is_current(i))
+        .filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
         .collect();
-    if let Some(instance) = current.iter().find(|instance| is_given_up(state, instance)) {
+    if let Some(instance) = current.iter().find(|instance| has_exhausted_restarts(state, instance)) {
         return obstacle(
-            Cause::RestartsExhausted,
+            ObstacleCause::RestartsExhausted,
             format!("{} has reached its restart limit{}", state.instance_name(instance), because(instance)),
         );
     }
     let (ready, wanted) = match service.spec.mode {
-        Mode::Replicated { replicas } => {
+        ServiceMode::Replicated { replicas } => {
             let ready = current.iter().filter(|instance| serves(instance)).count();
             (ready, usize::try_from(replicas).unwrap_or(usize::MAX))
         }
-        Mode::Global | Mode::GlobalJob | Mode::Job { .. } => on_nodes(state, service, &current),
+        ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
+            on_nodes(state, service, &current)
+        }
     };
     if ready >= wanted {
         return None;
@@ -197,7 +203,7 @@ fn instances(state: &ClusterState, service: &Service) -> Option<Obstacle> {
     let detail =
         waiting.map(|one| (state.instance_name(one), because(one))).filter(|(_, why)| !why.is_empty());
     let detail = detail.map(|(name, why)| format!("; {name}{why}")).unwrap_or_default();
-    let cause = under_way(service).map_or(Cause::InstancesNotReady, cause_of);
+    let cause = active_rollout(service).map_or(ObstacleCause::InstancesNotReady, cause_of);
     obstacle(cause, format!("{ready} of {wanted} instances are ready{detail}"))
 }
 
@@ -219,7 +225,7 @@ fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (
 /// Whether the instance is Ready, or was meant to run once and exited successfully.
 fn serves(instance: &Instance) -> bool {
     let observed = &instance.observed;
-    let is_done = observed.progress.phase == Phase::Stopped && observed.exit_code.unwrap_or(0) == 0;
+    let is_done = observed.progress.phase == InstancePhase::Stopped && observed.exit_code.unwrap_or(0) == 0;
     instance.is_ready() || is_done
 }
 
@@ -229,18 +235,18 @@ fn because(instance: &Instance) -> String {
 }
 
 /// All instances are running, but the rollout is still monitoring them for failures.
-fn watched(service: &Service) -> Option<Obstacle> {
-    let rollout = under_way(service)?;
+fn monitoring_obstacle(service: &Service) -> Option<ReadinessObstacle> {
+    let rollout = active_rollout(service)?;
     let message = format!("generation {} is ready and is being monitored for failures", rollout.generation);
     obstacle(cause_of(rollout), message)
 }
 
-fn under_way(service: &Service) -> Option<&Rollout> {
-    service.rollout.as_ref().filter(|rollout| rollout.is_under_way())
+fn active_rollout(service: &Service) -> Option<&Rollout> {
+    service.rollout.as_ref().filter(|rollout| rollout.is_in_progress())
 }
 
-const fn cause_of(rollout: &Rollout) -> Cause {
-    if rollout.is_rollback { Cause::RollingBack } else { Cause::RollingOut }
+const fn cause_of(rollout: &Rollout) -> ObstacleCause {
+    if rollout.is_rollback { ObstacleCause::RollingBack } else { ObstacleCause::RollingOut }
 }
 
 #[cfg(test)]

@@ -16,24 +16,26 @@ use std::time::Duration;
 use skein_common::{
     ServiceId, Timestamp,
     cluster::{RebalanceConfig, RebalanceRun},
-    instance::{Desired, Instance, Phase},
+    instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
     rollout::RolloutPhase,
-    service::{Publish, ServiceSpec, UpdateOrder},
+    service::{PortPublishing, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
     command::RebalanceStep,
     state::{ClusterState, Service},
 };
 
-use super::{Scope, draft::Draft, retries};
-use crate::scheduler::{BACKOFF_TRUST, Candidate, Pace, RebalanceMove, Scheduler, ServiceInstances};
+use super::{PlanScope, draft::PlanDraft, retries};
+use crate::scheduler::{
+    BACKOFF_TRUST, MoveCandidate, MoveLimits, RebalanceMove, Scheduler, ServiceInstances,
+};
 
 /// How long a run waits for services that are not settled, and for nodes that do not respond.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The state of services and moves, as their instances show it.
-struct Survey<'a> {
+struct RebalanceSurvey<'a> {
     parties: Vec<ServiceInstances<'a>>,
     /// Moves in progress.
     moving: usize,
@@ -41,14 +43,14 @@ struct Survey<'a> {
     unsettled: bool,
 }
 
-pub(super) fn advance(draft: &mut Draft<'_>, scope: &Scope) {
+pub(super) fn advance(draft: &mut PlanDraft<'_>, scope: &PlanScope) {
     let settings = draft.state.settings();
     let config = &settings.config.scheduling.rebalance;
     match &settings.rebalance {
         // Other changes come first, because they affect what a move gains.
         Some(_) if draft.is_busy() => {}
-        Some(run) => go_on(draft, run, config),
-        None if config.enabled() && *scope == Scope::All => {
+        Some(run) => advance_run(draft, run, config),
+        None if config.enabled() && *scope == PlanScope::All => {
             let due = settings.rebalanced_at + config.interval();
             if due > draft.now {
                 draft.wake(due);
@@ -61,9 +63,9 @@ pub(super) fn advance(draft: &mut Draft<'_>, scope: &Scope) {
     }
 }
 
-fn go_on(draft: &mut Draft<'_>, run: &RebalanceRun, config: &RebalanceConfig) {
+fn advance_run(draft: &mut PlanDraft<'_>, run: &RebalanceRun, config: &RebalanceConfig) {
     let survey = survey(draft.state, draft.now, run.service);
-    let shifts = shifts(draft.state, run, config, &survey);
+    let shifts = select_moves(draft.state, run, config, &survey);
     let patient_until = run.started_at + PATIENCE;
     if shifts.is_empty() && survey.moving == 0 {
         if survey.unsettled && patient_until > draft.now {
@@ -80,36 +82,36 @@ pub(super) fn next(state: &ClusterState, now: Timestamp) -> Vec<RebalanceMove> {
     let settings = state.settings();
     let Some(run) = &settings.rebalance else { return Vec::new() };
     let survey = survey(state, now, run.service);
-    shifts(state, run, &settings.config.scheduling.rebalance, &survey)
+    select_moves(state, run, &settings.config.scheduling.rebalance, &survey)
 }
 
-fn shifts(
+fn select_moves(
     state: &ClusterState,
     run: &RebalanceRun,
     config: &RebalanceConfig,
-    survey: &Survey<'_>,
+    survey: &RebalanceSurvey<'_>,
 ) -> Vec<RebalanceMove> {
     let most = usize::try_from(config.max_moves()).unwrap_or(usize::MAX);
-    let pace = Pace {
+    let pace = MoveLimits {
         goal: run.goal,
         min_gain_percent: config.min_gain_percent(),
         most: most.saturating_sub(survey.moving),
     };
-    Scheduler::new(state).shift(&survey.parties, pace)
+    Scheduler::new(state).find_moves(&survey.parties, pace)
 }
 
-fn begin(draft: &mut Draft<'_>, shift: &RebalanceMove) {
+fn begin(draft: &mut PlanDraft<'_>, shift: &RebalanceMove) {
     let state = draft.state;
     let Some(instance) = state.instance(shift.instance) else { return };
     let Some(service) = state.service(instance.service) else { return };
     let explanation = format!("moves to node {}: {}", state.node_name(shift.to), shift.reason);
-    let retry = retries::Retry { explanation, moves_to: Some(shift.to), ..retries::Retry::default() };
+    let retry = retries::SlotRetry { explanation, moves_to: Some(shift.to), ..retries::SlotRetry::default() };
     let slot = (instance.slot, service.generation_after(Some(instance)));
     if starts_first(&service.spec) {
         draft.create(service, slot, retry, Some(instance.id));
     } else {
         let reason = retry.explanation.clone();
-        draft.set_desired(instance, Desired::Stop, &reason);
+        draft.set_desired(instance, DesiredState::Stop, &reason);
         draft.create(service, slot, retry, None);
     }
 }
@@ -117,14 +119,17 @@ fn begin(draft: &mut Draft<'_>, shift: &RebalanceMove) {
 /// A port in host mode belongs to one instance at a time. A single replica that is updated stop-first may not tolerate
 /// a second one. With several replicas, one more does no harm.
 fn starts_first(spec: &ServiceSpec) -> bool {
-    let exclusive = spec.ports.iter().any(|port| matches!(port.publish, Publish::Host { .. }));
+    let exclusive = spec.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
     let single = spec.replicas() == Some(1) && spec.update.order == UpdateOrder::StopFirst;
     !exclusive && !single
 }
 
-fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Survey<'_> {
-    let mut survey =
-        Survey { parties: Vec::new(), moving: 0, unsettled: state.nodes().any(|node| is_late(node)) };
+fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> RebalanceSurvey<'_> {
+    let mut survey = RebalanceSurvey {
+        parties: Vec::new(),
+        moving: 0,
+        unsettled: state.nodes().any(|node| is_late(node)),
+    };
     for service in state.services() {
         let mut party = ServiceInstances {
             service: service.id,
@@ -138,12 +143,12 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Surv
             let underway = slot.iter().any(|instance| is_moving(instance)) || slot.len() > 1;
             moving += usize::from(slot.iter().any(|instance| is_moving(instance)));
             ready += usize::from(slot.iter().any(|instance| state.is_serving(instance)));
-            homeless += usize::from(slot.iter().all(|instance| is_homeless(state, now, instance)));
+            homeless += usize::from(slot.iter().all(|instance| lacks_only_a_node(state, now, instance)));
             // The node of the slot once all current changes are done.
             let Some(last) = slot.iter().max_by_key(|i| (i.created_revision, i.id)) else { continue };
             let Some(node) = last.node.or(last.moves_to) else { continue };
             let movable = !underway && last.is_ready() && may_leave(state, now, last);
-            party.seats.push(Candidate { instance: last.id, node, movable });
+            party.seats.push(MoveCandidate { instance: last.id, node, movable });
         }
         survey.moving += moving;
         if only.is_none_or(|only| only == service.id) {
@@ -163,11 +168,11 @@ fn live<'a>(state: &'a ClusterState, service: &Service) -> Vec<&'a Instance> {
 /// Whether a rebalancing created the instance, and its first attempt is not Ready yet.
 fn is_moving(instance: &Instance) -> bool {
     let progress = instance.observed.progress;
-    instance.moves_to.is_some() && progress.attempt == 1 && progress.phase < Phase::Ready
+    instance.moves_to.is_some() && progress.attempt == 1 && progress.phase < InstancePhase::Ready
 }
 
 /// Whether the instance is waiting only for a node. That may last forever, so no run waits for it.
-fn is_homeless(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool {
+fn lacks_only_a_node(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool {
     let others = state.instances_in(instance.service, instance.slot).filter(|other| other.id != instance.id);
     let is_free = others.filter(|other| !other.lost).all(|other| other.occupies().is_none());
     instance.node.is_none() && instance.not_before <= now && is_free
@@ -196,7 +201,7 @@ fn may_leave(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool 
 fn budget(service: &Service, ready: usize, moving: usize) -> usize {
     let spec = &service.spec;
     let Some(replicas) = spec.replicas() else { return 0 };
-    let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.is_under_way());
+    let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.is_in_progress());
     if service.deleting || rolls || spec.has_local_volumes() {
         return 0;
     }

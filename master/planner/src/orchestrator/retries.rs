@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_common::{
     NodeId, Timestamp,
     backoff::Backoff,
-    instance::{Instance, Phase},
+    instance::{Instance, InstancePhase},
     service::RestartCondition,
 };
 use skein_master_state::ClusterState;
@@ -18,7 +18,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// When, why and where a slot gets its next instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Retry {
+pub(super) struct SlotRetry {
     pub(super) not_before: Timestamp,
     pub(super) failures: u32,
     pub(super) explanation: String,
@@ -28,12 +28,12 @@ pub(super) struct Retry {
 
 /// The backoff after `failed`. The first rejection causes none, because the next instance goes to another node or gets
 /// another port.
-pub(super) fn retry(failed: &Instance, now: Timestamp) -> Retry {
+pub(super) fn retry(failed: &Instance, now: Timestamp) -> SlotRetry {
     let lived = now.since(failed.created_at);
     let failures = if lived >= BACKOFF_TRUST { 1 } else { failed.failures.saturating_add(1) };
-    let rejected = failed.observed.progress.phase == Phase::Rejected;
+    let rejected = failed.observed.progress.phase == InstancePhase::Rejected;
     if failures == 1 && rejected {
-        return Retry { failures, ..Retry::default() };
+        return SlotRetry { failures, ..SlotRetry::default() };
     }
     let not_before = now + Backoff { initial: BACKOFF_START, max: BACKOFF_MAX }.after(failures);
     let times = if failures == 1 { "once".to_owned() } else { format!("{failures} times in a row") };
@@ -43,17 +43,17 @@ pub(super) fn retry(failed: &Instance, now: Timestamp) -> Retry {
         (message, _) => message.to_owned(),
     };
     let explanation = format!("waits until {not_before}: failed {times}, last: {last}");
-    Retry { not_before, failures, explanation, moves_to: None }
+    SlotRetry { not_before, failures, explanation, moves_to: None }
 }
 
 /// Whether the agent has exhausted the restarts that the service allows. The service then stays as it is until it is
 /// updated, as in Swarm.
-pub(super) fn is_given_up(state: &ClusterState, instance: &Instance) -> bool {
+pub(super) fn has_exhausted_restarts(state: &ClusterState, instance: &Instance) -> bool {
     let Some(restart) = state.spec_of(instance).map(|spec| spec.restart) else { return false };
     let restarts = instance.observed.failed_attempts();
     // Without a container, the agent no longer knows the instance or could not create it. Another node may succeed.
     let was_seen = !instance.observed.container_id.is_empty();
-    instance.observed.progress.phase == Phase::Failed
+    instance.observed.progress.phase == InstancePhase::Failed
         && was_seen
         && restart.condition != RestartCondition::None
         && restart.max_attempts.is_some_and(|limit| restarts >= limit)

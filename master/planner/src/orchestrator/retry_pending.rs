@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use skein_common::{NodeId, ServiceId, service::ServiceSpec};
 use skein_master_state::state::ClusterState;
 
-use super::Scope;
+use super::PlanScope;
 
-pub(super) enum Prospect {
+pub(super) enum RetryProspect {
     None,
     /// Only if one of the changed nodes can take it.
     Perhaps,
@@ -34,8 +34,8 @@ pub(super) struct RetryFilter<'a> {
 }
 
 impl<'a> RetryFilter<'a> {
-    pub(super) fn of(state: &'a ClusterState, scope: &'a Scope) -> Self {
-        let Scope::Only { services, freed, nodes } = scope else {
+    pub(super) fn of(state: &'a ClusterState, scope: &'a PlanScope) -> Self {
+        let PlanScope::Only { services, freed, nodes } = scope else {
             let (names, nodes) = (BTreeSet::new(), BTreeSet::new());
             return Self { services: None, names, displaces_from: None, nodes };
         };
@@ -51,16 +51,16 @@ impl<'a> RetryFilter<'a> {
     }
 
     /// `priority`: from the latest spec of the service.
-    pub(super) fn prospect(&self, service: ServiceId, spec: &ServiceSpec, priority: u8) -> Prospect {
+    pub(super) fn prospect(&self, service: ServiceId, spec: &ServiceSpec, priority: u8) -> RetryProspect {
         let is_looked_at = self.services.is_none_or(|services| services.contains(&service));
         let displaces = self.displaces_from.is_some_and(|least| priority >= least);
         let mut relations = spec.placement.affinities.iter().map(|affinity| affinity.service.as_str());
         if is_looked_at || displaces || relations.any(|other| self.names.contains(other)) {
-            Prospect::Good
+            RetryProspect::Good
         } else if self.nodes.is_empty() {
-            Prospect::None
+            RetryProspect::None
         } else {
-            Prospect::Perhaps
+            RetryProspect::Perhaps
         }
     }
 }

@@ -20,15 +20,15 @@ use skein_common::{
     instance::Slot,
     node::{Availability, Liveness},
     rollout::Rollout,
-    service::{Publish, ServiceSpec, UpdateOrder, UpdatePolicy},
+    service::{PortPublishing, ServiceSpec, UpdateOrder, UpdatePolicy},
 };
 use skein_master_state::state::Service;
 
 use super::{
-    draft::Draft,
+    draft::PlanDraft,
     retries, rollout_outcome,
-    rollout_survey::{Candidate, Survey},
-    slots::{Hold, Record, Slots, misplaced},
+    rollout_survey::{ReplacementCandidate, RolloutSurvey},
+    slots::{InstanceWithNode, ServiceSlots, SlotHolder, misplaced},
     stranded,
 };
 
@@ -43,14 +43,14 @@ enum SlotState {
     Homeless,
     /// Not Ready yet, or being replaced.
     Unsettled,
-    Outdated(Candidate),
+    Outdated(ReplacementCandidate),
     /// Nothing is lost by replacing the instance immediately.
     ReplaceNow {
         reason: String,
     },
 }
 
-pub(super) fn advance<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
+pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     let policy = policy(slots.service);
     finish_successions(draft, slots);
     let mut survey = survey(draft, slots);
@@ -64,7 +64,11 @@ pub(super) fn advance<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
     replace(draft, slots, &policy, survey, updates);
 }
 
-fn is_homeless(draft: &mut Draft<'_>, slots: &Slots<'_>, instance: &Record<'_>) -> bool {
+fn is_unschedulable(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    instance: &InstanceWithNode<'_>,
+) -> bool {
     instance.node.is_none() && stranded::has_no_room(draft, slots, instance)
 }
 
@@ -79,10 +83,10 @@ fn policy(service: &Service) -> UpdatePolicy {
 
 /// `updates`: how many instances may be brought to the new generation. Those that leave their node do not count.
 fn replace<'a>(
-    draft: &mut Draft<'a>,
-    slots: &mut Slots<'a>,
+    draft: &mut PlanDraft<'a>,
+    slots: &mut ServiceSlots<'a>,
     policy: &UpdatePolicy,
-    survey: Survey,
+    survey: RolloutSurvey,
     mut updates: usize,
 ) {
     let service = slots.service;
@@ -106,7 +110,7 @@ fn replace<'a>(
         let follows_data = candidate.misplaced && service.spec.has_local_volumes();
         if start_first && candidate.ready && !follows_data {
             moving += 1;
-            slots.succeed(draft, candidate.slot, &candidate.reason);
+            slots.start_successor(draft, candidate.slot, &candidate.reason);
         } else if !candidate.ready
             || unavailable < most.saturating_add(if candidate.misplaced { 0 } else { excused })
         {
@@ -122,27 +126,28 @@ fn replace<'a>(
 
 /// Two instances on one node cannot share a port in host mode.
 fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
-    let exclusive = spec.ports.iter().any(|port| matches!(port.publish, Publish::Host { .. }));
+    let exclusive = spec.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
     policy.order == UpdateOrder::StartFirst && !exclusive
 }
 
 /// Stops the old instance once the new one is Ready, and stops the new one if it is no longer wanted.
-fn finish_successions<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
+fn finish_successions<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     for (slot, holder, successor) in slots.successions() {
         let ready = successor.is_ready();
         let holder_stays =
-            slots.runs_what_it_should(draft, &holder) && must_leave(draft, slots, &holder).is_none();
+            slots.runs_target_generation(draft, &holder) && must_leave(draft, slots, &holder).is_none();
         // While the rollout is paused, an instance that must leave its node is replaced by the last good generation.
         let may_be_bad = slots.service.held_generation().is_some()
             && !holder_stays
             && successor.generation != slots.generation(slot);
-        if !slots.runs_what_it_should(draft, &successor) || must_leave(draft, slots, &successor).is_some() {
+        if !slots.runs_target_generation(draft, &successor) || must_leave(draft, slots, &successor).is_some()
+        {
             slots.end_successor(draft, slot, "the service was updated again");
         } else if !ready && may_be_bad {
             slots.end_successor(draft, slot, "the rollout is waiting for user action");
         } else if holder_stays && !ready && !may_still_move(draft, slots, &successor) {
             slots.end_successor(draft, slot, "its predecessor no longer has to leave its node");
-        } else if !ready && is_overdue(draft, Hold::Live(holder)) {
+        } else if !ready && is_overdue(draft, SlotHolder::Live(holder)) {
             slots.hand_over(draft, slot, "the drain deadline has passed");
         } else if ready {
             let moved = successor.moves_to.and(successor.node);
@@ -154,8 +159,8 @@ fn finish_successions<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) {
 }
 
 /// Whether the drain of the instance's node has passed its deadline. Before that, the planner is woken at the deadline.
-pub(super) fn is_overdue(draft: &mut Draft<'_>, hold: Hold<'_>) -> bool {
-    let Hold::Live(instance) = hold else { return false };
+pub(super) fn is_overdue(draft: &mut PlanDraft<'_>, hold: SlotHolder<'_>) -> bool {
+    let SlotHolder::Live(instance) = hold else { return false };
     let Some(node) = instance.node.filter(|node| node.availability == Availability::Drained) else {
         return false;
     };
@@ -166,7 +171,11 @@ pub(super) fn is_overdue(draft: &mut Draft<'_>, hold: Hold<'_>) -> bool {
 }
 
 /// Whether the successor belongs to a rebalancing move and has time left to become Ready.
-fn may_still_move(draft: &mut Draft<'_>, slots: &Slots<'_>, successor: &Record<'_>) -> bool {
+fn may_still_move(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    successor: &InstanceWithNode<'_>,
+) -> bool {
     let deadline = slots.service.spec.update.progress_deadline;
     if successor.moves_to.is_none() || successor.node.is_none() {
         return false;
@@ -179,27 +188,27 @@ fn may_still_move(draft: &mut Draft<'_>, slots: &Slots<'_>, successor: &Record<'
     in_time
 }
 
-fn survey<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) -> Survey {
-    let (mut survey, mut homeless) = (Survey::default(), 0);
+fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> RolloutSurvey {
+    let (mut survey, mut homeless) = (RolloutSurvey::default(), 0);
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
         let available = match hold {
-            Hold::Live(instance) => draft.state.is_serving(&instance),
-            Hold::Completed(_) => true,
-            Hold::Free | Hold::Failed(_) | Hold::Created => false,
+            SlotHolder::Live(instance) => draft.state.is_serving(&instance),
+            SlotHolder::Completed(_) => true,
+            SlotHolder::Free | SlotHolder::Failed(_) | SlotHolder::Created => false,
         };
         let overdue = is_overdue(draft, hold);
         let successor = slots.successor(slot);
         survey.moving += usize::from(successor.is_some());
         let standing = match judge(draft, slots, slot, hold) {
             // The instance keeps serving on the node that it must leave until another node has capacity.
-            SlotState::Outdated(Candidate { misplaced: true, ready: true, .. })
-                if successor.is_some_and(|successor| is_homeless(draft, slots, &successor)) =>
+            SlotState::Outdated(ReplacementCandidate { misplaced: true, ready: true, .. })
+                if successor.is_some_and(|successor| is_unschedulable(draft, slots, &successor)) =>
             {
                 SlotState::Away
             }
             _ if successor.is_some() => SlotState::Unsettled,
-            SlotState::Outdated(Candidate { reason, misplaced: true, .. }) if overdue => {
+            SlotState::Outdated(ReplacementCandidate { reason, misplaced: true, .. }) if overdue => {
                 SlotState::ReplaceNow { reason }
             }
             standing => standing,
@@ -232,7 +241,7 @@ fn survey<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) -> Survey {
     // the reason when its deadline passes.
     let awaited = match survey.total {
         0 => survey.stranded,
-        _ if homeless > 0 => homeless.min(stranded::taken_away(slots)),
+        _ if homeless > 0 => homeless.min(stranded::emptied_by_rollout(slots)),
         _ => 0,
     };
     survey.stranded -= awaited;
@@ -241,35 +250,40 @@ fn survey<'a>(draft: &mut Draft<'a>, slots: &mut Slots<'a>) -> Survey {
     survey
 }
 
-fn is_updated(draft: &Draft<'_>, slots: &Slots<'_>, slot: Slot, hold: Hold<'_>) -> bool {
+fn is_updated(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: SlotHolder<'_>) -> bool {
     match hold {
-        Hold::Created => true,
-        Hold::Live(instance) | Hold::Completed(instance) => {
+        SlotHolder::Created => true,
+        SlotHolder::Live(instance) | SlotHolder::Completed(instance) => {
             slots.successor(slot).is_some() || draft.state.is_current(&instance)
         }
-        Hold::Free | Hold::Failed(_) => false,
+        SlotHolder::Free | SlotHolder::Failed(_) => false,
     }
 }
 
-fn judge(draft: &mut Draft<'_>, slots: &Slots<'_>, slot: Slot, hold: Hold<'_>) -> SlotState {
+fn judge(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: SlotHolder<'_>) -> SlotState {
     let service = slots.service;
     let updated = || format!("the service was updated to generation {}", service.generation);
     match hold {
-        Hold::Free => SlotState::Fine,
-        Hold::Failed(instance) if retries::is_given_up(draft.state, &instance) => SlotState::GivenUp,
-        Hold::Created | Hold::Failed(_) => SlotState::Unsettled,
-        Hold::Completed(instance) if draft.state.is_current(&instance) => SlotState::Fine,
-        Hold::Completed(_) => {
-            SlotState::Outdated(Candidate { slot, reason: updated(), ready: false, misplaced: false })
+        SlotHolder::Free => SlotState::Fine,
+        SlotHolder::Failed(instance) if retries::has_exhausted_restarts(draft.state, &instance) => {
+            SlotState::GivenUp
         }
-        Hold::Live(instance) => {
+        SlotHolder::Created | SlotHolder::Failed(_) => SlotState::Unsettled,
+        SlotHolder::Completed(instance) if draft.state.is_current(&instance) => SlotState::Fine,
+        SlotHolder::Completed(_) => SlotState::Outdated(ReplacementCandidate {
+            slot,
+            reason: updated(),
+            ready: false,
+            misplaced: false,
+        }),
+        SlotHolder::Live(instance) => {
             let outdated = !draft.state.is_current(&instance);
-            let is_held_up = service.rollout.as_ref().is_some_and(Rollout::is_held_up);
+            let is_held_up = service.rollout.as_ref().is_some_and(Rollout::is_waiting_for_user);
             if instance.node.is_none() {
                 // A paused rollout starts nothing new.
                 return if outdated && !is_held_up {
                     SlotState::ReplaceNow { reason: updated() }
-                } else if is_homeless(draft, slots, &instance) {
+                } else if is_unschedulable(draft, slots, &instance) {
                     SlotState::Homeless
                 } else {
                     SlotState::Unsettled
@@ -283,9 +297,9 @@ fn judge(draft: &mut Draft<'_>, slots: &Slots<'_>, slot: Slot, hold: Hold<'_>) -
 }
 
 fn judge_placed(
-    draft: &Draft<'_>,
-    slots: &Slots<'_>,
-    instance: &Record<'_>,
+    draft: &PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    instance: &InstanceWithNode<'_>,
     misplaced: bool,
     reason: Option<String>,
 ) -> SlotState {
@@ -299,15 +313,19 @@ fn judge_placed(
     match reason {
         None if ready => SlotState::Fine,
         None => SlotState::Unsettled,
-        Some(_) if !misplaced && is_tied_to_closed(draft, slots, instance) => SlotState::Away,
+        Some(_) if !misplaced && is_pinned_to_unschedulable_node(draft, slots, instance) => SlotState::Away,
         Some(reason) if misplaced && !ready => SlotState::ReplaceNow { reason },
-        Some(reason) => SlotState::Outdated(Candidate { slot, reason, ready, misplaced }),
+        Some(reason) => SlotState::Outdated(ReplacementCandidate { slot, reason, ready, misplaced }),
     }
 }
 
 /// Whether a successor could run only on this node, which accepts no new instances. Stopping the instance would be
 /// pointless.
-fn is_tied_to_closed(draft: &Draft<'_>, slots: &Slots<'_>, instance: &Record<'_>) -> bool {
+fn is_pinned_to_unschedulable_node(
+    draft: &PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    instance: &InstanceWithNode<'_>,
+) -> bool {
     let service = slots.service;
     let Some(node) = instance.node.filter(|node| node.availability == Availability::Paused) else {
         return false;
@@ -318,7 +336,11 @@ fn is_tied_to_closed(draft: &Draft<'_>, slots: &Slots<'_>, instance: &Record<'_>
 
 /// Why a replicated instance has to leave its node. (Slots of global services are removed when their node is no longer
 /// eligible.)
-fn must_leave(draft: &Draft<'_>, slots: &Slots<'_>, instance: &Record<'_>) -> Option<String> {
+fn must_leave(
+    draft: &PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    instance: &InstanceWithNode<'_>,
+) -> Option<String> {
     let service = slots.service;
     if service.spec.mode.is_per_node() {
         return None;

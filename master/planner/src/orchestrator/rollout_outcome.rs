@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    instance::{Instance, Phase},
+    instance::{Instance, InstancePhase},
     rollout::{Rollout, RolloutPhase},
     service::{FailureAction, UpdatePolicy},
 };
 use skein_master_state::command::{RolloutStep, RolloutVerdict};
 
-use super::{draft::Draft, rollout_survey::Survey, slots::Slots};
+use super::{draft::PlanDraft, rollout_survey::RolloutSurvey, slots::ServiceSlots};
 
 /// The default rollback policy: the update policy, except that a failed rollback is not rolled back again.
 pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {
@@ -29,13 +29,13 @@ pub(super) fn rollback_policy(update: UpdatePolicy) -> UpdatePolicy {
 
 /// How many more instances may be brought to the new generation by this plan.
 pub(super) fn updates_allowed(
-    draft: &mut Draft<'_>,
-    slots: &Slots<'_>,
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
-    survey: &Survey,
+    survey: &RolloutSurvey,
 ) -> usize {
     let Some(rollout) = &slots.service.rollout else { return usize::MAX };
-    if rollout.is_held_up() {
+    if rollout.is_waiting_for_user() {
         return 0;
     }
     // The next batch starts when the previous one has been Ready for long enough.
@@ -55,12 +55,12 @@ pub(super) fn updates_allowed(
 
 /// Adds a verdict to the plan if there is one, and returns whether there is. It takes effect in the next pass.
 pub(super) fn conclude(
-    draft: &mut Draft<'_>,
-    slots: &Slots<'_>,
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
-    survey: &Survey,
+    survey: &RolloutSurvey,
 ) -> bool {
-    let Some(rollout) = slots.service.rollout.as_ref().filter(|rollout| rollout.is_under_way()) else {
+    let Some(rollout) = slots.service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else {
         return false;
     };
     let Some((verdict, reason)) = verdict(draft, slots, policy, survey, rollout) else { return false };
@@ -70,10 +70,10 @@ pub(super) fn conclude(
 }
 
 fn verdict(
-    draft: &mut Draft<'_>,
-    slots: &Slots<'_>,
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
-    survey: &Survey,
+    survey: &RolloutSurvey,
     rollout: &Rollout,
 ) -> Option<(RolloutVerdict, String)> {
     let is_all_away = survey.total == 0 && survey.away > 0;
@@ -87,9 +87,10 @@ fn verdict(
     let canaries = rollout.has_canaries(policy);
     let goal = if canaries { usize::try_from(policy.canary).unwrap_or(usize::MAX) } else { survey.total };
     if survey.updated < goal.min(survey.total) || survey.unsettled > 0 {
-        return late(draft, slots, policy, rollout).and_then(|reason| failed(policy, rollout, reason));
+        return missed_deadline(draft, slots, policy, rollout)
+            .and_then(|reason| failed(policy, rollout, reason));
     }
-    if !is_watched(draft, slots, policy) {
+    if !has_passed_monitoring(draft, slots, policy) {
         return None;
     }
     // Slots that are updated later would get a version that no user has approved yet.
@@ -121,9 +122,9 @@ fn failed(policy: &UpdatePolicy, rollout: &Rollout, reason: String) -> Option<(R
 }
 
 fn too_many_failures(
-    slots: &Slots<'_>,
+    slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
-    survey: &Survey,
+    survey: &RolloutSurvey,
     rollout: &Rollout,
 ) -> Option<String> {
     let mut failures = slots
@@ -139,7 +140,7 @@ fn too_many_failures(
 /// How an instance of the new generation has failed since the rollout started.
 fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
     let progress = instance.observed.progress;
-    let over = matches!(progress.phase, Phase::Failed | Phase::Rejected);
+    let over = matches!(progress.phase, InstancePhase::Failed | InstancePhase::Rejected);
     let concerns = instance.generation == rollout.generation
         && instance.failed_revision > rollout.since
         && !instance.lost;
@@ -157,7 +158,7 @@ fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
 }
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.
-fn is_watched(draft: &mut Draft<'_>, slots: &Slots<'_>, policy: &UpdatePolicy) -> bool {
+fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> bool {
     let until = newest_ready(draft, slots).map(|ready| ready + policy.monitor);
     match until.filter(|until| *until > draft.now) {
         None => true,
@@ -168,14 +169,14 @@ fn is_watched(draft: &mut Draft<'_>, slots: &Slots<'_>, policy: &UpdatePolicy) -
     }
 }
 
-fn newest_ready(draft: &Draft<'_>, slots: &Slots<'_>) -> Option<Timestamp> {
+fn newest_ready(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> Option<Timestamp> {
     slots.live().filter(|instance| draft.state.is_current(instance)).filter_map(|i| i.ready_since).max()
 }
 
 /// Why the rollout makes no progress, once the deadline has passed.
-fn late(
-    draft: &mut Draft<'_>,
-    slots: &Slots<'_>,
+fn missed_deadline(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
     rollout: &Rollout,
 ) -> Option<String> {

@@ -3,7 +3,7 @@
 use skein_common::instance::Slot;
 
 /// A slot whose instance has to be replaced.
-pub(super) struct Candidate {
+pub(super) struct ReplacementCandidate {
     pub(super) slot: Slot,
     pub(super) reason: String,
     pub(super) ready: bool,
@@ -13,8 +13,8 @@ pub(super) struct Candidate {
 
 /// The state of the slots, as the plan leaves them.
 #[derive(Default)]
-pub(super) struct Survey {
-    pub(super) candidates: Vec<Candidate>,
+pub(super) struct RolloutSurvey {
+    pub(super) candidates: Vec<ReplacementCandidate>,
     /// Slots that are being changed, or that are not Ready yet.
     pub(super) unsettled: usize,
     /// Slots without a Ready instance.

@@ -12,32 +12,32 @@ use std::cmp::Reverse;
 
 use skein_common::{
     ServiceId, Timestamp,
-    instance::Desired,
-    service::{Calendar, Concurrency, JobPhase, Schedule, ScheduleState, ServiceSpec},
+    instance::DesiredState,
+    service::{ConcurrencyPolicy, CronCalendar, JobPhase, Schedule, ScheduleState, ServiceSpec},
 };
 use skein_master_state::{
     command::{JobStep, JobVerdict, MOST_PASSED},
     state::{ClusterState, Service},
 };
 
-use super::draft::Draft;
+use super::draft::PlanDraft;
 
 /// Proposes the run that is due, and removes runs that are no longer kept.
-pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
+pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
     let schedule = service.spec.schedule.as_ref();
     forget_runs(draft, service, schedule);
     let (Some(schedule), Some(state)) = (schedule, service.schedule) else { return };
     for instance in draft.state.instances_of(service.id) {
-        draft.set_desired(instance, Desired::Remove, "its service now has a schedule");
+        draft.set_desired(instance, DesiredState::Remove, "its service now has a schedule");
     }
     if !schedule.suspend {
         tick(draft, service, schedule, state);
     }
 }
 
-fn tick(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule, state: ScheduleState) {
+fn tick(draft: &mut PlanDraft<'_>, service: &Service, schedule: &Schedule, state: ScheduleState) {
     // An invalid schedule was rejected on input, unless another version of Skein accepted it.
-    let Ok(calendar) = Calendar::of(schedule) else { return };
+    let Ok(calendar) = CronCalendar::of(schedule) else { return };
     let decided = state.decided();
     let Some(first) = calendar.after(decided) else { return };
     if first > draft.now {
@@ -46,7 +46,7 @@ fn tick(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule, state: Sc
     let due = calendar.latest(draft.now).filter(|latest| *latest >= first).unwrap_or(first);
     let late = schedule.tolerance().is_some_and(|tolerance| draft.now.since(due) > tolerance);
     let passed = count(&calendar, first, due);
-    if schedule.concurrency == Concurrency::Forbid && !late {
+    if schedule.concurrency == ConcurrencyPolicy::Forbid && !late {
         end_outdated_runs(draft, service);
     }
     draft.due(service, due, passed, late);
@@ -58,10 +58,11 @@ fn tick(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule, state: Sc
 
 /// Cancels runs of the service's earlier spec if none of their containers is running. Otherwise a run that fits on no
 /// node would block the corrected service forever.
-fn end_outdated_runs(draft: &mut Draft<'_>, service: &Service) {
+fn end_outdated_runs(draft: &mut PlanDraft<'_>, service: &Service) {
     let state = draft.state;
     for run in state.active_runs(service.id) {
-        let is_running = state.instances_of(run.id).any(|i| i.occupies().is_some() && !draft.loses(i));
+        let is_running =
+            state.instances_of(run.id).any(|i| i.occupies().is_some() && !draft.is_instance_lost(i));
         let Some(job) = run.job.as_ref().filter(|_| !is_running && is_outdated(run, service)) else {
             continue;
         };
@@ -80,7 +81,7 @@ fn is_outdated(run: &Service, service: &Service) -> bool {
 }
 
 /// Number of due times from `first` on that are before `due`.
-fn count(calendar: &Calendar, first: Timestamp, due: Timestamp) -> u32 {
+fn count(calendar: &CronCalendar, first: Timestamp, due: Timestamp) -> u32 {
     let mut passed = 0;
     let mut at = Some(first);
     while let Some(time) = at.filter(|time| *time < due && passed < MOST_PASSED) {
@@ -93,7 +94,7 @@ fn count(calendar: &Calendar, first: Timestamp, due: Timestamp) -> u32 {
 /// The name of an earlier run that this one replaces and that has not stopped yet.
 pub(super) fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option<&'a str> {
     let owner = state.service(run.owner?)?;
-    let replaces = owner.spec.schedule.as_ref().is_some_and(|s| s.concurrency == Concurrency::Replace);
+    let replaces = owner.spec.schedule.as_ref().is_some_and(|s| s.concurrency == ConcurrencyPolicy::Replace);
     let mut earlier =
         state.runs_of(owner.id).filter(|other| replaces && other.deleting && other.id != run.id);
     let runs = |run: &Service| state.instances_of(run.id).any(|i| i.occupies().is_some() && !i.lost);
@@ -101,7 +102,7 @@ pub(super) fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option
 }
 
 /// Removes finished runs beyond the retention limit.
-fn forget_runs(draft: &mut Draft<'_>, service: &Service, schedule: Option<&Schedule>) {
+fn forget_runs(draft: &mut PlanDraft<'_>, service: &Service, schedule: Option<&Schedule>) {
     let (completed, failed) = schedule.map_or((0, 0), |s| (s.keep_completed, s.keep_failed));
     for (phase, keep) in [(JobPhase::Completed, completed), (JobPhase::Failed, failed)] {
         let runs = draft.state.runs_of(service.id).filter(|run| !run.deleting);

@@ -7,13 +7,13 @@ use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     NodeId, ServiceId,
-    instance::{Instance, Phase},
+    instance::{Instance, InstancePhase},
 };
-use skein_master_state::state::{Change, ClusterState, Service};
+use skein_master_state::state::{ClusterState, Service, StateChange};
 
 /// The services to plan for, and the nodes that may have gained free capacity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Scope {
+pub enum PlanScope {
     All,
     Only {
         services: BTreeSet<ServiceId>,
@@ -24,19 +24,19 @@ pub enum Scope {
     },
 }
 
-impl Default for Scope {
+impl Default for PlanScope {
     fn default() -> Self {
         Self::NOTHING
     }
 }
 
-impl Scope {
+impl PlanScope {
     /// The empty scope.
     pub const NOTHING: Self =
         Self::Only { services: BTreeSet::new(), freed: BTreeSet::new(), nodes: BTreeSet::new() };
 
     /// The scope that these changes can affect.
-    pub fn of<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Self {
+    pub fn of<'a>(changes: impl IntoIterator<Item = &'a StateChange>) -> Self {
         changes.into_iter().fold(Self::NOTHING, |mut scope, change| {
             scope.add(change);
             scope
@@ -44,26 +44,26 @@ impl Scope {
     }
 
     /// Widens the scope by one change.
-    pub fn add(&mut self, change: &Change) {
+    pub fn add(&mut self, change: &StateChange) {
         let Self::Only { services, freed, nodes } = self else { return };
         match change {
-            Change::Node { node, .. } => {
+            StateChange::Node { node, .. } => {
                 nodes.insert(node.id);
             }
-            Change::Service { service, .. } => {
+            StateChange::Service { service, .. } => {
                 services.insert(service.id);
                 // A schedule reacts to changes of its runs.
                 services.extend(service.owner);
             }
-            Change::Instance { instance, deleted } if *deleted || matters(instance) => {
+            StateChange::Instance { instance, deleted } if *deleted || matters(instance) => {
                 services.insert(instance.service);
                 let has_ended = *deleted || instance.observed.progress.phase.is_terminal();
                 freed.extend(instance.node.filter(|_| has_ended));
             }
-            Change::Instance { .. } => {}
-            Change::Event(_) => {}
+            StateChange::Instance { .. } => {}
+            StateChange::Event(_) => {}
             // The configuration changed or a rebalancing started. Both affect everything.
-            Change::Settings(_) => *self = Self::All,
+            StateChange::Settings(_) => *self = Self::All,
         }
     }
 
@@ -108,8 +108,8 @@ impl Scope {
 /// Whether the planner has to react to this instance's phase. It ignores intermediate startup and shutdown phases
 /// unless the instance was restarted, because a restart may fail a rollout.
 fn matters(instance: &Instance) -> bool {
-    use Phase::{Assigned, Creating, Draining, Failed, Pending, Pulling, Ready, Rejected};
-    use Phase::{Running, Starting, Stopped, Stopping};
+    use InstancePhase::{Assigned, Creating, Draining, Failed, Pending, Pulling, Ready, Rejected};
+    use InstancePhase::{Running, Starting, Stopped, Stopping};
     match instance.observed.progress.phase {
         Pulling | Creating | Starting | Draining | Stopping => instance.observed.progress.attempt > 1,
         // Other services may wait until it has started.

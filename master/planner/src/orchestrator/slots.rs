@@ -13,22 +13,22 @@ use std::{
 };
 
 use skein_common::{
-    instance::{Desired, Instance, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
     placement::EXCLUSIVE_LABEL,
-    service::{Generation, Mode, RestartCondition, ServiceSpec},
+    service::{Generation, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::state::Service;
 
 use super::{
-    draft::Draft,
-    retries::{self, Retry},
+    draft::PlanDraft,
+    retries::{self, SlotRetry},
 };
 
-pub(super) struct Slots<'a> {
+pub(super) struct ServiceSlots<'a> {
     pub(super) service: &'a Service,
     /// All instances of the service in the state, in the order of slots.
-    records: Vec<Record<'a>>,
+    records: Vec<InstanceWithNode<'a>>,
     /// The slots that have records, in order.
     slots: Vec<SlotRecord<'a>>,
     /// Slots without records that this plan fills.
@@ -37,12 +37,12 @@ pub(super) struct Slots<'a> {
 
 /// An instance with its node, looked up once.
 #[derive(Clone, Copy)]
-pub(super) struct Record<'a> {
+pub(super) struct InstanceWithNode<'a> {
     instance: &'a Instance,
     pub(super) node: Option<&'a Node>,
 }
 
-impl Deref for Record<'_> {
+impl Deref for InstanceWithNode<'_> {
     type Target = Instance;
     fn deref(&self) -> &Instance {
         self.instance
@@ -51,36 +51,36 @@ impl Deref for Record<'_> {
 
 struct SlotRecord<'a> {
     slot: Slot,
-    hold: Hold<'a>,
+    hold: SlotHolder<'a>,
     /// Started alongside the holder, to replace it.
-    successor: Option<Record<'a>>,
+    successor: Option<InstanceWithNode<'a>>,
     /// The slot's part of the records.
     range: Range<usize>,
 }
 
 /// The holder of a slot, once the plan so far has been applied.
 #[derive(Clone, Copy)]
-pub(super) enum Hold<'a> {
+pub(super) enum SlotHolder<'a> {
     Free,
-    Live(Record<'a>),
+    Live(InstanceWithNode<'a>),
     /// Exited in a way that its restart condition allows, so it is not replaced.
-    Completed(Record<'a>),
-    Failed(Record<'a>),
+    Completed(InstanceWithNode<'a>),
+    Failed(InstanceWithNode<'a>),
     /// An instance that this plan creates.
     Created,
 }
 
-impl<'a> Slots<'a> {
+impl<'a> ServiceSlots<'a> {
     /// Reads the slots, and abandons the instances on nodes that are down.
-    pub(super) fn of(draft: &mut Draft<'a>, service: &'a Service) -> Self {
+    pub(super) fn of(draft: &mut PlanDraft<'a>, service: &'a Service) -> Self {
         let state = draft.state;
         let node = |instance: &Instance| instance.node.and_then(|node| state.node(node)).map(AsRef::as_ref);
-        let records: Vec<Record<'a>> = state
+        let records: Vec<InstanceWithNode<'a>> = state
             .instances_of(service.id)
-            .map(|instance| Record { instance, node: node(instance) })
+            .map(|instance| InstanceWithNode { instance, node: node(instance) })
             .collect();
-        if !matches!(service.spec.mode, Mode::Global) {
-            records.iter().for_each(|record| give_up_with_node(draft, record));
+        if !matches!(service.spec.mode, ServiceMode::Global) {
+            records.iter().for_each(|record| abandon_on_down_node(draft, record));
         }
         let mut slots: Vec<SlotRecord<'a>> = Vec::with_capacity(records.len());
         for part in records.chunk_by(|one, next| one.slot == next.slot) {
@@ -93,63 +93,65 @@ impl<'a> Slots<'a> {
     }
 
     /// All records of the slot, including terminated instances.
-    pub(super) fn records(&self, slot: Slot) -> &[Record<'a>] {
+    pub(super) fn records(&self, slot: Slot) -> &[InstanceWithNode<'a>] {
         let range = self.get(slot).map(|record| record.range.clone());
         range.and_then(|range| self.records.get(range)).unwrap_or_default()
     }
 
     /// Each slot's records, and whether it is held.
-    pub(super) fn all(&self) -> impl Iterator<Item = (bool, &[Record<'a>])> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (bool, &[InstanceWithNode<'a>])> {
         let records = |slot: &SlotRecord<'a>| self.records.get(slot.range.clone()).unwrap_or_default();
         self.slots.iter().map(move |slot| (slot.hold.is_held(), records(slot)))
     }
 
-    pub(super) fn held(&self) -> impl Iterator<Item = (Slot, Hold<'a>)> {
-        let begun = self.begun.iter().map(|slot| (*slot, Hold::Created));
+    pub(super) fn held(&self) -> impl Iterator<Item = (Slot, SlotHolder<'a>)> {
+        let begun = self.begun.iter().map(|slot| (*slot, SlotHolder::Created));
         let known = self.slots.iter().map(|slot| (slot.slot, slot.hold));
         known.filter(|(_, hold)| hold.is_held()).chain(begun)
     }
 
     /// All live instances: holders and their successors.
-    pub(super) fn live(&self) -> impl Iterator<Item = Record<'a>> {
+    pub(super) fn live(&self) -> impl Iterator<Item = InstanceWithNode<'a>> {
         self.slots.iter().flat_map(|slot| {
             let holder = match slot.hold {
-                Hold::Live(instance) => Some(instance),
-                Hold::Free | Hold::Completed(_) | Hold::Failed(_) | Hold::Created => None,
+                SlotHolder::Live(instance) => Some(instance),
+                SlotHolder::Free | SlotHolder::Completed(_) | SlotHolder::Failed(_) | SlotHolder::Created => {
+                    None
+                }
             };
             holder.into_iter().chain(slot.successor)
         })
     }
 
-    pub(super) fn successor(&self, slot: Slot) -> Option<Record<'a>> {
+    pub(super) fn successor(&self, slot: Slot) -> Option<InstanceWithNode<'a>> {
         self.get(slot)?.successor
     }
 
     /// Slots in which one instance is to replace another: slot, holder, successor.
-    pub(super) fn successions(&self) -> Vec<(Slot, Record<'a>, Record<'a>)> {
+    pub(super) fn successions(&self) -> Vec<(Slot, InstanceWithNode<'a>, InstanceWithNode<'a>)> {
         let pair = |slot: &SlotRecord<'a>| match (slot.hold, slot.successor) {
-            (Hold::Live(holder), Some(successor)) => Some((slot.slot, holder, successor)),
+            (SlotHolder::Live(holder), Some(successor)) => Some((slot.slot, holder, successor)),
             _ => None,
         };
         self.slots.iter().filter_map(pair).collect()
     }
 
     /// Creates missing instances and removes surplus ones.
-    pub(super) fn fit(&mut self, draft: &mut Draft<'a>) {
+    pub(super) fn fit(&mut self, draft: &mut PlanDraft<'a>) {
         match self.service.spec.mode {
-            Mode::Replicated { replicas } => self.fit_count(draft, replicas),
-            Mode::Global => self.fit_nodes(draft),
-            Mode::Job { .. } | Mode::GlobalJob => {}
+            ServiceMode::Replicated { replicas } => self.fit_count(draft, replicas),
+            ServiceMode::Global => self.fit_nodes(draft),
+            ServiceMode::Job { .. } | ServiceMode::GlobalJob => {}
         }
     }
 
-    fn fit_count(&mut self, draft: &mut Draft<'a>, replicas: u32) {
+    fn fit_count(&mut self, draft: &mut PlanDraft<'a>, replicas: u32) {
         let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {
             let free = (1..=u32::MAX).map(Slot::Number).filter(|slot| !self.is_held(*slot));
             let free: Vec<_> = free.take(missing).collect();
-            free.into_iter().for_each(|slot| self.create(draft, slot, Retry::default()));
+            free.into_iter().for_each(|slot| self.create(draft, slot, SlotRetry::default()));
             return;
         }
         let mut order = held;
@@ -160,7 +162,7 @@ impl<'a> Slots<'a> {
         }
     }
 
-    fn fit_nodes(&mut self, draft: &mut Draft<'a>) {
+    fn fit_nodes(&mut self, draft: &mut PlanDraft<'a>) {
         let spec = &self.service.spec;
         let held: Vec<Slot> = self.held().map(|(slot, _)| slot).collect();
         for slot in held {
@@ -178,40 +180,40 @@ impl<'a> Slots<'a> {
             let takes = node.liveness == Liveness::Ready && node.availability == Availability::Active;
             let slot = Slot::Node(node.id);
             if takes && !self.is_held(slot) && suits(node, spec) {
-                self.create(draft, slot, Retry::default());
+                self.create(draft, slot, SlotRetry::default());
             }
         }
     }
 
     /// Gives every failed slot a successor, after its backoff. A failure of another generation causes no backoff. A
     /// slot that has exhausted its restarts waits for a new generation.
-    pub(super) fn replace_failed(&mut self, draft: &mut Draft<'a>) {
+    pub(super) fn replace_failed(&mut self, draft: &mut PlanDraft<'a>) {
         let held: Vec<_> = self.held().collect();
         for (slot, hold) in held {
-            let Hold::Failed(instance) = hold else { continue };
+            let SlotHolder::Failed(instance) = hold else { continue };
             let same = instance.generation == self.generation(slot);
-            if same && retries::is_given_up(draft.state, &instance) {
+            if same && retries::has_exhausted_restarts(draft.state, &instance) {
                 continue;
             }
-            let retry = if same { retries::retry(&instance, draft.now) } else { Retry::default() };
-            draft.set_desired(&instance, Desired::Stop, "");
+            let retry = if same { retries::retry(&instance, draft.now) } else { SlotRetry::default() };
+            draft.set_desired(&instance, DesiredState::Stop, "");
             self.create(draft, slot, retry);
         }
     }
 
     /// Stops the holder and creates a successor of the current generation, which waits until the holder has stopped.
-    pub(super) fn supersede(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn supersede(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         if let Some(instance) = self.find(slot).and_then(|record| record.hold.instance()) {
-            draft.set_desired(&instance, Desired::Stop, reason);
+            draft.set_desired(&instance, DesiredState::Stop, reason);
         }
-        self.create(draft, slot, Retry::default());
+        self.create(draft, slot, SlotRetry::default());
     }
 
     /// Starts an instance of the current generation alongside the holder. After failures, it waits for their backoff.
-    pub(super) fn succeed(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn start_successor(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let generation = self.generation(slot);
         let Some(record) = self.find(slot) else { return };
-        let (Hold::Live(holder), range) = (record.hold, record.range.clone()) else { return };
+        let (SlotHolder::Live(holder), range) = (record.hold, record.range.clone()) else { return };
         let records = self.records.get(range).unwrap_or_default();
         let failed = records.iter().filter(|i| i.generation == generation && i.has_failed());
         let last = failed.max_by_key(|instance| (instance.created_revision, instance.id));
@@ -224,26 +226,26 @@ impl<'a> Slots<'a> {
     }
 
     /// Stops the holder. Its successor holds the slot from now on.
-    pub(super) fn hand_over(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn hand_over(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let Some(record) = self.find(slot) else { return };
         let (Some(holder), Some(successor)) = (record.hold.instance(), record.successor.take()) else {
             return;
         };
-        record.hold = Hold::Live(successor);
-        draft.set_desired(&holder, Desired::Stop, reason);
+        record.hold = SlotHolder::Live(successor);
+        draft.set_desired(&holder, DesiredState::Stop, reason);
     }
 
-    pub(super) fn end_successor(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn end_successor(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let successor = self.find(slot).and_then(|record| record.successor.take());
         if let Some(successor) = successor {
-            draft.set_desired(&successor, Desired::Stop, reason);
+            draft.set_desired(&successor, DesiredState::Stop, reason);
         }
     }
 
-    pub(super) fn create(&mut self, draft: &mut Draft<'a>, slot: Slot, retry: Retry) {
+    pub(super) fn create(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, retry: SlotRetry) {
         draft.create(self.service, (slot, self.generation(slot)), retry, None);
         match self.find(slot) {
-            Some(record) => record.hold = Hold::Created,
+            Some(record) => record.hold = SlotHolder::Created,
             None => {
                 self.begun.insert(slot);
             }
@@ -251,12 +253,12 @@ impl<'a> Slots<'a> {
     }
 
     /// Stops the holder, keeps its record, and frees the slot.
-    pub(super) fn retire(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn retire(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let Some(record) = self.find(slot) else { return };
         if let Some(instance) = record.hold.instance() {
-            draft.set_desired(&instance, Desired::Stop, reason);
+            draft.set_desired(&instance, DesiredState::Stop, reason);
         }
-        record.hold = Hold::Free;
+        record.hold = SlotHolder::Free;
     }
 
     /// Failures of the slot's latest instance of the current generation. If it was stopped before it could exit, its
@@ -274,31 +276,31 @@ impl<'a> Slots<'a> {
     }
 
     /// Whether the instance runs the same generation as a replacement would.
-    pub(super) fn runs_what_it_should(&self, draft: &Draft<'_>, instance: &Instance) -> bool {
+    pub(super) fn runs_target_generation(&self, draft: &PlanDraft<'_>, instance: &Instance) -> bool {
         draft.state.is_current(instance) || self.service.held_generation() == Some(instance.generation)
     }
 
-    pub(super) fn hold(&self, slot: Slot) -> Hold<'a> {
-        self.get(slot).map_or(Hold::Free, |record| record.hold)
+    pub(super) fn hold(&self, slot: Slot) -> SlotHolder<'a> {
+        self.get(slot).map_or(SlotHolder::Free, |record| record.hold)
     }
 
     pub(super) fn is_completed(&self, slot: Slot) -> bool {
-        self.get(slot).is_some_and(|record| matches!(record.hold, Hold::Completed(_)))
+        self.get(slot).is_some_and(|record| matches!(record.hold, SlotHolder::Completed(_)))
     }
 
     /// The latest message of any instance of the service.
-    pub(super) fn last_words(&self) -> Option<String> {
-        let spoke = |record: &&Record<'a>| !record.observed.message.is_empty();
+    pub(super) fn latest_message(&self) -> Option<String> {
+        let spoke = |record: &&InstanceWithNode<'a>| !record.observed.message.is_empty();
         let last = self.records.iter().filter(spoke).max_by_key(|record| record.modified_revision);
         last.map(|record| format!("slot {}: {}", record.slot, record.observed.message))
     }
 
-    pub(super) fn remove(&mut self, draft: &mut Draft<'a>, slot: Slot, reason: &str) {
+    pub(super) fn remove(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, reason: &str) {
         let Some(record) = self.find(slot) else { return };
         for instance in record.hold.instance().into_iter().chain(record.successor.take()) {
-            draft.set_desired(&instance, Desired::Remove, reason);
+            draft.set_desired(&instance, DesiredState::Remove, reason);
         }
-        record.hold = Hold::Free;
+        record.hold = SlotHolder::Free;
     }
 
     fn find(&mut self, slot: Slot) -> Option<&mut SlotRecord<'a>> {
@@ -319,12 +321,12 @@ impl<'a> Slots<'a> {
     }
 }
 
-impl<'a> Hold<'a> {
+impl<'a> SlotHolder<'a> {
     pub(super) fn is_held(self) -> bool {
         !matches!(self, Self::Free)
     }
 
-    pub(super) fn instance(self) -> Option<Record<'a>> {
+    pub(super) fn instance(self) -> Option<InstanceWithNode<'a>> {
         match self {
             Self::Live(instance) | Self::Completed(instance) | Self::Failed(instance) => Some(instance),
             Self::Free | Self::Created => None,
@@ -343,68 +345,74 @@ impl<'a> Hold<'a> {
     /// Whether scaling down would interrupt something.
     fn runs(self) -> bool {
         match self {
-            Self::Live(instance) => instance.observed.progress.phase >= Phase::Running,
+            Self::Live(instance) => instance.observed.progress.phase >= InstancePhase::Running,
             Self::Completed(_) => true,
             Self::Free | Self::Failed(_) | Self::Created => false,
         }
     }
 }
 
-fn give_up_with_node(draft: &mut Draft<'_>, instance: &Record<'_>) {
+fn abandon_on_down_node(draft: &mut PlanDraft<'_>, instance: &InstanceWithNode<'_>) {
     let Some(node) = instance.node.filter(|node| node.liveness == Liveness::Down) else { return };
     if !instance.observed.progress.phase.is_terminal() {
         let reason = format!("node {} is down: {}", node.description.name, node.liveness_reason);
-        draft.lose(instance, reason);
+        draft.mark_lost(instance, reason);
     }
 }
 
 /// The live instance and the one that was started alongside it. If none is live, the most recently terminated instance
 /// that was meant to run.
-fn holder<'a>(draft: &mut Draft<'_>, records: &[Record<'a>]) -> (Hold<'a>, Option<Record<'a>>) {
-    let mut live: Vec<_> =
-        records.iter().filter(|instance| instance.is_live() && !draft.loses(instance)).copied().collect();
-    let wanted = records.iter().filter(|i| i.desired == Desired::Run && !i.is_live());
-    let mut ended: Vec<Record<'a>> = wanted.copied().collect();
+fn holder<'a>(
+    draft: &mut PlanDraft<'_>,
+    records: &[InstanceWithNode<'a>],
+) -> (SlotHolder<'a>, Option<InstanceWithNode<'a>>) {
+    let mut live: Vec<_> = records
+        .iter()
+        .filter(|instance| instance.is_live() && !draft.is_instance_lost(instance))
+        .copied()
+        .collect();
+    let wanted = records.iter().filter(|i| i.desired == DesiredState::Run && !i.is_live());
+    let mut ended: Vec<InstanceWithNode<'a>> = wanted.copied().collect();
     ended.sort_by_key(|instance| (instance.created_revision, instance.id));
     // The original instance comes first, then its successor.
     live.sort_by_key(|instance| (instance.created_revision, instance.id));
     let mut live = live.into_iter();
     let hold = match live.next() {
-        Some(instance) => Hold::Live(instance),
+        Some(instance) => SlotHolder::Live(instance),
         None => match ended.pop() {
-            Some(last) if is_completed(draft, &last) => Hold::Completed(last),
-            Some(last) => Hold::Failed(last),
-            None => Hold::Free,
+            Some(last) if is_completed(draft, &last) => SlotHolder::Completed(last),
+            Some(last) => SlotHolder::Failed(last),
+            None => SlotHolder::Free,
         },
     };
     // These are failed successors, or leftovers from a partially applied plan.
-    ended.into_iter().for_each(|instance| draft.set_desired(&instance, Desired::Stop, ""));
+    ended.into_iter().for_each(|instance| draft.set_desired(&instance, DesiredState::Stop, ""));
     (hold, live.next())
 }
 
-fn is_completed(draft: &Draft<'_>, instance: &Instance) -> bool {
+fn is_completed(draft: &PlanDraft<'_>, instance: &Instance) -> bool {
     let spec = draft.state.spec_of(instance);
     let (phase, exit) = (instance.observed.progress.phase, instance.observed.exit_code);
     if spec.is_some_and(|spec| spec.mode.is_job()) {
-        return exit == Some(0) && phase == Phase::Stopped;
+        return exit == Some(0) && phase == InstancePhase::Stopped;
     }
     let condition = spec.map(|spec| spec.restart.condition);
     match condition {
         // The instance ran once, whatever the result. A rejected instance never ran.
-        Some(RestartCondition::None) => phase != Phase::Rejected,
-        Some(RestartCondition::OnFailure) => phase == Phase::Stopped && exit.unwrap_or(0) == 0,
+        Some(RestartCondition::None) => phase != InstancePhase::Rejected,
+        Some(RestartCondition::OnFailure) => phase == InstancePhase::Stopped && exit.unwrap_or(0) == 0,
         Some(RestartCondition::Any) | None => false,
     }
 }
 
 /// The value that an exclusive node is reserved for, unless the service tolerates it.
-fn intolerable<'n>(node: &'n Node, spec: &ServiceSpec) -> Option<&'n str> {
+fn untolerated_label<'n>(node: &'n Node, spec: &ServiceSpec) -> Option<&'n str> {
     node.label(EXCLUSIVE_LABEL).filter(|value| !spec.placement.tolerates(value))
 }
 
 /// Whether the node's labels allow the service, whatever state the node is in.
 pub(super) fn suits(node: &Node, spec: &ServiceSpec) -> bool {
-    node.satisfies(&spec.placement.constraints) && intolerable(node, spec).is_none()
+    node.satisfies(&spec.placement.constraints) && untolerated_label(node, spec).is_none()
 }
 
 /// Why a service with this spec must not stay on the node.
@@ -413,7 +421,7 @@ pub(super) fn misplaced(node: &Node, spec: &ServiceSpec) -> Option<String> {
     if node.availability == Availability::Drained {
         return Some(format!("node {name} is drained"));
     }
-    if let Some(value) = intolerable(node, spec) {
+    if let Some(value) = untolerated_label(node, spec) {
         return Some(format!("node {name} is exclusive to {value}"));
     }
     let constraints = &spec.placement.constraints;

@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use skein_common::{
     Revision,
-    instance::{Desired, Instance},
+    instance::{DesiredState, Instance},
     node::{Availability, Liveness, Node},
     rollout::Rollout,
 };
 
 use super::{
-    draft::Draft,
+    draft::PlanDraft,
     history::KEPT,
-    slots::{Record, Slots},
+    slots::{InstanceWithNode, ServiceSlots},
 };
 
 /// An instance that has waited this long for a node will not get one soon. Lower-priority instances preempted for it
@@ -28,13 +28,17 @@ use super::{
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Whether a rollout is in progress and the instance has waited this long solely for a node.
-pub(super) fn has_no_room(draft: &mut Draft<'_>, slots: &Slots<'_>, pending: &Record<'_>) -> bool {
-    if !slots.service.rollout.as_ref().is_some_and(Rollout::is_under_way) {
+pub(super) fn has_no_room(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    pending: &InstanceWithNode<'_>,
+) -> bool {
+    if !slots.service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
         return false;
     }
     let records = slots.records(pending.slot);
     let others = || records.iter().filter(|other| other.id != pending.id && Some(other.id) != pending.beside);
-    if others().any(|other| other.occupies().is_some() && !draft.loses(other)) {
+    if others().any(|other| other.occupies().is_some() && !draft.is_instance_lost(other)) {
         return false;
     }
     let ended = others().filter_map(|other| other.history.iter().last()).map(|last| last.at).max();
@@ -48,12 +52,12 @@ pub(super) fn has_no_room(draft: &mut Draft<'_>, slots: &Slots<'_>, pending: &Re
 
 /// How many instances are missing because of the rollout. Slots can swap places: a slot that did not fit may take the
 /// capacity of another that was stopped for its update.
-pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
+pub(super) fn emptied_by_rollout(slots: &ServiceSlots<'_>) -> usize {
     let Some(since) = slots.service.rollout.as_ref().map(Rollout::disrupts_since) else { return 0 };
     let (mut lost, mut gained) = (0, 0);
     for (_, records) in slots.all() {
         let placed = || records.iter().filter(|record| record.node.is_some());
-        let ran = |record: &&Record<'_>| {
+        let ran = |record: &&InstanceWithNode<'_>| {
             record.created_revision <= since && end(record).is_none_or(|ended| ended > since)
         };
         if let Some(live) = placed().find(|record| record.is_live()) {
@@ -61,7 +65,8 @@ pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
             let is_known = placed().count() <= KEPT;
             gained += usize::from(is_known && live.created_revision > since && !placed().any(|r| ran(&r)));
         } else {
-            let was_replaced = |r: &Record<'_>| end(r).is_some_and(|ended| ended > since) && keeps(r);
+            let was_replaced =
+                |r: &InstanceWithNode<'_>| end(r).is_some_and(|ended| ended > since) && node_could_keep(r);
             lost += usize::from(placed().any(was_replaced));
         }
     }
@@ -70,11 +75,11 @@ pub(super) fn taken_away(slots: &Slots<'_>) -> usize {
 
 /// The revision at which the instance stopped being wanted.
 fn end(instance: &Instance) -> Option<Revision> {
-    instance.history.iter().find(|step| step.desired > Desired::Run).map(|step| step.revision)
+    instance.history.iter().find(|step| step.desired > DesiredState::Run).map(|step| step.revision)
 }
 
 /// Whether its node could have kept it.
-fn keeps(instance: &Record<'_>) -> bool {
+fn node_could_keep(instance: &InstanceWithNode<'_>) -> bool {
     let takes = |node: &Node| node.liveness == Liveness::Ready && node.availability == Availability::Active;
     !instance.lost && instance.node.is_some_and(takes)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_common::{
     NodeId, ServiceId,
     constraint::Constraint,
-    instance::{Desired, Instance, Phase, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
     service::{Generation, RestartCondition, ServiceSpec, UpdateOrder},
 };
@@ -17,7 +17,7 @@ use crate::{
     testing::{Cluster, GIB, Planning, global, node, replicated, reserving, spec, with_image},
 };
 
-fn sound(cluster: &Cluster) {
+fn assert_invariants(cluster: &Cluster) {
     assert_eq!(invariant::check(&cluster.state), []);
     assert_eq!(invariant::check_capacity(&cluster.state), []);
 }
@@ -25,8 +25,8 @@ fn sound(cluster: &Cluster) {
 /// Settles the cluster and shows the live instances of the service.
 fn settled(cluster: &mut Cluster, service: ServiceId) -> Vec<String> {
     cluster.settle();
-    sound(cluster);
-    cluster.picture(service)
+    assert_invariants(cluster);
+    cluster.describe_instances(service)
 }
 
 fn in_slot(cluster: &Cluster, service: ServiceId, number: u32) -> Instance {
@@ -39,7 +39,7 @@ fn nodes_of(cluster: &Cluster, service: ServiceId) -> Vec<NodeId> {
 }
 
 fn not_ready(cluster: &Cluster, service: ServiceId) -> usize {
-    cluster.live(service).iter().filter(|i| i.observed.progress.phase != Phase::Ready).count()
+    cluster.live(service).iter().filter(|i| i.observed.progress.phase != InstancePhase::Ready).count()
 }
 
 /// Settles one round of reports at a time. Returns the lowest number of Ready instances seen.
@@ -47,10 +47,10 @@ fn least_ready(cluster: &mut Cluster, service: ServiceId) -> usize {
     let mut least = usize::MAX;
     loop {
         cluster.plan_out();
-        sound(cluster);
+        assert_invariants(cluster);
         let live = cluster.live(service);
-        least = least.min(live.iter().filter(|i| i.observed.progress.phase == Phase::Ready).count());
-        if !cluster.obey() {
+        least = least.min(live.iter().filter(|i| i.observed.progress.phase == InstancePhase::Ready).count());
+        if !cluster.run_agents() {
             return least;
         }
     }
@@ -70,7 +70,7 @@ fn creates_and_places_in_one_plan() {
 }
 
 #[test]
-fn scales_as_asked() {
+fn scaling_converges_to_the_desired_replicas() {
     for (given, when, then) in
         [(1, 4, vec![1, 2, 3, 4]), (4, 2, vec![1, 2]), (3, 0, vec![]), (0, 1, vec![1]), (2, 2, vec![1, 2])]
     {
@@ -82,18 +82,18 @@ fn scales_as_asked() {
         let slots: Vec<_> = cluster.live(service).iter().map(|i| i.slot).collect();
         assert_eq!(slots, then.into_iter().map(Slot::Number).collect::<Vec<_>>(), "{given} → {when}");
         assert_eq!(cluster.state.instances_of(service).count(), usize::try_from(when).unwrap());
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
 }
 
 #[test]
-fn scaling_down_spares_what_runs() {
+fn scale_down_keeps_running_instances() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(replicated("web", 4));
     cluster.plan_out();
     for number in [1, 3, 4] {
         let id = in_slot(&cluster, service, number).id;
-        cluster.report(id, Phase::Ready);
+        cluster.report(id, InstancePhase::Ready);
     }
     cluster.scale(service, 2);
     let slots = |cluster: &Cluster| cluster.live(service).iter().map(|i| i.slot).collect::<Vec<_>>();
@@ -105,7 +105,7 @@ fn scaling_down_spares_what_runs() {
 }
 
 #[test]
-fn pending_says_why_and_is_placed_when_room_appears() {
+fn pending_instance_is_explained_and_placed_once_it_fits() {
     let mut cluster = Cluster::new(3);
     cluster.set_availability(cluster.node("n3"), Availability::Drained);
     let service = cluster.create(reserving(spec("big"), 0, 9 * GIB));
@@ -123,14 +123,14 @@ fn pending_says_why_and_is_placed_when_room_appears() {
 }
 
 #[test]
-fn a_lost_node_is_replaced_in_the_same_plan() {
+fn instances_of_a_lost_node_are_replaced_in_one_plan() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(replicated("web", 2));
     cluster.settle();
     let node = cluster.node("n1");
     cluster.judge(node, Liveness::Down);
     let plan = cluster.plan().plan;
-    assert!(matches!(&plan.desire[..], [DesiredChange { desired: Desired::Remove, lost: true, .. }]));
+    assert!(matches!(&plan.desire[..], [DesiredChange { desired: DesiredState::Remove, lost: true, .. }]));
     assert_eq!(plan.create.len(), 1);
     assert_eq!(plan.create[0].placed.as_ref().map(|(node, _)| *node), Some(cluster.node("n2")));
     assert_eq!(settled(&mut cluster, service), ["web.1@n2 Ready", "web.2@n2 Ready"]);
@@ -155,16 +155,16 @@ fn an_unknown_node_keeps_its_instances_and_gets_none() {
 }
 
 #[test]
-fn how_an_end_is_answered() {
+fn restart_condition_decides_whether_an_exit_is_replaced() {
     use RestartCondition::{Any, None as Never, OnFailure};
     for (condition, phase, exit, replaced) in [
-        (Any, Phase::Failed, Some(1), true),
-        (OnFailure, Phase::Failed, Some(1), true),
-        (OnFailure, Phase::Stopped, Some(0), false),
-        (Never, Phase::Failed, Some(1), false),
-        (Never, Phase::Stopped, Some(0), false),
-        (Never, Phase::Rejected, None, true),
-        (Any, Phase::Rejected, None, true),
+        (Any, InstancePhase::Failed, Some(1), true),
+        (OnFailure, InstancePhase::Failed, Some(1), true),
+        (OnFailure, InstancePhase::Stopped, Some(0), false),
+        (Never, InstancePhase::Failed, Some(1), false),
+        (Never, InstancePhase::Stopped, Some(0), false),
+        (Never, InstancePhase::Rejected, None, true),
+        (Any, InstancePhase::Rejected, None, true),
     ] {
         let mut cluster = Cluster::new(2);
         let mut asked = spec("job");
@@ -176,14 +176,14 @@ fn how_an_end_is_answered() {
         cluster.plan_out();
         let live = cluster.live(service);
         assert_eq!(live.len(), usize::from(replaced), "{condition:?} {phase} {exit:?}");
-        sound(&cluster);
+        assert_invariants(&cluster);
         // They exited as intended: scaling to the same count, or planning again, starts nothing.
         assert!(!cluster.step());
     }
 }
 
 #[test]
-fn a_failing_slot_waits_longer_each_time_and_avoids_the_node() {
+fn failing_slot_backs_off_exponentially_and_avoids_the_node() {
     let mut cluster = Cluster::new(3);
     let service = cluster.create(spec("web"));
     let mut last = None;
@@ -192,7 +192,7 @@ fn a_failing_slot_waits_longer_each_time_and_avoids_the_node() {
         let failed = in_slot(&cluster, service, 1);
         assert_ne!(failed.node, last, "another node after {seconds}");
         last = failed.node;
-        cluster.report_exit(failed.id, Phase::Failed, Some(1), "");
+        cluster.report_exit(failed.id, InstancePhase::Failed, Some(1), "");
         let planned = cluster.plan();
         assert_eq!(planned.wake_at, Some(cluster.now + Duration::from_secs(seconds)));
         cluster.plan_out();
@@ -209,29 +209,29 @@ fn a_failing_slot_waits_longer_each_time_and_avoids_the_node() {
     assert_eq!(cluster.state.instances_of(service).count(), 3);
     cluster.pass(BACKOFF_TRUST);
     let trusted = in_slot(&cluster, service, 1);
-    cluster.report_exit(trusted.id, Phase::Failed, Some(1), "");
+    cluster.report_exit(trusted.id, InstancePhase::Failed, Some(1), "");
     assert_eq!(cluster.plan().wake_at, Some(cluster.now + retries::BACKOFF_START));
 }
 
 #[test]
-fn the_first_rejection_is_answered_at_once_elsewhere() {
+fn first_rejection_is_retried_immediately_on_another_node() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(spec("web"));
     cluster.plan_out();
     let first = in_slot(&cluster, service, 1);
-    cluster.report_exit(first.id, Phase::Rejected, None, "port is taken");
+    cluster.report_exit(first.id, InstancePhase::Rejected, None, "port is taken");
     cluster.plan_out();
     let second = in_slot(&cluster, service, 1);
     assert!(second.node.is_some());
     assert_ne!(second.node, first.node);
-    cluster.report_exit(second.id, Phase::Rejected, None, "port is taken");
+    cluster.report_exit(second.id, InstancePhase::Rejected, None, "port is taken");
     cluster.plan_out();
     let third = in_slot(&cluster, service, 1);
     assert_eq!((third.node, third.failures), (None, 2));
 }
 
 #[test]
-fn global_follows_its_nodes() {
+fn global_service_tracks_eligible_nodes() {
     let mut cluster = Cluster::new(2);
     let mut asked = global("agent");
     asked.placement.constraints = vec!["node.labels.gpu != yes".parse::<Constraint>().unwrap()];
@@ -285,7 +285,7 @@ fn an_update_replaces_one_at_a_time() {
     cluster.update(service, with_image(unwatched("web", 5), "skein-sample:2"));
     assert_eq!(least_ready(&mut cluster, service), 4);
     assert!(cluster.live(service).iter().all(|i| i.generation == Generation(2)));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
@@ -295,13 +295,13 @@ fn an_update_waits_for_its_new_instances() {
     cluster.settle();
     cluster.update(service, with_image(unwatched("web", 3), "broken"));
     cluster.plan_out();
-    let old = cluster.state.instances_of(service).find(|i| i.desired == Desired::Stop).unwrap().id;
-    cluster.report(old, Phase::Stopped);
+    let old = cluster.state.instances_of(service).find(|i| i.desired == DesiredState::Stop).unwrap().id;
+    cluster.report(old, InstancePhase::Stopped);
     cluster.plan_out();
     let new = cluster.live(service).into_iter().find(|i| i.generation == Generation(2)).unwrap();
-    cluster.report(new.id, Phase::Running);
+    cluster.report(new.id, InstancePhase::Running);
     assert!(!cluster.step(), "it is not Ready yet");
-    cluster.report_exit(new.id, Phase::Failed, Some(1), "");
+    cluster.report_exit(new.id, InstancePhase::Failed, Some(1), "");
     cluster.plan_out();
     assert_eq!(not_ready(&cluster, service), 1, "the others serve");
     // A third version works: it replaces the broken instance first, without waiting for its backoff.
@@ -311,7 +311,7 @@ fn an_update_waits_for_its_new_instances() {
 }
 
 #[test]
-fn what_is_pending_follows_an_update_at_once() {
+fn pending_instances_are_updated_immediately() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(reserving(replicated("web", 3), 0, 100 * GIB));
     cluster.plan_out();
@@ -341,7 +341,7 @@ fn on_first(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_drain_that_has_had_its_time_stops_what_is_left() {
+fn drain_deadline_stops_remaining_instances() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut cluster = Cluster::new(2);
         let mut web = replicated("web", 4);
@@ -398,15 +398,15 @@ fn a_successor_waits_until_its_predecessor_has_stopped() {
     cluster.plan_out();
     let new = in_slot(&cluster, service, 1);
     assert_eq!((new.node, new.explanation.as_str()), (None, "waits until its predecessor has stopped"));
-    cluster.report(old.id, Phase::Stopping);
+    cluster.report(old.id, InstancePhase::Stopping);
     assert!(!cluster.step());
-    cluster.report(old.id, Phase::Stopped);
+    cluster.report(old.id, InstancePhase::Stopped);
     cluster.plan_out();
     assert_eq!(in_slot(&cluster, service, 1).node, old.node);
 }
 
 #[test]
-fn deletion_ends_everything_then_the_service() {
+fn deletion_removes_instances_before_the_service() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(replicated("web", 3));
     let pending = cluster.create(reserving(spec("big"), 0, 100 * GIB));
@@ -420,11 +420,11 @@ fn deletion_ends_everything_then_the_service() {
     cluster.settle();
     assert_eq!(cluster.state.services().count(), 0);
     assert_eq!(cluster.state.instance_count(), 0);
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn a_node_that_is_down_does_not_hold_up_a_deletion() {
+fn down_node_does_not_block_service_deletion() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(replicated("web", 2));
     let everywhere = cluster.create(global("agent"));
@@ -435,7 +435,7 @@ fn a_node_that_is_down_does_not_hold_up_a_deletion() {
         cluster.accept(CommandKind::DeleteService { id, expected: None });
     }
     cluster.settle();
-    sound(&cluster);
+    assert_invariants(&cluster);
     assert_eq!(cluster.state.services().count(), 0);
     assert_eq!(cluster.state.instances_on(node).filter(|i| i.lost).count(), 2);
     // The name can be used again, and the node cleans up when it returns.
@@ -443,11 +443,11 @@ fn a_node_that_is_down_does_not_hold_up_a_deletion() {
     cluster.judge(node, Liveness::Ready);
     cluster.settle();
     assert!(cluster.state.instances().all(|i| !i.lost));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn a_removed_node_gives_its_slots_free() {
+fn node_removal_frees_its_slots() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(replicated("web", 2));
     let everywhere = cluster.create(global("agent"));
@@ -455,11 +455,11 @@ fn a_removed_node_gives_its_slots_free() {
     let id = cluster.node("n1");
     cluster.accept(CommandKind::DeleteNode { id, expected: None, force: true });
     assert_eq!(settled(&mut cluster, service), ["web.1@n2 Ready", "web.2@n2 Ready"]);
-    assert_eq!(cluster.picture(everywhere), ["agent.n2 Ready"].map(|_| "agent.n2@n2 Ready"));
+    assert_eq!(cluster.describe_instances(everywhere), ["agent.n2 Ready"].map(|_| "agent.n2@n2 Ready"));
 }
 
 #[test]
-fn a_large_plan_comes_in_parts() {
+fn large_plan_is_split_across_passes() {
     let mut cluster = Cluster::new(10);
     let replicas = u32::try_from(MAX_PARTS).unwrap() + 10;
     let service = cluster.create(replicated("web", replicas));
@@ -468,27 +468,27 @@ fn a_large_plan_comes_in_parts() {
     assert_eq!(planned.wake_at, Some(cluster.now));
     cluster.plan_out();
     assert_eq!(cluster.live(service).len(), MAX_PARTS + 10);
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn a_narrow_scope_decides_the_same() {
+fn narrow_scope_makes_the_same_decisions() {
     let mut cluster = Cluster::new(2);
     let web = cluster.create(replicated("web", 2));
     cluster.plan_out();
     let db = cluster.create(spec("db"));
-    let scope = Scope::Only { services: [db].into(), freed: [].into(), nodes: [].into() };
+    let scope = PlanScope::Only { services: [db].into(), freed: [].into(), nodes: [].into() };
     let narrow = cluster.clone().plan_for(&scope);
     assert_eq!(narrow, cluster.clone().plan());
     let applied = cluster.accept(CommandKind::Plan(narrow.plan));
-    assert_eq!(Scope::of(&applied.changes), scope);
+    assert_eq!(PlanScope::of(&applied.changes), scope);
     let gone = in_slot(&cluster, web, 1);
-    cluster.report(gone.id, Phase::Failed);
-    assert!(Scope::of(&[]).is_nothing());
+    cluster.report(gone.id, InstancePhase::Failed);
+    assert!(PlanScope::of(&[]).is_nothing());
 }
 
 #[test]
-fn an_old_plan_breaks_nothing() {
+fn stale_plan_has_no_effect() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(reserving(replicated("web", 2), 4_000, 0));
     let plan = cluster.plan().plan;
@@ -501,11 +501,11 @@ fn an_old_plan_breaks_nothing() {
     let applied = cluster.accept(CommandKind::Plan(copy));
     assert_eq!(applied.changes, [], "the slots are taken");
     assert_eq!(cluster.state.instances_of(service).count(), before.instances_of(service).count());
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn the_more_important_are_served_first_and_get_room() {
+fn higher_priority_is_placed_first_and_preempts() {
     let important = |name: &str, replicas, gib, priority| {
         let mut spec = reserving(replicated(name, replicas), 0, gib * GIB);
         spec.placement.priority = priority;
@@ -516,25 +516,25 @@ fn the_more_important_are_served_first_and_get_room() {
     let low = cluster.create(important("low", 1, 6, 10));
     let high = cluster.create(important("high", 1, 6, 60));
     assert_eq!(settled(&mut cluster, high), ["high.1@n1 Ready"]);
-    assert_eq!(cluster.picture(low), ["low.1@nowhere Pending"]);
+    assert_eq!(cluster.describe_instances(low), ["low.1@nowhere Pending"]);
     // No instance is preempted for less than the gap.
     let next = cluster.create(important("next", 1, 6, 69));
     assert_eq!(settled(&mut cluster, next), ["next.1@nowhere Pending"]);
     let top = cluster.create(important("top", 1, 4, 70));
     assert_eq!(settled(&mut cluster, top), ["top.1@n1 Ready"]);
-    assert_eq!(cluster.picture(high), ["high.1@nowhere Pending"]);
+    assert_eq!(cluster.describe_instances(high), ["high.1@nowhere Pending"]);
     let told =
         cluster.state.events().filter(|event| event.message.contains("gives way to top of priority 70"));
     assert_eq!(told.count(), 1);
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn nobody_slips_into_room_that_is_being_made() {
+fn capacity_freed_by_preemption_is_reserved() {
     let important = |name: &str, replicas, gib, priority| {
         let mut spec = reserving(replicated(name, replicas), 0, gib * GIB);
         spec.placement.priority = priority;
-        spec.disruption = Some(skein_common::service::Disruption::MaxUnavailable(3));
+        spec.disruption = Some(skein_common::service::DisruptionBudget::MaxUnavailable(3));
         spec
     };
     let mut cluster = Cluster::new(1);
@@ -543,12 +543,12 @@ fn nobody_slips_into_room_that_is_being_made() {
     let top = cluster.create(important("top", 1, 7, 90));
     cluster.plan_out();
     let leaving: Vec<_> =
-        cluster.state.instances_of(low).filter(|i| i.desired == Desired::Stop).map(|i| i.id).collect();
+        cluster.state.instances_of(low).filter(|i| i.desired == DesiredState::Stop).map(|i| i.id).collect();
     assert_eq!(leaving.len(), 3);
     // One instance has stopped. The successor would fit, but has to wait.
-    cluster.report(leaving[0], Phase::Stopped);
+    cluster.report(leaving[0], InstancePhase::Stopped);
     cluster.plan_out();
     assert_eq!(cluster.state.instances_of(low).filter(|i| i.is_live() && i.node.is_some()).count(), 0);
     assert_eq!(settled(&mut cluster, top), ["top.1@n1 Ready"]);
-    sound(&cluster);
+    assert_invariants(&cluster);
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId,
-    instance::{Phase, Slot},
+    instance::{InstancePhase, Slot},
     node::{Availability, Liveness},
     service::{Mount, MountKind, MountOptions, ServiceSpec, UpdateOrder},
 };
@@ -32,7 +32,7 @@ fn db() -> ServiceSpec {
     with_volume(replicated("db", 1), MountOptions::default())
 }
 
-fn place(cluster: &Cluster, service: ServiceId) -> (String, Phase, String) {
+fn place(cluster: &Cluster, service: ServiceId) -> (String, InstancePhase, String) {
     let live = cluster.live(service);
     let one = live.last().expect("one lives");
     let node = one.node.map(|node| cluster.state.node_name(node)).unwrap_or_default();
@@ -40,7 +40,7 @@ fn place(cluster: &Cluster, service: ServiceId) -> (String, Phase, String) {
 }
 
 #[test]
-fn a_slot_goes_back_to_its_data() {
+fn slot_returns_to_the_node_with_its_volumes() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut cluster = Cluster::new(1);
         let mut spec = db();
@@ -66,7 +66,7 @@ fn a_slot_goes_back_to_its_data() {
 }
 
 #[test]
-fn it_waits_for_its_node_until_the_node_is_removed() {
+fn pinned_slot_waits_until_its_node_is_removed() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut cluster = Cluster::new(2);
         let mut spec = db();
@@ -78,7 +78,7 @@ fn it_waits_for_its_node_until_the_node_is_removed() {
         cluster.set_availability(node, Availability::Drained);
         cluster.settle();
         let waits = format!("its local volumes are on {home}: drained");
-        assert_eq!(place(&cluster, service), (String::new(), Phase::Pending, waits));
+        assert_eq!(place(&cluster, service), (String::new(), InstancePhase::Pending, waits));
         cluster.set_availability(node, Availability::Active);
         cluster.settle();
         assert_eq!(place(&cluster, service).0, home);
@@ -86,17 +86,17 @@ fn it_waits_for_its_node_until_the_node_is_removed() {
         cluster.judge(node, Liveness::Down);
         cluster.settle();
         let waits = format!("its local volumes are on {home}: down");
-        assert_eq!(place(&cluster, service), (String::new(), Phase::Pending, waits));
+        assert_eq!(place(&cluster, service), (String::new(), InstancePhase::Pending, waits));
         cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true });
         cluster.settle();
         let (now, phase, _) = place(&cluster, service);
-        assert!(now != home && phase == Phase::Ready, "{now} {phase}");
+        assert!(now != home && phase == InstancePhase::Ready, "{now} {phase}");
         assert_eq!(cluster.state.home(service, Slot::Number(1)), Some(cluster.node(&now)));
     }
 }
 
 #[test]
-fn only_data_that_is_on_the_node_is_followed() {
+fn only_local_volumes_pin_a_slot() {
     let nfs = MountOptions {
         driver_options: [("type".to_owned(), "nfs".to_owned())].into(),
         ..MountOptions::default()
@@ -119,19 +119,19 @@ fn only_data_that_is_on_the_node_is_followed() {
 }
 
 #[test]
-fn one_that_never_ran_has_no_data() {
+fn slot_that_never_ran_is_not_pinned() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(db());
     cluster.plan_out();
     let first = cluster.live(service).remove(0);
-    cluster.report(first.id, Phase::Rejected);
+    cluster.report(first.id, InstancePhase::Rejected);
     assert_eq!(cluster.state.home(service, Slot::Number(1)), None);
     cluster.settle();
     assert_ne!(cluster.live(service).first().and_then(|i| i.node), first.node);
 }
 
 #[test]
-fn others_give_way_on_its_node_only() {
+fn pinned_instance_preempts_only_on_its_own_node() {
     let mut cluster = Cluster::new(2);
     let mut spec = reserving(db(), 0, 5 * GIB);
     spec.placement.priority = 80;
@@ -151,7 +151,7 @@ fn others_give_way_on_its_node_only() {
 }
 
 #[test]
-fn a_global_service_may_make_others_give_way() {
+fn global_service_can_preempt() {
     let mut cluster = Cluster::new(2);
     let low = cluster.create(reserving(replicated("low", 2), 0, 6 * GIB));
     cluster.settle();
@@ -161,13 +161,13 @@ fn a_global_service_may_make_others_give_way() {
     cluster.settle();
     // The other service's disruption limit allows one instance at a time. That instance is rescheduled as soon as there
     // is capacity.
-    assert!(cluster.live(log).iter().any(|i| i.is_ready()), "{:?}", cluster.picture(log));
-    assert!(cluster.live(low).iter().any(|i| i.node.is_none()), "{:?}", cluster.picture(low));
+    assert!(cluster.live(log).iter().any(|i| i.is_ready()), "{:?}", cluster.describe_instances(log));
+    assert!(cluster.live(low).iter().any(|i| i.node.is_none()), "{:?}", cluster.describe_instances(low));
 }
 
 /// A database that starts empty on another node looks as if its data were lost.
 #[test]
-fn the_data_that_goes_with_a_node_is_named() {
+fn node_removal_reports_the_lost_volumes() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(db());
     cluster.create(replicated("web", 4));
@@ -191,7 +191,7 @@ fn the_data_that_goes_with_a_node_is_named() {
 
 /// After a restore on another node, the old node still has the volumes, with old content.
 #[test]
-fn a_former_copy_is_never_used_again() {
+fn stale_volume_copy_is_never_reused() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(db());
     cluster.settle();
@@ -231,8 +231,8 @@ fn a_former_copy_is_never_used_again() {
 #[test]
 fn a_replica_waits_for_its_restore_and_follows_it() {
     let mut cluster = Cluster::new(3);
-    let service =
-        cluster.create(ServiceSpec { mode: skein_common::service::Mode::Replicated { replicas: 2 }, ..db() });
+    let service = cluster
+        .create(ServiceSpec { mode: skein_common::service::ServiceMode::Replicated { replicas: 2 }, ..db() });
     cluster.settle();
     let slot = Slot::Number(1);
     let of_slot = |cluster: &Cluster| {
@@ -249,7 +249,7 @@ fn a_replica_waits_for_its_restore_and_follows_it() {
     cluster.accept(change(VolumeChange::Stop { cause }));
     cluster.settle();
     let waits = "waits until its volumes are restored".to_owned();
-    assert_eq!(of_slot(&cluster), (None, Phase::Pending, waits));
+    assert_eq!(of_slot(&cluster), (None, InstancePhase::Pending, waits));
     assert_eq!(
         cluster.live(service).iter().filter(|instance| instance.is_ready()).count(),
         1,
@@ -257,7 +257,7 @@ fn a_replica_waits_for_its_restore_and_follows_it() {
     );
     cluster.accept(change(VolumeChange::Release { home: Some(target) }));
     cluster.settle();
-    assert_eq!(of_slot(&cluster), (Some(target), Phase::Ready, String::new()));
+    assert_eq!(of_slot(&cluster), (Some(target), InstancePhase::Ready, String::new()));
     assert_eq!(
         cluster.state.volumes_on(target).len(),
         1 + usize::from(cluster.live(service)[1].node == Some(target))

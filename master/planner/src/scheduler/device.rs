@@ -12,14 +12,14 @@ use skein_master_state::state::ClusterState;
 
 /// Maps names of resources and models to numbers.
 #[derive(Clone, Default)]
-pub(super) struct Names {
+pub(super) struct NameInterner {
     numbers: BTreeMap<String, u32>,
     texts: Vec<Rc<str>>,
 }
 
 /// The devices of one name on one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Bank {
+pub(super) struct NodeDevices {
     pub(super) name: u32,
     pub(super) devices: Vec<Device>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Device {
 
 /// A device request with its names interned as numbers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ask {
+pub(super) struct DeviceDemand {
     pub(super) name: u32,
     pub(super) count: u16,
     pub(super) millis: u16,
@@ -40,7 +40,7 @@ pub(super) struct Ask {
     pub(super) models: Vec<u32>,
 }
 
-impl Names {
+impl NameInterner {
     pub(super) fn number(&mut self, text: &str) -> u32 {
         if let Some(known) = self.numbers.get(text) {
             return *known;
@@ -59,8 +59,8 @@ impl Names {
         self.texts.get(number as usize).map_or_else(|| "".into(), Rc::clone)
     }
 
-    pub(super) fn ask(&mut self, request: &GenericRequest) -> Ask {
-        Ask {
+    pub(super) fn ask(&mut self, request: &GenericRequest) -> DeviceDemand {
+        DeviceDemand {
             name: self.number(&request.name),
             count: request.count,
             millis: request.millis,
@@ -70,15 +70,15 @@ impl Names {
 }
 
 /// The devices of a node, less what its instances use.
-pub(super) fn banks(state: &ClusterState, node: &Node, names: &mut Names) -> Vec<Bank> {
-    let mut banks: Vec<Bank> = Vec::new();
+pub(super) fn banks(state: &ClusterState, node: &Node, names: &mut NameInterner) -> Vec<NodeDevices> {
+    let mut banks: Vec<NodeDevices> = Vec::new();
     for resource in &node.description.generic {
         let (name, model) = (names.number(&resource.name), names.number(&resource.model));
         let device = Device { model, free: WHOLE_MILLIS };
         let devices = std::iter::repeat_n(device, usize::from(resource.count));
         match banks.iter_mut().find(|bank| bank.name == name) {
             Some(bank) => bank.devices.extend(devices),
-            None => banks.push(Bank { name, devices: devices.collect() }),
+            None => banks.push(NodeDevices { name, devices: devices.collect() }),
         }
     }
     if banks.is_empty() {
@@ -95,7 +95,7 @@ pub(super) fn banks(state: &ClusterState, node: &Node, names: &mut Names) -> Vec
     banks
 }
 
-impl Ask {
+impl DeviceDemand {
     fn accepts(&self, device: Device) -> bool {
         self.models.is_empty() || self.models.contains(&device.model)
     }
@@ -105,7 +105,7 @@ impl Ask {
     }
 }
 
-impl Bank {
+impl NodeDevices {
     pub(super) fn capacity(&self) -> u64 {
         u64::from(WHOLE_MILLIS) * self.devices.len() as u64
     }
@@ -114,18 +114,18 @@ impl Bank {
         self.devices.iter().map(|device| u64::from(device.free)).sum()
     }
 
-    pub(super) fn fits(&self, ask: &Ask) -> bool {
+    pub(super) fn fits(&self, ask: &DeviceDemand) -> bool {
         let count = usize::from(ask.count);
         self.devices.iter().filter(|device| ask.suits(**device)).take(count).count() == count
     }
 
     /// Number of devices that would match if they were free.
-    pub(super) fn suiting(&self, ask: &Ask) -> usize {
+    pub(super) fn suiting(&self, ask: &DeviceDemand) -> usize {
         self.devices.iter().filter(|device| ask.accepts(**device)).count()
     }
 
     /// The suitable devices with the least free capacity.
-    pub(super) fn choose(&self, ask: &Ask) -> Option<Vec<u16>> {
+    pub(super) fn choose(&self, ask: &DeviceDemand) -> Option<Vec<u16>> {
         let mut suiting: Vec<(u16, u16)> = (0u16..)
             .zip(&self.devices)
             .filter(|(_, device)| ask.suits(**device))
@@ -145,7 +145,7 @@ impl Bank {
         }
     }
 
-    pub(super) fn shares(&self, names: &Names, devices: &[u16], millis: u16) -> Vec<DeviceShare> {
+    pub(super) fn shares(&self, names: &NameInterner, devices: &[u16], millis: u16) -> Vec<DeviceShare> {
         let name = names.text(self.name);
         devices.iter().map(|device| DeviceShare { name: name.to_owned(), device: *device, millis }).collect()
     }

@@ -5,29 +5,31 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{NodeId, placement::Strategy};
+use skein_common::{NodeId, placement::PlacementStrategy};
 
-use super::{Group, Item, Scheduler, filter::Refusal, fleet::WHOLE_BUSY, work::Work};
+use super::{
+    PlacementGroup, PlacementItem, Scheduler, filter::FilterReason, fleet::WHOLE_BUSY, work::GroupContext,
+};
 
 /// Number of node names given for each reason.
 const MOST_EXAMPLES: usize = 5;
 
 /// How the scheduler evaluates the nodes for an instance.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Explained {
-    pub strategy: Strategy,
+pub struct PlacementExplanation {
+    pub strategy: PlacementStrategy,
     pub priority: u8,
     /// Number of all nodes.
     pub nodes: usize,
     /// Most frequent first.
-    pub removed: Vec<Removed>,
+    pub removed: Vec<FilteredNodes>,
     /// Best first.
-    pub best: Vec<Rated>,
+    pub best: Vec<ScoredNode>,
 }
 
 /// Nodes that one filter removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Removed {
+pub struct FilteredNodes {
     pub reason: String,
     pub nodes: usize,
     /// Names of some of these nodes.
@@ -36,7 +38,7 @@ pub struct Removed {
 
 /// A node that passed the filters, and the values by which it was compared, in this order.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Rated {
+pub struct ScoredNode {
     pub node: NodeId,
     /// How often the slot failed there recently.
     pub failures: usize,
@@ -54,7 +56,7 @@ pub struct Rated {
     pub behind: String,
 }
 
-impl Rated {
+impl ScoredNode {
     #[must_use]
     pub fn score(&self) -> f64 {
         self.priority + self.constraints + self.resources
@@ -83,10 +85,10 @@ impl Rated {
 
 impl<'a> Scheduler<'a> {
     /// Explains the placement of the group's first item, with at most `most` of the best nodes.
-    pub fn explain(&mut self, group: &Group<'a>, most: usize) -> Explained {
+    pub fn explain(&mut self, group: &PlacementGroup<'a>, most: usize) -> PlacementExplanation {
         let work = self.work(group);
         let item = group.items.first();
-        let mut removed = BTreeMap::<Refusal, Removed>::new();
+        let mut removed = BTreeMap::<FilterReason, FilteredNodes>::new();
         for position in 0..self.fleet.rooms.len() {
             let elsewhere = item.and_then(|item| self.belongs_elsewhere(item, position));
             if let Some(refusal) = elsewhere.or_else(|| self.refusal(&work, position)) {
@@ -102,7 +104,7 @@ impl<'a> Scheduler<'a> {
         if let Some((first, others)) = best.split_first_mut() {
             others.iter_mut().for_each(|other| other.behind = other.behind(first));
         }
-        Explained {
+        PlacementExplanation {
             strategy: work.need.strategy,
             priority: work.need.policy.priority,
             nodes: self.fleet.rooms.len(),
@@ -112,7 +114,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Positions in the order in which they would be taken, each as if the ones before it did not exist.
-    fn order(&mut self, work: &Work<'a>, item: Option<&Item>, most: usize) -> Vec<usize> {
+    fn order(&mut self, work: &GroupContext<'a>, item: Option<&PlacementItem>, most: usize) -> Vec<usize> {
         if let Some(node) = item.and_then(|item| item.pinned) {
             let own = self.fleet.position(node);
             return own.filter(|position| self.refusal(work, *position).is_none()).into_iter().collect();
@@ -124,32 +126,33 @@ impl<'a> Scheduler<'a> {
         ranked.filter(may_run).take(most).collect()
     }
 
-    fn has_former_copy(&self, item: &Item, position: usize) -> bool {
+    fn has_former_copy(&self, item: &PlacementItem, position: usize) -> bool {
         item.former_copies.contains(&self.fleet.rooms[position].node.id)
     }
 
-    pub(super) fn belongs_elsewhere(&self, item: &Item, position: usize) -> Option<Refusal> {
+    pub(super) fn belongs_elsewhere(&self, item: &PlacementItem, position: usize) -> Option<FilterReason> {
         if self.has_former_copy(item, position) {
-            return Some(Refusal::FormerCopy);
+            return Some(FilterReason::FormerCopy);
         }
         let own = item.pinned.filter(|own| self.fleet.rooms[position].node.id != *own)?;
         if !item.is_home {
-            return Some(Refusal::OtherSlot);
+            return Some(FilterReason::OtherSlot);
         }
         let home = self.fleet.position(own);
-        Some(Refusal::AwayFromData(home.map(|home| self.name(home).to_owned()).unwrap_or_default()))
+        Some(FilterReason::AwayFromData(home.map(|home| self.name(home).to_owned()).unwrap_or_default()))
     }
 
     fn name(&self, position: usize) -> &str {
         &self.fleet.rooms[position].node.description.name
     }
 
-    fn rate(&self, work: &Work<'_>, position: usize, failed_on: &[NodeId]) -> Rated {
+    fn rate(&self, work: &GroupContext<'_>, position: usize, failed_on: &[NodeId]) -> ScoredNode {
         let price = self.price(work);
         let score = self.score(work, price, position);
-        let wish = work.topology.wish_node(position) + work.topology.wish(&work.topology.tuple(position));
+        let wish = work.topology.node_preference_score(position)
+            + work.topology.label_preference_score(&work.topology.tuple(position));
         let node = self.fleet.rooms[position].node.id;
-        Rated {
+        ScoredNode {
             node,
             failures: failed_on.iter().filter(|failed| **failed == node).count(),
             priority: self.weights.priority * f64::from(work.need.policy.priority) / 100.0,
@@ -164,9 +167,10 @@ impl<'a> Scheduler<'a> {
     }
 }
 
-fn note(removed: &mut BTreeMap<Refusal, Removed>, refusal: Refusal, name: &str) {
+fn note(removed: &mut BTreeMap<FilterReason, FilteredNodes>, refusal: FilterReason, name: &str) {
     let reason = refusal.to_string();
-    let entry = removed.entry(refusal).or_insert_with(|| Removed { reason, nodes: 0, examples: Vec::new() });
+    let entry =
+        removed.entry(refusal).or_insert_with(|| FilteredNodes { reason, nodes: 0, examples: Vec::new() });
     entry.nodes += 1;
     if entry.examples.len() < MOST_EXAMPLES {
         entry.examples.push(name.to_owned());

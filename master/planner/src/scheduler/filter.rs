@@ -12,14 +12,16 @@ use skein_common::{
     node::{Availability, Liveness},
     placement::TopologyKey,
     resources::ResourceKind,
-    service::{Protocol, Publish},
+    service::{PortPublishing, Protocol},
 };
 
-use super::{device::Names, fleet::Room, need::Need, ports::PortBook};
+use super::{
+    device::NameInterner, fleet::NodeCapacity, node_requirements::NodeRequirements, ports::HostPortAllocator,
+};
 
 /// Why a node cannot take an instance. Equally frequent reasons are reported in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Refusal {
+pub(super) enum FilterReason {
     Insufficient(ResourceKind),
     Pids,
     Generic(Rc<str>),
@@ -49,7 +51,7 @@ pub(super) enum Refusal {
 }
 
 /// Static filters: placements in the same pass cannot change their result.
-pub(super) fn standing(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
+pub(super) fn static_filters(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     liveness(room)
         .or_else(|| availability(room))
         .or_else(|| exclusive(room, need))
@@ -57,84 +59,96 @@ pub(super) fn standing(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
 }
 
 /// Filters for resources that are consumed while a group is placed.
-pub(super) fn filling(
-    room: &Room<'_>,
-    need: &Need<'_>,
-    ports: &PortBook<'_>,
-    names: &Names,
-) -> Option<Refusal> {
+pub(super) fn capacity_filters(
+    room: &NodeCapacity<'_>,
+    need: &NodeRequirements<'_>,
+    ports: &HostPortAllocator<'_>,
+    names: &NameInterner,
+) -> Option<FilterReason> {
     resources(room, need)
         .or_else(|| pids(room, need, 0))
         .or_else(|| generic(room, need, names))
         .or_else(|| host_ports(room, need, ports))
 }
 
-/// Whether the node passes [`filling`].
-pub(super) fn has_room(room: &Room<'_>, need: &Need<'_>, ports: &PortBook<'_>) -> bool {
+/// Whether the node passes [`capacity_filters`].
+pub(super) fn has_room(
+    room: &NodeCapacity<'_>,
+    need: &NodeRequirements<'_>,
+    ports: &HostPortAllocator<'_>,
+) -> bool {
     resources(room, need).is_none()
         && pids(room, need, 0).is_none()
         && need.asks.iter().all(|ask| room.bank(ask.name).is_some_and(|bank| bank.fits(ask)))
         && (need.ports.is_empty() || host_ports(room, need, ports).is_none())
 }
 
-fn liveness(room: &Room<'_>) -> Option<Refusal> {
+fn liveness(room: &NodeCapacity<'_>) -> Option<FilterReason> {
     match room.node.liveness {
         Liveness::Ready => None,
-        Liveness::Unknown => Some(Refusal::Unknown),
-        Liveness::Down => Some(Refusal::Down),
+        Liveness::Unknown => Some(FilterReason::Unknown),
+        Liveness::Down => Some(FilterReason::Down),
     }
 }
 
-fn availability(room: &Room<'_>) -> Option<Refusal> {
+fn availability(room: &NodeCapacity<'_>) -> Option<FilterReason> {
     match room.node.availability {
         Availability::Active => None,
-        Availability::Paused => Some(Refusal::Paused),
-        Availability::Drained => Some(Refusal::Drained),
+        Availability::Paused => Some(FilterReason::Paused),
+        Availability::Drained => Some(FilterReason::Drained),
     }
 }
 
-fn exclusive(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
-    need.excluded_by(room).map(|value| Refusal::Exclusive(value.to_owned()))
+fn exclusive(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
+    need.excluded_by(room).map(|value| FilterReason::Exclusive(value.to_owned()))
 }
 
-fn constraints(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
+fn constraints(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     if room.node.satisfies(need.constraints) {
         return None;
     }
     let fails = |constraint: &&Constraint| !room.node.satisfies([*constraint]);
     let failing = need.constraints.iter().find(fails);
-    Some(Refusal::Constraint(failing.map(ToString::to_string).unwrap_or_default()))
+    Some(FilterReason::Constraint(failing.map(ToString::to_string).unwrap_or_default()))
 }
 
-fn resources(room: &Room<'_>, need: &Need<'_>) -> Option<Refusal> {
-    room.free().lacking(need.reservation).map(Refusal::Insufficient)
+fn resources(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
+    room.free().lacking(need.reservation).map(FilterReason::Insufficient)
 }
 
 /// `freed`: the processes of instances that are leaving the node.
-pub(super) fn pids(room: &Room<'_>, need: &Need<'_>, freed: u64) -> Option<Refusal> {
+pub(super) fn pids(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>, freed: u64) -> Option<FilterReason> {
     let most = room.node.description.pids;
     let counted = need.pids > 0 && most > 0;
     let taken = room.pids.saturating_sub(freed).saturating_add(need.pids);
-    (counted && taken > most).then_some(Refusal::Pids)
+    (counted && taken > most).then_some(FilterReason::Pids)
 }
 
-fn generic(room: &Room<'_>, need: &Need<'_>, names: &Names) -> Option<Refusal> {
+fn generic(
+    room: &NodeCapacity<'_>,
+    need: &NodeRequirements<'_>,
+    names: &NameInterner,
+) -> Option<FilterReason> {
     let lacks = need.asks.iter().find(|ask| !room.bank(ask.name).is_some_and(|bank| bank.fits(ask)))?;
-    Some(Refusal::Generic(names.shared(lacks.name)))
+    Some(FilterReason::Generic(names.shared(lacks.name)))
 }
 
-pub(super) fn host_ports(room: &Room<'_>, need: &Need<'_>, ports: &PortBook<'_>) -> Option<Refusal> {
+pub(super) fn host_ports(
+    room: &NodeCapacity<'_>,
+    need: &NodeRequirements<'_>,
+    ports: &HostPortAllocator<'_>,
+) -> Option<FilterReason> {
     let address = &room.node.description.address;
     let fixed = need.ports.iter().find_map(|port| match port.publish {
-        Publish::Host { port: number } if ports.in_use(address, port.protocol, number) => {
-            Some(Refusal::PortInUse { port: number, protocol: port.protocol })
+        PortPublishing::Host { port: number } if ports.in_use(address, port.protocol, number) => {
+            Some(FilterReason::PortInUse { port: number, protocol: port.protocol })
         }
-        Publish::Host { .. } | Publish::Ingress { .. } => None,
+        PortPublishing::Host { .. } | PortPublishing::Ingress { .. } => None,
     });
-    fixed.or_else(|| (!ports.has_dynamic(address, need.ports)).then_some(Refusal::NoFreePort))
+    fixed.or_else(|| (!ports.has_dynamic(address, need.ports)).then_some(FilterReason::NoFreePort))
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for FilterReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Insufficient(kind) => write!(f, "insufficient {kind}"),

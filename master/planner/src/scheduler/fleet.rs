@@ -1,6 +1,6 @@
 //! One pass's view of the nodes: free resources, columns for fast scans, and label domains.
 //!
-//! Invariant: the columns match each node's free capacity; code that changes the capacity calls [`Fleet::touch`].
+//! Invariant: the columns match each node's free capacity; code that changes the capacity calls [`NodeTable::touch`].
 //! Positions are ordered by node id.
 //!
 //! See `score` for how nodes are compared.
@@ -13,11 +13,11 @@ use std::{
 use skein_common::{NodeId, Resources, node::Node};
 use skein_master_state::state::ClusterState;
 
-use super::device::{Ask, Bank, Names, banks};
+use super::device::{DeviceDemand, NameInterner, NodeDevices, banks};
 
 /// A node as this pass sees it.
 #[derive(Clone)]
-pub(super) struct Room<'a> {
+pub(super) struct NodeCapacity<'a> {
     pub(super) node: &'a Node,
     pub(super) allocatable: Resources,
     pub(super) reserved: Resources,
@@ -25,17 +25,17 @@ pub(super) struct Room<'a> {
     pub(super) instances: u32,
     /// Sum of the process limits of the instances that set one.
     pub(super) pids: u64,
-    pub(super) banks: Vec<Bank>,
+    pub(super) banks: Vec<NodeDevices>,
 }
 
 /// Nodes by the value of one label.
-pub(super) struct Domains {
+pub(super) struct LabelDomains {
     /// Domain of each position; `NONE` = the node does not have the label.
     pub(super) of: Vec<u32>,
     pub(super) values: Vec<String>,
 }
 
-/// [`Fleet::busy`] of a node that is fully used.
+/// [`NodeTable::busy`] of a node that is fully used.
 pub(super) const WHOLE_BUSY: u32 = 20;
 
 /// Load, measured load, number of instances, position.
@@ -44,9 +44,9 @@ type OrderKey = (u64, u32, u32, u32);
 pub(super) const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Default)]
-pub(super) struct Fleet<'a> {
-    pub(super) rooms: Vec<Room<'a>>,
-    pub(super) names: Names,
+pub(super) struct NodeTable<'a> {
+    pub(super) rooms: Vec<NodeCapacity<'a>>,
+    pub(super) names: NameInterner,
     /// Free CPU and memory of each position.
     pub(super) cpu: Vec<u64>,
     pub(super) memory: Vec<u64>,
@@ -60,7 +60,7 @@ pub(super) struct Fleet<'a> {
     pub(super) busy_cost: f64,
     /// Free resources as shares of the largest node, summed over the resources.
     pub(super) slack: Vec<f64>,
-    /// By load, instances and position; maintained once [`Fleet::keep_order`] was called.
+    /// By load, instances and position; maintained once [`NodeTable::keep_order`] was called.
     order: Option<BTreeSet<OrderKey>>,
     /// Instances of the group's service on each node.
     pub(super) same: Vec<u32>,
@@ -69,14 +69,14 @@ pub(super) struct Fleet<'a> {
     pub(super) changed: Vec<u32>,
     largest: Resources,
     largest_bank: BTreeMap<u32, u64>,
-    domains: BTreeMap<String, Rc<Domains>>,
+    domains: BTreeMap<String, Rc<LabelDomains>>,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> NodeTable<'a> {
     pub(super) fn new(state: &'a ClusterState) -> Self {
         let mut fleet = Self::default();
         for node in state.nodes() {
-            let room = Room::new(state, node, &mut fleet.names);
+            let room = NodeCapacity::new(state, node, &mut fleet.names);
             fleet.largest.cpu_millis = fleet.largest.cpu_millis.max(room.allocatable.cpu_millis);
             fleet.largest.memory_bytes = fleet.largest.memory_bytes.max(room.allocatable.memory_bytes);
             for bank in &room.banks {
@@ -108,7 +108,7 @@ impl<'a> Fleet<'a> {
         self.rooms.binary_search_by_key(&node, |room| room.node.id).ok()
     }
 
-    /// Updates everything derived from a node's `Room` after it has changed.
+    /// Updates everything derived from a node's `NodeCapacity` after it has changed.
     pub(super) fn touch(&mut self, position: usize) {
         let before = self.order_key(position);
         self.refresh(position);
@@ -132,7 +132,7 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Positions, the least loaded first; empty before [`Fleet::keep_order`] was called.
+    /// Positions, the least loaded first; empty before [`NodeTable::keep_order`] was called.
     pub(super) fn emptiest(&self) -> impl Iterator<Item = u32> {
         self.order.iter().flatten().map(|(.., position)| *position)
     }
@@ -169,12 +169,12 @@ impl<'a> Fleet<'a> {
         self.same_at.push(u32::try_from(position).unwrap_or(0));
     }
 
-    pub(super) fn domains(&mut self, label: &str) -> Rc<Domains> {
+    pub(super) fn domains(&mut self, label: &str) -> Rc<LabelDomains> {
         if let Some(known) = self.domains.get(label) {
             return Rc::clone(known);
         }
         let mut numbers: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut domains = Domains { of: Vec::with_capacity(self.rooms.len()), values: Vec::new() };
+        let mut domains = LabelDomains { of: Vec::with_capacity(self.rooms.len()), values: Vec::new() };
         for room in &self.rooms {
             let number = room.node.label(label).map(|value| {
                 *numbers.entry(value).or_insert_with(|| {
@@ -201,7 +201,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// The most devices that any node could offer for the request, if it were empty.
-    pub(super) fn most_devices(&self, ask: &Ask) -> usize {
+    pub(super) fn most_devices(&self, ask: &DeviceDemand) -> usize {
         self.rooms
             .iter()
             .map(|room| room.bank(ask.name).map_or(0, |bank| bank.suiting(ask)))
@@ -210,8 +210,8 @@ impl<'a> Fleet<'a> {
     }
 }
 
-impl<'a> Room<'a> {
-    fn new(state: &ClusterState, node: &'a Node, names: &mut Names) -> Self {
+impl<'a> NodeCapacity<'a> {
+    fn new(state: &ClusterState, node: &'a Node, names: &mut NameInterner) -> Self {
         let occupancy = state.occupancy(node.id);
         Self {
             node,
@@ -227,7 +227,7 @@ impl<'a> Room<'a> {
         self.allocatable.saturating_sub(self.reserved)
     }
 
-    pub(super) fn bank(&self, name: u32) -> Option<&Bank> {
+    pub(super) fn bank(&self, name: u32) -> Option<&NodeDevices> {
         self.banks.iter().find(|bank| bank.name == name)
     }
 }

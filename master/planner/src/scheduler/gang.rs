@@ -8,11 +8,11 @@
 //!
 //! See `orchestrator` for which instances form a gang.
 
-use super::{Decision, Group, Placed, Preemption, Scheduler};
+use super::{NodeAllocation, PlacementDecision, PlacementGroup, Preemption, Scheduler};
 
 /// Why a gang was not placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unfit {
+pub struct UnplacedGang {
     /// How many instances would have fit.
     pub fit: usize,
     /// What the others lack.
@@ -24,13 +24,13 @@ pub struct Unfit {
 impl<'a> Scheduler<'a> {
     /// # Errors
     /// If any instance does not fit, in which case none is placed.
-    pub fn place_all(&mut self, group: &Group<'a>) -> Result<Vec<Placed>, Unfit> {
+    pub fn place_all(&mut self, group: &PlacementGroup<'a>) -> Result<Vec<NodeAllocation>, UnplacedGang> {
         let before = self.clone();
         let (mut placed, mut lacking) = (Vec::new(), Vec::new());
         for decision in self.place(group) {
             match decision {
-                Decision::Placed(found) => placed.push(found),
-                Decision::Unplaced { explanation } => lacking.push(explanation),
+                PlacementDecision::Placed(found) => placed.push(found),
+                PlacementDecision::Unplaced { explanation } => lacking.push(explanation),
             }
         }
         let missing = lacking.len();
@@ -40,6 +40,6 @@ impl<'a> Scheduler<'a> {
             preemptions.clear();
             *self = before;
         }
-        Err(Unfit { fit: placed.len(), explanation, preemptions })
+        Err(UnplacedGang { fit: placed.len(), explanation, preemptions })
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use skein_common::{
     InstanceId,
     instance::PortBinding,
-    service::{PortSpec, Protocol, Publish},
+    service::{PortPublishing, PortSpec, Protocol},
 };
 use skein_master_state::state::ClusterState;
 
@@ -23,13 +23,13 @@ pub const DYNAMIC_PORTS: RangeInclusive<u16> = 20_000..=32_000;
 const DYNAMIC_COUNT: u16 = *DYNAMIC_PORTS.end() - *DYNAMIC_PORTS.start() + 1;
 
 #[derive(Clone)]
-pub(super) struct PortBook<'a> {
+pub(super) struct HostPortAllocator<'a> {
     state: &'a ClusterState,
     /// Ports that this pass has assigned.
     taken: BTreeMap<&'a str, BTreeSet<(Protocol, u16)>>,
 }
 
-impl<'a> PortBook<'a> {
+impl<'a> HostPortAllocator<'a> {
     pub(super) fn new(state: &'a ClusterState) -> Self {
         Self { state, taken: BTreeMap::new() }
     }
@@ -69,8 +69,8 @@ impl<'a> PortBook<'a> {
                 !mine && !self.in_use(address, spec.protocol, port)
             };
             let host_port = match spec.publish {
-                Publish::Host { port } => Some(port).filter(|port| free(*port)),
-                Publish::Ingress { .. } => probes(instance).find(|port| free(*port)),
+                PortPublishing::Host { port } => Some(port).filter(|port| free(*port)),
+                PortPublishing::Ingress { .. } => probes(instance).find(|port| free(*port)),
             }?;
             bindings.push(PortBinding {
                 container_port: spec.container_port,
@@ -87,7 +87,7 @@ impl<'a> PortBook<'a> {
 }
 
 fn is_dynamic(spec: &PortSpec) -> bool {
-    matches!(spec.publish, Publish::Ingress { .. })
+    matches!(spec.publish, PortPublishing::Ingress { .. })
 }
 
 /// Yields every dynamic port once, starting at a number derived from the id.

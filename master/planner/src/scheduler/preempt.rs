@@ -12,13 +12,16 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Resources, ServiceId,
-    instance::{Desired, Instance},
+    instance::{DesiredState, Instance},
     placement::DeviceShare,
     service::ServiceSpec,
 };
 use skein_master_state::state::ClusterState;
 
-use super::{Group, Scheduler, device::Bank, filter, fleet::Fleet, need::Need, work::Work};
+use super::{
+    PlacementGroup, Scheduler, device::NodeDevices, filter, fleet::NodeTable,
+    node_requirements::NodeRequirements, work::GroupContext,
+};
 
 /// The instances that have to leave one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,21 +33,21 @@ pub struct Preemption {
 
 /// An instance that can be preempted.
 #[derive(Debug, Clone)]
-struct Candidate<'a> {
+struct VictimCandidate<'a> {
     priority: u8,
     instance: &'a Instance,
-    frees: Freed,
+    frees: FreedResources,
     devices: &'a [DeviceShare],
 }
 
 /// The resources that departing instances free, excluding devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Freed {
+pub(super) struct FreedResources {
     reservation: Resources,
     pids: u64,
 }
 
-impl Freed {
+impl FreedResources {
     pub(super) fn by(spec: &ServiceSpec) -> Self {
         Self { reservation: spec.resources.reservation, pids: spec.resources.pids.map_or(0, u64::from) }
     }
@@ -62,9 +65,9 @@ impl Freed {
 
 /// Data that all preemptions of one pass share.
 #[derive(Clone, Default)]
-pub(super) struct Preemptions<'a> {
+pub(super) struct PreemptionState<'a> {
     /// By position, lowest priority and youngest first; computed for the first group that needs it.
-    candidates: Vec<Vec<Candidate<'a>>>,
+    candidates: Vec<Vec<VictimCandidate<'a>>>,
     /// How many more instances of each service may be unavailable; computed with the candidates.
     budget: BTreeMap<ServiceId, u32>,
     /// Victims of this pass, and instances that the plan stops anyway.
@@ -76,7 +79,7 @@ pub(super) struct Preemptions<'a> {
 }
 
 /// Lower is better: the highest priority among the victims, their number, and the position.
-type Key = (u8, usize, u32);
+type VictimSetCost = (u8, usize, u32);
 
 impl<'a> Scheduler<'a> {
     /// Excludes instances that the current plan stops. They cannot be preempted, and count as missing in their
@@ -90,16 +93,20 @@ impl<'a> Scheduler<'a> {
     /// Frees capacity for up to `wanted` instances of the group, one per node. There are fewer results if there are too
     /// few victims, or if instances that are already stopping will free the capacity. This pass places nothing of lower
     /// priority on a node where capacity is being freed.
-    pub fn preempt(&mut self, group: &Group<'a>, wanted: usize) -> Vec<Preemption> {
+    pub fn preempt(&mut self, group: &PlacementGroup<'a>, wanted: usize) -> Vec<Preemption> {
         self.make_room(group, wanted).1
     }
 
     /// Like `preempt`. The first value is the number of instances for which stopping instances are already freeing
     /// capacity.
-    pub(super) fn make_room(&mut self, group: &Group<'a>, wanted: usize) -> (usize, Vec<Preemption>) {
+    pub(super) fn make_room(
+        &mut self,
+        group: &PlacementGroup<'a>,
+        wanted: usize,
+    ) -> (usize, Vec<Preemption>) {
         let Some(threshold) = self.threshold(group) else { return (0, Vec::new()) };
         let work = self.work(group);
-        let making = self.making_room(&work, wanted);
+        let making = self.nodes_freeing_capacity(&work, wanted);
         making.iter().for_each(|position| self.promise(*position, group.spec.placement.priority));
         let wanted = wanted.saturating_sub(making.len());
         let positions = work.eligible.positions.iter().copied();
@@ -108,13 +115,13 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Frees capacity for one instance of the group on each of these nodes.
-    pub fn preempt_on(&mut self, group: &Group<'a>, nodes: &[NodeId]) -> Vec<Preemption> {
+    pub fn preempt_on(&mut self, group: &PlacementGroup<'a>, nodes: &[NodeId]) -> Vec<Preemption> {
         let Some(threshold) = self.threshold(group) else { return Vec::new() };
         let work = self.work(group);
         let mut positions: BTreeSet<usize> =
             nodes.iter().filter_map(|node| self.fleet.position(*node)).collect();
         positions.retain(|position| work.eligible.contains(*position));
-        for position in self.making_room(&work, usize::MAX) {
+        for position in self.nodes_freeing_capacity(&work, usize::MAX) {
             if positions.remove(&position) {
                 self.promise(position, group.spec.placement.priority);
             }
@@ -125,13 +132,13 @@ impl<'a> Scheduler<'a> {
     }
 
     /// The highest priority that this one can preempt; `None` when no service has a low enough priority.
-    pub(super) fn yielding(&mut self, priority: u8) -> Option<u8> {
+    pub(super) fn max_victim_priority(&mut self, priority: u8) -> Option<u8> {
         priority.checked_sub(self.preemption_gap).filter(|most| self.least_important() <= *most)
     }
 
-    /// Like `yielding`, and prepares the search for victims.
-    fn threshold(&mut self, group: &Group<'a>) -> Option<u8> {
-        let threshold = self.yielding(group.spec.placement.priority)?;
+    /// Like `max_victim_priority`, and prepares the search for victims.
+    fn threshold(&mut self, group: &PlacementGroup<'a>) -> Option<u8> {
+        let threshold = self.max_victim_priority(group.spec.placement.priority)?;
         if self.preemptions.candidates.is_empty() {
             self.preemptions.candidates = candidates(self.state, &self.fleet);
             let services = self.preemptions.candidates.iter().flatten().map(|c| c.instance.service);
@@ -146,7 +153,7 @@ impl<'a> Scheduler<'a> {
     /// Chooses victims on the best of these nodes, at most `wanted` nodes.
     fn make_victims(
         &mut self,
-        work: &Work<'a>,
+        work: &GroupContext<'a>,
         threshold: u8,
         wanted: usize,
         positions: impl Iterator<Item = u32>,
@@ -185,13 +192,13 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Whether capacity is being freed on that node for a higher-priority instance.
-    pub(super) fn is_promised(&self, position: usize, need: &Need<'_>) -> bool {
+    pub(super) fn is_promised(&self, position: usize, need: &NodeRequirements<'_>) -> bool {
         let promised = &self.preemptions.promised;
         !promised.is_empty() && promised.get(&position).is_some_and(|to| *to > need.policy.priority)
     }
 
     /// Nodes where the instance fits once everything that is stopping has stopped.
-    fn making_room(&self, work: &Work<'_>, wanted: usize) -> Vec<usize> {
+    fn nodes_freeing_capacity(&self, work: &GroupContext<'_>, wanted: usize) -> Vec<usize> {
         let fits = |position: &usize| {
             let place = *position;
             if self.preemptions.promised.contains_key(&place) {
@@ -199,15 +206,15 @@ impl<'a> Scheduler<'a> {
             }
             let room = &self.fleet.rooms[place];
             let leaving = self.state.instances_on(room.node.id);
-            let leaving = leaving.filter(|i| i.occupies().is_some() && i.desired > Desired::Run);
-            let (mut freed, mut devices) = (Freed::default(), Vec::new());
+            let leaving = leaving.filter(|i| i.occupies().is_some() && i.desired > DesiredState::Run);
+            let (mut freed, mut devices) = (FreedResources::default(), Vec::new());
             for instance in leaving {
                 if let Some(spec) = self.state.spec_of(instance) {
-                    freed = freed.and(Freed::by(spec));
+                    freed = freed.and(FreedResources::by(spec));
                     devices.extend(instance.devices.iter());
                 }
             }
-            let frees = freed != Freed::default() || !devices.is_empty();
+            let frees = freed != FreedResources::default() || !devices.is_empty();
             frees && self.would_fit(&work.need, place, freed, devices.into_iter())
         };
         // Only nodes where something is stopping need the check.
@@ -218,9 +225,9 @@ impl<'a> Scheduler<'a> {
 
     pub(super) fn would_fit<'d>(
         &self,
-        need: &Need<'_>,
+        need: &NodeRequirements<'_>,
         position: usize,
-        freed: Freed,
+        freed: FreedResources,
         devices: impl Iterator<Item = &'d DeviceShare>,
     ) -> bool {
         let room = &self.fleet.rooms[position];
@@ -232,7 +239,7 @@ impl<'a> Scheduler<'a> {
         if need.asks.is_empty() {
             return true;
         }
-        let mut banks: Vec<Bank> = room.banks.clone();
+        let mut banks: Vec<NodeDevices> = room.banks.clone();
         for share in devices {
             let bank = banks.iter_mut().find(|bank| self.fleet.names.text(bank.name) == share.name);
             if let Some(device) = bank.and_then(|bank| bank.devices.get_mut(usize::from(share.device))) {
@@ -243,7 +250,12 @@ impl<'a> Scheduler<'a> {
     }
 
     /// The smallest set of lowest-priority instances whose preemption frees enough capacity on this node.
-    fn victims(&self, work: &Work<'_>, threshold: u8, position: u32) -> Option<(Key, Vec<Candidate<'a>>)> {
+    fn victims(
+        &self,
+        work: &GroupContext<'_>,
+        threshold: u8,
+        position: u32,
+    ) -> Option<(VictimSetCost, Vec<VictimCandidate<'a>>)> {
         let place = position as usize;
         let room = &self.fleet.rooms[place];
         if self.preemptions.promised.contains_key(&place)
@@ -252,8 +264,8 @@ impl<'a> Scheduler<'a> {
         {
             return None;
         }
-        let mut chosen: Vec<Candidate<'a>> = Vec::new();
-        let mut freed = Freed::default();
+        let mut chosen: Vec<VictimCandidate<'a>> = Vec::new();
+        let mut freed = FreedResources::default();
         let mut taken: BTreeMap<ServiceId, u32> = BTreeMap::new();
         let mut fits = false;
         for candidate in &self.preemptions.candidates[place] {
@@ -292,7 +304,7 @@ impl<'a> Scheduler<'a> {
         self.preemptions.budget.get(&service).copied().unwrap_or(0)
     }
 
-    fn evict(&mut self, position: u32, victims: &[Candidate<'a>]) -> Preemption {
+    fn evict(&mut self, position: u32, victims: &[VictimCandidate<'a>]) -> Preemption {
         for victim in victims {
             let left = self.budget(victim.instance.service).saturating_sub(1);
             self.preemptions.budget.insert(victim.instance.service, left);
@@ -306,7 +318,7 @@ impl<'a> Scheduler<'a> {
 }
 
 fn devices<'c, 'a>(
-    chosen: &'c [Candidate<'a>],
+    chosen: &'c [VictimCandidate<'a>],
     without: Option<usize>,
 ) -> impl Iterator<Item = &'a DeviceShare> + use<'c, 'a> {
     let kept = chosen.iter().enumerate().filter(move |(number, _)| Some(*number) != without);
@@ -314,16 +326,16 @@ fn devices<'c, 'a>(
 }
 
 /// All instances that are to keep running, by the position of their node.
-fn candidates<'a>(state: &'a ClusterState, fleet: &Fleet<'_>) -> Vec<Vec<Candidate<'a>>> {
-    let mut all: Vec<Vec<Candidate<'a>>> = Vec::new();
+fn candidates<'a>(state: &'a ClusterState, fleet: &NodeTable<'_>) -> Vec<Vec<VictimCandidate<'a>>> {
+    let mut all: Vec<Vec<VictimCandidate<'a>>> = Vec::new();
     all.resize_with(fleet.rooms.len(), Vec::new);
     for instance in state.instances().filter(|instance| instance.is_live()) {
         let Some(position) = instance.occupies().and_then(|node| fleet.position(node)) else { continue };
         let Some(spec) = state.spec_of(instance) else { continue };
-        all[position].push(Candidate {
+        all[position].push(VictimCandidate {
             priority: priority(state, instance, spec),
             instance,
-            frees: Freed::by(spec),
+            frees: FreedResources::by(spec),
             devices: &instance.devices,
         });
     }

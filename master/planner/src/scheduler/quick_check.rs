@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, ServiceId, instance::Desired, service::ServiceSpec};
+use skein_common::{NodeId, ServiceId, instance::DesiredState, service::ServiceSpec};
 
 use super::{
     Scheduler, filter,
-    need::Need,
-    preempt::{Freed, priority},
+    node_requirements::NodeRequirements,
+    preempt::{FreedResources, priority},
 };
 
 impl<'a> Scheduler<'a> {
@@ -33,24 +33,24 @@ impl<'a> Scheduler<'a> {
             // A change on these nodes may allow a placement on another one.
             return true;
         }
-        let need = Need::of(spec, self.strategy, &mut self.fleet.names);
-        let yielding = self.yielding(policy.priority);
+        let need = NodeRequirements::of(spec, self.strategy, &mut self.fleet.names);
+        let yielding = self.max_victim_priority(policy.priority);
         near.iter().any(|position| {
             let room = &self.fleet.rooms[*position];
-            filter::standing(room, &need).is_none()
-                && (filter::filling(room, &need, &self.ports, &self.fleet.names).is_none()
+            filter::static_filters(room, &need).is_none()
+                && (filter::capacity_filters(room, &need, &self.ports, &self.fleet.names).is_none()
                     || yielding.is_some_and(|most| self.would_take(&need, *position, most)))
         })
     }
 
     /// Whether an instance would fit without the instances that are stopping or have a priority of at most `most`.
-    fn would_take(&self, need: &Need<'_>, position: usize, most: u8) -> bool {
+    fn would_take(&self, need: &NodeRequirements<'_>, position: usize, most: u8) -> bool {
         let there = self.state.instances_on(self.fleet.rooms[position].node.id);
-        let (mut freed, mut devices) = (Freed::default(), Vec::new());
+        let (mut freed, mut devices) = (FreedResources::default(), Vec::new());
         for instance in there.filter(|instance| instance.occupies().is_some()) {
             let Some(spec) = self.state.spec_of(instance) else { continue };
-            if instance.desired > Desired::Run || priority(self.state, instance, spec) <= most {
-                freed = freed.and(Freed::by(spec));
+            if instance.desired > DesiredState::Run || priority(self.state, instance, spec) <= most {
+                freed = freed.and(FreedResources::by(spec));
                 devices.extend(instance.devices.iter());
             }
         }

@@ -12,13 +12,13 @@ use std::{
     collections::{BTreeMap, BinaryHeap},
 };
 
-use skein_common::{NodeId, placement::Strategy};
+use skein_common::{NodeId, placement::PlacementStrategy};
 
 use super::{
-    Item, Scheduler, filter,
-    score::{Price, Score},
-    topology::Tuple,
-    work::Work,
+    PlacementItem, Scheduler, filter,
+    score::{RankingScore, StrategyCost},
+    topology::DomainTuple,
+    work::GroupContext,
 };
 
 /// With this many instances or more, a heap is cheaper than one scan per instance.
@@ -27,36 +27,36 @@ const FEW: usize = 6;
 /// How many of the emptiest nodes are tried before all nodes are scanned.
 const MOST_TRIES: usize = 64;
 
-pub(super) enum Ranking {
+pub(super) enum NodeRanking {
     Scan,
-    Buckets { buckets: Vec<Bucket>, blocked: Vec<u32> },
+    Buckets { buckets: Vec<DomainBucket>, blocked: Vec<u32> },
 }
 
-pub(super) struct Bucket {
-    tuple: Tuple,
-    heap: BinaryHeap<Reverse<(Score, u32)>>,
+pub(super) struct DomainBucket {
+    tuple: DomainTuple,
+    heap: BinaryHeap<Reverse<(RankingScore, u32)>>,
 }
 
 /// A node where the slot failed, with the number of failures and the latest of them.
-struct Aside {
+struct FailedOnNode {
     failures: usize,
     latest: Option<usize>,
-    score: Score,
+    score: RankingScore,
     bucket: usize,
     position: u32,
 }
 
 impl Scheduler<'_> {
-    pub(super) fn rank(&mut self, work: &Work<'_>, items: usize) -> Ranking {
-        if work.need.strategy == Strategy::Balanced {
+    pub(super) fn rank(&mut self, work: &GroupContext<'_>, items: usize) -> NodeRanking {
+        if work.need.strategy == PlacementStrategy::Balanced {
             self.refresh_costs(work);
         }
         if items < FEW && work.topology.is_plain() {
             self.fleet.keep_order();
-            return Ranking::Scan;
+            return NodeRanking::Scan;
         }
         let price = self.price(work);
-        let mut by_tuple: BTreeMap<Tuple, Vec<Reverse<(Score, u32)>>> = BTreeMap::new();
+        let mut by_tuple: BTreeMap<DomainTuple, Vec<Reverse<(RankingScore, u32)>>> = BTreeMap::new();
         for position in work.eligible.positions.iter().copied() {
             if self.has_room(work, position as usize) {
                 let score = self.score(work, price, position as usize);
@@ -66,11 +66,11 @@ impl Scheduler<'_> {
                     .push(Reverse((score, position)));
             }
         }
-        let bucket = |(tuple, nodes): (Tuple, Vec<_>)| Bucket { tuple, heap: nodes.into() };
-        Ranking::Buckets { buckets: by_tuple.into_iter().map(bucket).collect(), blocked: Vec::new() }
+        let bucket = |(tuple, nodes): (DomainTuple, Vec<_>)| DomainBucket { tuple, heap: nodes.into() };
+        NodeRanking::Buckets { buckets: by_tuple.into_iter().map(bucket).collect(), blocked: Vec::new() }
     }
 
-    pub(super) fn has_room(&self, work: &Work<'_>, position: usize) -> bool {
+    pub(super) fn has_room(&self, work: &GroupContext<'_>, position: usize) -> bool {
         let need = &work.need;
         self.fleet.cpu[position] >= need.reservation.cpu_millis
             && self.fleet.memory[position] >= need.reservation.memory_bytes
@@ -79,39 +79,54 @@ impl Scheduler<'_> {
                 || filter::has_room(&self.fleet.rooms[position], need, &self.ports))
     }
 
-    pub(super) fn price(&self, work: &Work<'_>) -> Price<'_> {
+    pub(super) fn price(&self, work: &GroupContext<'_>) -> StrategyCost<'_> {
         let balanced = self.costs.get(&work.class).map_or(&[][..], |costs| costs.values());
-        Price::of(work.need.strategy, &self.fleet, balanced)
+        StrategyCost::of(work.need.strategy, &self.fleet, balanced)
     }
 
     /// The cost of using the node, as it enters the score.
-    pub(super) fn resources(&self, work: &Work<'_>, price: Price<'_>, position: usize) -> f64 {
+    pub(super) fn resources(&self, work: &GroupContext<'_>, price: StrategyCost<'_>, position: usize) -> f64 {
         self.weights.resources * (price.at(position) + f64::from(work.failures_on(position)))
     }
 
     /// The score of the node alone. Rules over labels are added for each bucket.
-    pub(super) fn score(&self, work: &Work<'_>, price: Price<'_>, position: usize) -> Score {
-        let wish = if work.topology.is_plain() { 0.0 } else { work.topology.wish_node(position) };
+    pub(super) fn score(
+        &self,
+        work: &GroupContext<'_>,
+        price: StrategyCost<'_>,
+        position: usize,
+    ) -> RankingScore {
+        let wish = if work.topology.is_plain() { 0.0 } else { work.topology.node_preference_score(position) };
         let cost = self.resources(work, price, position) - self.weights.constraints * wish;
         let cold = !work.warm.is_empty()
             && !u32::try_from(position).is_ok_and(|position| work.warm.contains(&position));
-        Score { cost, cold, busy: self.fleet.busy[position], instances: self.fleet.instances[position] }
+        RankingScore {
+            cost,
+            cold,
+            busy: self.fleet.busy[position],
+            instances: self.fleet.instances[position],
+        }
     }
 
     /// The best node where the slot did not fail recently; otherwise the one with the fewest and oldest failures.
-    pub(super) fn best(&self, work: &Work<'_>, ranking: &mut Ranking, failed_on: &[NodeId]) -> Option<usize> {
+    pub(super) fn best(
+        &self,
+        work: &GroupContext<'_>,
+        ranking: &mut NodeRanking,
+        failed_on: &[NodeId],
+    ) -> Option<usize> {
         match ranking {
-            Ranking::Scan => self
+            NodeRanking::Scan => self
                 .scan(work, |position| !failed_on.contains(&self.fleet.rooms[position].node.id))
                 .or_else(|| self.scan_failed(work, failed_on)),
-            Ranking::Buckets { buckets, blocked } => self.pop_best(work, buckets, blocked, failed_on),
+            NodeRanking::Buckets { buckets, blocked } => self.pop_best(work, buckets, blocked, failed_on),
         }
     }
 
     /// Under `spread`, the emptiest node without an instance of the service is always the best one.
-    fn emptiest(&self, work: &Work<'_>, wanted: &impl Fn(usize) -> bool) -> Option<usize> {
+    fn emptiest(&self, work: &GroupContext<'_>, wanted: &impl Fn(usize) -> bool) -> Option<usize> {
         let measured = self.fleet.busy_cost > 0.0;
-        if work.need.strategy != Strategy::Spread || !work.warm.is_empty() || measured {
+        if work.need.strategy != PlacementStrategy::Spread || !work.warm.is_empty() || measured {
             return None;
         }
         let emptiest = self.fleet.emptiest().take(MOST_TRIES);
@@ -125,12 +140,12 @@ impl Scheduler<'_> {
         })
     }
 
-    fn scan(&self, work: &Work<'_>, wanted: impl Fn(usize) -> bool) -> Option<usize> {
+    fn scan(&self, work: &GroupContext<'_>, wanted: impl Fn(usize) -> bool) -> Option<usize> {
         if let Some(found) = self.emptiest(work, &wanted) {
             return Some(found);
         }
         let price = self.price(work);
-        let mut best: Option<(Score, usize)> = None;
+        let mut best: Option<(RankingScore, usize)> = None;
         for position in work.eligible.positions.iter().map(|position| *position as usize) {
             if self.fleet.cpu[position] < work.need.reservation.cpu_millis
                 || self.fleet.memory[position] < work.need.reservation.memory_bytes
@@ -149,7 +164,7 @@ impl Scheduler<'_> {
         best.map(|(_, position)| position)
     }
 
-    fn scan_failed(&self, work: &Work<'_>, failed_on: &[NodeId]) -> Option<usize> {
+    fn scan_failed(&self, work: &GroupContext<'_>, failed_on: &[NodeId]) -> Option<usize> {
         let price = self.price(work);
         let known = failed_on.iter().filter_map(|node| self.fleet.position(*node));
         let possible = known.filter(|position| {
@@ -164,7 +179,7 @@ impl Scheduler<'_> {
     }
 
     /// The best node without a stale copy of the item's volumes. Such items are rare, so all nodes are compared.
-    pub(super) fn best_without_copy(&self, work: &Work<'_>, item: &Item) -> Option<usize> {
+    pub(super) fn best_without_copy(&self, work: &GroupContext<'_>, item: &PlacementItem) -> Option<usize> {
         let price = self.price(work);
         let eligible = work.eligible.positions.iter().map(|position| *position as usize);
         let possible = eligible.filter(|position| {
@@ -172,20 +187,26 @@ impl Scheduler<'_> {
         });
         possible.min_by_key(|position| {
             let failures = failures(&item.failed_on, self.fleet.rooms[*position].node.id);
-            let (score, wish) =
-                (self.score(work, price, *position), work.topology.wish(&work.topology.tuple(*position)));
-            (failures, Score { cost: score.cost - self.weights.constraints * wish, ..score }, *position)
+            let (score, wish) = (
+                self.score(work, price, *position),
+                work.topology.label_preference_score(&work.topology.tuple(*position)),
+            );
+            (
+                failures,
+                RankingScore { cost: score.cost - self.weights.constraints * wish, ..score },
+                *position,
+            )
         })
     }
 
     fn pop_best(
         &self,
-        work: &Work<'_>,
-        buckets: &mut [Bucket],
+        work: &GroupContext<'_>,
+        buckets: &mut [DomainBucket],
         blocked: &mut Vec<u32>,
         failed_on: &[NodeId],
     ) -> Option<usize> {
-        let mut aside: Vec<Aside> = Vec::new();
+        let mut aside: Vec<FailedOnNode> = Vec::new();
         let mut found = None;
         while let Some(bucket) = self.best_bucket(work, buckets) {
             let Some(Reverse((score, position))) = buckets[bucket].heap.pop() else { break };
@@ -202,7 +223,7 @@ impl Scheduler<'_> {
                 found = Some(place);
                 break;
             }
-            aside.push(Aside { failures, latest, score, bucket, position });
+            aside.push(FailedOnNode { failures, latest, score, bucket, position });
         }
         aside.sort_by_key(|aside| (aside.failures, aside.latest, aside.score, aside.position));
         let mut aside = aside.into_iter();
@@ -213,18 +234,18 @@ impl Scheduler<'_> {
         found
     }
 
-    fn best_bucket(&self, work: &Work<'_>, buckets: &[Bucket]) -> Option<usize> {
+    fn best_bucket(&self, work: &GroupContext<'_>, buckets: &[DomainBucket]) -> Option<usize> {
         if let [only] = buckets {
             return (!only.heap.is_empty() && work.topology.admits(&only.tuple)).then_some(0);
         }
-        let mut best: Option<(Score, u32, usize)> = None;
+        let mut best: Option<(RankingScore, u32, usize)> = None;
         for (number, bucket) in buckets.iter().enumerate() {
             let Some(Reverse((score, position))) = bucket.heap.peek() else { continue };
             if !work.topology.admits(&bucket.tuple) {
                 continue;
             }
-            let wish = work.topology.wish(&bucket.tuple);
-            let score = Score { cost: score.cost - self.weights.constraints * wish, ..*score };
+            let wish = work.topology.label_preference_score(&bucket.tuple);
+            let score = RankingScore { cost: score.cost - self.weights.constraints * wish, ..*score };
             if best.is_none_or(|(least, least_position, _)| (score, *position) < (least, least_position)) {
                 best = Some((score, *position, number));
             }
@@ -234,8 +255,14 @@ impl Scheduler<'_> {
 
     /// Puts a node back after it has changed, and nodes that were blocked by a rule if they may now be suitable
     /// (`frees`).
-    pub(super) fn put_back(&self, work: &Work<'_>, ranking: &mut Ranking, position: usize, frees: bool) {
-        let Ranking::Buckets { buckets, blocked } = ranking else { return };
+    pub(super) fn put_back(
+        &self,
+        work: &GroupContext<'_>,
+        ranking: &mut NodeRanking,
+        position: usize,
+        frees: bool,
+    ) {
+        let NodeRanking::Buckets { buckets, blocked } = ranking else { return };
         let price = self.price(work);
         let unblocked = if frees { std::mem::take(blocked) } else { Vec::new() };
         for place in unblocked.into_iter().map(|place| place as usize).chain([position]) {

@@ -18,27 +18,27 @@ use skein_common::{
     InstanceId, NodeId, Resources, ServiceId,
     cluster::RebalanceGoal,
     node::{Availability, Liveness},
-    placement::{Strategy, TopologyKey},
+    placement::{PlacementStrategy, TopologyKey},
     service::ServiceSpec,
 };
 
 use super::{
-    Group, Scheduler,
-    fleet::{Domains, NONE},
-    work::Work,
+    PlacementGroup, Scheduler,
+    fleet::{LabelDomains, NONE},
+    work::GroupContext,
 };
 
 /// A service, and where its instances are or will be once all current changes are done.
 pub struct ServiceInstances<'a> {
     pub service: ServiceId,
     pub spec: &'a ServiceSpec,
-    pub seats: Vec<Candidate>,
+    pub seats: Vec<MoveCandidate>,
     /// How many instances may be moved now.
     pub budget: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Candidate {
+pub struct MoveCandidate {
     pub instance: InstanceId,
     pub node: NodeId,
     pub movable: bool,
@@ -46,7 +46,7 @@ pub struct Candidate {
 
 /// The goal of the moves, and how many may start.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct MoveLimits {
     pub goal: RebalanceGoal,
     pub min_gain_percent: u32,
     pub most: usize,
@@ -69,7 +69,7 @@ const MOST_TRIES: usize = 32;
 /// A service while its moves are chosen.
 struct ServiceMoves<'a> {
     spec: &'a ServiceSpec,
-    work: Work<'a>,
+    work: GroupContext<'a>,
     keys: Vec<SpreadKey>,
     /// Instance, position, movable.
     seats: Vec<(InstanceId, usize, bool)>,
@@ -81,7 +81,7 @@ struct ServiceMoves<'a> {
 /// One kind of domain over which a service is spread.
 struct SpreadKey {
     key: TopologyKey,
-    domains: Option<Rc<Domains>>,
+    domains: Option<Rc<LabelDomains>>,
     count: BTreeMap<u32, i64>,
 }
 
@@ -104,11 +104,11 @@ struct NodeLoads {
 
 impl<'a> Scheduler<'a> {
     /// Returns the moves that can start now, in the order in which they should start.
-    pub fn shift(&mut self, services: &[ServiceInstances<'a>], pace: Pace) -> Vec<RebalanceMove> {
-        let mut field = self.field(services);
+    pub fn find_moves(&mut self, services: &[ServiceInstances<'a>], pace: MoveLimits) -> Vec<RebalanceMove> {
+        let mut field = self.node_loads(services);
         let mut sides: Vec<ServiceMoves<'a>> = Vec::new();
         for service in services.iter().filter(|service| service.budget > 0) {
-            sides.push(self.side(service));
+            sides.push(self.service_moves(service));
         }
         let mut shifts = Vec::new();
         match pace.goal {
@@ -140,7 +140,7 @@ impl<'a> Scheduler<'a> {
         shifts
     }
 
-    fn field(&self, services: &[ServiceInstances<'_>]) -> NodeLoads {
+    fn node_loads(&self, services: &[ServiceInstances<'_>]) -> NodeLoads {
         let nodes = self.fleet.rooms.len();
         let mut field = NodeLoads {
             reserved: vec![Resources::ZERO; nodes],
@@ -155,13 +155,13 @@ impl<'a> Scheduler<'a> {
         field
     }
 
-    fn side(&mut self, service: &ServiceInstances<'a>) -> ServiceMoves<'a> {
-        let group = Group { service: service.service, items: Vec::new(), spec: service.spec };
+    fn service_moves(&mut self, service: &ServiceInstances<'a>) -> ServiceMoves<'a> {
+        let group = PlacementGroup { service: service.service, items: Vec::new(), spec: service.spec };
         let work = self.work(&group);
         let policy = &service.spec.placement;
         let mut keys: Vec<TopologyKey> = policy.spread.iter().map(|spread| spread.key.clone()).collect();
         keys.extend(policy.preferences.iter().cloned());
-        if work.need.strategy == Strategy::Spread && !keys.contains(&TopologyKey::Node) {
+        if work.need.strategy == PlacementStrategy::Spread && !keys.contains(&TopologyKey::Node) {
             keys.push(TopologyKey::Node);
         }
         let seats: Vec<_> = service
@@ -193,7 +193,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// The move that improves the spread of the service most.
-    fn spread(&self, side: &ServiceMoves<'_>, field: &NodeLoads, pace: Pace) -> Option<FoundMove> {
+    fn spread(&self, side: &ServiceMoves<'_>, field: &NodeLoads, pace: MoveLimits) -> Option<FoundMove> {
         if !side.may_improve() {
             return None;
         }
@@ -220,7 +220,7 @@ impl<'a> Scheduler<'a> {
                 let gain = rank.0.iter().find(|change| **change != 0).map_or(0, |change| -change);
                 let gain_percent = u32::try_from(gain.saturating_mul(100)).unwrap_or(u32::MAX);
                 if gain_percent >= pace.min_gain_percent {
-                    let reason = side.told(key, from, to);
+                    let reason = side.describe_spread(key, from, to);
                     best = Some((rank.0, rank.1, rank.2, FoundMove { seat, to, gain_percent, reason }));
                 }
             }
@@ -229,9 +229,15 @@ impl<'a> Scheduler<'a> {
     }
 
     /// A move that evens out the load, starting with the fullest node.
-    fn even(&self, sides: &[ServiceMoves<'_>], field: &NodeLoads, pace: Pace) -> Option<(usize, FoundMove)> {
+    fn even(
+        &self,
+        sides: &[ServiceMoves<'_>],
+        field: &NodeLoads,
+        pace: MoveLimits,
+    ) -> Option<(usize, FoundMove)> {
         let there = Resources::ZERO;
-        let mut by_load: Vec<usize> = (0..self.fleet.rooms.len()).filter(|n| self.takes_part(*n)).collect();
+        let mut by_load: Vec<usize> =
+            (0..self.fleet.rooms.len()).filter(|n| self.is_eligible_for_moves(*n)).collect();
         by_load.sort_by_key(|n| (Reverse(self.load(field, *n, there)), *n));
         for from in by_load.iter().copied().take(MOST_TRIES) {
             let targets = by_load.iter().rev().copied();
@@ -254,7 +260,7 @@ impl<'a> Scheduler<'a> {
         &self,
         sides: &[ServiceMoves<'_>],
         field: &NodeLoads,
-        pace: Pace,
+        pace: MoveLimits,
         from: usize,
         targets: impl Iterator<Item = usize> + Clone,
         light: bool,
@@ -262,7 +268,7 @@ impl<'a> Scheduler<'a> {
         let mut best: Option<(usize, FoundMove)> = None;
         for (number, side) in sides.iter().enumerate() {
             if side.budget == 0
-                || side.work.need.strategy != Strategy::Spread
+                || side.work.need.strategy != PlacementStrategy::Spread
                 || light != (side.reservation() == Resources::ZERO)
             {
                 continue;
@@ -274,7 +280,7 @@ impl<'a> Scheduler<'a> {
                 side.work.eligible.contains(*to) && side.keeps(from, *to) && self.admits(side, from, *to)
             });
             for to in targets.take(MOST_TRIES) {
-                let Some((gain_percent, reason)) = self.relief(side, field, from, to, light) else {
+                let Some((gain_percent, reason)) = self.load_gain(side, field, from, to, light) else {
                     continue;
                 };
                 if gain_percent >= pace.min_gain_percent
@@ -287,7 +293,7 @@ impl<'a> Scheduler<'a> {
         best
     }
 
-    fn relief(
+    fn load_gain(
         &self,
         side: &ServiceMoves<'_>,
         field: &NodeLoads,
@@ -322,8 +328,9 @@ impl<'a> Scheduler<'a> {
         field: &NodeLoads,
     ) -> Option<(usize, FoundMove)> {
         let there = Resources::ZERO;
-        let mut nodes: Vec<usize> =
-            (0..self.fleet.rooms.len()).filter(|n| field.there[*n] > 0 && self.takes_part(*n)).collect();
+        let mut nodes: Vec<usize> = (0..self.fleet.rooms.len())
+            .filter(|n| field.there[*n] > 0 && self.is_eligible_for_moves(*n))
+            .collect();
         nodes.sort_by_key(|n| (self.load(field, *n, there), field.there[*n], *n));
         for (rank, from) in nodes.iter().copied().enumerate() {
             let fuller = nodes.get(rank + 1..).unwrap_or_default();
@@ -419,7 +426,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Whether instances may be moved to and from the node.
-    fn takes_part(&self, position: usize) -> bool {
+    fn is_eligible_for_moves(&self, position: usize) -> bool {
         let node = self.fleet.rooms[position].node;
         node.liveness == Liveness::Ready && node.availability == Availability::Active
     }
@@ -477,7 +484,7 @@ impl ServiceMoves<'_> {
         })
     }
 
-    fn told(&self, key: &SpreadKey, from: usize, to: usize) -> String {
+    fn describe_spread(&self, key: &SpreadKey, from: usize, to: usize) -> String {
         let count = |position| key.count.get(&key.domain(position)).copied().unwrap_or(0);
         format!("spread over {}: {} here, {} there", key.key, count(from), count(to))
     }

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use skein_common::resources::ResourceKind;
 
-use super::{Item, Scheduler, filter::Refusal, work::Work};
+use super::{PlacementItem, Scheduler, filter::FilterReason, work::GroupContext};
 
 /// Number of rejected nodes, by reason.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
-    counts: BTreeMap<Refusal, usize>,
+pub(super) struct FilterCounts {
+    counts: BTreeMap<FilterReason, usize>,
     /// The latest reason is counted here first, because neighbouring nodes mostly share it.
-    last: Option<(Refusal, usize)>,
+    last: Option<(FilterReason, usize)>,
 }
 
-impl Tally {
-    pub(super) fn add(&mut self, refusal: Refusal) {
+impl FilterCounts {
+    pub(super) fn add(&mut self, refusal: FilterReason) {
         match &mut self.last {
             Some((last, count)) if *last == refusal => *count += 1,
             last => {
@@ -28,14 +28,14 @@ impl Tally {
         }
     }
 
-    fn note(&mut self, refused: Option<(Refusal, usize)>) {
+    fn note(&mut self, refused: Option<(FilterReason, usize)>) {
         if let Some((refusal, count)) = refused {
             *self.counts.entry(refusal).or_default() += count;
         }
     }
 
     /// Most frequent reason first.
-    pub(super) fn reasons(mut self) -> Vec<(Refusal, usize)> {
+    pub(super) fn reasons(mut self) -> Vec<(FilterReason, usize)> {
         let last = self.last.take();
         self.note(last);
         let mut reasons: Vec<_> = self.counts.into_iter().collect();
@@ -46,15 +46,15 @@ impl Tally {
 
 impl Scheduler<'_> {
     /// Why no node can take this instance of the group now.
-    pub(super) fn diagnose(&self, work: &Work<'_>, item: &Item) -> String {
-        let mut tally = Tally::default();
+    pub(super) fn diagnose(&self, work: &GroupContext<'_>, item: &PlacementItem) -> String {
+        let mut tally = FilterCounts::default();
         for position in 0..self.fleet.rooms.len() {
             let elsewhere = self.belongs_elsewhere(item, position);
             if let Some(refusal) = elsewhere.or_else(|| self.refusal(work, position)) {
                 tally.add(refusal);
             }
         }
-        let mut text = tell(&tally.reasons());
+        let mut text = format_reasons(&tally.reasons());
         for limit in self.limits(work) {
             text.push_str("; ");
             text.push_str(&limit);
@@ -63,7 +63,7 @@ impl Scheduler<'_> {
     }
 
     /// Requirements of the instance that even the largest node cannot meet when it is empty.
-    fn limits(&self, work: &Work<'_>) -> Vec<String> {
+    fn limits(&self, work: &GroupContext<'_>) -> Vec<String> {
         let (need, largest) = (&work.need, self.fleet.largest());
         if self.fleet.rooms.is_empty() {
             return Vec::new();
@@ -100,7 +100,7 @@ fn amount(kind: ResourceKind, amount: u64) -> String {
 }
 
 /// Most frequent reason first.
-fn tell(reasons: &[(Refusal, usize)]) -> String {
+fn format_reasons(reasons: &[(FilterReason, usize)]) -> String {
     let nodes: usize = reasons.iter().map(|(_, count)| count).sum();
     if nodes == 0 {
         return "there are no nodes".to_owned();

@@ -10,9 +10,9 @@
 
 use std::cmp::Ordering;
 
-use skein_common::{cluster::ScoreWeights, placement::Strategy};
+use skein_common::{cluster::ScoreWeights, placement::PlacementStrategy};
 
-use super::fleet::Fleet;
+use super::fleet::NodeTable;
 
 /// ω₁, ω₂ and ω₃.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -38,7 +38,7 @@ impl Weights {
 
 /// Smaller is better.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Score {
+pub(super) struct RankingScore {
     pub(super) cost: f64,
     /// The node is not known to have the image.
     pub(super) cold: bool,
@@ -47,15 +47,15 @@ pub(super) struct Score {
     pub(super) instances: u32,
 }
 
-impl Eq for Score {}
+impl Eq for RankingScore {}
 
-impl PartialOrd for Score {
+impl PartialOrd for RankingScore {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Score {
+impl Ord for RankingScore {
     fn cmp(&self, other: &Self) -> Ordering {
         let ties = (self.cold, self.busy, self.instances).cmp(&(other.cold, other.busy, other.instances));
         self.cost.total_cmp(&other.cost).then(ties)
@@ -64,7 +64,7 @@ impl Ord for Score {
 
 /// The cost of using a node under a strategy.
 #[derive(Clone, Copy)]
-pub(super) enum Price<'f> {
+pub(super) enum StrategyCost<'f> {
     Spread {
         same: &'f [u32],
         load: &'f [f64],
@@ -73,13 +73,13 @@ pub(super) enum Price<'f> {
     Column(&'f [f64]),
 }
 
-impl<'f> Price<'f> {
+impl<'f> StrategyCost<'f> {
     /// `balanced`: the costs of the class that is being placed.
-    pub(super) fn of(strategy: Strategy, fleet: &'f Fleet<'_>, balanced: &'f [f64]) -> Self {
+    pub(super) fn of(strategy: PlacementStrategy, fleet: &'f NodeTable<'_>, balanced: &'f [f64]) -> Self {
         match strategy {
-            Strategy::Spread => Self::Spread { same: &fleet.same, load: &fleet.load },
-            Strategy::Binpack => Self::Column(&fleet.slack),
-            Strategy::Balanced => Self::Column(balanced),
+            PlacementStrategy::Spread => Self::Spread { same: &fleet.same, load: &fleet.load },
+            PlacementStrategy::Binpack => Self::Column(&fleet.slack),
+            PlacementStrategy::Balanced => Self::Column(balanced),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use skein_common::{
     node::{Availability, Liveness},
-    service::{Publish, ServiceSpec},
+    service::{PortPublishing, ServiceSpec},
 };
 
 mod rules;
@@ -10,27 +10,27 @@ mod rules;
 use super::*;
 use crate::testing::{Cluster, GIB, Planning, mix, node, publishing, replicated, reserving, spec};
 
-fn items(count: u64) -> Vec<Item> {
-    let item = |n| Item::new(InstanceId::from_random(mix(n)));
+fn items(count: u64) -> Vec<PlacementItem> {
+    let item = |n| PlacementItem::new(InstanceId::from_random(mix(n)));
     (1..=count).map(item).collect()
 }
 
-fn place(cluster: &Cluster, spec: &ServiceSpec, items: Vec<Item>) -> Vec<Decision> {
+fn place(cluster: &Cluster, spec: &ServiceSpec, items: Vec<PlacementItem>) -> Vec<PlacementDecision> {
     let service = ServiceId::from_random(1);
-    Scheduler::new(&cluster.state).place(&Group { service, items, spec })
+    Scheduler::new(&cluster.state).place(&PlacementGroup { service, items, spec })
 }
 
 /// The names of the chosen nodes, or the explanation.
-fn chosen(cluster: &Cluster, decisions: &[Decision]) -> Vec<String> {
-    let tell = |decision: &Decision| match decision {
-        Decision::Placed(Placed { node, .. }) => cluster.state.node_name(*node),
-        Decision::Unplaced { explanation } => explanation.clone(),
+fn chosen(cluster: &Cluster, decisions: &[PlacementDecision]) -> Vec<String> {
+    let tell = |decision: &PlacementDecision| match decision {
+        PlacementDecision::Placed(NodeAllocation { node, .. }) => cluster.state.node_name(*node),
+        PlacementDecision::Unplaced { explanation } => explanation.clone(),
     };
     decisions.iter().map(tell).collect()
 }
 
 #[test]
-fn each_filter_explains_itself() {
+fn each_filter_reports_its_reason() {
     let constrained = |text: &str| {
         let mut asked = spec("web");
         asked.placement.constraints = vec![text.parse().unwrap()];
@@ -55,10 +55,10 @@ fn each_filter_explains_itself() {
         (|c| c.set_availability(c.node("n1"), Availability::Paused), spec("web"), "1 node: 1 paused"),
         (
             |c| {
-                c.create(publishing(spec("first"), 80, Publish::Host { port: 80 }));
+                c.create(publishing(spec("first"), 80, PortPublishing::Host { port: 80 }));
                 c.settle();
             },
-            publishing(spec("web"), 80, Publish::Host { port: 80 }),
+            publishing(spec("web"), 80, PortPublishing::Host { port: 80 }),
             "1 node: 1 host port 80/tcp in use",
         ),
         (
@@ -88,7 +88,7 @@ fn reasons_are_counted_most_frequent_first() {
 }
 
 #[test]
-fn a_group_fills_what_there_is_and_explains_the_rest() {
+fn group_is_placed_up_to_capacity_and_the_rest_is_explained() {
     let cluster = Cluster::new(2);
     let decisions = place(&cluster, &reserving(spec("web"), 0, 3 * GIB), items(5));
     let mut told = chosen(&cluster, &decisions);
@@ -103,29 +103,36 @@ fn the_emptiest_node_is_chosen() {
     cluster.settle();
     let taken = cluster.live(first)[0].node.unwrap();
     let decisions = place(&cluster, &replicated("web", 2), items(2));
-    assert!(decisions.iter().all(|d| !matches!(d, Decision::Placed(Placed { node, .. }) if *node == taken)));
+    assert!(
+        decisions
+            .iter()
+            .all(|d| !matches!(d, PlacementDecision::Placed(NodeAllocation { node, .. }) if *node == taken))
+    );
     // The number of the service's own instances counts more than free resources.
-    let again =
-        Group { service: ServiceId::from_random(2), items: items(3), spec: &reserving(spec("web"), 500, 0) };
+    let again = PlacementGroup {
+        service: ServiceId::from_random(2),
+        items: items(3),
+        spec: &reserving(spec("web"), 500, 0),
+    };
     let mut nodes = chosen(&cluster, &Scheduler::new(&cluster.state).place(&again));
     nodes.sort();
     assert_eq!(nodes, ["n1", "n2", "n3"]);
 }
 
 #[test]
-fn groups_of_one_pass_see_each_other() {
+fn groups_in_one_pass_share_capacity() {
     let cluster = Cluster::new(1);
     let mut scheduler = Scheduler::new(&cluster.state);
     let spec = reserving(spec("web"), 0, 5 * GIB);
     for (service, then) in [(1, "n1"), (2, "1 node: 1 insufficient memory")] {
         let service = ServiceId::from_random(service);
-        let decisions = scheduler.place(&Group { service, items: items(1), spec: &spec });
+        let decisions = scheduler.place(&PlacementGroup { service, items: items(1), spec: &spec });
         assert_eq!(chosen(&cluster, &decisions), [then]);
     }
 }
 
 #[test]
-fn where_it_failed_is_the_last_choice() {
+fn nodes_with_recent_failures_are_the_last_choice() {
     let cluster = Cluster::new(3);
     let [one, two, three] = ["n1", "n2", "n3"].map(|name| cluster.node(name));
     for (failed_on, then) in [
@@ -135,7 +142,7 @@ fn where_it_failed_is_the_last_choice() {
         (vec![two, one, three], "n2"),
         (vec![one, two, three, one], "n2"),
     ] {
-        let item = Item { failed_on, ..Item::new(InstanceId::from_random(1)) };
+        let item = PlacementItem { failed_on, ..PlacementItem::new(InstanceId::from_random(1)) };
         assert_eq!(chosen(&cluster, &place(&cluster, &spec("web"), vec![item])), [then]);
     }
 }
@@ -149,7 +156,7 @@ fn a_pinned_instance_goes_to_its_node_or_nowhere() {
         (cluster.node("n2"), "n2: not responding".to_owned()),
         (NodeId::from_random(9), format!("node {} does not exist", NodeId::from_random(9))),
     ] {
-        let item = Item { pinned: Some(node), ..Item::new(InstanceId::from_random(1)) };
+        let item = PlacementItem { pinned: Some(node), ..PlacementItem::new(InstanceId::from_random(1)) };
         assert_eq!(chosen(&cluster, &place(&cluster, &spec("web"), vec![item])), [then]);
     }
 }
@@ -162,7 +169,7 @@ fn nodes_of_one_address_share_its_ports() {
         description.address = "10.0.0.1".to_owned();
         cluster.add_node(description);
     }
-    let asked = publishing(spec("web"), 80, Publish::Host { port: 80 });
+    let asked = publishing(spec("web"), 80, PortPublishing::Host { port: 80 });
     let told = chosen(&cluster, &place(&cluster, &asked, items(2)));
     assert!(["a", "b"].contains(&told[0].as_str()));
     assert_eq!(told[1], "2 nodes: 2 host port 80/tcp in use");

@@ -1,7 +1,7 @@
 //! Rules that span nodes: spread, affinity and replicas per node, either by node or by label.
 //!
 //! Counts are kept per domain and updated with every placement in the pass. Nodes that are equivalent under all label
-//! rules share one [`Tuple`]. Per-node rules are checked for each node individually.
+//! rules share one [`DomainTuple`]. Per-node rules are checked for each node individually.
 //!
 //! Invariant: a hard rule that holds before a placement still holds after it.
 
@@ -9,43 +9,43 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use skein_common::{
     ServiceId,
-    placement::{Affinity, Direction, TopologyKey},
+    placement::{Affinity, AffinityKind, TopologyKey},
 };
 use skein_master_state::state::ClusterState;
 
 use super::{
-    filter::Refusal,
-    fleet::{Domains, Fleet, NONE},
-    need::Need,
+    filter::FilterReason,
+    fleet::{LabelDomains, NONE, NodeTable},
+    node_requirements::NodeRequirements,
 };
 
-/// The node's domain for each label that the rules use, in the order of `Topology::labels`.
-pub(super) type Tuple = Vec<u32>;
+/// The node's domain for each label that the rules use, in the order of `TopologyRules::labels`.
+pub(super) type DomainTuple = Vec<u32>;
 
 #[derive(Default)]
-pub(super) struct Topology {
-    labels: Vec<Rc<Domains>>,
-    spreads: Vec<Spread>,
-    preferences: Vec<Count>,
-    affinities: Vec<Attraction>,
+pub(super) struct TopologyRules {
+    labels: Vec<Rc<LabelDomains>>,
+    spreads: Vec<HardSpread>,
+    preferences: Vec<DomainCounts>,
+    affinities: Vec<AffinityCounts>,
     max_per_node: Option<u32>,
 }
 
-/// What a domain is: a node, or a value of the label at this index of `Topology::labels`.
+/// What a domain is: a node, or a value of the label at this index of `TopologyRules::labels`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum DomainScope {
     Node,
     Label(usize),
 }
 
-struct Count {
-    scope: Scope,
+struct DomainCounts {
+    scope: DomainScope,
     by_domain: Vec<u32>,
 }
 
-struct Spread {
+struct HardSpread {
     key: TopologyKey,
-    count: Count,
+    count: DomainCounts,
     max_skew: u32,
     /// There are fewer domains than required, so the lowest count is taken as zero.
     from_zero: bool,
@@ -53,12 +53,12 @@ struct Spread {
     sizes: BTreeMap<u32, u32>,
 }
 
-struct Attraction {
+struct AffinityCounts {
     service: String,
-    count: Count,
+    count: DomainCounts,
     /// Counts the group's own service, so each placement increases it.
     own: bool,
-    direction: Direction,
+    direction: AffinityKind,
     /// `None` = required.
     weight: Option<f64>,
     /// Number of instances on all nodes.
@@ -66,32 +66,32 @@ struct Attraction {
 }
 
 /// The node positions of the instances of services that the rules refer to.
-pub(super) struct Presence<'s, 'a> {
+pub(super) struct ServiceLocations<'s, 'a> {
     pub(super) state: &'a ClusterState,
     pub(super) placed: &'s BTreeMap<ServiceId, Vec<usize>>,
 }
 
-impl Presence<'_, '_> {
+impl ServiceLocations<'_, '_> {
     /// Positions of the live instances of a service.
-    pub(super) fn of(&self, fleet: &Fleet<'_>, service: ServiceId) -> Vec<usize> {
+    pub(super) fn of(&self, fleet: &NodeTable<'_>, service: ServiceId) -> Vec<usize> {
         let live = self.state.instances_of(service).filter(|instance| instance.is_live());
         let known = live.filter_map(|instance| fleet.position(instance.node?));
         known.chain(self.placed.get(&service).into_iter().flatten().copied()).collect()
     }
 
-    fn named(&self, fleet: &Fleet<'_>, name: &str) -> Vec<usize> {
+    fn named(&self, fleet: &NodeTable<'_>, name: &str) -> Vec<usize> {
         self.state.service_by_name(name).map(|service| self.of(fleet, service.id)).unwrap_or_default()
     }
 }
 
-impl Topology {
+impl TopologyRules {
     /// `eligible`: positions that pass the static filters.
     pub(super) fn of(
-        need: &Need<'_>,
+        need: &NodeRequirements<'_>,
         service: ServiceId,
         name: &str,
-        presence: &Presence<'_, '_>,
-        fleet: &mut Fleet<'_>,
+        presence: &ServiceLocations<'_, '_>,
+        fleet: &mut NodeTable<'_>,
         eligible: &[u32],
     ) -> Self {
         let policy = need.policy;
@@ -115,7 +115,7 @@ impl Topology {
             let domains: u32 = sizes.values().sum();
             let (key, max_skew) = (spread.key.clone(), spread.max_skew.max(1));
             let from_zero = domains < spread.min_domains;
-            topology.spreads.push(Spread { key, count, max_skew, from_zero, sizes });
+            topology.spreads.push(HardSpread { key, count, max_skew, from_zero, sizes });
         }
         for key in &policy.preferences {
             let count = topology.count(fleet, key, &own);
@@ -124,25 +124,25 @@ impl Topology {
         for affinity in &policy.affinities {
             let is_own = affinity.service == name;
             let there = if is_own { own.clone() } else { presence.named(fleet, &affinity.service) };
-            topology.attract(fleet, affinity, &affinity.service, &there, is_own);
+            topology.add_affinity(fleet, affinity, &affinity.service, &there, is_own);
         }
         for (other, affinity) in repelled_by {
             let there = presence.of(fleet, other.id);
-            topology.attract(fleet, affinity, &other.spec.name, &there, false);
+            topology.add_affinity(fleet, affinity, &other.spec.name, &there, false);
         }
         topology
     }
 
-    fn attract(
+    fn add_affinity(
         &mut self,
-        fleet: &mut Fleet<'_>,
+        fleet: &mut NodeTable<'_>,
         affinity: &Affinity,
         service: &str,
         there: &[usize],
         own: bool,
     ) {
         let count = self.count(fleet, &affinity.key, there);
-        self.affinities.push(Attraction {
+        self.affinities.push(AffinityCounts {
             service: service.to_owned(),
             count,
             own,
@@ -152,9 +152,9 @@ impl Topology {
         });
     }
 
-    fn count(&mut self, fleet: &mut Fleet<'_>, key: &TopologyKey, there: &[usize]) -> Count {
+    fn count(&mut self, fleet: &mut NodeTable<'_>, key: &TopologyKey, there: &[usize]) -> DomainCounts {
         let (scope, domains) = match key {
-            TopologyKey::Node => (Scope::Node, fleet.rooms.len()),
+            TopologyKey::Node => (DomainScope::Node, fleet.rooms.len()),
             TopologyKey::Label(label) => {
                 let domains = fleet.domains(label);
                 let known = self.labels.iter().position(|known| Rc::ptr_eq(known, &domains));
@@ -162,10 +162,10 @@ impl Topology {
                     self.labels.push(Rc::clone(&domains));
                     self.labels.len() - 1
                 });
-                (Scope::Label(place), domains.values.len())
+                (DomainScope::Label(place), domains.values.len())
             }
         };
-        let mut count = Count { scope, by_domain: vec![0; domains] };
+        let mut count = DomainCounts { scope, by_domain: vec![0; domains] };
         for position in there {
             let domain = self.domain(scope, *position);
             if let Some(number) = count.by_domain.get_mut(domain as usize) {
@@ -175,10 +175,10 @@ impl Topology {
         count
     }
 
-    fn domain(&self, scope: Scope, position: usize) -> u32 {
+    fn domain(&self, scope: DomainScope, position: usize) -> u32 {
         match scope {
-            Scope::Node => u32::try_from(position).unwrap_or(NONE),
-            Scope::Label(label) => self.labels[label].of[position],
+            DomainScope::Node => u32::try_from(position).unwrap_or(NONE),
+            DomainScope::Label(label) => self.labels[label].of[position],
         }
     }
 
@@ -187,7 +187,7 @@ impl Topology {
         self.spreads.is_empty() && self.preferences.is_empty() && self.affinities.is_empty()
     }
 
-    pub(super) fn tuple(&self, position: usize) -> Tuple {
+    pub(super) fn tuple(&self, position: usize) -> DomainTuple {
         self.labels.iter().map(|domains| domains.of[position]).collect()
     }
 
@@ -196,8 +196,8 @@ impl Topology {
     pub(super) fn placed(&mut self, position: usize) -> bool {
         let domains: Vec<u32> = self.labels.iter().map(|domains| domains.of[position]).collect();
         let domain_of = |scope| match scope {
-            Scope::Node => position,
-            Scope::Label(label) => domains[label] as usize,
+            DomainScope::Node => position,
+            DomainScope::Label(label) => domains[label] as usize,
         };
         let mut frees = false;
         for spread in &mut self.spreads {
@@ -229,13 +229,13 @@ impl Topology {
 
     /// Whether the label rules allow an instance in these domains.
     pub(super) fn admits(&self, tuple: &[u32]) -> bool {
-        let spread = |spread: &Spread| match spread.count.scope {
-            Scope::Node => true,
-            Scope::Label(label) => spread.admits(tuple[label]),
+        let spread = |spread: &HardSpread| match spread.count.scope {
+            DomainScope::Node => true,
+            DomainScope::Label(label) => spread.admits(tuple[label]),
         };
-        let near = |affinity: &Attraction| match affinity.count.scope {
-            Scope::Node => true,
-            Scope::Label(label) => affinity.admits(tuple[label]),
+        let near = |affinity: &AffinityCounts| match affinity.count.scope {
+            DomainScope::Node => true,
+            DomainScope::Label(label) => affinity.admits(tuple[label]),
         };
         self.spreads.iter().all(spread) && self.affinities.iter().all(near)
     }
@@ -244,8 +244,8 @@ impl Topology {
     pub(super) fn admits_node(&self, position: usize, same: u32) -> bool {
         let domain = u32::try_from(position).unwrap_or(NONE);
         self.max_per_node.is_none_or(|most| same < most)
-            && self.spreads.iter().all(|s| s.count.scope != Scope::Node || s.admits(domain))
-            && self.affinities.iter().all(|a| a.count.scope != Scope::Node || a.admits(domain))
+            && self.spreads.iter().all(|s| s.count.scope != DomainScope::Node || s.admits(domain))
+            && self.affinities.iter().all(|a| a.count.scope != DomainScope::Node || a.admits(domain))
     }
 
     /// Whether the rules allow a move from one node to another that has `same` instances of the service. The counts
@@ -264,23 +264,23 @@ impl Topology {
     }
 
     /// Score of the soft label rules; larger is better.
-    pub(super) fn wish(&self, tuple: &[u32]) -> f64 {
-        self.wishes(|scope| match scope {
-            Scope::Node => None,
-            Scope::Label(label) => Some(tuple[label]),
+    pub(super) fn label_preference_score(&self, tuple: &[u32]) -> f64 {
+        self.soft_rule_score(|scope| match scope {
+            DomainScope::Node => None,
+            DomainScope::Label(label) => Some(tuple[label]),
         })
     }
 
     /// Score of the soft per-node rules; larger is better.
-    pub(super) fn wish_node(&self, position: usize) -> f64 {
-        self.wishes(|scope| match scope {
-            Scope::Node => u32::try_from(position).ok(),
-            Scope::Label(_) => None,
+    pub(super) fn node_preference_score(&self, position: usize) -> f64 {
+        self.soft_rule_score(|scope| match scope {
+            DomainScope::Node => u32::try_from(position).ok(),
+            DomainScope::Label(_) => None,
         })
     }
 
     /// Each preference weighs far less than the one before it, so it only decides between nodes that are equal so far.
-    fn wishes(&self, domain: impl Fn(Scope) -> Option<u32>) -> f64 {
+    fn soft_rule_score(&self, domain: impl Fn(DomainScope) -> Option<u32>) -> f64 {
         let (mut sum, mut scale) = (0.0, 1.0);
         for preference in &self.preferences {
             if let Some(domain) = domain(preference.scope) {
@@ -294,26 +294,26 @@ impl Topology {
             let Some((weight, domain)) = affinity.weight.zip(domain(affinity.count.scope)) else { continue };
             let there = affinity.count.by_domain.get(domain as usize).is_some_and(|count| *count > 0);
             match affinity.direction {
-                Direction::Near if there => sum += weight,
-                Direction::Away if there => sum -= weight,
-                Direction::Near | Direction::Away => {}
+                AffinityKind::Near if there => sum += weight,
+                AffinityKind::Away if there => sum -= weight,
+                AffinityKind::Near | AffinityKind::Away => {}
             }
         }
         sum
     }
 
     /// Why an instance may not go there.
-    pub(super) fn refusal(&self, position: usize, same: u32) -> Option<Refusal> {
+    pub(super) fn refusal(&self, position: usize, same: u32) -> Option<FilterReason> {
         if let Some(most) = self.max_per_node.filter(|most| same >= *most) {
-            return Some(Refusal::ReplicasPerNode(most));
+            return Some(FilterReason::ReplicasPerNode(most));
         }
         for spread in &self.spreads {
             let domain = self.domain(spread.count.scope, position);
             if domain == NONE {
-                return Some(Refusal::NoLabel(spread.key.clone()));
+                return Some(FilterReason::NoLabel(spread.key.clone()));
             }
             if !spread.admits(domain) {
-                return Some(Refusal::Skew(spread.key.clone()));
+                return Some(FilterReason::Skew(spread.key.clone()));
             }
         }
         let refusing = self.affinities.iter().find(|affinity| {
@@ -321,13 +321,13 @@ impl Topology {
             !affinity.admits(domain)
         })?;
         Some(match refusing.direction {
-            Direction::Near => Refusal::NotNear(refusing.service.clone()),
-            Direction::Away => Refusal::NotAway(refusing.service.clone()),
+            AffinityKind::Near => FilterReason::NotNear(refusing.service.clone()),
+            AffinityKind::Away => FilterReason::NotAway(refusing.service.clone()),
         })
     }
 }
 
-impl Spread {
+impl HardSpread {
     fn least(&self) -> u32 {
         if self.from_zero { 0 } else { self.sizes.keys().next().copied().unwrap_or(0) }
     }
@@ -348,7 +348,7 @@ impl Spread {
     }
 }
 
-impl Attraction {
+impl AffinityCounts {
     fn admits(&self, domain: u32) -> bool {
         self.admits_from(None, domain)
     }
@@ -363,8 +363,8 @@ impl Attraction {
         let others = self.total - u32::from(from.is_some()).min(self.total);
         match self.direction {
             // The first instance of a service with an affinity to itself may go to any node that has a domain.
-            Direction::Near => there || (self.own && others == 0 && domain != NONE),
-            Direction::Away => !there,
+            AffinityKind::Near => there || (self.own && others == 0 && domain != NONE),
+            AffinityKind::Away => !there,
         }
     }
 }

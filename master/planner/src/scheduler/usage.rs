@@ -6,23 +6,23 @@ use super::{Scheduler, fleet::share};
 
 /// The assigned amount, and the total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Amount {
+pub struct ResourceAllocation {
     pub used: u64,
     pub total: u64,
 }
 
 /// Usage of all nodes together.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Usage {
-    pub cpu_millis: Amount,
-    pub memory_bytes: Amount,
+pub struct ClusterAllocation {
+    pub cpu_millis: ResourceAllocation,
+    pub memory_bytes: ResourceAllocation,
     /// In thousandths of a device, by name.
-    pub generic: BTreeMap<String, Amount>,
+    pub generic: BTreeMap<String, ResourceAllocation>,
     /// Percentage of all devices that is expected to be free but unusable for the typical workload.
     pub stranded_percent: f64,
 }
 
-impl Amount {
+impl ResourceAllocation {
     #[must_use]
     pub fn percent(self) -> f64 {
         100.0 * share(self.used, self.total)
@@ -36,8 +36,8 @@ impl Amount {
 
 impl Scheduler<'_> {
     #[must_use]
-    pub fn usage(&self) -> Usage {
-        let mut usage = Usage::default();
+    pub fn usage(&self) -> ClusterAllocation {
+        let mut usage = ClusterAllocation::default();
         let (mut stranded, mut devices) = (0.0, 0u64);
         for room in &self.fleet.rooms {
             usage.cpu_millis.add(room.reserved.cpu_millis, room.allocatable.cpu_millis);

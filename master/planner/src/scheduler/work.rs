@@ -5,22 +5,22 @@ use std::{
     rc::Rc,
 };
 
-use skein_common::{Resources, ServiceId, instance::Phase, placement::Strategy};
+use skein_common::{Resources, ServiceId, instance::InstancePhase, placement::PlacementStrategy};
 
 use super::{
-    BACKOFF_TRUST, Group, Scheduler,
-    device::Ask,
+    BACKOFF_TRUST, PlacementGroup, Scheduler,
+    device::DeviceDemand,
     filter,
-    fragment::Mix,
-    need::Need,
-    topology::{Presence, Topology},
+    fragmentation::WorkloadMix,
+    node_requirements::NodeRequirements,
+    topology::{ServiceLocations, TopologyRules},
 };
 
-pub(super) struct Work<'a> {
+pub(super) struct GroupContext<'a> {
     pub(super) service: ServiceId,
-    pub(super) need: Need<'a>,
+    pub(super) need: NodeRequirements<'a>,
     pub(super) eligible: Rc<EligibleNodes>,
-    pub(super) topology: Topology,
+    pub(super) topology: TopologyRules,
     pub(super) class: ClassKey,
     /// Nodes that have the image, as far as the service's own instances show; only known for small groups.
     pub(super) warm: BTreeSet<u32>,
@@ -40,12 +40,12 @@ pub(super) struct EligibleNodes {
 pub(super) struct ClassKey {
     cpu_millis: u64,
     memory_bytes: u64,
-    asks: Vec<Ask>,
+    asks: Vec<DeviceDemand>,
 }
 
 /// Costs of one class on every node; updated only for nodes that have changed.
 #[derive(Clone, Default)]
-pub(super) struct Costs {
+pub(super) struct ClassCosts {
     values: Vec<f64>,
     /// How many of the fleet's changes are in `values`.
     seen: usize,
@@ -69,7 +69,7 @@ impl EligibleNodes {
     }
 }
 
-impl Work<'_> {
+impl GroupContext<'_> {
     /// Number of recent failures of the service on the node.
     pub(super) fn failures_on(&self, position: usize) -> u32 {
         let known = u32::try_from(position).ok().filter(|_| !self.failures.is_empty());
@@ -77,26 +77,26 @@ impl Work<'_> {
     }
 }
 
-impl Costs {
+impl ClassCosts {
     pub(super) fn values(&self) -> &[f64] {
         &self.values
     }
 }
 
 impl<'a> Scheduler<'a> {
-    pub(super) fn work(&mut self, group: &Group<'a>) -> Work<'a> {
-        let need = Need::of(group.spec, self.strategy, &mut self.fleet.names);
-        let presence = Presence { state: self.state, placed: &self.placed };
+    pub(super) fn work(&mut self, group: &PlacementGroup<'a>) -> GroupContext<'a> {
+        let need = NodeRequirements::of(group.spec, self.strategy, &mut self.fleet.names);
+        let presence = ServiceLocations { state: self.state, placed: &self.placed };
         let own = self.state.instances_of(group.service).filter_map(|instance| instance.occupies());
         let known: Vec<_> = own.filter_map(|node| self.fleet.position(node)).collect();
         let now = presence.placed.get(&group.service).into_iter().flatten().copied();
         self.fleet.count_same(known.into_iter().chain(now));
-        let key = need.standing_key();
+        let key = need.static_filter_key();
         let eligible = match self.standing.get(&key) {
             Some(known) => Rc::clone(known),
             None => {
                 let rooms = (0u32..).zip(&self.fleet.rooms);
-                let passing = rooms.filter(|(_, room)| filter::standing(room, &need).is_none());
+                let passing = rooms.filter(|(_, room)| filter::static_filters(room, &need).is_none());
                 let positions = passing.map(|(position, _)| position).collect();
                 let passing = Rc::new(EligibleNodes::of(positions, self.fleet.rooms.len()));
                 self.standing.insert(key, Rc::clone(&passing));
@@ -105,14 +105,14 @@ impl<'a> Scheduler<'a> {
         };
         let name = &group.spec.name;
         let topology =
-            Topology::of(&need, group.service, name, &presence, &mut self.fleet, &eligible.positions);
+            TopologyRules::of(&need, group.service, name, &presence, &mut self.fleet, &eligible.positions);
         let class = match need.strategy {
-            Strategy::Balanced => ClassKey::of(need.reservation, &need.asks),
-            Strategy::Spread | Strategy::Binpack => ClassKey::default(),
+            PlacementStrategy::Balanced => ClassKey::of(need.reservation, &need.asks),
+            PlacementStrategy::Spread | PlacementStrategy::Binpack => ClassKey::default(),
         };
         let warm = self.warm(group);
         let failures = self.failures(group.service);
-        Work { service: group.service, need, eligible, topology, class, warm, failures }
+        GroupContext { service: group.service, need, eligible, topology, class, warm, failures }
     }
 
     fn failures(&self, service: ServiceId) -> BTreeMap<u32, u32> {
@@ -125,15 +125,15 @@ impl<'a> Scheduler<'a> {
         failures
     }
 
-    fn warm(&self, group: &Group<'a>) -> BTreeSet<u32> {
+    fn warm(&self, group: &PlacementGroup<'a>) -> BTreeSet<u32> {
         if group.items.len() > MOST_WARM {
             return BTreeSet::new();
         }
         let image = &group.spec.container.image;
         let pulled = self.state.instances_of(group.service).filter(|instance| {
             let phase = instance.observed.progress.phase;
-            phase > Phase::Pulling
-                && phase != Phase::Rejected
+            phase > InstancePhase::Pulling
+                && phase != InstancePhase::Rejected
                 && self.state.spec_of(instance).is_some_and(|spec| spec.container.image == *image)
         });
         let positions = pulled.filter_map(|instance| self.fleet.position(instance.node?));
@@ -141,13 +141,13 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Brings the costs of the work's class up to date.
-    pub(super) fn refresh_costs(&mut self, work: &Work<'_>) {
+    pub(super) fn refresh_costs(&mut self, work: &GroupContext<'_>) {
         if self.mix.is_none() {
             let specs = self
                 .state
                 .services()
                 .map(|service| (service.spec.as_ref(), service.spec.replicas().map_or(1, u64::from)));
-            self.mix = Some(Mix::of(specs, &mut self.fleet.names));
+            self.mix = Some(WorkloadMix::of(specs, &mut self.fleet.names));
         }
         let Some(mix) = &mut self.mix else { return };
         mix.refresh(&self.fleet);
@@ -177,7 +177,7 @@ impl<'a> Scheduler<'a> {
 }
 
 impl ClassKey {
-    fn of(reservation: Resources, asks: &[Ask]) -> Self {
+    fn of(reservation: Resources, asks: &[DeviceDemand]) -> Self {
         Self {
             cpu_millis: reservation.cpu_millis,
             memory_bytes: reservation.memory_bytes,

@@ -3,10 +3,10 @@
 //! Invariant: a message never contains a presigned URL, because anyone who read it could use it.
 
 use serde::Deserialize;
-use skein_shell::settings::with_causes;
+use skein_os::settings::with_causes;
 
-use super::BucketFolder;
-use crate::http_client::{Answer, HttpError};
+use super::BucketPrefix;
+use crate::http_client::{HttpError, HttpReply};
 
 const OTHER_REGION: &str = "the bucket is in another region: set backup-region";
 const CLOCK: &str = "the clocks of the server and this master differ: correct the one that is wrong";
@@ -30,14 +30,14 @@ pub struct BucketError {
 /// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Explanation {
+struct S3ErrorBody {
     code: String,
     message: String,
 }
 
 impl BucketError {
     /// Whether the error is transient, so that a retry may succeed.
-    pub(super) const fn may_pass(&self) -> bool {
+    pub(super) const fn is_retryable(&self) -> bool {
         self.may_pass
     }
 
@@ -46,8 +46,8 @@ impl BucketError {
     }
 
     /// The server responded with an error status.
-    pub(super) fn refused(folder: &BucketFolder, answer: &Answer) -> Self {
-        let Explanation { code, message } =
+    pub(super) fn refused(folder: &BucketPrefix, answer: &HttpReply) -> Self {
+        let S3ErrorBody { code, message } =
             quick_xml::de::from_str(&String::from_utf8_lossy(&answer.body)).unwrap_or_default();
         let status = format!("HTTP status {}", answer.status);
         let parts = [if code.is_empty() { &status } else { &code }, message.trim_end_matches('.')];
@@ -62,24 +62,24 @@ impl BucketError {
     }
 
     /// No complete response was received.
-    pub(super) fn failed(folder: &BucketFolder, error: &HttpError) -> Self {
+    pub(super) fn failed(folder: &BucketPrefix, error: &HttpError) -> Self {
         let is_redirect = matches!(error, HttpError::Redirect { .. });
         Self {
             advice: if is_redirect { OTHER_REGION } else { ENDPOINT }.to_owned(),
-            may_pass: error.may_pass(),
+            may_pass: error.is_retryable(),
             ..Self::new(folder, with_causes(error))
         }
     }
 
     /// The response to a list request is not a listing.
-    pub(super) fn no_list(folder: &BucketFolder) -> Self {
+    pub(super) fn no_list(folder: &BucketPrefix) -> Self {
         let cause = "the response is not a valid S3 response".to_owned();
         Self { advice: "correct backup-endpoint".to_owned(), ..Self::new(folder, cause) }
     }
 
     /// `files` are the existing files, sorted by name.
     pub(super) fn missing(
-        folder: &BucketFolder,
+        folder: &BucketPrefix,
         file: &str,
         files: impl DoubleEndedIterator<Item = String>,
     ) -> Self {
@@ -91,7 +91,7 @@ impl BucketError {
         Self { advice, ..Self::new(folder, format!("there is no file {file:?}")) }
     }
 
-    fn new(folder: &BucketFolder, cause: String) -> Self {
+    fn new(folder: &BucketPrefix, cause: String) -> Self {
         let (code, advice) = (String::new(), String::new());
         Self { folder: folder.to_string(), code, cause, advice, may_pass: false }
     }

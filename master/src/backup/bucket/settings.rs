@@ -50,7 +50,7 @@ impl BucketSettings {
     }
 }
 
-pub(super) struct Checked {
+pub(super) struct ValidatedBucket {
     pub bucket: Bucket,
     pub credentials: Credentials,
     pub prefix: String,
@@ -67,10 +67,10 @@ pub(super) fn check(
     url: &str,
     settings: &BucketSettings,
     environment: impl Fn(&str) -> Option<String>,
-) -> Result<Checked, Vec<String>> {
+) -> Result<ValidatedBucket, Vec<String>> {
     let mut wrong = Vec::new();
     let mut note = |reason| wrong.push(reason);
-    let place = place(url).map_err(&mut note).ok();
+    let place = parse_bucket_and_prefix(url).map_err(&mut note).ok();
     let server = server(settings).map_err(&mut note).ok();
     let credentials = credentials(settings.credentials_file.as_deref(), environment).map_err(&mut note).ok();
     let (Some((name, prefix)), Some((endpoint, region)), Some(credentials)) = (place, server, credentials)
@@ -81,11 +81,11 @@ pub(super) fn check(
     let bucket = endpoint.parse().ok().and_then(|url| Bucket::new(url, UrlStyle::Path, name, region).ok());
     let bucket =
         bucket.ok_or_else(|| vec![format!("backup-endpoint: {endpoint:?} is not a valid server URL")])?;
-    Ok(Checked { bucket, credentials, prefix })
+    Ok(ValidatedBucket { bucket, credentials, prefix })
 }
 
 /// Returns the bucket name and the key prefix.
-fn place(url: &str) -> Result<(String, String), String> {
+fn parse_bucket_and_prefix(url: &str) -> Result<(String, String), String> {
     let path = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
     let (bucket, folder) = path.split_once('/').unwrap_or((path, ""));
     let is_bucket = (3..=63).contains(&bucket.len())
@@ -109,7 +109,7 @@ fn server(settings: &BucketSettings) -> Result<(String, String), String> {
         Some(url) => format!("{}/", url.trim_end_matches('/')),
         None => format!("https://s3.{region}.amazonaws.com/"),
     };
-    match http_client::wrong_url(&endpoint) {
+    match http_client::url_problem(&endpoint) {
         Some(reason) => Err(format!("backup-endpoint: {reason}")),
         None => Ok((endpoint, region.to_owned())),
     }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_of_a_bucket_has_an_address() {
+    fn an_s3_url_resolves_to_an_endpoint_and_a_prefix() {
         let settings = BucketSettings { region: Some("eu-west-1".to_owned()), ..BucketSettings::default() };
         let checked = check("s3://shop/masters/a/", &settings, with_keys).unwrap();
         assert_eq!(checked.bucket.base_url().as_str(), "https://s3.eu-west-1.amazonaws.com/shop/");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn all_wrong_settings_are_named() {
+    fn every_invalid_bucket_setting_is_reported() {
         let fine = BucketSettings::default();
         for url in
             ["s3://", "s3://a", "s3:///b", "s3://shop//b", "s3://shop/../b", "s3://..a/b", "s3://sh:p/b"]
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn without_keys_the_bucket_is_refused() {
+    fn a_bucket_without_credentials_is_rejected() {
         let refused = check("s3://shop/b", &BucketSettings::default(), |_| None).err().unwrap();
         assert_eq!(
             refused,
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_the_keys_in_either_usual_form() {
+    fn credentials_files_parse_in_env_and_aws_formats() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("keys");
         for text in [

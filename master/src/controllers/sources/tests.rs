@@ -8,7 +8,7 @@ use tokio::{
 use super::*;
 
 #[test]
-fn one_number_or_none() {
+fn a_response_must_contain_exactly_one_non_negative_number() {
     let vector = |values: &[&str]| {
         let samples: Vec<String> =
             values.iter().map(|value| format!(r#"{{"metric":{{}},"value":[1.5,"{value}"]}}"#)).collect();
@@ -50,7 +50,7 @@ fn one_number_or_none() {
     }
 }
 
-fn check(answer: Result<u64, NoNumber>, expected: Result<u64, &str>, body: &str) {
+fn check(answer: Result<u64, MetricSourceError>, expected: Result<u64, &str>, body: &str) {
     match (answer, expected) {
         (Ok(number), Ok(expected)) => assert_eq!(number, expected, "{body}"),
         (Err(failure), Err(part)) => assert!(failure.to_string().contains(part), "{body}: {failure}"),
@@ -82,18 +82,18 @@ async fn serve(answer: Option<&'static str>) -> (String, tokio::sync::mpsc::Unbo
 }
 
 #[tokio::test]
-async fn a_query_is_asked_as_prometheus_wants_it() {
+async fn a_prometheus_query_is_sent_url_encoded() {
     let body = r#"{"status":"success","data":{"resultType":"vector","result":[{"value":[1,"5"]}]}}"#;
     let (address, mut lines) = serve(Some(body)).await;
     let url = format!("http://{address}/");
     let source = MetricSource::Prometheus { url, query: "sum(rate(jobs[1m]))".to_owned() };
-    assert_eq!(ask(&source, "web", "jobs").await, Ok(5_000));
+    assert_eq!(query_source(&source, "web", "jobs").await, Ok(5_000));
     let line = lines.recv().await.unwrap();
     assert_eq!(line, "GET /api/v1/query?query=sum%28rate%28jobs%5B1m%5D%29%29 HTTP/1.1");
 }
 
 #[tokio::test]
-async fn one_that_hangs_holds_up_no_other() {
+async fn a_hanging_source_does_not_block_other_sources() {
     let (silent, _lines) = serve(None).await;
     let (well, _more) = serve(Some("7")).await;
     let key = |name: &str| (skein_common::ServiceId::from_random(1), name.to_owned());
@@ -105,7 +105,7 @@ async fn one_that_hangs_holds_up_no_other() {
         (key("nobody"), "web".to_owned(), source("127.0.0.1:1")),
         (key("grpc"), "web".to_owned(), MetricSource::Grpc { address: well, query: String::new() }),
     ];
-    let (numbers, failures) = ask_all(questions).await;
+    let (numbers, failures) = query_sources(questions).await;
     assert_eq!(numbers, BTreeMap::from([(key("well"), 7_000)]));
     assert_eq!(failures.len(), 3, "{failures:?}");
 }

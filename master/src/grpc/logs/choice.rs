@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     Revision,
-    instance::{Instance, Phase, Progress, Slot},
+    instance::{AttemptProgress, Instance, InstancePhase, Slot},
 };
 
 /// The properties of an instance that the selection depends on.
@@ -16,7 +16,7 @@ use skein_common::{
 pub struct Candidate {
     slot: Slot,
     created: Revision,
-    progress: Progress,
+    progress: AttemptProgress,
     is_placed: bool,
 }
 
@@ -35,7 +35,7 @@ impl Candidate {
     /// How many of its containers have started. The current attempt's container may not have started yet.
     fn containers(&self) -> u32 {
         let phase = self.progress.phase;
-        let has_started = phase >= Phase::Starting && phase != Phase::Rejected;
+        let has_started = phase >= InstancePhase::Starting && phase != InstancePhase::Rejected;
         if self.is_placed { self.progress.attempt.saturating_sub(u32::from(!has_started)) } else { 0 }
     }
 
@@ -46,7 +46,7 @@ impl Candidate {
 
 /// A stream to request from an agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Choice {
+pub struct LogSelection {
     /// Position among the candidates.
     pub position: usize,
     /// Read the container before the latest one.
@@ -54,7 +54,7 @@ pub struct Choice {
 }
 
 /// Selects the streams. With `previous`, these are the earlier containers of running instances, and replaced instances.
-pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<Choice> {
+pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<LogSelection> {
     let mut slots = BTreeMap::<Slot, Vec<usize>>::new();
     for (position, candidate) in candidates.iter().enumerate() {
         slots.entry(candidate.slot).or_default().push(position);
@@ -71,7 +71,7 @@ pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<Choice> {
             let is_present = if runs { candidate.is_running() } else { Some(position) == last };
             let least = u32::from(previous) + u32::from(previous && is_present);
             if (previous || is_present) && candidate.containers() >= least {
-                chosen.push(Choice { position, previous: previous && is_present });
+                chosen.push(LogSelection { position, previous: previous && is_present });
             }
         }
     }
@@ -83,12 +83,12 @@ mod tests {
     use super::*;
 
     /// Returns the positions of the selected instances; `p` marks the previous container.
-    fn chosen(instances: &[(u32, Phase, u32)], previous: bool) -> String {
-        let candidate = |(created, (slot, phase, attempt)): (u64, &(u32, Phase, u32))| Candidate {
+    fn chosen(instances: &[(u32, InstancePhase, u32)], previous: bool) -> String {
+        let candidate = |(created, (slot, phase, attempt)): (u64, &(u32, InstancePhase, u32))| Candidate {
             slot: Slot::Number(*slot),
             created: Revision(created),
-            progress: Progress { attempt: *attempt, phase: *phase },
-            is_placed: *phase != Phase::Pending,
+            progress: AttemptProgress { attempt: *attempt, phase: *phase },
+            is_placed: *phase != InstancePhase::Pending,
         };
         let candidates: Vec<Candidate> = (1..).zip(instances).map(candidate).collect();
         let found = choose(&candidates, previous).into_iter();
@@ -97,8 +97,8 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_and_what_has_ended_are_apart() {
-        use Phase::{Assigned, Failed, Pending, Ready, Rejected, Stopped};
+    fn previous_selects_exited_containers_instead_of_running_ones() {
+        use InstancePhase::{Assigned, Failed, Pending, Ready, Rejected, Stopped};
         for (what, instances, present, ended) in [
             ("a replaced one", vec![(1, Stopped, 1), (1, Ready, 1)], "1", "0"),
             ("a restarted one", vec![(1, Ready, 3)], "0", "0p"),

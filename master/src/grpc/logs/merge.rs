@@ -16,22 +16,22 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::Line;
+use super::LogResponseItem;
 
 /// How long a line waits for instances without output.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct MergeDelay {
     /// The wait for an instance's first line, which its agent has to fetch.
     pub first: Duration,
     pub next: Duration,
 }
 
 /// The sort key of a line: seconds, nanoseconds, and the number of the source, which orders lines with the same time.
-type Key = (i64, i32, u64);
+type LineSortKey = (i64, i32, u64);
 
 /// The next line of a source.
 struct Head {
-    key: Key,
+    key: LineSortKey,
     line: v1::StreamLogsResponse,
     source: Source,
 }
@@ -58,21 +58,21 @@ impl Ord for Head {
 
 struct Source {
     number: u64,
-    lines: mpsc::Receiver<Line>,
+    lines: mpsc::Receiver<LogResponseItem>,
     /// Until this deadline, lines from other sources wait for this source's next line.
     awaited_until: Instant,
 }
 
 #[derive(Default)]
-struct Merge {
+struct LogMerger {
     heads: BinaryHeap<Reverse<Head>>,
     /// Sources whose next line has not arrived yet, ...
-    silent: FuturesUnordered<BoxFuture<'static, (Source, Option<Line>)>>,
+    silent: FuturesUnordered<BoxFuture<'static, (Source, Option<LogResponseItem>)>>,
     /// ... and how long the other sources wait for each of them.
     awaited: BTreeSet<(Instant, u64)>,
 }
 
-impl Merge {
+impl LogMerger {
     fn listen(&mut self, mut source: Source, patience: Duration) {
         source.awaited_until = Instant::now() + patience;
         self.awaited.insert((source.awaited_until, source.number));
@@ -91,11 +91,11 @@ impl Merge {
 
 /// Forwards lines until all sources have closed and no new ones can be added, or until the caller disconnects.
 pub async fn run(
-    mut sources: mpsc::UnboundedReceiver<mpsc::Receiver<Line>>,
-    caller: mpsc::Sender<Line>,
-    patience: Patience,
+    mut sources: mpsc::UnboundedReceiver<mpsc::Receiver<LogResponseItem>>,
+    caller: mpsc::Sender<LogResponseItem>,
+    patience: MergeDelay,
 ) {
-    let mut merge = Merge::default();
+    let mut merge = LogMerger::default();
     let (mut number, mut may_come) = (0, true);
     while may_come || !merge.silent.is_empty() || !merge.heads.is_empty() {
         let due = merge.due();
@@ -144,21 +144,21 @@ pub async fn run(
 mod tests {
     use super::*;
 
-    const PATIENCE: Patience = Patience { first: Duration::from_secs(5), next: Duration::from_secs(1) };
+    const PATIENCE: MergeDelay = MergeDelay { first: Duration::from_secs(5), next: Duration::from_secs(1) };
 
-    fn line(text: &str, seconds: i64) -> Line {
+    fn line(text: &str, seconds: i64) -> LogResponseItem {
         let at = Some(prost_types::Timestamp { seconds, nanos: 0 });
         Ok(v1::StreamLogsResponse { line: text.to_owned().into(), at, ..Default::default() })
     }
 
-    fn text(line: Option<Line>) -> String {
+    fn text(line: Option<LogResponseItem>) -> String {
         let line = line.expect("a line").expect("no error");
         if line.error.is_empty() { String::from_utf8_lossy(&line.line).into_owned() } else { line.error }
     }
 
     struct Reader {
-        add: mpsc::UnboundedSender<mpsc::Receiver<Line>>,
-        lines: mpsc::Receiver<Line>,
+        add: mpsc::UnboundedSender<mpsc::Receiver<LogResponseItem>>,
+        lines: mpsc::Receiver<LogResponseItem>,
     }
 
     fn start() -> Reader {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     impl Reader {
-        fn source(&self) -> mpsc::Sender<Line> {
+        fn source(&self) -> mpsc::Sender<LogResponseItem> {
             let (sender, lines) = mpsc::channel(8);
             self.add.send(lines).expect("a merge");
             sender
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_come_in_the_order_of_their_time() {
+    async fn lines_are_merged_in_timestamp_order() {
         let mut reader = start();
         let (one, other) = (reader.source(), reader.source());
         for (source, said, at) in
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_instance_delays_the_others_only_once() {
+    async fn an_idle_instance_delays_the_others_only_once() {
         let mut reader = start();
         let (busy, silent) = (reader.source(), reader.source());
         let began = Instant::now();

@@ -21,7 +21,9 @@ pub(super) async fn copy(
     request: v1::CopyVolumeRequest,
 ) -> Result<ReceiverStream<Result<v1::CopyVolumeResponse, Status>>, CallError> {
     let order = order(state, request)?;
-    current_call::changes(|| format!("volume {} on {}", order.new_volume, state.node_name(order.to)));
+    current_call::record_changed_object(|| {
+        format!("volume {} on {}", order.new_volume, state.node_name(order.to))
+    });
     leader.volumes.check_copy(&order).await?;
     let (caller, answers) = mpsc::channel(QUEUE + 1);
     let volumes = leader.volumes.clone();

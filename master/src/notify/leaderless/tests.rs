@@ -2,7 +2,7 @@
 
 use skein_common::{
     SilenceId,
-    alert::{AlertConfig, Route, Silence},
+    alert::{AlertConfig, AlertRouteSpec, Silence},
 };
 use skein_master_metrics::alerting::ALERTMANAGER_FORGETS;
 use skein_master_planner::testing::Cluster;
@@ -11,7 +11,7 @@ use skein_master_state::CommandKind;
 use super::*;
 
 /// One master, its clock and all its receivers.
-struct Town {
+struct OutageHarness {
     cluster: Cluster,
     begun: Instant,
     passed: Duration,
@@ -22,22 +22,26 @@ struct Town {
     told: Vec<(u64, String, bool)>,
 }
 
-impl Town {
+impl OutageHarness {
     fn new() -> Self {
-        let receiver =
-            |name: &str, kind| Receiver { name: name.to_owned(), kind, send_resolved: true, timeout: None };
+        let receiver = |name: &str, kind| AlertReceiverSpec {
+            name: name.to_owned(),
+            kind,
+            send_resolved: true,
+            timeout: None,
+        };
         let headers = std::collections::BTreeMap::new();
         let hook = ReceiverKind::Webhook { url: "http://hook/".to_owned(), headers: headers.clone() };
         let manager = ReceiverKind::Alertmanager { urls: vec!["http://am/".to_owned()], headers };
-        let route = |name: &str| Route {
+        let route = |name: &str| AlertRouteSpec {
             matchers: vec!["alertname=NoLeader".to_owned()],
             receiver: name.to_owned(),
             goes_on: true,
-            ..Route::default()
+            ..AlertRouteSpec::default()
         };
         let routes = vec![route("hook"), route("am")];
         let config = AlertConfig {
-            route: Route { receiver: "hook".to_owned(), routes, ..Route::default() },
+            route: AlertRouteSpec { receiver: "hook".to_owned(), routes, ..AlertRouteSpec::default() },
             receivers: vec![receiver("hook", hook), receiver("am", manager)],
             ..AlertConfig::default()
         };
@@ -51,7 +55,8 @@ impl Town {
         let until = self.passed + time;
         while self.passed < until {
             self.passed += LOOK_EVERY;
-            let now = Moment { instant: self.begun + self.passed, time: self.cluster.now + self.passed };
+            let now =
+                ClockReading { instant: self.begun + self.passed, time: self.cluster.now + self.passed };
             self.outage = Outage::after(self.outage.take(), has_leader, now);
             let Some(outage) = &mut self.outage else { continue };
             for notice in outage.notices(self.cluster.state.alerts(), "m1", now) {
@@ -76,8 +81,8 @@ const fn minutes(minutes: u64) -> Duration {
 }
 
 #[test]
-fn an_election_is_nothing_and_an_outage_is_told_with_its_end() {
-    let mut town = Town::new();
+fn an_outage_fires_and_resolves_but_an_election_does_not() {
+    let mut town = OutageHarness::new();
     town.live(minutes(5), true);
     town.live(Duration::from_secs(50), false);
     town.live(minutes(5), true);
@@ -91,8 +96,8 @@ fn an_election_is_nothing_and_an_outage_is_told_with_its_end() {
 }
 
 #[test]
-fn an_alertmanager_never_takes_it_for_over_while_it_lasts() {
-    let mut town = Town::new();
+fn the_alert_is_resent_before_alertmanager_expires_it() {
+    let mut town = OutageHarness::new();
     town.live(minutes(30), false);
     let heard = town.heard("am");
     let longest = heard.windows(2).map(|pair| pair[1].0 - pair[0].0).max().unwrap();
@@ -103,8 +108,8 @@ fn an_alertmanager_never_takes_it_for_over_while_it_lasts() {
 }
 
 #[test]
-fn who_was_deaf_hears_later_and_only_who_heard_hears_the_end() {
-    let mut town = Town::new();
+fn failures_are_retried_and_only_notified_receivers_get_the_resolution() {
+    let mut town = OutageHarness::new();
     town.deaf = vec!["hook", "am"];
     town.live(minutes(5), false);
     town.deaf = vec!["hook"];
@@ -127,8 +132,8 @@ fn who_was_deaf_hears_later_and_only_who_heard_hears_the_end() {
 }
 
 #[test]
-fn a_silence_holds_back_beginnings_and_no_ends() {
-    let mut town = Town::new();
+fn a_silence_suppresses_firing_but_not_resolution() {
+    let mut town = OutageHarness::new();
     town.live(minutes(2), false);
     assert_eq!(town.heard("hook").len(), 1);
     let starts_at = town.cluster.now;

@@ -10,7 +10,7 @@ use skein_master_planner::node_pools::NodeOperation;
 
 use super::*;
 
-fn exec(script: &str) -> (tempfile::TempDir, Exec) {
+fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("provider");
     fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -34,11 +34,11 @@ fn exec(script: &str) -> (tempfile::TempDir, Exec) {
         masters: vec!["h:1".to_owned(), "h:2".to_owned()],
         tokens: None,
     };
-    let exec = Exec::new(&spec, &commands, &context);
+    let exec = ExecutableProvider::new(&spec, &commands, &context);
     (folder, exec)
 }
 
-fn call(verb: NodeOperation, nodes: u32) -> Call {
+fn call(verb: NodeOperation, nodes: u32) -> ProviderCall {
     let node = |number| PoolNode {
         name: format!("burst-{number}"),
         provider_id: (verb == NodeOperation::Delete).then(|| "id 1".to_owned()),
@@ -48,15 +48,15 @@ fn call(verb: NodeOperation, nodes: u32) -> Call {
         phase_at: Timestamp::default(),
         reason: String::new(),
     };
-    Call { pool: PoolId::from_random(1), verb, nodes: (1..=nodes).map(node).collect(), wanted: nodes }
+    ProviderCall { pool: PoolId::from_random(1), verb, nodes: (1..=nodes).map(node).collect(), wanted: nodes }
 }
 
 #[tokio::test]
-async fn it_is_told_what_to_do_and_where() {
+async fn the_executable_receives_json_input_and_environment_variables() {
     let (folder, exec) =
         exec("cat > \"$1.json\"; echo \"$SKEIN_POOL $SKEIN_ACTION $SKEIN_NODE $SKEIN_MASTERS\" > \"$1.env\"");
-    assert_eq!(exec.create(&call(NodeOperation::Create, 1)).await, Failures::new());
-    assert_eq!(exec.delete(&call(NodeOperation::Delete, 1)).await, Failures::new());
+    assert_eq!(exec.create(&call(NodeOperation::Create, 1)).await, NodeFailures::new());
+    assert_eq!(exec.delete(&call(NodeOperation::Delete, 1)).await, NodeFailures::new());
     let wrote = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     let json: serde_json::Value = serde_json::from_str(&wrote("create.json")).unwrap();
     assert_eq!(
@@ -73,12 +73,12 @@ async fn it_is_told_what_to_do_and_where() {
 }
 
 /// The nodes that failed, ordered by name.
-fn names(failures: &Failures) -> Vec<&str> {
+fn names(failures: &NodeFailures) -> Vec<&str> {
     failures.keys().map(String::as_str).collect()
 }
 
 #[tokio::test]
-async fn who_fails_alone_is_named_alone() {
+async fn failures_are_reported_per_node() {
     let script =
         "case $SKEIN_NODE in burst-[26]) echo 'no quota' >&2; exit 1;; esac; touch \"$1-$SKEIN_NODE\"";
     let (folder, exec) = exec(script);
@@ -93,7 +93,7 @@ async fn who_fails_alone_is_named_alone() {
 }
 
 #[tokio::test]
-async fn where_nobody_can_be_made_not_everybody_is_tried() {
+async fn creation_stops_after_a_whole_batch_fails() {
     let (folder, exec) = exec("touch \"$SKEIN_NODE\"; exit 1");
     let failures = exec.create(&call(NodeOperation::Create, 20)).await;
     assert_eq!(failures.len(), 20);
@@ -102,7 +102,7 @@ async fn where_nobody_can_be_made_not_everybody_is_tried() {
 }
 
 #[tokio::test]
-async fn what_it_lists_is_read() {
+async fn list_output_is_parsed() {
     let (_folder, exec) = exec(
         r#"echo '{"nodes": [{"id": "1", "name": "burst-1"}, {"id": "2", "state": "creating"}, {"id": "3", "state": "failed", "message": "no quota"}, {"id": "4", "state": "deleting"}], "more": 1}'"#,
     );
@@ -114,7 +114,7 @@ async fn what_it_lists_is_read() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_said() {
+async fn executable_failures_and_invalid_output_are_reported() {
     for (script, said) in [
         ("exit 3", "provider failed with exit status: 3"),
         ("echo first >&2; echo 'no quota' >&2; exit 1", "no quota"),
@@ -138,7 +138,7 @@ async fn what_goes_wrong_is_said() {
 }
 
 #[tokio::test]
-async fn what_it_leaves_running_holds_nobody_up() {
+async fn background_processes_do_not_block_the_call() {
     let (_folder, exec) = exec("sleep 5 & echo '{\"nodes\": []}'");
     let begun = std::time::Instant::now();
     assert_eq!(exec.list().await.unwrap().machines, []);
@@ -146,7 +146,7 @@ async fn what_it_leaves_running_holds_nobody_up() {
 }
 
 #[tokio::test]
-async fn without_a_folder_nothing_is_run() {
+async fn a_missing_executable_or_provider_directory_is_an_error() {
     let (_folder, mut exec) = exec("echo '{\"nodes\": []}'");
     exec.commands.list = vec!["absent".to_owned()];
     assert!(exec.list().await.unwrap_err().to_string().ends_with("absent cannot be run"));

@@ -41,7 +41,7 @@ mod tests {
     use super::thousandths;
 
     #[test]
-    fn amounts() {
+    fn kubernetes_quantities_are_parsed_as_thousandths() {
         for (text, expected) in [
             ("4", Some(4_000)),
             ("500m", Some(500)),

@@ -19,7 +19,7 @@ use super::*;
 
 /// The mock server's state and configured responses.
 #[derive(Debug, Default)]
-struct Cloud {
+struct MockCloudState {
     target: i32,
     instances: Vec<wire::Instance>,
     template: Option<wire::NodeGroupTemplateNodeInfoResponse>,
@@ -33,10 +33,10 @@ struct Cloud {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Server(Arc<Mutex<Cloud>>);
+struct MockCloudProvider(Arc<Mutex<MockCloudState>>);
 
-impl Server {
-    fn with<T>(&self, act: impl FnOnce(&mut Cloud) -> T) -> T {
+impl MockCloudProvider {
+    fn with<T>(&self, act: impl FnOnce(&mut MockCloudState) -> T) -> T {
         act(&mut self.0.lock().unwrap())
     }
 
@@ -49,11 +49,14 @@ impl Server {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type MockRpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl CloudProvider for Server {
-    async fn node_groups(&self, _: Request<wire::NodeGroupsRequest>) -> Answer<wire::NodeGroupsResponse> {
+impl CloudProvider for MockCloudProvider {
+    async fn node_groups(
+        &self,
+        _: Request<wire::NodeGroupsRequest>,
+    ) -> MockRpcResult<wire::NodeGroupsResponse> {
         self.well()?;
         let group = wire::NodeGroup { id: "big".to_owned(), min_size: 0, max_size: 9, debug: String::new() };
         Ok(Response::new(wire::NodeGroupsResponse { node_groups: vec![group] }))
@@ -62,47 +65,47 @@ impl CloudProvider for Server {
     async fn node_group_for_node(
         &self,
         _: Request<wire::NodeGroupForNodeRequest>,
-    ) -> Answer<wire::NodeGroupForNodeResponse> {
+    ) -> MockRpcResult<wire::NodeGroupForNodeResponse> {
         Err(Status::unimplemented("not here"))
     }
 
     async fn pricing_node_price(
         &self,
         _: Request<wire::PricingNodePriceRequest>,
-    ) -> Answer<wire::PricingNodePriceResponse> {
+    ) -> MockRpcResult<wire::PricingNodePriceResponse> {
         Err(Status::unimplemented("not here"))
     }
 
     async fn pricing_pod_price(
         &self,
         _: Request<wire::PricingPodPriceRequest>,
-    ) -> Answer<wire::PricingPodPriceResponse> {
+    ) -> MockRpcResult<wire::PricingPodPriceResponse> {
         Err(Status::unimplemented("not here"))
     }
 
-    async fn gpu_label(&self, _: Request<wire::GpuLabelRequest>) -> Answer<wire::GpuLabelResponse> {
+    async fn gpu_label(&self, _: Request<wire::GpuLabelRequest>) -> MockRpcResult<wire::GpuLabelResponse> {
         Err(Status::unimplemented("not here"))
     }
 
     async fn get_available_gpu_types(
         &self,
         _: Request<wire::GetAvailableGpuTypesRequest>,
-    ) -> Answer<wire::GetAvailableGpuTypesResponse> {
+    ) -> MockRpcResult<wire::GetAvailableGpuTypesResponse> {
         Err(Status::unimplemented("not here"))
     }
 
-    async fn cleanup(&self, _: Request<wire::CleanupRequest>) -> Answer<wire::CleanupResponse> {
+    async fn cleanup(&self, _: Request<wire::CleanupRequest>) -> MockRpcResult<wire::CleanupResponse> {
         Ok(Response::new(Default::default()))
     }
 
-    async fn refresh(&self, _: Request<wire::RefreshRequest>) -> Answer<wire::RefreshResponse> {
+    async fn refresh(&self, _: Request<wire::RefreshRequest>) -> MockRpcResult<wire::RefreshResponse> {
         self.with(|cloud| cloud.refresh.clone()).map_or_else(|| Ok(Response::new(Default::default())), Err)
     }
 
     async fn node_group_target_size(
         &self,
         request: Request<wire::NodeGroupTargetSizeRequest>,
-    ) -> Answer<wire::NodeGroupTargetSizeResponse> {
+    ) -> MockRpcResult<wire::NodeGroupTargetSizeResponse> {
         assert_eq!(request.into_inner().id, "big");
         Ok(Response::new(wire::NodeGroupTargetSizeResponse { target_size: self.with(|cloud| cloud.target) }))
     }
@@ -110,7 +113,7 @@ impl CloudProvider for Server {
     async fn node_group_increase_size(
         &self,
         request: Request<wire::NodeGroupIncreaseSizeRequest>,
-    ) -> Answer<wire::NodeGroupIncreaseSizeResponse> {
+    ) -> MockRpcResult<wire::NodeGroupIncreaseSizeResponse> {
         self.well()?;
         let delta = request.into_inner().delta;
         self.with(|cloud| {
@@ -123,7 +126,7 @@ impl CloudProvider for Server {
     async fn node_group_delete_nodes(
         &self,
         request: Request<wire::NodeGroupDeleteNodesRequest>,
-    ) -> Answer<wire::NodeGroupDeleteNodesResponse> {
+    ) -> MockRpcResult<wire::NodeGroupDeleteNodesResponse> {
         self.with(|cloud| {
             for node in request.into_inner().nodes {
                 cloud.instances.retain(|instance| instance.id != node.provider_id);
@@ -137,7 +140,7 @@ impl CloudProvider for Server {
     async fn node_group_decrease_target_size(
         &self,
         request: Request<wire::NodeGroupDecreaseTargetSizeRequest>,
-    ) -> Answer<wire::NodeGroupDecreaseTargetSizeResponse> {
+    ) -> MockRpcResult<wire::NodeGroupDecreaseTargetSizeResponse> {
         let delta = request.into_inner().delta;
         self.with(|cloud| {
             cloud.target += delta;
@@ -149,7 +152,7 @@ impl CloudProvider for Server {
     async fn node_group_nodes(
         &self,
         _: Request<wire::NodeGroupNodesRequest>,
-    ) -> Answer<wire::NodeGroupNodesResponse> {
+    ) -> MockRpcResult<wire::NodeGroupNodesResponse> {
         let instances = self.with(|cloud| cloud.instances.clone());
         Ok(Response::new(wire::NodeGroupNodesResponse { instances }))
     }
@@ -157,7 +160,7 @@ impl CloudProvider for Server {
     async fn node_group_template_node_info(
         &self,
         _: Request<wire::NodeGroupTemplateNodeInfoRequest>,
-    ) -> Answer<wire::NodeGroupTemplateNodeInfoResponse> {
+    ) -> MockRpcResult<wire::NodeGroupTemplateNodeInfoResponse> {
         let template = self.with(|cloud| cloud.template.clone());
         template.map(Response::new).ok_or_else(|| self.unsupported())
     }
@@ -165,7 +168,7 @@ impl CloudProvider for Server {
     async fn node_group_get_options(
         &self,
         request: Request<wire::NodeGroupAutoscalingOptionsRequest>,
-    ) -> Answer<wire::NodeGroupAutoscalingOptionsResponse> {
+    ) -> MockRpcResult<wire::NodeGroupAutoscalingOptionsResponse> {
         assert!(request.into_inner().defaults.is_some());
         let options = self.with(|cloud| cloud.options);
         let answer = |options| {
@@ -177,7 +180,7 @@ impl CloudProvider for Server {
     }
 }
 
-async fn serve(server: Server) -> SocketAddr {
+async fn serve(server: MockCloudProvider) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let service = CloudProviderServer::new(server);
@@ -206,8 +209,8 @@ fn client_within(call_timeout: Duration, address: &str, group: &str) -> External
     ExternalGrpc::new(&spec, &server)
 }
 
-async fn world() -> (Server, ExternalGrpc) {
-    let server = Server::default();
+async fn world() -> (MockCloudProvider, ExternalGrpc) {
+    let server = MockCloudProvider::default();
     let address = serve(server.clone()).await;
     (server, client(&address.to_string(), ""))
 }
@@ -217,7 +220,7 @@ fn instance(id: &str, state: InstanceState) -> wire::Instance {
     wire::Instance { id: id.to_owned(), status: Some(status) }
 }
 
-fn call(verb: NodeOperation, ids: &[Option<&str>], wanted: u32) -> Call {
+fn call(verb: NodeOperation, ids: &[Option<&str>], wanted: u32) -> ProviderCall {
     let node = |(number, id): (usize, &Option<&str>)| PoolNode {
         name: format!("big-{number}"),
         provider_id: id.map(str::to_owned),
@@ -227,28 +230,33 @@ fn call(verb: NodeOperation, ids: &[Option<&str>], wanted: u32) -> Call {
         phase_at: Timestamp::default(),
         reason: String::new(),
     };
-    Call { pool: PoolId::from_random(1), verb, nodes: ids.iter().enumerate().map(node).collect(), wanted }
+    ProviderCall {
+        pool: PoolId::from_random(1),
+        verb,
+        nodes: ids.iter().enumerate().map(node).collect(),
+        wanted,
+    }
 }
 
 #[tokio::test]
-async fn a_repeated_call_asks_for_nothing_more() {
+async fn resizing_a_node_group_is_idempotent() {
     let (server, client) = world().await;
     server.with(|cloud| cloud.instances.push(instance("a://1", InstanceState::InstanceRunning)));
     server.with(|cloud| cloud.target = 1);
     for _ in 0..3 {
-        assert_eq!(client.create(&call(NodeOperation::Create, &[None, None], 3)).await, Failures::new());
+        assert_eq!(client.create(&call(NodeOperation::Create, &[None, None], 3)).await, NodeFailures::new());
     }
     assert_eq!(server.with(|cloud| (cloud.target, cloud.asked.clone())), (3, vec!["+2".to_owned()]));
     // One machine never appeared: the target size is reduced, and existing machines stay.
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 2)).await, Failures::new());
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 0)).await, Failures::new());
+    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 2)).await, NodeFailures::new());
+    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 0)).await, NodeFailures::new());
     assert_eq!(server.with(|cloud| cloud.target), 1);
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[Some("a://1")], 0)).await, Failures::new());
+    assert_eq!(client.delete(&call(NodeOperation::Delete, &[Some("a://1")], 0)).await, NodeFailures::new());
     assert_eq!(server.with(|cloud| (cloud.target, cloud.instances.len())), (0, 0));
 }
 
 #[tokio::test]
-async fn what_it_lists_is_read() {
+async fn instance_states_are_mapped_to_machine_states() {
     let (server, client) = world().await;
     let mut failed = instance("a://4", InstanceState::InstanceCreating);
     failed.status.as_mut().unwrap().error_info = Some(wire::InstanceErrorInfo {
@@ -302,7 +310,7 @@ fn kubernetes_node() -> wire::KubernetesNode {
 }
 
 #[tokio::test]
-async fn a_template_comes_in_either_field() {
+async fn the_node_template_is_read_from_either_field() {
     let (server, client) = world().await;
     let node = kubernetes_node();
     let newer = wire::NodeGroupTemplateNodeInfoResponse { node_bytes: node.encode_to_vec(), node_info: None };
@@ -322,7 +330,7 @@ async fn a_template_comes_in_either_field() {
 }
 
 #[tokio::test]
-async fn absent_durations_mean_our_default() {
+async fn missing_or_invalid_durations_fall_back_to_defaults() {
     let (server, client) = world().await;
     let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
     let older = |seconds: i64| Some(wire::KubernetesDuration { duration: seconds * 1_000_000_000 });
@@ -365,7 +373,7 @@ async fn absent_durations_mean_our_default() {
 }
 
 #[tokio::test]
-async fn a_call_that_a_server_does_not_support_fails_nothing() {
+async fn unsupported_optional_methods_are_skipped() {
     let (server, client) = world().await;
     for status in [Status::unknown("Not implemented"), Status::unknown("options"), Status::unimplemented("")]
     {
@@ -385,7 +393,7 @@ async fn a_call_that_a_server_does_not_support_fails_nothing() {
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_said() {
+async fn server_errors_and_invalid_responses_are_reported() {
     let (server, client) = world().await;
     server.with(|cloud| cloud.fails = Some(Status::resource_exhausted("no quota")));
     let failures = client.create(&call(NodeOperation::Create, &[None, None], 2)).await;

@@ -8,20 +8,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::{
     ConfigId, NodeId, ServiceId,
     access::{Digest, User},
-    config::Content,
-    event::{Severity, Subject},
+    config::ConfigBytes,
+    event::{EventSeverity, EventSubject},
 };
 
-use super::{Answer, Step, precondition, service};
+use super::{ApplyCommandResult, ApplyContext, precondition, service};
 use crate::{
     access::{
         AccessCommand, AccessState, NODE_KEY_LIFE, NodeKey, SealedVersion, Secret, SecretVersion, Token,
         TokenKind,
     },
-    command::{ObjectKind, Outcome, Precondition, Rejection},
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection},
 };
 
-pub(super) fn apply(step: &mut Step<'_>, command: &AccessCommand) -> Answer {
+pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> ApplyCommandResult {
     match command {
         AccessCommand::SetUser { user } => set_user(step, user),
         AccessCommand::DeleteUser { name } => delete_user(step, name),
@@ -52,28 +52,28 @@ pub(super) fn apply(step: &mut Step<'_>, command: &AccessCommand) -> Answer {
     }
 }
 
-fn change(step: &mut Step<'_>, change: impl FnOnce(&mut AccessState)) {
+fn change(step: &mut ApplyContext<'_>, change: impl FnOnce(&mut AccessState)) {
     change(Arc::make_mut(&mut step.state.access));
 }
 
-fn announce(step: &mut Step<'_>, reason: &'static str, message: String) -> Answer {
-    step.event(Severity::Info, reason, Subject::Cluster, message);
-    Ok(Outcome::Done)
+fn announce(step: &mut ApplyContext<'_>, reason: &'static str, message: String) -> ApplyCommandResult {
+    step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+    Ok(CommandOutcome::Done)
 }
 
 fn missing(kind: ObjectKind, id: impl ToString) -> Rejection {
     Rejection::NotFound { kind, id: id.to_string() }
 }
 
-fn set_user(step: &mut Step<'_>, user: &Arc<User>) -> Answer {
+fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult {
     if step.state.access.users.get(&user.name) == Some(user) {
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     change(step, |access| drop(access.users.insert(user.name.clone(), user.clone())));
     announce(step, "UserSet", format!("user {} is {:?}", user.name, user.role).to_lowercase())
 }
 
-fn delete_user(step: &mut Step<'_>, name: &str) -> Answer {
+fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
     if !step.state.access.users.contains_key(name) {
         return Err(missing(ObjectKind::User, name));
     }
@@ -84,7 +84,7 @@ fn delete_user(step: &mut Step<'_>, name: &str) -> Answer {
     announce(step, "UserDeleted", format!("user {name} deleted, with all tokens"))
 }
 
-fn create_token(step: &mut Step<'_>, token: &Arc<Token>) -> Answer {
+fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommandResult {
     if let Some(user) = token.user().filter(|user| !step.state.access.users.contains_key(*user)) {
         return Err(missing(ObjectKind::User, user));
     }
@@ -102,7 +102,7 @@ fn create_token(step: &mut Step<'_>, token: &Arc<Token>) -> Answer {
     announce(step, "TokenCreated", format!("token {} created {purpose}", token.digest.short()))
 }
 
-fn revoke_token(step: &mut Step<'_>, digest: Digest) -> Answer {
+fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResult {
     if !step.state.access.tokens.contains_key(&digest) {
         return Err(missing(ObjectKind::Token, digest.short()));
     }
@@ -111,7 +111,7 @@ fn revoke_token(step: &mut Step<'_>, digest: Digest) -> Answer {
 }
 
 /// Returns the token if it is currently valid.
-fn valid(step: &Step<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
+fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
     let token = step.state.access.tokens.get(&digest).filter(|token| !token.has_expired(step.state.time));
     token.cloned().ok_or_else(|| {
         precondition(
@@ -121,7 +121,7 @@ fn valid(step: &Step<'_>, digest: Digest) -> Result<Arc<Token>, Rejection> {
     })
 }
 
-fn login(step: &mut Step<'_>, digest: Digest, api: &Arc<Token>) -> Answer {
+fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> ApplyCommandResult {
     let TokenKind::Login { user } = valid(step, digest)?.kind.clone() else {
         return Err(precondition(Precondition::InvalidToken, "this token is not for logins"));
     };
@@ -134,10 +134,16 @@ fn login(step: &mut Step<'_>, digest: Digest, api: &Arc<Token>) -> Answer {
     announce(step, "UserLoggedIn", format!("user {user} logged in"))
 }
 
-fn join_node(step: &mut Step<'_>, digest: Digest, node: NodeId, name: &str, key: Digest) -> Answer {
+fn join_node(
+    step: &mut ApplyContext<'_>,
+    digest: Digest,
+    node: NodeId,
+    name: &str,
+    key: Digest,
+) -> ApplyCommandResult {
     // The node did not receive the response to its first call.
     if step.state.access.node_keys.get(&node).is_some_and(|known| known.digest == key) {
-        return Ok(Outcome::Node(node));
+        return Ok(CommandOutcome::Node(node));
     }
     let token = valid(step, digest)?;
     let TokenKind::Node { uses_left, name: only } = &token.kind else {
@@ -169,40 +175,45 @@ fn join_node(step: &mut Step<'_>, digest: Digest, node: NodeId, name: &str, key:
         access.node_keys.insert(node, Arc::new(NodeKey { digest: key, expires_at, next: None }));
     });
     announce(step, "NodeAdmitted", format!("node {name} joined with token {}", digest.short()))?;
-    Ok(Outcome::Node(node))
+    Ok(CommandOutcome::Node(node))
 }
 
-fn key_of(step: &Step<'_>, node: NodeId) -> Result<NodeKey, Rejection> {
+fn key_of(step: &ApplyContext<'_>, node: NodeId) -> Result<NodeKey, Rejection> {
     let key = step.state.access.node_keys.get(&node).ok_or_else(|| missing(ObjectKind::Node, node))?;
     Ok(NodeKey::clone(key))
 }
 
-fn renew_key(step: &mut Step<'_>, node: NodeId, next: Digest) -> Answer {
+fn renew_key(step: &mut ApplyContext<'_>, node: NodeId, next: Digest) -> ApplyCommandResult {
     let key = key_of(step, node)?;
     if key.digest != next {
         let key = Arc::new(NodeKey { next: Some(next), ..key });
         change(step, |access| drop(access.node_keys.insert(node, key)));
     }
-    Ok(Outcome::Node(node))
+    Ok(CommandOutcome::Node(node))
 }
 
-fn confirm_key(step: &mut Step<'_>, node: NodeId, used: Digest) -> Answer {
+fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Digest) -> ApplyCommandResult {
     if key_of(step, node)?.next == Some(used) {
         let expires_at = step.state.time + NODE_KEY_LIFE;
         let key = Arc::new(NodeKey { digest: used, expires_at, next: None });
         change(step, |access| drop(access.node_keys.insert(node, key)));
     }
-    Ok(Outcome::Node(node))
+    Ok(CommandOutcome::Node(node))
 }
 
 struct NewVersion<'a> {
     id: ConfigId,
     labels: &'a BTreeMap<String, String>,
-    sealed: &'a Content,
+    sealed: &'a ConfigBytes,
     fingerprint: Digest,
 }
 
-fn set_secret(step: &mut Step<'_>, name: &str, new: NewVersion<'_>, create_only: bool) -> Answer {
+fn set_secret(
+    step: &mut ApplyContext<'_>,
+    name: &str,
+    new: NewVersion<'_>,
+    create_only: bool,
+) -> ApplyCommandResult {
     let now = step.state.time;
     let before = step.state.access.secrets.get(name).cloned();
     if create_only && before.is_some() {
@@ -220,7 +231,7 @@ fn set_secret(step: &mut Step<'_>, name: &str, new: NewVersion<'_>, create_only:
     let same = secret.newest().filter(|newest| newest.fingerprint == new.fingerprint).map(|newest| newest.id);
     if let Some(id) = same {
         change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
-        return Ok(Outcome::Config(id));
+        return Ok(CommandOutcome::Config(id));
     }
     let number = secret.newest().map_or(1, |newest| newest.number + 1);
     secret.versions.retain(|version| !step.state.config_users(version.id).is_empty());
@@ -228,13 +239,13 @@ fn set_secret(step: &mut Step<'_>, name: &str, new: NewVersion<'_>, create_only:
     secret.versions.push(SecretVersion { id: new.id, number, set_at: now, sealed, fingerprint });
     change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
     announce(step, "SecretSet", format!("secret {name} set to version {number}"))?;
-    renew_users(step, name);
-    Ok(Outcome::Config(new.id))
+    roll_out_secret(step, name);
+    Ok(CommandOutcome::Config(new.id))
 }
 
 /// Rolls out the latest version of a secret to the services that use it.
-fn renew_users(step: &mut Step<'_>, secret: &str) {
-    let uses = |one: &&Arc<crate::state::Service>| !one.deleting && one.spec.names_secret(secret);
+fn roll_out_secret(step: &mut ApplyContext<'_>, secret: &str) {
+    let uses = |one: &&Arc<crate::state::Service>| !one.deleting && one.spec.uses_secret(secret);
     let users: Vec<ServiceId> = step.state.services().filter(uses).map(|service| service.id).collect();
     for id in users {
         let Some(spec) = step.state.service(id).map(|service| service.spec.clone()) else { continue };
@@ -243,7 +254,7 @@ fn renew_users(step: &mut Step<'_>, secret: &str) {
     }
 }
 
-fn delete_secret(step: &mut Step<'_>, name: &str) -> Answer {
+fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
     let Some(secret) = step.state.access.secrets.get(name).cloned() else {
         return Err(missing(ObjectKind::Secret, name));
     };
@@ -259,9 +270,9 @@ fn delete_secret(step: &mut Step<'_>, name: &str) -> Answer {
     announce(step, "SecretDeleted", format!("secret {name} deleted"))
 }
 
-fn require_tls(step: &mut Step<'_>) -> Answer {
+fn require_tls(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
     if step.state.access.requires_tls {
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     change(step, |access| access.requires_tls = true);
     announce(step, "TlsRequired", "masters accept only encrypted connections".to_owned())
@@ -276,16 +287,16 @@ fn stale_key() -> Rejection {
 
 /// Rejects data encrypted with a key that has since been rotated, because the masters would become unable to decrypt
 /// it.
-fn check_cluster_key(step: &Step<'_>, encrypted_with: Option<Digest>) -> Result<(), Rejection> {
+fn check_cluster_key(step: &ApplyContext<'_>, encrypted_with: Option<Digest>) -> Result<(), Rejection> {
     if step.state.access.cluster_key == encrypted_with { Ok(()) } else { Err(stale_key()) }
 }
 
 fn replace_cluster_key(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     new: Digest,
     sealed: &[SealedVersion],
-    unlock_key: Option<&Content>,
-) -> Answer {
+    unlock_key: Option<&ConfigBytes>,
+) -> ApplyCommandResult {
     let is_new = step.state.access.cluster_key != Some(new);
     let sealed: BTreeMap<ConfigId, &SealedVersion> = sealed.iter().map(|one| (one.id, one)).collect();
     change(step, |access| {
@@ -307,12 +318,12 @@ fn replace_cluster_key(
         access.keep_tokens(|token| !is_new || token.kind != TokenKind::Master);
     });
     if !is_new {
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     announce(step, "ClusterKeyReplaced", format!("the cluster has a new key, {}", new.short()))
 }
 
-fn set_unlock_key(step: &mut Step<'_>, unlock_key: Option<&Content>) -> Answer {
+fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>) -> ApplyCommandResult {
     let message = match unlock_key {
         Some(_) => "masters that start wait for skein cluster unlock",
         None => "masters start without skein cluster unlock",
@@ -322,7 +333,7 @@ fn set_unlock_key(step: &mut Step<'_>, unlock_key: Option<&Content>) -> Answer {
 }
 
 /// Revokes the key of a removed node.
-pub(super) fn forget_node(step: &mut Step<'_>, node: NodeId) {
+pub(super) fn forget_node(step: &mut ApplyContext<'_>, node: NodeId) {
     if step.state.access.node_keys.contains_key(&node) {
         change(step, |access| drop(access.node_keys.remove(&node)));
     }
@@ -337,14 +348,14 @@ mod tests {
     use super::*;
     use crate::{
         CommandKind,
-        state::Applied,
+        state::AppliedCommand,
         testing::{Cluster, replicated},
     };
 
     const KEY: Digest = Digest([1; 32]);
     const TOKEN: Digest = Digest([2; 32]);
 
-    fn run(cluster: &mut Cluster, command: AccessCommand) -> Applied {
+    fn run(cluster: &mut Cluster, command: AccessCommand) -> AppliedCommand {
         cluster.apply(CommandKind::Access(command))
     }
 
@@ -366,7 +377,7 @@ mod tests {
         AccessCommand::JoinNode { token: TOKEN, node: NodeId::from_random(node), name: name.to_owned(), key }
     }
 
-    fn refusal(applied: &Applied) -> Precondition {
+    fn refusal(applied: &AppliedCommand) -> Precondition {
         match &applied.outcome {
             Err(Rejection::FailedPrecondition { precondition, .. }) => *precondition,
             other => panic!("{other:?}"),
@@ -374,12 +385,12 @@ mod tests {
     }
 
     #[test]
-    fn a_login_works_once_and_ends_with_its_user() {
+    fn login_token_is_single_use_and_revoked_with_its_user() {
         let mut cluster = Cluster::new(1);
         let login = token(&cluster, TOKEN, TokenKind::Login { user: "anna".to_owned() });
         assert!(matches!(run(&mut cluster, login.clone()).outcome, Err(Rejection::NotFound { .. })));
         run(&mut cluster, user("anna"));
-        assert_eq!(run(&mut cluster, login).outcome, Ok(Outcome::Done));
+        assert_eq!(run(&mut cluster, login).outcome, Ok(CommandOutcome::Done));
         let api = Arc::new(Token {
             digest: KEY,
             kind: TokenKind::Api { user: "eve".to_owned() },
@@ -388,7 +399,7 @@ mod tests {
             expires_at: None,
         });
         let login = AccessCommand::Login { token: TOKEN, api };
-        assert_eq!(run(&mut cluster, login.clone()).outcome, Ok(Outcome::Done));
+        assert_eq!(run(&mut cluster, login.clone()).outcome, Ok(CommandOutcome::Done));
         let named = |cluster: &Cluster| {
             cluster.state.access().user_of(KEY, cluster.now).map(|user| user.name.clone())
         };
@@ -403,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_asks_again_uses_its_token_once() {
+    fn retried_join_consumes_the_token_once() {
         let mut cluster = Cluster::new(0);
         let kind = TokenKind::Node { uses_left: Some(2), name: String::new() };
         let create = token(&cluster, TOKEN, kind);
@@ -421,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_for_any_node_takes_the_place_of_none() {
+    fn generic_join_token_cannot_replace_an_existing_node_key() {
         let mut cluster = Cluster::new(1);
         let node = cluster.state.nodes().next().unwrap().clone();
         let join = |key| AccessCommand::JoinNode {
@@ -441,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_for_one_node_and_expired_ones_are_refused() {
+    fn mismatched_and_expired_join_tokens_are_rejected() {
         let mut cluster = Cluster::new(0);
         let kind = TokenKind::Node { uses_left: None, name: "n1".to_owned() };
         let create = token(&cluster, TOKEN, kind);
@@ -457,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_replaced_when_the_new_one_is_used() {
+    fn old_node_key_is_revoked_when_the_new_one_is_used() {
         let mut cluster = Cluster::new(0);
         let create = token(&cluster, TOKEN, TokenKind::Node { uses_left: None, name: String::new() });
         run(&mut cluster, create);
@@ -485,9 +496,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_former_cluster_key_encrypted_is_refused() {
+    fn data_encrypted_with_the_old_cluster_key_is_rejected() {
         let mut cluster = Cluster::new(0);
-        let unlock = |byte: u8| Some(Content::from(vec![byte; 4]));
+        let unlock = |byte: u8| Some(ConfigBytes::from(vec![byte; 4]));
         let lock = AccessCommand::SetUnlockKey { cluster_key: None, unlock_key: unlock(1) };
         assert!(run(&mut cluster, lock.clone()).outcome.is_ok());
         run(&mut cluster, secret(1, 1));
@@ -566,7 +577,10 @@ mod tests {
             (service.generation, service.spec.container.configs[0].id)
         };
         assert_eq!(held(&cluster), (Generation(1), Some(ConfigId::from_random(1))));
-        assert_eq!(run(&mut cluster, secret(2, 1)).outcome, Ok(Outcome::Config(ConfigId::from_random(1))));
+        assert_eq!(
+            run(&mut cluster, secret(2, 1)).outcome,
+            Ok(CommandOutcome::Config(ConfigId::from_random(1)))
+        );
         assert_eq!(held(&cluster).0, Generation(1), "the content is the same");
         run(&mut cluster, secret(3, 2));
         assert_eq!(held(&cluster), (Generation(2), Some(ConfigId::from_random(3))));
@@ -579,7 +593,7 @@ mod tests {
         assert_eq!(refusal(&run(&mut cluster, delete())), Precondition::InUse);
         cluster.apply(CommandKind::DeleteService { id, expected: None });
         cluster.plan_out();
-        assert_eq!(run(&mut cluster, delete()).outcome, Ok(Outcome::Done));
+        assert_eq!(run(&mut cluster, delete()).outcome, Ok(CommandOutcome::Done));
         assert_eq!(cluster.state.reloaded(), cluster.state);
     }
 }

@@ -8,35 +8,40 @@ use std::sync::Arc;
 use skein_common::{
     Revision, SilenceId,
     alert::{Alert, AlertConfig, AlertPhase, LabelSet, NotifiedState, SEVERITY, Silence},
-    event::{Severity, Subject},
+    event::{EventSeverity, EventSubject},
 };
 
-use super::{Answer, Step, check_etag, precondition};
+use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
 use crate::{
-    alerts::{AlertChange, AlertPass, AlertStep, Alerts, MAX_ALERTS, MAX_SILENCES, Sent},
-    command::{ObjectKind, Outcome, Precondition, Rejection, validation},
+    alerts::{
+        AlertChange, AlertPass, AlertStep, AlertingState, MAX_ALERTS, MAX_SILENCES, NotificationLogEntry,
+    },
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
 };
 
 /// An equal configuration changes nothing.
 pub(super) fn configure(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     expected: Option<Revision>,
     config: &Arc<AlertConfig>,
-) -> Answer {
+) -> ApplyCommandResult {
     let before = Arc::clone(&step.state.alerts);
     check_etag(ObjectKind::Alerts, expected, before.modified_revision)?;
     if before.config == *config {
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     let modified_revision = step.state.revision;
-    step.state.alerts =
-        Arc::new(Alerts { config: config.clone(), modified_revision, ..Alerts::clone(&before) });
+    step.state.alerts = Arc::new(AlertingState {
+        config: config.clone(),
+        modified_revision,
+        ..AlertingState::clone(&before)
+    });
     let message = "rules, routes or receivers of alerts have changed".to_owned();
-    step.event(Severity::Info, "AlertsConfigured", Subject::Cluster, message);
-    Ok(Outcome::Done)
+    step.event(EventSeverity::Info, "AlertsConfigured", EventSubject::Cluster, message);
+    Ok(CommandOutcome::Done)
 }
 
-pub(super) fn create_silence(step: &mut Step<'_>, silence: &Arc<Silence>) -> Answer {
+pub(super) fn create_silence(step: &mut ApplyContext<'_>, silence: &Arc<Silence>) -> ApplyCommandResult {
     // For old logs, see `validation`. Only the comparison with the current time needs the state.
     let mut found = validation::silence(silence);
     if silence.starts_at < silence.ends_at && silence.ends_at <= step.state.time {
@@ -56,11 +61,11 @@ pub(super) fn create_silence(step: &mut Step<'_>, silence: &Arc<Silence>) -> Ans
     Arc::make_mut(&mut step.state.alerts).silences.insert(silence.id, silence.clone());
     let message =
         format!("silence {} until {}: {}", silence.matchers.join(", "), silence.ends_at, silence.comment);
-    step.event(Severity::Info, "SilenceCreated", Subject::Cluster, message);
-    Ok(Outcome::Silence(silence.id))
+    step.event(EventSeverity::Info, "SilenceCreated", EventSubject::Cluster, message);
+    Ok(CommandOutcome::Silence(silence.id))
 }
 
-pub(super) fn expire_silence(step: &mut Step<'_>, id: SilenceId) -> Answer {
+pub(super) fn expire_silence(step: &mut ApplyContext<'_>, id: SilenceId) -> ApplyCommandResult {
     let now = step.state.time;
     let alerts = Arc::make_mut(&mut step.state.alerts);
     let Some(silence) = alerts.silences.get_mut(&id) else {
@@ -70,21 +75,21 @@ pub(super) fn expire_silence(step: &mut Step<'_>, id: SilenceId) -> Answer {
         let silence = Arc::make_mut(silence);
         silence.ends_at = now;
         let message = format!("silence {} expired", silence.matchers.join(", "));
-        step.event(Severity::Info, "SilenceExpired", Subject::Cluster, message);
+        step.event(EventSeverity::Info, "SilenceExpired", EventSubject::Cluster, message);
     }
-    Ok(Outcome::Silence(id))
+    Ok(CommandOutcome::Silence(id))
 }
 
-pub(super) fn apply(step: &mut Step<'_>, pass: &AlertPass) -> Answer {
+pub(super) fn apply(step: &mut ApplyContext<'_>, pass: &AlertPass) -> ApplyCommandResult {
     for one in &pass.steps {
-        take(step, one);
+        apply_alert_step(step, one);
     }
     let now = step.state.time;
     let alerts = Arc::make_mut(&mut step.state.alerts);
     for key in &pass.drop_groups {
         alerts.told.remove(key);
     }
-    for Sent { group, firing, unsure, at } in &pass.sent {
+    for NotificationLogEntry { group, firing, unsure, at } in &pass.sent {
         let told = NotifiedState { at: *at, firing: firing.clone(), unsure: unsure.clone() };
         alerts.told.insert(group.clone(), Arc::new(told));
     }
@@ -93,10 +98,10 @@ pub(super) fn apply(step: &mut Step<'_>, pass: &AlertPass) -> Answer {
             alerts.silences.remove(id);
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn take(step: &mut Step<'_>, AlertStep { labels, change }: &AlertStep) {
+fn apply_alert_step(step: &mut ApplyContext<'_>, AlertStep { labels, change }: &AlertStep) {
     let now = step.state.time;
     let known = step.state.alerts.alerts.get(labels).map(Arc::clone);
     let phase = known.as_ref().map(|alert| alert.phase);
@@ -152,20 +157,25 @@ fn take(step: &mut Step<'_>, AlertStep { labels, change }: &AlertStep) {
         }
         _ => return,
     };
-    tell(step, &next, phase, change);
+    emit_alert_event(step, &next, phase, change);
     Arc::make_mut(&mut step.state.alerts).alerts.insert(labels.clone(), Arc::new(next));
 }
 
-fn tell(step: &mut Step<'_>, alert: &Alert, before: Option<AlertPhase>, change: &AlertChange) {
+fn emit_alert_event(
+    step: &mut ApplyContext<'_>,
+    alert: &Alert,
+    before: Option<AlertPhase>,
+    change: &AlertChange,
+) {
     let (severity, reason, why) = match (before, alert.phase) {
         (Some(AlertPhase::Firing), AlertPhase::Resolved) => {
             let AlertChange::End { reason } = change else { return };
-            (Severity::Info, "AlertResolved", reason.clone())
+            (EventSeverity::Info, "AlertResolved", reason.clone())
         }
         (Some(AlertPhase::Pending | AlertPhase::Resolved) | None, AlertPhase::Firing) => {
             // An alert that needs no attention causes no warning.
             let quiet = alert.severity() == skein_common::alert::NO_SEVERITY || alert.severity() == "info";
-            let severity = if quiet { Severity::Info } else { Severity::Warning };
+            let severity = if quiet { EventSeverity::Info } else { EventSeverity::Warning };
             let summary = alert.annotations.get("summary").or(alert.annotations.get("description"));
             (severity, "AlertFiring", summary.cloned().unwrap_or_else(|| format!("value {}", alert.value)))
         }
@@ -184,11 +194,14 @@ fn shown(labels: &LabelSet) -> String {
 }
 
 /// The service or node in the labels, so that the event is shown for that object.
-fn subject(step: &Step<'_>, labels: &LabelSet) -> Subject {
+fn subject(step: &ApplyContext<'_>, labels: &LabelSet) -> EventSubject {
     if let Some(service) = labels.get("service").and_then(|name| step.state.service_by_name(name)) {
-        return Subject::Service { id: service.id, name: service.spec.name.clone() };
+        return EventSubject::Service { id: service.id, name: service.spec.name.clone() };
     }
     let node =
         labels.get("node").and_then(|name| step.state.nodes().find(|one| one.description.name == *name));
-    node.map_or(Subject::Cluster, |node| Subject::Node { id: node.id, name: node.description.name.clone() })
+    node.map_or(EventSubject::Cluster, |node| EventSubject::Node {
+        id: node.id,
+        name: node.description.name.clone(),
+    })
 }

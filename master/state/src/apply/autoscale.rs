@@ -10,28 +10,32 @@ use std::sync::Arc;
 
 use skein_common::{
     ServiceId,
-    event::Severity,
-    service::{AutoscalePolicy, Mode, ServiceSpec},
+    event::EventSeverity,
+    service::{AutoscalePolicy, ServiceMode, ServiceSpec},
 };
 
-use super::{Answer, Step, precondition};
+use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
-    command::{AutoscaleStep, DemandBucket, Outcome, Precondition, Rejection},
-    state::{AutoscaleState, DemandHistory, ManualFloor, Service, acts},
+    command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
+    state::{AutoscaleState, DemandHistory, ManualFloor, Service, has_active_policy},
 };
 
-type Kept = (Arc<ServiceSpec>, Option<Arc<AutoscaleState>>);
+type StoredAutoscaleSpec = (Arc<ServiceSpec>, Option<Arc<AutoscaleState>>);
 
 /// The spec of a new service as it is stored.
-pub(super) fn first(spec: &Arc<ServiceSpec>) -> Kept {
+pub(super) fn first(spec: &Arc<ServiceSpec>) -> StoredAutoscaleSpec {
     let (Some(policy), Some(given)) = (&spec.autoscale, spec.replicas()) else { return (spec.clone(), None) };
     let mut state = AutoscaleState::given(given);
-    state.asleep = given == 0 && policy.min == 0 && acts(spec);
-    (with_replicas(spec, begins_with(spec, policy, given)), Some(Arc::new(state)))
+    state.asleep = given == 0 && policy.min == 0 && has_active_policy(spec);
+    (with_replicas(spec, initial_replicas(spec, policy, given)), Some(Arc::new(state)))
 }
 
 /// The stored form of an updated spec. It keeps the current replica count unless the user controls it.
-pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>) -> Kept {
+pub(super) fn updated_spec(
+    step: &ApplyContext<'_>,
+    service: &Service,
+    spec: &Arc<ServiceSpec>,
+) -> StoredAutoscaleSpec {
     let (Some(given), Some(present)) = (spec.replicas(), service.spec.replicas()) else {
         return (spec.clone(), None);
     };
@@ -40,12 +44,13 @@ pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>
     }
     let known = service.autoscale.as_deref();
     let said_before = known.map_or(present, |state| state.given);
-    let decided = acts(&service.spec) && acts(spec) && !service.is_stopped_by_hand();
+    let decided =
+        has_active_policy(&service.spec) && has_active_policy(spec) && !service.is_stopped_by_hand();
     let stays = decided || (given == said_before && !service.is_stopped_by_hand());
     let number = match &spec.autoscale {
         // This also applies when the policy was removed or disabled: the count that it set is kept.
         _ if stays => present,
-        Some(policy) => begins_with(spec, policy, given),
+        Some(policy) => initial_replicas(spec, policy, given),
         None => given,
     };
     if spec.autoscale.is_none() && number == given {
@@ -53,7 +58,7 @@ pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>
     }
     let mut state = AutoscaleState { given, stopped: false, ..known.cloned().unwrap_or_default() };
     state.asleep &= number == 0;
-    if !acts(spec) {
+    if !has_active_policy(spec) {
         (state.floor, state.burst, state.foreseen) = (None, None, None);
     }
     state.step(step.state.time, present, number);
@@ -61,27 +66,31 @@ pub(super) fn follow(step: &Step<'_>, service: &Service, spec: &Arc<ServiceSpec>
 }
 
 /// The initial count, clamped to the policy's bounds. Zero stays zero.
-fn begins_with(spec: &ServiceSpec, policy: &AutoscalePolicy, given: u32) -> u32 {
-    if given == 0 || !acts(spec) { given } else { given.clamp(policy.min.max(1), policy.max.max(policy.min)) }
+fn initial_replicas(spec: &ServiceSpec, policy: &AutoscalePolicy, given: u32) -> u32 {
+    if given == 0 || !has_active_policy(spec) {
+        given
+    } else {
+        given.clamp(policy.min.max(1), policy.max.max(policy.min))
+    }
 }
 
 fn with_replicas(spec: &Arc<ServiceSpec>, replicas: u32) -> Arc<ServiceSpec> {
     if spec.replicas() == Some(replicas) {
         return spec.clone();
     }
-    Arc::new(ServiceSpec { mode: Mode::Replicated { replicas }, ..ServiceSpec::clone(spec) })
+    Arc::new(ServiceSpec { mode: ServiceMode::Replicated { replicas }, ..ServiceSpec::clone(spec) })
 }
 
 /// Scales the service at a user's request. A count outside the bounds of an active policy is rejected. A count within
 /// the bounds acts as a minimum for one scale-down window. 0 stops the service until a user scales it again, even if
 /// the policy allows scaling to zero.
-pub(super) fn by_hand(
-    step: &Step<'_>,
+pub(super) fn scale_manually(
+    step: &ApplyContext<'_>,
     service: &Service,
     replicas: u32,
     stops: bool,
 ) -> Result<Option<Arc<AutoscaleState>>, Rejection> {
-    let Some(policy) = service.spec.autoscale.as_deref().filter(|_| acts(&service.spec)) else {
+    let Some(policy) = service.spec.autoscale.as_deref().filter(|_| has_active_policy(&service.spec)) else {
         // When the policy was removed, the user's number replaces the state that it left behind.
         let kept = service.autoscale.clone().filter(|_| service.spec.autoscale.is_some());
         return Ok(kept);
@@ -107,12 +116,12 @@ pub(super) fn by_hand(
 }
 
 /// Applies the decisions of one pass over all services.
-pub(super) fn conclude(step: &mut Step<'_>, decisions: &[AutoscaleStep]) -> Answer {
-    decisions.iter().for_each(|decision| follow_decision(step, decision));
-    Ok(Outcome::Done)
+pub(super) fn conclude(step: &mut ApplyContext<'_>, decisions: &[AutoscaleStep]) -> ApplyCommandResult {
+    decisions.iter().for_each(|decision| apply_decision(step, decision));
+    Ok(CommandOutcome::Done)
 }
 
-fn follow_decision(step: &mut Step<'_>, decision: &AutoscaleStep) {
+fn apply_decision(step: &mut ApplyContext<'_>, decision: &AutoscaleStep) {
     let Some(service) = step.state.service(decision.service).cloned() else { return };
     let record = &decision.record;
     let stale = service.modified_revision != decision.drawn_from
@@ -128,7 +137,7 @@ fn follow_decision(step: &mut Step<'_>, decision: &AutoscaleStep) {
     let mut state = known.unwrap_or_else(|| AutoscaleState::given(record.from));
     let at = step.state.time;
     state.step(at, record.from, record.replicas);
-    state.tell(record);
+    state.record_decision(record);
     state.asleep = decision.asleep;
     state.burst = decision.burst;
     state.foreseen = decision.foreseen;
@@ -139,29 +148,33 @@ fn follow_decision(step: &mut Step<'_>, decision: &AutoscaleStep) {
     let name = &updated.spec.name;
     if record.from != record.replicas {
         let message = format!("service {name} scaled {}", decision.text);
-        step.service_event(Severity::Info, "ServiceScaled", &updated, message);
+        step.service_event(EventSeverity::Info, "ServiceScaled", &updated, message);
     }
     if record.broken != was_broken {
         let (severity, reason) = if record.broken {
-            (Severity::Warning, "MetricsBroken")
+            (EventSeverity::Warning, "MetricsBroken")
         } else {
-            (Severity::Info, "MetricsRestored")
+            (EventSeverity::Info, "MetricsRestored")
         };
         step.service_event(severity, reason, &updated, format!("service {name}: {}", decision.text));
     }
 }
 
 /// Records the demand of all services in one bucket of five minutes.
-pub(super) fn record(step: &mut Step<'_>, bucket: u64, demands: &[DemandBucket]) -> Answer {
+pub(super) fn record(
+    step: &mut ApplyContext<'_>,
+    bucket: u64,
+    demands: &[DemandBucket],
+) -> ApplyCommandResult {
     for demand in demands {
         if step.state.service(demand.service).is_some() {
             put_demand(step, demand.service, bucket, demand);
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn put_demand(step: &mut Step<'_>, id: ServiceId, bucket: u64, demand: &DemandBucket) {
+fn put_demand(step: &mut ApplyContext<'_>, id: ServiceId, bucket: u64, demand: &DemandBucket) {
     let DemandBucket { metric, target_milli, need_milli, .. } = demand;
     // Removes outdated histories, for example of metrics that no policy uses any more.
     step.state.forget_demand(id, |history| history.is_over(bucket));

@@ -5,51 +5,56 @@ use std::sync::Arc;
 use skein_common::{
     ClusterId, Revision,
     cluster::ClusterConfig,
-    event::{Severity, Subject},
+    event::{EventSeverity, EventSubject},
 };
 
-use super::{Answer, Step, check_etag};
+use super::{ApplyCommandResult, ApplyContext, check_etag};
 use crate::{
-    command::{ObjectKind, Outcome},
-    feature_level::Level,
-    state::{Service, Settings},
+    command::{CommandOutcome, ObjectKind},
+    feature_level::FeatureLevel,
+    state::{ClusterSettings, Service},
 };
 
 /// Idempotent: a duplicate command returns the id that was chosen first.
-pub(super) fn form(step: &mut Step<'_>, id: ClusterId, level: Level) -> Answer {
+pub(super) fn form(step: &mut ApplyContext<'_>, id: ClusterId, level: FeatureLevel) -> ApplyCommandResult {
     if let Some(chosen) = step.state.cluster_id {
-        return Ok(Outcome::Cluster(chosen));
+        return Ok(CommandOutcome::Cluster(chosen));
     }
     step.state.cluster_id = Some(id);
     step.state.level = step.state.level.max(level);
-    step.event(Severity::Info, "ClusterFormed", Subject::Cluster, format!("cluster {id} has been formed"));
-    Ok(Outcome::Cluster(id))
+    step.event(
+        EventSeverity::Info,
+        "ClusterFormed",
+        EventSubject::Cluster,
+        format!("cluster {id} has been formed"),
+    );
+    Ok(CommandOutcome::Cluster(id))
 }
 
 /// The level never decreases.
-pub(super) fn raise_level(step: &mut Step<'_>, level: Level) -> Answer {
+pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
         step.state.level = level;
         let message =
             format!("all masters run version {} or newer: its functions can be used", level.version());
-        step.event(Severity::Info, "UpgradeCompleted", Subject::Cluster, message);
+        step.event(EventSeverity::Info, "UpgradeCompleted", EventSubject::Cluster, message);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Every master takes the digest of its state after this command. The command itself only records what was repaired.
-pub(super) fn compare_states(step: &mut Step<'_>, replaced: &[String]) -> Answer {
+pub(super) fn compare_states(step: &mut ApplyContext<'_>, replaced: &[String]) -> ApplyCommandResult {
     for master in replaced {
         let message = format!(
             "the state of master {master} differed from that of the other masters, and was replaced by theirs"
         );
-        step.event(Severity::Warning, "MasterStateReplaced", Subject::Cluster, message);
+        step.event(EventSeverity::Warning, "MasterStateReplaced", EventSubject::Cluster, message);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Assigns addresses to services that have none, or one outside the range.
-fn readdress(step: &mut Step<'_>) {
+fn readdress(step: &mut ApplyContext<'_>) {
     let moved =
         step.state.services.values().filter(|service| step.state.address_for(service) != service.address);
     let moved: Vec<_> = moved.map(|service| Service::clone(service)).collect();
@@ -58,21 +63,25 @@ fn readdress(step: &mut Step<'_>) {
 
 /// Equal settings change nothing.
 pub(super) fn configure(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     expected: Option<Revision>,
     config: &Arc<ClusterConfig>,
-) -> Answer {
+) -> ApplyCommandResult {
     let before = Arc::clone(&step.state.settings);
     check_etag(ObjectKind::Cluster, expected, before.modified_revision)?;
     if before.config == *config {
-        return Ok(Outcome::Done);
+        return Ok(CommandOutcome::Done);
     }
     let modified_revision = step.state.revision;
-    step.put_settings(Settings { config: config.clone(), modified_revision, ..Settings::clone(&before) });
+    step.put_settings(ClusterSettings {
+        config: config.clone(),
+        modified_revision,
+        ..ClusterSettings::clone(&before)
+    });
     readdress(step);
     let message = "the settings of the cluster have changed".to_owned();
-    step.event(Severity::Info, "ClusterConfigured", Subject::Cluster, message);
-    Ok(Outcome::Done)
+    step.event(EventSeverity::Info, "ClusterConfigured", EventSubject::Cluster, message);
+    Ok(CommandOutcome::Done)
 }
 
 #[cfg(test)]
@@ -81,17 +90,20 @@ mod tests {
     use crate::{CommandKind, testing::Cluster};
 
     #[test]
-    fn the_level_only_rises() {
+    fn feature_level_never_decreases() {
         let mut cluster = Cluster::new(0);
-        for (level, expected) in
-            [(Level::FIRST, 1), (Level::SECOND, 2), (Level::FIRST, 2), (Level::SECOND, 2)]
-        {
+        for (level, expected) in [
+            (FeatureLevel::FIRST, 1),
+            (FeatureLevel::SECOND, 2),
+            (FeatureLevel::FIRST, 2),
+            (FeatureLevel::SECOND, 2),
+        ] {
             cluster.accept(CommandKind::RaiseLevel { level });
             assert_eq!(cluster.state.level().number(), expected);
         }
         let events: Vec<_> = cluster.state.events().map(|event| &*event.reason).collect();
         assert_eq!(events, ["UpgradeCompleted"]);
         let loaded = cluster.state.reloaded();
-        assert_eq!(loaded.level(), Level::SECOND);
+        assert_eq!(loaded.level(), FeatureLevel::SECOND);
     }
 }

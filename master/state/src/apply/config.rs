@@ -9,17 +9,21 @@ use std::sync::Arc;
 use skein_common::{
     ConfigId, FieldViolation,
     config::{Config, ConfigRef, ConfigSpec, MAX_ALL_CONFIG_BYTES},
-    event::{Severity, Subject},
+    event::{EventSeverity, EventSubject},
     service::ServiceSpec,
 };
 
-use super::{Answer, Step, precondition};
+use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
-    command::{ObjectKind, Outcome, Precondition, Rejection},
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection},
     state::ClusterState,
 };
 
-pub(super) fn create(step: &mut Step<'_>, id: ConfigId, spec: &Arc<ConfigSpec>) -> Answer {
+pub(super) fn create(
+    step: &mut ApplyContext<'_>,
+    id: ConfigId,
+    spec: &Arc<ConfigSpec>,
+) -> ApplyCommandResult {
     if step.state.config_by_name(&spec.name).is_some() || step.state.config(id).is_some() {
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Config, name: spec.name.clone() });
     }
@@ -32,12 +36,12 @@ pub(super) fn create(step: &mut Step<'_>, id: ConfigId, spec: &Arc<ConfigSpec>) 
     let config = Config { id, spec: ConfigSpec::clone(spec), created_at, created_revision };
     step.state.put_config(Arc::new(config));
     let message = format!("config {} created, {} bytes", spec.name, spec.content.len());
-    step.event(Severity::Info, "ConfigCreated", Subject::Cluster, message);
-    Ok(Outcome::Config(id))
+    step.event(EventSeverity::Info, "ConfigCreated", EventSubject::Cluster, message);
+    Ok(CommandOutcome::Config(id))
 }
 
 /// Rejected while a stored spec refers to the config.
-pub(super) fn delete(step: &mut Step<'_>, id: ConfigId) -> Answer {
+pub(super) fn delete(step: &mut ApplyContext<'_>, id: ConfigId) -> ApplyCommandResult {
     let Some(config) = step.state.config(id).cloned() else {
         return Err(Rejection::NotFound { kind: ObjectKind::Config, id: id.to_string() });
     };
@@ -48,8 +52,8 @@ pub(super) fn delete(step: &mut Step<'_>, id: ConfigId) -> Answer {
         return Err(precondition(Precondition::InUse, message));
     }
     step.state.drop_config(id);
-    step.event(Severity::Info, "ConfigDeleted", Subject::Cluster, format!("config {name} deleted"));
-    Ok(Outcome::Done)
+    step.event(EventSeverity::Info, "ConfigDeleted", EventSubject::Cluster, format!("config {name} deleted"));
+    Ok(CommandOutcome::Done)
 }
 
 /// The spec with the ids that the names of its configs refer to now.
@@ -97,11 +101,11 @@ mod tests {
     use super::*;
     use crate::{
         CommandKind,
-        state::Applied,
+        state::AppliedCommand,
         testing::{Cluster, spec},
     };
 
-    fn made(cluster: &mut Cluster, number: u64, name: &str, content: &str) -> Applied {
+    fn made(cluster: &mut Cluster, number: u64, name: &str, content: &str) -> AppliedCommand {
         let content = content.as_bytes().to_vec().into();
         let spec = Arc::new(ConfigSpec { name: name.to_owned(), labels: BTreeMap::new(), content });
         cluster.apply(CommandKind::CreateConfig { id: ConfigId::from_random(number), spec })
@@ -122,16 +126,16 @@ mod tests {
         spec
     }
 
-    fn delete(cluster: &mut Cluster, number: u64) -> Applied {
+    fn delete(cluster: &mut Cluster, number: u64) -> AppliedCommand {
         cluster.apply(CommandKind::DeleteConfig { id: ConfigId::from_random(number) })
     }
 
-    fn said(applied: &Applied) -> String {
+    fn said(applied: &AppliedCommand) -> String {
         applied.outcome.as_ref().err().map(ToString::to_string).unwrap_or_default()
     }
 
     #[test]
-    fn a_config_lives_as_long_as_a_spec_that_is_held_names_it() {
+    fn config_cannot_be_deleted_while_a_stored_spec_references_it() {
         let mut cluster = Cluster::new(1);
         let create = |cluster: &mut Cluster, spec| {
             let id = ServiceId::from_random(7);
@@ -139,11 +143,14 @@ mod tests {
         };
         let refused = create(&mut cluster, naming(spec("web"), "a"));
         assert!(said(&refused).contains("spec.container.configs[0].config: there is no config \"a\""));
-        assert_eq!(made(&mut cluster, 1, "a", "x").outcome, Ok(Outcome::Config(ConfigId::from_random(1))));
+        assert_eq!(
+            made(&mut cluster, 1, "a", "x").outcome,
+            Ok(CommandOutcome::Config(ConfigId::from_random(1)))
+        );
         assert!(said(&made(&mut cluster, 2, "a", "x")).contains("already exists"));
         assert!(made(&mut cluster, 2, "b", "y").outcome.is_ok());
         let created = create(&mut cluster, naming(spec("web"), "a"));
-        let Ok(Outcome::Service(id)) = created.outcome else { panic!("{created:?}") };
+        let Ok(CommandOutcome::Service(id)) = created.outcome else { panic!("{created:?}") };
         let held = |cluster: &Cluster| cluster.state.service(id).unwrap().spec.container.configs[0].id;
         assert_eq!(held(&cluster), Some(ConfigId::from_random(1)));
         assert_eq!(said(&delete(&mut cluster, 1)), "config a is used by service web");
@@ -165,7 +172,7 @@ mod tests {
         cluster.apply(CommandKind::DeleteService { id, expected: None });
         cluster.plan_out();
         assert_eq!(cluster.state.service(id), None);
-        assert_eq!(delete(&mut cluster, 1).outcome, Ok(Outcome::Done));
+        assert_eq!(delete(&mut cluster, 1).outcome, Ok(CommandOutcome::Done));
         assert!(matches!(delete(&mut cluster, 1).outcome, Err(Rejection::NotFound { .. })));
         assert!(made(&mut cluster, 3, "a", "z").outcome.is_ok());
         assert_eq!(crate::invariant::check(&cluster.state), []);
@@ -173,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn all_configs_together_are_bounded() {
+    fn total_config_size_is_bounded() {
         let mut cluster = Cluster::new(1);
         let large = "x".repeat(skein_common::config::MAX_CONFIG_BYTES);
         let fit = MAX_ALL_CONFIG_BYTES / large.len();

@@ -4,18 +4,18 @@
 
 use skein_common::{
     InstanceId, ServiceId,
-    event::Severity,
-    instance::{Desired, Phase, Slot},
+    event::EventSeverity,
+    instance::{DesiredState, InstancePhase, Slot},
     service::{JobPhase, JobRun},
 };
 
-use super::Step;
+use super::ApplyContext;
 use crate::{
     command::{JobStep, JobVerdict},
     state::Service,
 };
 
-pub(super) fn conclude(step: &mut Step<'_>, conclusion: &JobStep) {
+pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &JobStep) {
     let Some(service) = step.state.service(conclusion.service).cloned() else { return };
     let Some(run) = service.job.clone() else { return };
     if run.generation != conclusion.generation || run.phase != JobPhase::Running || service.deleting {
@@ -26,11 +26,11 @@ pub(super) fn conclude(step: &mut Step<'_>, conclusion: &JobStep) {
         JobVerdict::Complete => {
             let but =
                 if conclusion.reason.is_empty() { String::new() } else { format!("; {}", conclusion.reason) };
-            (Severity::Info, "JobCompleted", JobPhase::Completed, format!("job {name} completed{but}"))
+            (EventSeverity::Info, "JobCompleted", JobPhase::Completed, format!("job {name} completed{but}"))
         }
         JobVerdict::Fail => {
             let message = format!("job {name} failed: {}", conclusion.reason);
-            (Severity::Warning, "JobFailed", JobPhase::Failed, message)
+            (EventSeverity::Warning, "JobFailed", JobPhase::Failed, message)
         }
     };
     let finished_at = Some(step.state.time);
@@ -42,12 +42,12 @@ pub(super) fn conclude(step: &mut Step<'_>, conclusion: &JobStep) {
 
 /// Stores the result of an instance in its run before the record is deleted with the node. A completed slot is
 /// therefore not run again, and failures still count.
-pub(super) fn keep_result(step: &mut Step<'_>, id: InstanceId) {
+pub(super) fn keep_result(step: &mut ApplyContext<'_>, id: InstanceId) {
     let Some(instance) = step.state.instance(id).cloned() else { return };
     let Some(service) = step.state.service(instance.service).cloned() else { return };
     let (Some(run), Slot::Number(slot)) = (&service.job, instance.slot) else { return };
     // Results of the other instances have already been carried over to their successors.
-    let counts = instance.desired == Desired::Run && !instance.lost;
+    let counts = instance.desired == DesiredState::Run && !instance.lost;
     if instance.generation != run.generation || !counts {
         return;
     }
@@ -56,14 +56,14 @@ pub(super) fn keep_result(step: &mut Step<'_>, id: InstanceId) {
     let restarts = observed.failed_attempts();
     let failures = u64::from(instance.failures) + u64::from(restarts) + u64::from(instance.has_failed());
     run.past_failures = run.past_failures.saturating_add(failures);
-    if observed.progress.phase == Phase::Stopped && observed.exit_code == Some(0) {
+    if observed.progress.phase == InstancePhase::Stopped && observed.exit_code == Some(0) {
         run.done.insert(slot);
     }
     step.put_service(Service { job: Some(run), ..Service::clone(&service) });
 }
 
 /// Deletes a finished job, because its TTL has expired or enough later runs of its schedule are retained.
-pub(super) fn expire(step: &mut Step<'_>, id: ServiceId) {
+pub(super) fn expire(step: &mut ApplyContext<'_>, id: ServiceId) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let over = service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);
     if !over || service.deleting {
@@ -72,5 +72,5 @@ pub(super) fn expire(step: &mut Step<'_>, id: ServiceId) {
     let service = Service { deleting: true, ..Service::clone(&service) };
     let message = format!("job {} is deleted: it has ended and is no longer kept", service.spec.name);
     step.put_service(service.clone());
-    step.service_event(Severity::Info, "ServiceDeleting", &service, message);
+    step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
 }

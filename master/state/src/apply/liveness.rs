@@ -1,15 +1,15 @@
 //! Applies the liveness controller's verdicts on nodes.
 
 use skein_common::{
-    event::Severity,
+    event::EventSeverity,
     node::{Liveness, Node},
 };
 
-use super::{Answer, Step};
-use crate::command::{LivenessChange, Outcome};
+use super::{ApplyCommandResult, ApplyContext};
+use crate::command::{CommandOutcome, LivenessChange};
 
 /// Duplicate verdicts have no effect, nor do verdicts on nodes that have since been deleted or changed.
-pub(super) fn judge(step: &mut Step<'_>, verdicts: &[LivenessChange]) -> Answer {
+pub(super) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) -> ApplyCommandResult {
     for verdict in verdicts {
         let Some(before) = step.state.nodes.get(&verdict.node).cloned() else { continue };
         if verdict.drawn_from != before.modified_revision {
@@ -24,22 +24,22 @@ pub(super) fn judge(step: &mut Step<'_>, verdicts: &[LivenessChange]) -> Answer 
             node.liveness_at = step.state.time;
         }
         step.put_node(node.clone());
-        tell(step, &node);
+        emit_liveness_event(step, &node);
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn tell(step: &mut Step<'_>, node: &Node) {
+fn emit_liveness_event(step: &mut ApplyContext<'_>, node: &Node) {
     let name = &node.description.name;
     let (severity, reason, message) = match node.liveness {
-        Liveness::Ready => (Severity::Info, "NodeReady", format!("node {name} is back")),
+        Liveness::Ready => (EventSeverity::Info, "NodeReady", format!("node {name} is back")),
         Liveness::Unknown => (
-            Severity::Warning,
+            EventSeverity::Warning,
             "NodeUnknown",
             format!("node {name} is not responding: {}", node.liveness_reason),
         ),
         Liveness::Down => {
-            (Severity::Warning, "NodeDown", format!("node {name} is down: {}", node.liveness_reason))
+            (EventSeverity::Warning, "NodeDown", format!("node {name} is down: {}", node.liveness_reason))
         }
     };
     step.node_event(severity, reason, node, message);

@@ -7,27 +7,27 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, Revision,
-    event::Severity,
+    event::EventSeverity,
     node::{Availability, Liveness, Node, NodeDescription},
 };
 
 use super::{
-    Answer, Step, access, check_etag, job, precondition,
-    progress::{self, Input, Next},
+    ApplyCommandResult, ApplyContext, access, check_etag, job, precondition,
+    progress::{self, ProgressEvent, ProgressOutcome},
     rebalance,
 };
 use crate::{
-    command::{ObjectKind, Outcome, Precondition, Rejection, validation},
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volume},
 };
 
 pub(super) fn register(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: NodeId,
     description: &Arc<NodeDescription>,
     incarnation: u64,
     replaces: Option<NodeId>,
-) -> Answer {
+) -> ApplyCommandResult {
     // For old logs, see `validation`.
     validation::refuse(validation::node_description(description))?;
     let known = step.state.nodes.get(&id).cloned();
@@ -36,8 +36,8 @@ pub(super) fn register(
             known.is_none() && replaces == Some(owner.id) && owner.liveness == Liveness::Down
         });
     if let Some(predecessor) = predecessor {
-        succeed(step, &predecessor, id, description, incarnation);
-        return Ok(Outcome::Node(id));
+        replace_node(step, &predecessor, id, description, incarnation);
+        return Ok(CommandOutcome::Node(id));
     }
     check_name_is_free(step.state, id, &description.name)?;
     match known {
@@ -62,7 +62,7 @@ pub(super) fn register(
         }
         Some(node) => rejoin(step, &node, description, incarnation),
     }
-    Ok(Outcome::Node(id))
+    Ok(CommandOutcome::Node(id))
 }
 
 /// Whether the name or the address differs. An agent that restarts with a new one also has a higher incarnation, so a
@@ -71,7 +71,7 @@ fn is_elsewhere(known: &NodeDescription, told: &NodeDescription) -> bool {
     (&known.name, &known.address) != (&told.name, &told.address)
 }
 
-fn join(step: &mut Step<'_>, id: NodeId, description: &NodeDescription, incarnation: u64) {
+fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, incarnation: u64) {
     let node = Node {
         id,
         description: description.clone(),
@@ -89,13 +89,19 @@ fn join(step: &mut Step<'_>, id: NodeId, description: &NodeDescription, incarnat
     };
     let message = format!("node {} joined at {}", description.name, description.address);
     step.put_node(node.clone());
-    step.node_event(Severity::Info, "NodeJoined", &node, message);
-    rebalance::welcome(step, id, "joined");
+    step.node_event(EventSeverity::Info, "NodeJoined", &node, message);
+    rebalance::on_node_available(step, id, "joined");
 }
 
 /// The same machine has a new id. User settings for the node and its local volumes are kept. Its instances are
 /// replaced.
-fn succeed(step: &mut Step<'_>, before: &Node, id: NodeId, description: &NodeDescription, incarnation: u64) {
+fn replace_node(
+    step: &mut ApplyContext<'_>,
+    before: &Node,
+    id: NodeId,
+    description: &NodeDescription,
+    incarnation: u64,
+) {
     forget_instances(step, before.id);
     step.state.move_homes(before.id, id);
     step.drop_node(before.id);
@@ -115,11 +121,11 @@ fn succeed(step: &mut Step<'_>, before: &Node, id: NodeId, description: &NodeDes
         "node {} joined again at {} as a new node: its agent had lost its data folder",
         description.name, description.address
     );
-    step.node_event(Severity::Warning, "NodeJoined", &node, message);
-    rebalance::welcome(step, id, "joined");
+    step.node_event(EventSeverity::Warning, "NodeJoined", &node, message);
+    rebalance::on_node_available(step, id, "joined");
 }
 
-fn rejoin(step: &mut Step<'_>, before: &Node, description: &NodeDescription, incarnation: u64) {
+fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescription, incarnation: u64) {
     let mut node = Node { description: description.clone(), incarnation, ..before.clone() };
     if node.liveness != Liveness::Ready {
         node.liveness = Liveness::Ready;
@@ -132,21 +138,21 @@ fn rejoin(step: &mut Step<'_>, before: &Node, description: &NodeDescription, inc
     step.put_node(node.clone());
     if before.liveness != Liveness::Ready {
         let message = format!("node {} is back", node.description.name);
-        step.node_event(Severity::Info, "NodeReady", &node, message);
+        step.node_event(EventSeverity::Info, "NodeReady", &node, message);
         if before.liveness == Liveness::Down {
-            rebalance::welcome(step, node.id, "is back");
+            rebalance::on_node_available(step, node.id, "is back");
         }
     }
 }
 
 pub(super) fn update(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: NodeId,
     expected: Option<Revision>,
     availability: Option<Availability>,
     labels: Option<&BTreeMap<String, String>>,
     drain_within: Option<Duration>,
-) -> Answer {
+) -> ApplyCommandResult {
     let before = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
     check_etag(ObjectKind::Node, expected, before.modified_revision)?;
     let mut node = Node::clone(&before);
@@ -157,7 +163,7 @@ pub(super) fn update(
     }
     node.labels = labels.cloned().unwrap_or(node.labels);
     if node == *before {
-        return Ok(Outcome::Node(id));
+        return Ok(CommandOutcome::Node(id));
     }
     step.put_node(node.clone());
     if node.availability != before.availability {
@@ -167,19 +173,24 @@ pub(super) fn update(
             Availability::Drained => ("NodeDrained", "is drained: its instances move away"),
         };
         let message = format!("node {} {does}", node.description.name);
-        step.node_event(Severity::Info, reason, &node, message);
+        step.node_event(EventSeverity::Info, reason, &node, message);
         if node.availability == Availability::Active {
-            rebalance::welcome(step, id, "takes instances again");
+            rebalance::on_node_available(step, id, "takes instances again");
         }
     }
     if node.labels != before.labels {
         let message = format!("node {} has new labels", node.description.name);
-        step.node_event(Severity::Info, "NodeLabelled", &node, message);
+        step.node_event(EventSeverity::Info, "NodeLabelled", &node, message);
     }
-    Ok(Outcome::Node(id))
+    Ok(CommandOutcome::Node(id))
 }
 
-pub(super) fn delete(step: &mut Step<'_>, id: NodeId, expected: Option<Revision>, force: bool) -> Answer {
+pub(super) fn delete(
+    step: &mut ApplyContext<'_>,
+    id: NodeId,
+    expected: Option<Revision>,
+    force: bool,
+) -> ApplyCommandResult {
     let node = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
     check_etag(ObjectKind::Node, expected, node.modified_revision)?;
     if !force {
@@ -192,16 +203,17 @@ pub(super) fn delete(step: &mut Step<'_>, id: NodeId, expected: Option<Revision>
     let message = format!("node {} removed from the cluster{given_up}", node.description.name);
     step.drop_node(id);
     access::forget_node(step, id);
-    step.node_event(Severity::Info, "NodeRemoved", &node, message);
-    Ok(Outcome::Node(id))
+    step.node_event(EventSeverity::Info, "NodeRemoved", &node, message);
+    Ok(CommandOutcome::Node(id))
 }
 
 /// Deletes the records of a node's instances before the node is deleted.
-fn forget_instances(step: &mut Step<'_>, node: NodeId) {
+fn forget_instances(step: &mut ApplyContext<'_>, node: NodeId) {
     let records: Vec<_> = step.state.instances_on(node).cloned().collect();
     for instance in records {
         job::keep_result(step, instance.id);
-        if progress::next(instance.observed.progress, instance.desired, Input::NodeRemoved) == Next::Forgotten
+        if progress::next(instance.observed.progress, instance.desired, ProgressEvent::NodeRemoved)
+            == ProgressOutcome::Forgotten
         {
             step.drop_instance(instance.id);
         }
@@ -280,7 +292,7 @@ mod tests {
     };
 
     #[test]
-    fn an_agent_without_its_data_folder_takes_the_place_of_its_node() {
+    fn agent_that_lost_its_data_directory_replaces_its_node() {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(global("proxy"));
         cluster.settle();

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     InstanceId, NodeId,
-    event::Severity,
-    instance::{Desired, History, Instance, Observed, PortBinding, Slot},
+    event::EventSeverity,
+    instance::{DesiredState, Instance, InstanceHistory, ObservedState, PortBinding, Slot},
     node::{Availability, Liveness},
     placement::DeviceShare,
     service::Generation,
@@ -21,21 +21,21 @@ use skein_common::{
 };
 
 use super::{
-    Answer, Step, devices, job,
-    progress::{self, Input, Next},
+    ApplyCommandResult, ApplyContext, devices, job,
+    progress::{self, ProgressEvent, ProgressOutcome},
     rebalance, rollout, scheduled_jobs,
 };
 use crate::{
-    command::{DesiredChange, Explanation, NewInstance, Outcome, Placement, Plan},
+    command::{CommandOutcome, DesiredChange, NewInstance, PendingExplanation, Placement, Plan},
     state::{ClusterState, Service},
 };
 
 /// Instances are stopped before new ones are created, so that one plan can both free a slot and fill it.
-pub(super) fn apply(step: &mut Step<'_>, plan: &Plan) -> Answer {
+pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandResult {
     plan.desire.iter().for_each(|change| desire(step, change));
     plan.forget.iter().for_each(|id| forget(step, *id));
     plan.released.iter().for_each(|release| scheduled_jobs::release(step, *release));
-    let torn = torn_gangs(step, plan);
+    let torn = incomplete_gangs(step, plan);
     let created = plan.create.iter().filter(|new| !torn.contains(&new.id));
     let begun = created.filter(|new| create(step, new) && new.moves_to.is_some()).count();
     rebalance::count(step, u32::try_from(begun).unwrap_or(u32::MAX));
@@ -49,11 +49,11 @@ pub(super) fn apply(step: &mut Step<'_>, plan: &Plan) -> Answer {
     plan.addresses.iter().for_each(|service| address(step, *service));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Assigns an address to a service that has none. `put_service` does this for every service that it stores.
-fn address(step: &mut Step<'_>, id: ServiceId) {
+fn address(step: &mut ApplyContext<'_>, id: ServiceId) {
     let service = step.state.services.get(&id).filter(|service| service.address.is_none());
     let Some(service) = service.map(|service| Service::clone(service)) else { return };
     if step.state.address_for(&service).is_some() {
@@ -61,7 +61,7 @@ fn address(step: &mut Step<'_>, id: ServiceId) {
     }
 }
 
-pub(super) fn desire(step: &mut Step<'_>, change: &DesiredChange) {
+pub(super) fn desire(step: &mut ApplyContext<'_>, change: &DesiredChange) {
     let Some(before) = step.state.instances.get(&change.instance).cloned() else { return };
     let down =
         before.node.and_then(|node| step.state.node(node)).is_some_and(|n| n.liveness == Liveness::Down);
@@ -77,30 +77,32 @@ pub(super) fn desire(step: &mut Step<'_>, change: &DesiredChange) {
     if !change.reason.is_empty() {
         instance.explanation.clone_from(&change.reason);
     }
-    tell(step, &before, change);
-    let is_unwanted = instance.desired > Desired::Run;
-    match progress::next(instance.observed.progress, instance.desired, Input::Unwanted) {
-        Next::Forgotten if is_unwanted => step.drop_instance(instance.id),
-        Next::Forgotten | Next::Stays | Next::Becomes(_) => step.put_instance(instance),
+    emit_desired_event(step, &before, change);
+    let is_unwanted = instance.desired > DesiredState::Run;
+    match progress::next(instance.observed.progress, instance.desired, ProgressEvent::Unwanted) {
+        ProgressOutcome::Forgotten if is_unwanted => step.drop_instance(instance.id),
+        ProgressOutcome::Forgotten | ProgressOutcome::Stays | ProgressOutcome::Becomes(_) => {
+            step.put_instance(instance)
+        }
     }
 }
 
-fn tell(step: &mut Step<'_>, before: &Instance, change: &DesiredChange) {
+fn emit_desired_event(step: &mut ApplyContext<'_>, before: &Instance, change: &DesiredChange) {
     if !before.is_live() || before.node.is_none() {
         return;
     }
     let name = step.state.instance_name(before);
     if change.lost {
         let message = format!("{name} is lost: {}", change.reason);
-        step.instance_event(Severity::Warning, "InstanceLost", before, message);
-    } else if change.desired == Desired::Stop {
+        step.instance_event(EventSeverity::Warning, "InstanceLost", before, message);
+    } else if change.desired == DesiredState::Stop {
         let message = format!("{name} is replaced: {}", change.reason);
-        step.instance_event(Severity::Info, "InstanceReplaced", before, message);
+        step.instance_event(EventSeverity::Info, "InstanceReplaced", before, message);
     }
 }
 
 /// Deletes only records that no agent holds any more. An instance with a node is removed through its agent.
-fn forget(step: &mut Step<'_>, id: skein_common::InstanceId) {
+fn forget(step: &mut ApplyContext<'_>, id: skein_common::InstanceId) {
     let Some(instance) = step.state.instances.get(&id) else { return };
     if instance.node.is_none_or(|node| !step.state.nodes.contains_key(&node)) {
         step.drop_instance(id);
@@ -108,7 +110,7 @@ fn forget(step: &mut Step<'_>, id: skein_common::InstanceId) {
 }
 
 /// Returns whether the instance was created.
-fn create(step: &mut Step<'_>, new: &NewInstance) -> bool {
+fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
     let wanted = step.state.service(new.service).is_some_and(|service| {
         !service.deleting
             && (service.generation == new.generation || service.held_generation() == Some(new.generation))
@@ -126,7 +128,7 @@ fn create(step: &mut Step<'_>, new: &NewInstance) -> bool {
         return false;
     }
     let at = step.state.time;
-    let observed = Observed::first(at);
+    let observed = ObservedState::first(at);
     let mut instance = Instance {
         id: new.id,
         service: new.service,
@@ -135,7 +137,7 @@ fn create(step: &mut Step<'_>, new: &NewInstance) -> bool {
         node: None,
         ports: Vec::new(),
         devices: Vec::new(),
-        desired: Desired::Run,
+        desired: DesiredState::Run,
         observed,
         lost: false,
         explanation: new.explanation.clone(),
@@ -144,7 +146,7 @@ fn create(step: &mut Step<'_>, new: &NewInstance) -> bool {
         beside: new.beside,
         moves_to: new.moves_to,
         ready_since: None,
-        history: History::default(),
+        history: InstanceHistory::default(),
         failed_revision: Revision::default(),
         created_at: at,
         created_revision: step.state.revision,
@@ -157,10 +159,10 @@ fn create(step: &mut Step<'_>, new: &NewInstance) -> bool {
     true
 }
 
-fn place(step: &mut Step<'_>, placement: &Placement) {
+fn place(step: &mut ApplyContext<'_>, placement: &Placement) {
     let Some(before) = step.state.instances.get(&placement.instance).cloned() else { return };
     let waits = before.node.is_none()
-        && before.desired == Desired::Run
+        && before.desired == DesiredState::Run
         && !is_occupied(step.state, before.service, before.slot, before.beside);
     let Placement { node, ports, devices, .. } = placement;
     if !waits || !fits(step.state, before.service, before.generation, *node, ports, devices) {
@@ -178,7 +180,9 @@ fn assign(instance: &mut Instance, node: NodeId, ports: &[PortBinding], devices:
     instance.devices = devices.to_vec();
     instance.explanation.clear();
     let progress = &mut instance.observed.progress;
-    if let Next::Becomes(placed) = progress::next(*progress, instance.desired, Input::Placed) {
+    if let ProgressOutcome::Becomes(placed) =
+        progress::next(*progress, instance.desired, ProgressEvent::Placed)
+    {
         *progress = placed;
     }
 }
@@ -218,12 +222,12 @@ fn fits(
 
 /// The instances of gangs that can no longer be placed completely. The plan is applied to a copy of the state to find
 /// them.
-fn torn_gangs(step: &Step<'_>, plan: &Plan) -> BTreeSet<InstanceId> {
+fn incomplete_gangs(step: &ApplyContext<'_>, plan: &Plan) -> BTreeSet<InstanceId> {
     if plan.gangs.is_empty() {
         return BTreeSet::new();
     }
     let mut state = step.state.clone();
-    let mut trial = Step { state: &mut state, actor: step.actor, changes: Vec::new() };
+    let mut trial = ApplyContext { state: &mut state, actor: step.actor, changes: Vec::new() };
     plan.create.iter().for_each(|new| _ = create(&mut trial, new));
     plan.place.iter().for_each(|placement| place(&mut trial, placement));
     let is_placed = |id: &InstanceId| state.instance(*id).is_some_and(|instance| instance.node.is_some());
@@ -231,7 +235,7 @@ fn torn_gangs(step: &Step<'_>, plan: &Plan) -> BTreeSet<InstanceId> {
     torn.flatten().copied().collect()
 }
 
-fn explain(step: &mut Step<'_>, explanation: &Explanation) {
+fn explain(step: &mut ApplyContext<'_>, explanation: &PendingExplanation) {
     let Some(before) = step.state.instances.get(&explanation.instance).cloned() else { return };
     if before.node.is_none() && before.explanation != explanation.text {
         step.put_instance(Instance { explanation: explanation.text.clone(), ..Instance::clone(&before) });
@@ -240,7 +244,7 @@ fn explain(step: &mut Step<'_>, explanation: &Explanation) {
 
 /// Instances that were lost with their node can outlive their service. They are removed when the node comes back or is
 /// deleted.
-fn finish(step: &mut Step<'_>, id: ServiceId) {
+fn finish(step: &mut ApplyContext<'_>, id: ServiceId) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let left =
         step.state.instances_of(id).any(|instance| !instance.lost) || step.state.runs_of(id).next().is_some();
@@ -249,5 +253,5 @@ fn finish(step: &mut Step<'_>, id: ServiceId) {
     }
     step.drop_service(id);
     let message = format!("service {} deleted", service.spec.name);
-    step.service_event(Severity::Info, "ServiceDeleted", &service, message);
+    step.service_event(EventSeverity::Info, "ServiceDeleted", &service, message);
 }

@@ -10,17 +10,19 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
     NodeId, PoolId, Revision,
-    event::{Severity, Subject},
+    event::{EventSeverity, EventSubject},
     node::{Availability, Liveness},
     pool::{
         MAX_POOL_HISTORY, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode, PoolPhase, PoolSpec,
     },
 };
 
-use super::{Answer, Step, check_etag, node, precondition};
-use crate::command::{DELETE_FAILED, ObjectKind, Outcome, PoolChange, PoolStep, Precondition, Rejection};
+use super::{ApplyCommandResult, ApplyContext, check_etag, node, precondition};
+use crate::command::{
+    CommandOutcome, DELETE_FAILED, ObjectKind, PoolChange, PoolStep, Precondition, Rejection,
+};
 
-pub(super) fn create(step: &mut Step<'_>, id: PoolId, spec: &Arc<PoolSpec>) -> Answer {
+pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpec>) -> ApplyCommandResult {
     if step.state.pool_by_name(&spec.name).is_some() || step.state.pool(id).is_some() {
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Pool, name: spec.name.clone() });
     }
@@ -42,20 +44,20 @@ pub(super) fn create(step: &mut Step<'_>, id: PoolId, spec: &Arc<PoolSpec>) -> A
         user_revision: step.state.revision,
     };
     put(step, pool);
-    tell(step, Severity::Info, "PoolCreated", format!("pool {} created", spec.name));
-    Ok(Outcome::Pool(id))
+    emit_pool_event(step, EventSeverity::Info, "PoolCreated", format!("pool {} created", spec.name));
+    Ok(CommandOutcome::Pool(id))
 }
 
 pub(super) fn update(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: PoolId,
     expected: Option<Revision>,
     spec: &Arc<PoolSpec>,
-) -> Answer {
+) -> ApplyCommandResult {
     let pool = known(step, id)?;
     check_etag(ObjectKind::Pool, expected, pool.modified_revision)?;
     if pool.spec == *spec {
-        return Ok(Outcome::Pool(id));
+        return Ok(CommandOutcome::Pool(id));
     }
     if step.state.pool_by_name(&spec.name).is_some_and(|other| other.id != id) {
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Pool, name: spec.name.clone() });
@@ -74,16 +76,16 @@ pub(super) fn update(
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
     put(step, pool);
-    tell(step, Severity::Info, "PoolChanged", format!("pool {} changed", spec.name));
-    Ok(Outcome::Pool(id))
+    emit_pool_event(step, EventSeverity::Info, "PoolChanged", format!("pool {} changed", spec.name));
+    Ok(CommandOutcome::Pool(id))
 }
 
 pub(super) fn scale(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: PoolId,
     expected: Option<Revision>,
     size: Option<ManualSize>,
-) -> Answer {
+) -> ApplyCommandResult {
     let mut pool = known(step, id)?;
     check_etag(ObjectKind::Pool, expected, pool.modified_revision)?;
     let (name, spec) = (pool.spec.name.clone(), pool.spec.clone());
@@ -105,7 +107,7 @@ pub(super) fn scale(
         }
     }
     if pool.manual == size {
-        return Ok(Outcome::Pool(id));
+        return Ok(CommandOutcome::Pool(id));
     }
     let reason = match size {
         Some(size) => format!("held at {} nodes until {}", size.nodes, size.until),
@@ -114,11 +116,16 @@ pub(super) fn scale(
     pool.manual = size;
     note(step, &mut pool, Kind::Scaled, "", &reason);
     put(step, pool);
-    tell(step, Severity::Info, "PoolScaled", format!("pool {name}: {reason}"));
-    Ok(Outcome::Pool(id))
+    emit_pool_event(step, EventSeverity::Info, "PoolScaled", format!("pool {name}: {reason}"));
+    Ok(CommandOutcome::Pool(id))
 }
 
-pub(super) fn delete(step: &mut Step<'_>, id: PoolId, expected: Option<Revision>, force: bool) -> Answer {
+pub(super) fn delete(
+    step: &mut ApplyContext<'_>,
+    id: PoolId,
+    expected: Option<Revision>,
+    force: bool,
+) -> ApplyCommandResult {
     let pool = known(step, id)?;
     check_etag(ObjectKind::Pool, expected, pool.modified_revision)?;
     let name = &pool.spec.name;
@@ -132,25 +139,25 @@ pub(super) fn delete(step: &mut Step<'_>, id: PoolId, expected: Option<Revision>
         ));
     }
     step.state.pools.remove(&id);
-    tell(step, Severity::Info, "PoolDeleted", format!("pool {name} deleted"));
-    Ok(Outcome::Done)
+    emit_pool_event(step, EventSeverity::Info, "PoolDeleted", format!("pool {name} deleted"));
+    Ok(CommandOutcome::Done)
 }
 
 /// The steps come from a controller, so stale ones are skipped rather than rejected.
-pub(super) fn steps(step: &mut Step<'_>, steps: &[PoolStep]) -> Answer {
+pub(super) fn steps(step: &mut ApplyContext<'_>, steps: &[PoolStep]) -> ApplyCommandResult {
     for one in steps {
         let Some(mut pool) = step.state.pool(one.pool).map(|pool| Pool::clone(pool)) else { continue };
         if advance(step, &mut pool, one).is_some() {
             put(step, pool);
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// `None` = the step is stale, and nothing was changed.
-fn advance(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn advance(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     match &one.change {
-        PoolChange::Ask => ask(step, pool, one),
+        PoolChange::Ask => request_machine(step, pool, one),
         PoolChange::Adopt { provider_id } => adopt(step, pool, one, provider_id),
         PoolChange::Seen { provider_id } => seen(step, pool, one, provider_id),
         PoolChange::Join { node } => join(step, pool, one, *node),
@@ -165,7 +172,7 @@ fn advance(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     }
 }
 
-fn ask(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn request_machine(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let taken = pool.nodes.contains_key(&one.node) || step.state.node_by_name(&one.node).is_some();
     if one.node.is_empty() || taken || pool.room_to_grow(now) == 0 || pool.spec.provider.is_static() {
@@ -184,12 +191,12 @@ fn ask(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     pool.last_grown_at = Some(now);
     note(step, pool, Kind::Asked, &one.node, &one.reason);
     let message = format!("pool {}: node {} is asked for: {}", pool.spec.name, one.node, one.reason);
-    tell(step, Severity::Info, "PoolGrows", message);
+    emit_pool_event(step, EventSeverity::Info, "PoolGrows", message);
     Some(())
 }
 
 /// Adds a machine that the provider has and no record describes. It counts, even if Skein did not request it.
-fn adopt(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str) -> Option<()> {
+fn adopt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str) -> Option<()> {
     let told = |node: &PoolNode| node.provider_id.as_deref() == Some(provider_id);
     if one.node.is_empty() || pool.nodes.contains_key(&one.node) || pool.nodes.values().any(told) {
         return None;
@@ -209,7 +216,7 @@ fn adopt(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str
     Some(())
 }
 
-fn seen(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str) -> Option<()> {
+fn seen(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str) -> Option<()> {
     let taken = pool
         .nodes
         .values()
@@ -223,7 +230,7 @@ fn seen(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, provider_id: &str)
     Some(())
 }
 
-fn join(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Option<()> {
+fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Option<()> {
     step.state.node(id)?;
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node)?;
@@ -232,7 +239,7 @@ fn join(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Opt
     let has_lost = again && record.node.is_none_or(|known| step.state.node(known).is_none());
     // The machine was abandoned but has joined after all. It may already run instances, so it is kept.
     let is_late = record.phase == PoolPhase::Deleting && record.node.is_none();
-    if !record.phase.is_on_its_way() && !has_lost && !is_late {
+    if !record.phase.is_provisioning() && !has_lost && !is_late {
         return None;
     }
     let was_asked = pool.history.iter().any(|past| past.kind == Kind::Asked && past.node == one.node);
@@ -246,7 +253,7 @@ fn join(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Opt
         pool.start_ms = Some(pool.start_ms.map_or(took, |known| (known / 4).saturating_mul(3) + took / 4));
     }
     if is_proof {
-        forgive(pool);
+        clear_failures(pool);
     }
     let tenths = took.as_millis() / 100;
     let reason = format!("{}.{} s after it was asked for", tenths / 10, tenths % 10);
@@ -254,7 +261,7 @@ fn join(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Opt
     Some(())
 }
 
-fn give_up(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn give_up(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node)?;
     let has_none = record.node.is_none_or(|id| step.state.node(id).is_none());
@@ -270,7 +277,7 @@ fn give_up(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     if is_held { Some(()) } else { fail(step, pool, &one.reason) }
 }
 
-fn cordon(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn cordon(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     if pool.room_to_shrink(now) == 0 || pool.spec.provider.is_static() {
         return None;
@@ -283,11 +290,11 @@ fn cordon(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     pool.last_shrunk_at = Some(now);
     note(step, pool, Kind::Cordoned, &one.node, &one.reason);
     let message = format!("pool {}: node {} goes: {}", pool.spec.name, one.node, one.reason);
-    tell(step, Severity::Info, "PoolShrinks", message);
+    emit_pool_event(step, EventSeverity::Info, "PoolShrinks", message);
     Some(())
 }
 
-fn keep(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn keep(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let leaving = [PoolPhase::Cordoned, PoolPhase::Draining];
     let record = pool.nodes.get_mut(&one.node).filter(|node| leaving.contains(&node.phase))?;
@@ -297,11 +304,11 @@ fn keep(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     node::update(step, id, None, Some(Availability::Active), None, None).ok()?;
     note(step, pool, Kind::Kept, &one.node, &one.reason);
     let message = format!("pool {}: node {} stays: {}", pool.spec.name, one.node, one.reason);
-    tell(step, Severity::Info, "PoolKeeps", message);
+    emit_pool_event(step, EventSeverity::Info, "PoolKeeps", message);
     Some(())
 }
 
-fn drain(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn drain(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node).filter(|node| node.phase == PoolPhase::Cordoned)?;
     let id = record.node?;
@@ -310,7 +317,7 @@ fn drain(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     Some(())
 }
 
-fn remove(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn remove(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node).filter(|node| node.phase == PoolPhase::Draining)?;
     let id = record.node?;
@@ -328,7 +335,7 @@ fn remove(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
 }
 
 /// The provider no longer has the machine, and its agent is not connected either.
-fn gone(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+fn gone(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let record = pool.nodes.get(&one.node)?;
     let node = record.node.and_then(|id| step.state.node(id)).cloned();
     if node.as_ref().is_some_and(|node| node.liveness == Liveness::Ready) {
@@ -337,7 +344,7 @@ fn gone(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let expected = record.phase == PoolPhase::Deleting;
     pool.nodes.remove(&one.node);
     if pool.trouble.starts_with(DELETE_FAILED) {
-        forgive(pool);
+        clear_failures(pool);
     }
     note(step, pool, Kind::Gone, &one.node, &one.reason);
     if let Some(node) = node {
@@ -345,13 +352,21 @@ fn gone(step: &mut Step<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
         // again.
         node::delete(step, node.id, None, true).ok()?;
     }
-    let (severity, what) =
-        if expected { (Severity::Info, "PoolNodeGone") } else { (Severity::Warning, "PoolNodeLost") };
-    tell(step, severity, what, format!("pool {}: node {} is gone: {}", pool.spec.name, one.node, one.reason));
+    let (severity, what) = if expected {
+        (EventSeverity::Info, "PoolNodeGone")
+    } else {
+        (EventSeverity::Warning, "PoolNodeLost")
+    };
+    emit_pool_event(
+        step,
+        severity,
+        what,
+        format!("pool {}: node {} is gone: {}", pool.spec.name, one.node, one.reason),
+    );
     Some(())
 }
 
-fn fail(step: &mut Step<'_>, pool: &mut Pool, reason: &str) -> Option<()> {
+fn fail(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option<()> {
     pool.failures = pool.failures.saturating_add(1);
     pool.retry_at = Some(step.state.time + pool.spec.pace.backoff(pool.failures));
     // Reported only when the reason changes, because a provider can fail for days.
@@ -359,33 +374,33 @@ fn fail(step: &mut Step<'_>, pool: &mut Pool, reason: &str) -> Option<()> {
         reason.clone_into(&mut pool.trouble);
         note(step, pool, Kind::Failed, "", reason);
         let message = format!("pool {} is held: {reason}", pool.spec.name);
-        tell(step, Severity::Warning, "PoolProviderFailed", message);
+        emit_pool_event(step, EventSeverity::Warning, "PoolProviderFailed", message);
     }
     Some(())
 }
 
-fn recover(step: &mut Step<'_>, pool: &mut Pool, reason: &str) -> Option<()> {
+fn recover(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option<()> {
     if pool.failures == 0 && pool.trouble.is_empty() {
         return None;
     }
-    forgive(pool);
+    clear_failures(pool);
     note(step, pool, Kind::Recovered, "", reason);
     let message = format!("pool {} is held no longer: {reason}", pool.spec.name);
-    tell(step, Severity::Info, "PoolProviderRecovered", message);
+    emit_pool_event(step, EventSeverity::Info, "PoolProviderRecovered", message);
     Some(())
 }
 
-fn forgive(pool: &mut Pool) {
+fn clear_failures(pool: &mut Pool) {
     (pool.failures, pool.retry_at) = (0, None);
     pool.trouble.clear();
 }
 
-fn known(step: &Step<'_>, id: PoolId) -> Result<Pool, Rejection> {
+fn known(step: &ApplyContext<'_>, id: PoolId) -> Result<Pool, Rejection> {
     let pool = step.state.pool(id).map(|pool| Pool::clone(pool));
     pool.ok_or_else(|| Rejection::NotFound { kind: ObjectKind::Pool, id: id.to_string() })
 }
 
-fn put(step: &mut Step<'_>, mut pool: Pool) {
+fn put(step: &mut ApplyContext<'_>, mut pool: Pool) {
     pool.modified_revision = step.state.revision;
     if step.actor.is_user() {
         pool.user_revision = step.state.revision;
@@ -393,13 +408,18 @@ fn put(step: &mut Step<'_>, mut pool: Pool) {
     step.state.pools.insert(pool.id, Arc::new(pool));
 }
 
-fn note(step: &Step<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) {
+fn note(step: &ApplyContext<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) {
     let (node, reason) = (node.to_owned(), reason.to_owned());
     pool.history.push(PoolAction { at: step.state.time, kind, node, reason });
     let over = pool.history.len().saturating_sub(MAX_POOL_HISTORY);
     pool.history.drain(..over);
 }
 
-fn tell(step: &mut Step<'_>, severity: Severity, reason: &'static str, message: String) {
-    step.event(severity, reason, Subject::Cluster, message);
+fn emit_pool_event(
+    step: &mut ApplyContext<'_>,
+    severity: EventSeverity,
+    reason: &'static str,
+    message: String,
+) {
+    step.event(severity, reason, EventSubject::Cluster, message);
 }

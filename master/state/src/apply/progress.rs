@@ -5,17 +5,17 @@
 //!
 //! The desired state advances separately (`desired`: Run, Stop, Remove). See `observe` for the other parts of a report.
 
-use skein_common::instance::{Desired, Phase, Progress};
+use skein_common::instance::{AttemptProgress, DesiredState, InstancePhase};
 
 /// An event that can change the phase of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Input {
+pub enum ProgressEvent {
     /// A node was chosen.
     Placed,
     /// The instance should no longer run.
     Unwanted,
     /// Its agent reports this progress.
-    Reported(Progress),
+    Reported(AttemptProgress),
     /// Its agent reports that nothing of the instance is left.
     Gone,
     /// Its node is removed from the cluster.
@@ -24,10 +24,10 @@ pub enum Input {
 
 /// The result of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
+pub enum ProgressOutcome {
     /// The phase does not change.
     Stays,
-    Becomes(Progress),
+    Becomes(AttemptProgress),
     /// The record is deleted.
     Forgotten,
 }
@@ -35,61 +35,74 @@ pub enum Next {
 /// Computes the result of an event. `desired` is the current desired state. For an instance without a service it is
 /// `Remove`.
 #[must_use]
-pub fn next(now: Progress, desired: Desired, input: Input) -> Next {
+pub fn next(now: AttemptProgress, desired: DesiredState, input: ProgressEvent) -> ProgressOutcome {
     let is_over = now.phase.is_terminal();
     match (input, desired) {
-        (Input::NodeRemoved, _) | (Input::Gone, Desired::Remove) => Next::Forgotten,
+        (ProgressEvent::NodeRemoved, _) | (ProgressEvent::Gone, DesiredState::Remove) => {
+            ProgressOutcome::Forgotten
+        }
         // The instance never started, so no agent will report its termination.
-        (Input::Unwanted, _) if now.phase == Phase::Pending => Next::Forgotten,
-        (Input::Placed, _) if now.phase == Phase::Pending => to(now, Phase::Assigned),
-        (Input::Reported(progress), _) if !is_over && progress > now => Next::Becomes(progress),
-        (Input::Gone, Desired::Run) if !is_over => to(now, Phase::Failed),
-        (Input::Gone, Desired::Stop) if !is_over => to(now, Phase::Stopped),
-        (Input::Unwanted | Input::Placed | Input::Reported(_) | Input::Gone, _) => Next::Stays,
+        (ProgressEvent::Unwanted, _) if now.phase == InstancePhase::Pending => ProgressOutcome::Forgotten,
+        (ProgressEvent::Placed, _) if now.phase == InstancePhase::Pending => to(now, InstancePhase::Assigned),
+        (ProgressEvent::Reported(progress), _) if !is_over && progress > now => {
+            ProgressOutcome::Becomes(progress)
+        }
+        (ProgressEvent::Gone, DesiredState::Run) if !is_over => to(now, InstancePhase::Failed),
+        (ProgressEvent::Gone, DesiredState::Stop) if !is_over => to(now, InstancePhase::Stopped),
+        (
+            ProgressEvent::Unwanted
+            | ProgressEvent::Placed
+            | ProgressEvent::Reported(_)
+            | ProgressEvent::Gone,
+            _,
+        ) => ProgressOutcome::Stays,
     }
 }
 
-const fn to(now: Progress, phase: Phase) -> Next {
-    Next::Becomes(Progress { phase, ..now })
+const fn to(now: AttemptProgress, phase: InstancePhase) -> ProgressOutcome {
+    ProgressOutcome::Becomes(AttemptProgress { phase, ..now })
 }
 
 /// The transition table: phase before, phase after (`None` = the record is deleted), and the reason.
 #[must_use]
-pub fn rules() -> Vec<(Progress, Option<Progress>, &'static str)> {
-    let from = |phase| Progress { attempt: 1, phase };
-    let becomes = |(desired, input, why): (Desired, Input, &'static str)| {
+pub fn rules() -> Vec<(AttemptProgress, Option<AttemptProgress>, &'static str)> {
+    let from = |phase| AttemptProgress { attempt: 1, phase };
+    let becomes = |(desired, input, why): (DesiredState, ProgressEvent, &'static str)| {
         // Without a node there is no agent that could report. No transition leads to Draining.
-        let is_local = matches!(input, Input::Placed | Input::Unwanted);
-        let known = move |phase: &Phase| (*phase != Phase::Pending || is_local) && *phase != Phase::Draining;
-        Phase::ALL.into_iter().filter(known).map(from).filter_map(move |now| {
+        let is_local = matches!(input, ProgressEvent::Placed | ProgressEvent::Unwanted);
+        let known = move |phase: &InstancePhase| {
+            (*phase != InstancePhase::Pending || is_local) && *phase != InstancePhase::Draining
+        };
+        InstancePhase::ALL.into_iter().filter(known).map(from).filter_map(move |now| {
             match next(now, desired, input) {
-                Next::Stays => None,
-                Next::Becomes(progress) => Some((now, Some(progress), why)),
-                Next::Forgotten => Some((now, None, why)),
+                ProgressOutcome::Stays => None,
+                ProgressOutcome::Becomes(progress) => Some((now, Some(progress), why)),
+                ProgressOutcome::Forgotten => Some((now, None, why)),
             }
         })
     };
-    let reports =
-        Phase::ALL.into_iter().filter(|phase| *phase > Phase::Assigned && *phase != Phase::Draining);
-    let reports = reports.map(|phase| (Desired::Run, Input::Reported(from(phase)), REPORTED));
+    let reports = InstancePhase::ALL
+        .into_iter()
+        .filter(|phase| *phase > InstancePhase::Assigned && *phase != InstancePhase::Draining);
+    let reports = reports.map(|phase| (DesiredState::Run, ProgressEvent::Reported(from(phase)), REPORTED));
     INPUTS.into_iter().chain(reports).flat_map(becomes).collect()
 }
 
 const REPORTED: &str = "its agent reported it; phases in between may be skipped";
-const INPUTS: [(Desired, Input, &str); 7] = [
-    (Desired::Run, Input::Placed, "the planner chose a node"),
-    (Desired::Stop, Input::Unwanted, "it is no longer wanted, and never had a node"),
-    (Desired::Run, Input::Gone, "it should run, but its agent does not know it"),
-    (Desired::Stop, Input::Gone, "it should stop, and its agent does not know it"),
+const INPUTS: [(DesiredState, ProgressEvent, &str); 7] = [
+    (DesiredState::Run, ProgressEvent::Placed, "the planner chose a node"),
+    (DesiredState::Stop, ProgressEvent::Unwanted, "it is no longer wanted, and never had a node"),
+    (DesiredState::Run, ProgressEvent::Gone, "it should run, but its agent does not know it"),
+    (DesiredState::Stop, ProgressEvent::Gone, "it should stop, and its agent does not know it"),
     (
-        Desired::Remove,
-        Input::Gone,
+        DesiredState::Remove,
+        ProgressEvent::Gone,
         "it should be removed, or its service is gone, and nothing of it is left on the node",
     ),
-    (Desired::Run, Input::NodeRemoved, "its node was removed from the cluster"),
+    (DesiredState::Run, ProgressEvent::NodeRemoved, "its node was removed from the cluster"),
     (
-        Desired::Run,
-        Input::Reported(Progress { attempt: 3, phase: Phase::Assigned }),
+        DesiredState::Run,
+        ProgressEvent::Reported(AttemptProgress { attempt: 3, phase: InstancePhase::Assigned }),
         "its agent reported a later attempt, in any phase",
     ),
 ];
@@ -98,24 +111,29 @@ const INPUTS: [(Desired, Input, &str); 7] = [
 mod tests {
     use super::*;
 
-    fn inputs() -> impl Iterator<Item = (Desired, Input)> {
+    fn inputs() -> impl Iterator<Item = (DesiredState, ProgressEvent)> {
         let reports = (1..4).flat_map(|attempt| {
-            Phase::ALL.into_iter().map(move |phase| Input::Reported(Progress { attempt, phase }))
+            InstancePhase::ALL
+                .into_iter()
+                .map(move |phase| ProgressEvent::Reported(AttemptProgress { attempt, phase }))
         });
-        let others = [Input::Placed, Input::Unwanted, Input::Gone, Input::NodeRemoved];
+        let others =
+            [ProgressEvent::Placed, ProgressEvent::Unwanted, ProgressEvent::Gone, ProgressEvent::NodeRemoved];
         others.into_iter().chain(reports).flat_map(|input| {
-            [Desired::Run, Desired::Stop, Desired::Remove].into_iter().map(move |desired| (desired, input))
+            [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
+                .into_iter()
+                .map(move |desired| (desired, input))
         })
     }
 
     #[test]
-    fn progress_only_grows_and_the_end_is_final() {
-        for now in Phase::ALL.map(|phase| Progress { attempt: 2, phase }) {
+    fn progress_is_monotonic_and_terminal_phases_are_final() {
+        for now in InstancePhase::ALL.map(|phase| AttemptProgress { attempt: 2, phase }) {
             for (desired, input) in inputs() {
-                let Next::Becomes(then) = next(now, desired, input) else { continue };
+                let ProgressOutcome::Becomes(then) = next(now, desired, input) else { continue };
                 assert!(now < then, "{now} → {then}: {input:?}");
                 assert!(!now.phase.is_terminal(), "{now} → {then}: {input:?}");
-                assert_eq!(next(then, desired, input), Next::Stays, "once is enough: {input:?}");
+                assert_eq!(next(then, desired, input), ProgressOutcome::Stays, "once is enough: {input:?}");
             }
         }
     }

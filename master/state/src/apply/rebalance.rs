@@ -7,22 +7,26 @@ use std::sync::Arc;
 use skein_common::{
     NodeId, ServiceId,
     cluster::{RebalanceGoal, RebalanceRun},
-    event::{Severity, Subject},
+    event::{EventSeverity, EventSubject},
 };
 
-use super::{Answer, Step, precondition};
+use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
-    command::{ObjectKind, Outcome, Precondition, RebalanceStep, Rejection},
-    state::Settings,
+    command::{CommandOutcome, ObjectKind, Precondition, RebalanceStep, Rejection},
+    state::ClusterSettings,
 };
 
 /// A user starts a rebalancing. An equal request changes nothing.
-pub(super) fn begin(step: &mut Step<'_>, goal: RebalanceGoal, service: Option<ServiceId>) -> Answer {
+pub(super) fn begin(
+    step: &mut ApplyContext<'_>,
+    goal: RebalanceGoal,
+    service: Option<ServiceId>,
+) -> ApplyCommandResult {
     if let Some(id) = service.filter(|id| step.state.service(*id).is_none()) {
         return Err(Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() });
     }
     match &step.state.settings.rebalance {
-        Some(run) if run.goal == goal && run.service == service => return Ok(Outcome::Done),
+        Some(run) if run.goal == goal && run.service == service => return Ok(CommandOutcome::Done),
         Some(run) => {
             return Err(precondition(
                 Precondition::Busy,
@@ -32,11 +36,11 @@ pub(super) fn begin(step: &mut Step<'_>, goal: RebalanceGoal, service: Option<Se
         None => {}
     }
     start(step, goal, service, "asked for".to_owned());
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// A node has become available for instances, so a rebalancing run may start.
-pub(super) fn welcome(step: &mut Step<'_>, node: NodeId, what: &str) {
+pub(super) fn on_node_available(step: &mut ApplyContext<'_>, node: NodeId, what: &str) {
     let settings = &step.state.settings;
     if settings.config.scheduling.rebalance.enabled() && settings.rebalance.is_none() {
         let cause = format!("node {} {what}", step.state.node_name(node));
@@ -44,15 +48,15 @@ pub(super) fn welcome(step: &mut Step<'_>, node: NodeId, what: &str) {
     }
 }
 
-pub(super) fn stop(step: &mut Step<'_>) -> Answer {
+pub(super) fn stop(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
     if step.state.settings.rebalance.is_some() {
         end(step, "RebalanceStopped", "stopped");
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Applies the planner's conclusion. It is skipped when the rebalancing has changed since.
-pub(super) fn conclude(step: &mut Step<'_>, conclusion: &RebalanceStep) {
+pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RebalanceStep) {
     let under_way = step.state.settings.rebalance.as_ref().map(|run| run.started_at);
     match conclusion {
         RebalanceStep::Begin { cause } if under_way.is_none() => {
@@ -64,28 +68,28 @@ pub(super) fn conclude(step: &mut Step<'_>, conclusion: &RebalanceStep) {
 }
 
 /// Counts the moves that a plan has started.
-pub(super) fn count(step: &mut Step<'_>, moves: u32) {
+pub(super) fn count(step: &mut ApplyContext<'_>, moves: u32) {
     let settings = Arc::clone(&step.state.settings);
     if let Some(run) = settings.rebalance.clone().filter(|_| moves > 0) {
         let run = RebalanceRun { moves: run.moves.saturating_add(moves), ..run };
-        step.put_settings(Settings { rebalance: Some(run), ..Settings::clone(&settings) });
+        step.put_settings(ClusterSettings { rebalance: Some(run), ..ClusterSettings::clone(&settings) });
     }
 }
 
-fn start(step: &mut Step<'_>, goal: RebalanceGoal, service: Option<ServiceId>, cause: String) {
+fn start(step: &mut ApplyContext<'_>, goal: RebalanceGoal, service: Option<ServiceId>, cause: String) {
     let run = RebalanceRun { goal, service, cause, started_at: step.state.time, moves: 0 };
-    let settings = Settings::clone(&step.state.settings);
-    step.put_settings(Settings { rebalance: Some(run), ..settings });
+    let settings = ClusterSettings::clone(&step.state.settings);
+    step.put_settings(ClusterSettings { rebalance: Some(run), ..settings });
 }
 
-fn end(step: &mut Step<'_>, reason: &'static str, how: &str) {
-    let mut settings = Settings::clone(&step.state.settings);
+fn end(step: &mut ApplyContext<'_>, reason: &'static str, how: &str) {
+    let mut settings = ClusterSettings::clone(&step.state.settings);
     let run = settings.rebalance.take();
     settings.rebalanced_at = step.state.time;
     step.put_settings(settings);
     // A rebalancing without any move causes no event.
     if let Some(run) = run.filter(|run| run.moves > 0) {
         let message = format!("rebalancing is {how} after {} moves ({})", run.moves, run.cause);
-        step.event(Severity::Info, reason, Subject::Cluster, message);
+        step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
     }
 }

@@ -9,27 +9,27 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     Revision, ServiceId,
-    event::{Severity, Subject},
-    instance::{Desired, History, Instance, Phase, Slot},
-    service::{Mode, ServiceSpec},
+    event::{EventSeverity, EventSubject},
+    instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
+    service::{ServiceMode, ServiceSpec},
 };
 
-use super::{Answer, Step, observe};
+use super::{ApplyCommandResult, ApplyContext, observe};
 use crate::{
-    command::{AdoptedInstance, Outcome, RecoveryCommand, UNKNOWN_VERSION},
-    feature_level::Level,
-    state::{AutoscaleState, Recovery, Service, Settings},
+    command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
+    feature_level::FeatureLevel,
+    state::{AutoscaleState, ClusterSettings, Recovery, Service},
 };
 
-pub(super) fn apply(step: &mut Step<'_>, command: &RecoveryCommand) -> Answer {
-    let settings = Settings::clone(&step.state.settings);
+pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> ApplyCommandResult {
+    let settings = ClusterSettings::clone(&step.state.settings);
     match command {
         RecoveryCommand::Open { backup_created_at } => {
             // Masters that do not support recovery cannot be added.
-            step.state.level = step.state.level.max(Level::SECOND);
+            step.state.level = step.state.level.max(FeatureLevel::SECOND);
             let recovery = Recovery { backup_created_at: *backup_created_at, since: step.state.revision };
             let recovery = Some(recovery);
-            step.put_settings(Settings { recovery, ..settings });
+            step.put_settings(ClusterSettings { recovery, ..settings });
         }
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
         RecoveryCommand::Finish { adopt: adopted, specs, forget } => {
@@ -37,16 +37,20 @@ pub(super) fn apply(step: &mut Step<'_>, command: &RecoveryCommand) -> Answer {
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
-            step.put_settings(Settings { recovery: None, ..settings });
+            step.put_settings(ClusterSettings { recovery: None, ..settings });
             let message = format!("the recovery is finished; instances adopted: {count}");
-            step.event(Severity::Info, "RecoveryFinished", Subject::Cluster, message);
+            step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);
         }
     }
-    Ok(Outcome::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Returns whether the instance was adopted.
-fn adopt(step: &mut Step<'_>, new: &AdoptedInstance, specs: &[(ServiceId, Arc<ServiceSpec>)]) -> bool {
+fn adopt(
+    step: &mut ApplyContext<'_>,
+    new: &AdoptedInstance,
+    specs: &[(ServiceId, Arc<ServiceSpec>)],
+) -> bool {
     let state = &step.state;
     let spec = match new.generation {
         UNKNOWN_VERSION => specs.iter().find(|(service, _)| *service == new.service).map(|(_, spec)| spec),
@@ -54,7 +58,7 @@ fn adopt(step: &mut Step<'_>, new: &AdoptedInstance, specs: &[(ServiceId, Arc<Se
     };
     let Some(spec) = spec.cloned() else { return false };
     // Only an instance without a node is pending.
-    let is_possible = new.observed.progress.phase > Phase::Pending
+    let is_possible = new.observed.progress.phase > InstancePhase::Pending
         && state.service(new.service).is_some_and(|service| !service.deleting)
         && state.node(new.node).is_some()
         && state.instance(new.id).is_none()
@@ -71,7 +75,7 @@ fn adopt(step: &mut Step<'_>, new: &AdoptedInstance, specs: &[(ServiceId, Arc<Se
         node: Some(new.node),
         ports: new.ports.clone(),
         devices: new.devices.clone(),
-        desired: Desired::Run,
+        desired: DesiredState::Run,
         observed: new.observed.clone(),
         lost: false,
         explanation: String::new(),
@@ -80,7 +84,7 @@ fn adopt(step: &mut Step<'_>, new: &AdoptedInstance, specs: &[(ServiceId, Arc<Se
         beside: None,
         moves_to: None,
         ready_since: new.observed.is_ready().then_some(at),
-        history: History::default(),
+        history: InstanceHistory::default(),
         failed_revision: Revision::default(),
         created_at: at,
         created_revision: state.revision,
@@ -89,12 +93,12 @@ fn adopt(step: &mut Step<'_>, new: &AdoptedInstance, specs: &[(ServiceId, Arc<Se
     // The index removes it after the last instance that uses it.
     step.state.specs.insert((new.service, new.generation), spec);
     step.put_instance(instance.clone());
-    observe::settle(step, &instance);
+    observe::pin_volumes(step, &instance);
     true
 }
 
 /// Scales a service up to the number of its slots, because it may have been scaled after the backup.
-fn keep_slots(step: &mut Step<'_>, id: ServiceId) {
+fn keep_slots(step: &mut ApplyContext<'_>, id: ServiceId) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let live = step.state.instances_of(id).filter(|instance| instance.is_live());
     let slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
@@ -102,8 +106,10 @@ fn keep_slots(step: &mut Step<'_>, id: ServiceId) {
     if service.spec.replicas().is_none_or(|replicas| replicas >= wanted) {
         return;
     }
-    let spec =
-        ServiceSpec { mode: Mode::Replicated { replicas: wanted }, ..ServiceSpec::clone(&service.spec) };
+    let spec = ServiceSpec {
+        mode: ServiceMode::Replicated { replicas: wanted },
+        ..ServiceSpec::clone(&service.spec)
+    };
     let awake =
         |known: &Arc<AutoscaleState>| AutoscaleState { asleep: false, stopped: false, ..(**known).clone() };
     let autoscale = service.autoscale.as_ref().map(awake).map(Arc::new);

@@ -7,30 +7,30 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision, ServiceId,
-    event::Severity,
+    event::EventSeverity,
     rollout::{Rollout, RolloutControl, RolloutPhase},
     service::{Generation, JobRun, KEPT_GENERATIONS, ServiceSpec},
 };
 
 use super::{
-    Answer, Step, precondition, scheduled_jobs,
+    ApplyCommandResult, ApplyContext, precondition, scheduled_jobs,
     service::{changeable, check_no_run, check_published},
 };
 use crate::{
-    command::{Outcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
+    command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
     state::Service,
 };
 
 /// Returns the service with a new generation that has this spec.
 pub(super) fn begin(
-    step: &Step<'_>,
+    step: &ApplyContext<'_>,
     service: &Service,
     spec: Arc<ServiceSpec>,
     is_rollback: bool,
 ) -> Service {
     let (at, generation) = (step.state.time, Generation(service.generation.0 + 1));
     // An automatic rollback must not return to a generation whose rollout never completed.
-    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_under_way());
+    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
     let from = unfinished.map_or(service.generation, |rollout| rollout.from);
     let mut kept = service.kept.clone();
     kept.push(service.generation);
@@ -60,11 +60,11 @@ pub(super) fn begin(
 }
 
 pub(super) fn control(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: ServiceId,
     expected: Option<Revision>,
     control: RolloutControl,
-) -> Answer {
+) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
     let name = &service.spec.name;
@@ -75,9 +75,9 @@ pub(super) fn control(
                 format!("service {name} has no earlier generation to go back to"),
             )
         })?;
-        return go_back(step, &service, to, None);
+        return roll_back_to(step, &service, to, None);
     }
-    let Some(rollout) = service.rollout.clone().filter(Rollout::is_under_way) else {
+    let Some(rollout) = service.rollout.clone().filter(Rollout::is_in_progress) else {
         return Err(precondition(
             Precondition::NoRollout,
             format!("service {name} has no rollout under way"),
@@ -101,24 +101,29 @@ pub(super) fn control(
                 Rollout { phase, promoted: true, reason, since, unfinished_since: None, ..rollout };
             (promoted, "RolloutPromoted", "promoted")
         }
-        RolloutControl::Undo { .. } => return Ok(Outcome::Service(id)),
+        RolloutControl::Undo { .. } => return Ok(CommandOutcome::Service(id)),
     };
     let message = format!("rollout of {name} to generation {} {what}", rollout.generation);
     let rollout = Some(Rollout { changed_at: at, ..rollout });
     let service = Service { rollout, updated_at: at, ..service };
     step.put_service(service.clone());
-    step.service_event(Severity::Info, reason, &service, message);
-    Ok(Outcome::Service(id))
+    step.service_event(EventSeverity::Info, reason, &service, message);
+    Ok(CommandOutcome::Service(id))
 }
 
 /// The rollback target when the user does not specify a generation.
 fn before(service: &Service) -> Option<Generation> {
-    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_under_way());
+    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
     unfinished.map(|rollout| rollout.from).or_else(|| service.kept.last().copied())
 }
 
 /// `failure`: the reason for an automatic rollback; `None` = a user requested it.
-fn go_back(step: &mut Step<'_>, service: &Service, to: Generation, failure: Option<&str>) -> Answer {
+fn roll_back_to(
+    step: &mut ApplyContext<'_>,
+    service: &Service,
+    to: Generation,
+    failure: Option<&str>,
+) -> ApplyCommandResult {
     let name = &service.spec.name;
     let kept = step.state.spec(service.id, to).filter(|_| service.kept.contains(&to));
     let Some(kept) = kept.cloned() else {
@@ -142,23 +147,25 @@ fn go_back(step: &mut Step<'_>, service: &Service, to: Generation, failure: Opti
     let message =
         format!("service {name} goes back from generation {} to {to}: {reason}", service.generation);
     step.put_service(back.clone());
-    step.service_event(Severity::Warning, "RolloutRolledBack", &back, message);
-    Ok(Outcome::Service(service.id))
+    step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
+    Ok(CommandOutcome::Service(service.id))
 }
 
 /// Applies the planner's conclusion. It is skipped when it is about an earlier generation.
-pub(super) fn conclude(step: &mut Step<'_>, conclusion: &RolloutStep) {
+pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RolloutStep) {
     let Some(service) = step.state.service(conclusion.service).cloned() else { return };
     let Some(rollout) = service.rollout.clone() else { return };
-    let stale = service.generation != conclusion.generation || service.deleting || !rollout.is_under_way();
+    let stale = service.generation != conclusion.generation || service.deleting || !rollout.is_in_progress();
     if stale {
         return;
     }
     let refused = match conclusion.verdict {
-        RolloutVerdict::RollBack => match go_back(step, &service, rollout.from, Some(&conclusion.reason)) {
-            Ok(_) => return,
-            Err(refusal) => Some(refusal),
-        },
+        RolloutVerdict::RollBack => {
+            match roll_back_to(step, &service, rollout.from, Some(&conclusion.reason)) {
+                Ok(_) => return,
+                Err(refusal) => Some(refusal),
+            }
+        }
         _ => None,
     };
     let (severity, event, rollout) = decide(conclusion, rollout, refused.as_ref());
@@ -180,24 +187,24 @@ fn decide(
     conclusion: &RolloutStep,
     rollout: Rollout,
     refused: Option<&Rejection>,
-) -> (Severity, &'static str, Rollout) {
+) -> (EventSeverity, &'static str, Rollout) {
     let reason = conclusion.reason.clone();
     let (severity, event, phase) = match conclusion.verdict {
         RolloutVerdict::CanariesReady => {
-            (Severity::Info, "RolloutAwaitsPromotion", RolloutPhase::AwaitingPromotion)
+            (EventSeverity::Info, "RolloutAwaitsPromotion", RolloutPhase::AwaitingPromotion)
         }
         RolloutVerdict::Promote => {
             let promoted = Rollout { phase: RolloutPhase::Running, promoted: true, ..rollout };
-            return (Severity::Info, "RolloutPromoted", promoted);
+            return (EventSeverity::Info, "RolloutPromoted", promoted);
         }
-        RolloutVerdict::Complete => (Severity::Info, "RolloutCompleted", RolloutPhase::Completed),
-        RolloutVerdict::Pause => (Severity::Warning, "RolloutPaused", RolloutPhase::Paused),
-        RolloutVerdict::Continue => (Severity::Warning, "RolloutFailing", RolloutPhase::Running),
+        RolloutVerdict::Complete => (EventSeverity::Info, "RolloutCompleted", RolloutPhase::Completed),
+        RolloutVerdict::Pause => (EventSeverity::Warning, "RolloutPaused", RolloutPhase::Paused),
+        RolloutVerdict::Continue => (EventSeverity::Warning, "RolloutFailing", RolloutPhase::Running),
         RolloutVerdict::RollBack => {
             let reason =
                 refused.map_or(reason.clone(), |refusal| format!("{reason}; cannot go back: {refusal}"));
             let paused = Rollout { phase: RolloutPhase::Paused, reason, ..rollout };
-            return (Severity::Warning, "RolloutPaused", paused);
+            return (EventSeverity::Warning, "RolloutPaused", paused);
         }
     };
     (severity, event, Rollout { phase, reason, ..rollout })

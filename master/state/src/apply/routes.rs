@@ -27,7 +27,7 @@ pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> 
         let refuse = |why: String| {
             Err(precondition(Precondition::PortTaken, format!("spec.routes[{position}]: {why}")))
         };
-        for (key, has_tls) in route.takes() {
+        for (key, has_tls) in route.claimed_keys() {
             let listen = key.listen;
             if let Some(owner) = state.route_owner(&key).filter(others) {
                 return refuse(format!("{key} is routed to service {}", name(owner)));
@@ -40,7 +40,7 @@ pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> 
                 let (is, other) = if has_tls { ("with", "without") } else { ("without", "with") };
                 return refuse(format!("port {listen} {is} TLS: service {} shares it {other}", name(owner)));
             }
-            if let Some(owner) = hears_others(state, spec, listen).find(others) {
+            if let Some(owner) = proxy_conflicts(state, spec, listen).find(others) {
                 return refuse(format!(
                     "port {listen} is shared with service {}: both must have the same balance.proxy_from",
                     name(owner)
@@ -52,7 +52,7 @@ pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> 
 }
 
 /// Services on this port whose `proxy_from` differs from the spec's.
-fn hears_others(state: &ClusterState, spec: &ServiceSpec, listen: u16) -> impl Iterator<Item = ServiceId> {
+fn proxy_conflicts(state: &ClusterState, spec: &ServiceSpec, listen: u16) -> impl Iterator<Item = ServiceId> {
     let ranges = &spec.balance.proxy_from;
     let is_same = move |other: &[Cidr]| {
         ranges.iter().all(|range| other.contains(range)) && other.iter().all(|range| ranges.contains(range))
@@ -92,13 +92,13 @@ mod tests {
     use skein_common::{
         ConfigId,
         config::{ConfigRef, ConfigSpec},
-        service::{PortSpec, Publish, Route, RouteTls},
+        service::{PortPublishing, PortSpec, Route, RouteTls},
     };
 
     use super::*;
     use crate::{
         CommandKind,
-        command::Outcome,
+        command::CommandOutcome,
         testing::{Cluster, spec},
     };
 
@@ -112,7 +112,7 @@ mod tests {
             tls: has_tls.then(tls),
             request_timeout: None,
         };
-        let publish = Publish::Ingress { port: published };
+        let publish = PortPublishing::Ingress { port: published };
         ServiceSpec {
             ports: vec![PortSpec { container_port: 8080, protocol: Protocol::Tcp, publish }],
             routes: routes.iter().map(route).collect(),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_a_port_is_one_services() {
+    fn route_on_a_shared_port_belongs_to_one_service() {
         let mut cluster = Cluster::new(1);
         let missing = create(&mut cluster, 1, routed("shop", None, &[("shop.example", 443, true)]));
         assert!(
@@ -147,7 +147,7 @@ mod tests {
         let content = pem.as_bytes().to_vec().into();
         let config = Arc::new(ConfigSpec { name: "cert".to_owned(), labels: BTreeMap::new(), content });
         let made = cluster.apply(CommandKind::CreateConfig { id: ConfigId::from_random(9), spec: config });
-        assert_eq!(made.outcome, Ok(Outcome::Config(ConfigId::from_random(9))));
+        assert_eq!(made.outcome, Ok(CommandOutcome::Config(ConfigId::from_random(9))));
 
         assert_eq!(create(&mut cluster, 1, routed("shop", None, &[("shop.example", 443, true)])), "");
         assert_eq!(create(&mut cluster, 2, routed("blog", Some(9000), &[("blog.example", 80, false)])), "");
@@ -195,7 +195,7 @@ mod tests {
         assert!(updated.outcome.unwrap_err().to_string().contains("81/tcp is published by service other"));
         let moved = routed("shop", None, &[("shop.example", 80, false)]);
         let updated = cluster.apply(CommandKind::UpdateService { id, expected: None, spec: Arc::new(moved) });
-        assert_eq!(updated.outcome, Ok(Outcome::Service(id)));
+        assert_eq!(updated.outcome, Ok(CommandOutcome::Service(id)));
         assert_eq!(cluster.state.service(id).unwrap().generation.0, 1, "no instance is replaced for it");
         assert_eq!(create(&mut cluster, 4, routed("tls", None, &[("other.example", 443, true)])), "");
         assert_eq!(crate::invariant::check(&cluster.state), []);

@@ -11,17 +11,19 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    event::Severity,
+    event::EventSeverity,
     rollout::Rollout,
-    service::{Concurrency, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec},
+    service::{ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec},
 };
 
 use super::{
-    Answer, Step, precondition, rollout,
+    ApplyCommandResult, ApplyContext, precondition, rollout,
     service::{changeable, check_no_run, delete},
 };
 use crate::{
-    command::{MOST_PASSED, ObjectKind, Outcome, Precondition, Rejection, Release, ScheduleStep},
+    command::{
+        CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
+    },
     state::Service,
 };
 
@@ -37,7 +39,7 @@ pub(super) fn follow(before: &Service, after: Service, at: Timestamp) -> Service
             Service { schedule: None, job, ..after }
         }
         (old, Some(new)) => {
-            let same = old.as_ref().is_some_and(|old| old.keeps_time_of(new));
+            let same = old.as_ref().is_some_and(|old| old.has_same_due_times(new));
             let begun = ScheduleState { since: at, last: after.schedule.and_then(|state| state.last) };
             let schedule = if same { after.schedule } else { Some(begun) };
             Service { schedule, job: None, waits: false, ..after }
@@ -46,7 +48,7 @@ pub(super) fn follow(before: &Service, after: Service, at: Timestamp) -> Service
 }
 
 /// Handles one due time.
-pub(super) fn conclude(step: &mut Step<'_>, due: &ScheduleStep) {
+pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
     let Some(owner) = step.state.service(due.owner).cloned() else { return };
     let (Some(schedule), Some(state)) = (&owner.spec.schedule, owner.schedule) else { return };
     let stale = owner.modified_revision != due.drawn_from || due.due <= state.decided();
@@ -55,41 +57,41 @@ pub(super) fn conclude(step: &mut Step<'_>, due: &ScheduleStep) {
     }
     let decided = ScheduleState { last: Some(due.due), ..state };
     step.put_service(Service { schedule: Some(decided), ..Service::clone(&owner) });
-    tell_missed(step, &owner, due);
+    emit_missed_event(step, &owner, due);
     if due.late {
         return;
     }
     let active: Vec<_> =
         step.state.active_runs(owner.id).map(|run| (run.id, run.spec.name.clone())).collect();
     match (schedule.concurrency, active.first()) {
-        (Concurrency::Forbid, Some((_, name))) => {
+        (ConcurrencyPolicy::Forbid, Some((_, name))) => {
             let message = format!("run of {} due at {} skipped: {name} still runs", owner.spec.name, due.due);
-            step.service_event(Severity::Warning, "RunSkipped", &owner, message);
+            step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
             return;
         }
-        (Concurrency::Replace, Some(_)) => {
+        (ConcurrencyPolicy::Replace, Some(_)) => {
             for (run, name) in &active {
                 let message = format!("run {name} of {} is replaced by the next one", owner.spec.name);
-                step.service_event(Severity::Warning, "RunReplaced", &owner, message);
+                step.service_event(EventSeverity::Warning, "RunReplaced", &owner, message);
                 // The run cannot be missing, because it was found just before.
                 let _ = delete(step, *run, None);
             }
         }
         // The runs apparently never finish. Starting more would only consume more resources.
-        (Concurrency::Allow, Some(_)) if active.len() >= MOST_RUNS => {
+        (ConcurrencyPolicy::Allow, Some(_)) if active.len() >= MOST_RUNS => {
             let message =
                 format!("run of {} due at {} skipped: {MOST_RUNS} still run", owner.spec.name, due.due);
-            step.service_event(Severity::Warning, "RunSkipped", &owner, message);
+            step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
             return;
         }
-        (Concurrency::Allow | Concurrency::Forbid | Concurrency::Replace, _) => {}
+        (ConcurrencyPolicy::Allow | ConcurrencyPolicy::Forbid | ConcurrencyPolicy::Replace, _) => {}
     }
     let run = begin(step, &owner, due.run, due.due);
     let message = format!("run {} of {} begins, due at {}", run.spec.name, owner.spec.name, due.due);
-    step.service_event(Severity::Info, "RunStarted", &owner, message);
+    step.service_event(EventSeverity::Info, "RunStarted", &owner, message);
 }
 
-fn tell_missed(step: &mut Step<'_>, owner: &Service, due: &ScheduleStep) {
+fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &ScheduleStep) {
     let missed = due.passed.saturating_add(u32::from(due.late));
     if missed > 0 {
         let times = match missed {
@@ -99,12 +101,12 @@ fn tell_missed(step: &mut Step<'_>, owner: &Service, due: &ScheduleStep) {
         };
         let until = if due.late { "up to" } else { "before" };
         let message = format!("{times} missed by {} {until} {}", owner.spec.name, due.due);
-        step.service_event(Severity::Warning, "RunMissed", owner, message);
+        step.service_event(EventSeverity::Warning, "RunMissed", owner, message);
     }
 }
 
 /// Creates a run with the current spec of the owner.
-fn begin(step: &mut Step<'_>, owner: &Service, id: ServiceId, at: Timestamp) -> Service {
+fn begin(step: &mut ApplyContext<'_>, owner: &Service, id: ServiceId, at: Timestamp) -> Service {
     let name = free_name(step, &owner.spec.name, at);
     let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
     let run = Service {
@@ -132,7 +134,7 @@ fn begin(step: &mut Step<'_>, owner: &Service, id: ServiceId, at: Timestamp) -> 
 }
 
 /// The name of the run is derived from its time. A suffix is added when another service has that name.
-fn free_name(step: &Step<'_>, owner: &str, at: Timestamp) -> String {
+fn free_name(step: &ApplyContext<'_>, owner: &str, at: Timestamp) -> String {
     let name = Schedule::run_name(owner, at);
     if step.state.service_by_name(&name).is_none() {
         return name;
@@ -146,11 +148,11 @@ fn free_name(step: &Step<'_>, owner: &str, at: Timestamp) -> String {
 
 /// Starts a run immediately at a user's request, regardless of the schedule and of other runs.
 pub(super) fn run_now(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: ServiceId,
     expected: Option<Revision>,
     run: ServiceId,
-) -> Answer {
+) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
     let name = service.spec.name.clone();
@@ -162,7 +164,7 @@ pub(super) fn run_now(
         ));
     }
     if service.spec.schedule.is_none() {
-        return run_anew(step, &service);
+        return rerun_job(step, &service);
     }
     if step.state.services.contains_key(&run) {
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Service, name: run.to_string() });
@@ -170,11 +172,11 @@ pub(super) fn run_now(
     let at = step.state.time;
     let run = begin(step, &service, run, at);
     let message = format!("run {} of {name} begins, because a user asked for it", run.spec.name);
-    step.service_event(Severity::Info, "RunStarted", &service, message);
-    Ok(Outcome::Service(run.id))
+    step.service_event(EventSeverity::Info, "RunStarted", &service, message);
+    Ok(CommandOutcome::Service(run.id))
 }
 
-fn run_anew(step: &mut Step<'_>, service: &Service) -> Answer {
+fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResult {
     let name = &service.spec.name;
     if service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Running) {
         return Err(precondition(
@@ -185,17 +187,17 @@ fn run_anew(step: &mut Step<'_>, service: &Service) -> Answer {
     let again = rollout::begin(step, service, service.spec.clone(), false);
     let message = format!("job {name} was started again by a user");
     step.put_service(again.clone());
-    step.service_event(Severity::Info, "RunStarted", &again, message);
-    Ok(Outcome::Service(service.id))
+    step.service_event(EventSeverity::Info, "RunStarted", &again, message);
+    Ok(CommandOutcome::Service(service.id))
 }
 
 /// Suspending a suspended schedule changes nothing.
 pub(super) fn control(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: ServiceId,
     expected: Option<Revision>,
     suspend: bool,
-) -> Answer {
+) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     let mut spec = ServiceSpec::clone(&service.spec);
     let Some(schedule) = &mut spec.schedule else {
@@ -205,7 +207,7 @@ pub(super) fn control(
         ));
     };
     if schedule.suspend == suspend {
-        return Ok(Outcome::Service(id));
+        return Ok(CommandOutcome::Service(id));
     }
     schedule.suspend = suspend;
     let (reason, what) =
@@ -215,12 +217,12 @@ pub(super) fn control(
     let changed = Service { spec: Arc::new(spec), updated_at: at, ..service.clone() };
     let changed = follow(&service, changed, at);
     step.put_service(changed.clone());
-    step.service_event(Severity::Info, reason, &changed, message);
-    Ok(Outcome::Service(id))
+    step.service_event(EventSeverity::Info, reason, &changed, message);
+    Ok(CommandOutcome::Service(id))
 }
 
 /// The dependencies of the service are available. The deadlines of its run and its rollout count from now.
-pub(super) fn release(step: &mut Step<'_>, release: Release) {
+pub(super) fn release(step: &mut ApplyContext<'_>, release: DependencyRelease) {
     let Some(service) = step.state.service(release.service).cloned() else { return };
     if !service.waits || service.generation != release.generation {
         return;

@@ -7,21 +7,28 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use skein_common::{
     FieldViolation, Revision, ServiceId,
-    event::Severity,
-    service::{Generation, JobRun, Mode, Protocol, Publish, ScheduleState, ServiceSpec},
+    event::EventSeverity,
+    service::{Generation, JobRun, PortPublishing, Protocol, ScheduleState, ServiceMode, ServiceSpec},
 };
 
-use super::{Answer, Step, autoscale, check_etag, config, precondition, rollout, routes, scheduled_jobs};
+use super::{
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, precondition, rollout, routes,
+    scheduled_jobs,
+};
 use crate::{
-    command::{ObjectKind, Outcome, Precondition, Rejection, validation},
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, Service},
 };
 
-pub(super) fn create(step: &mut Step<'_>, id: ServiceId, spec: &Arc<ServiceSpec>) -> Answer {
+pub(super) fn create(
+    step: &mut ApplyContext<'_>,
+    id: ServiceId,
+    spec: &Arc<ServiceSpec>,
+) -> ApplyCommandResult {
     let spec = &config::resolve(step.state, spec)?;
     check_free(step.state, id, &spec.name)?;
     check_published(step.state, id, spec)?;
-    check_no_circle(step.state, spec)?;
+    check_no_cycle(step.state, spec)?;
     let (spec, autoscale) = autoscale::first(spec);
     let spec = &spec;
     let at = step.state.time;
@@ -48,30 +55,30 @@ pub(super) fn create(step: &mut Step<'_>, id: ServiceId, spec: &Arc<ServiceSpec>
     };
     let message = format!("service {} created: {}", spec.name, wanted(spec));
     step.put_service(service.clone());
-    step.service_event(Severity::Info, "ServiceCreated", &service, message);
-    Ok(Outcome::Service(id))
+    step.service_event(EventSeverity::Info, "ServiceCreated", &service, message);
+    Ok(CommandOutcome::Service(id))
 }
 
 pub(super) fn update(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: ServiceId,
     expected: Option<Revision>,
     spec: &Arc<ServiceSpec>,
-) -> Answer {
+) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
     let spec = &config::resolve(step.state, spec)?;
     check_same_identity(&service.spec, spec)?;
     check_published(step.state, id, spec)?;
-    check_no_circle(step.state, spec)?;
-    let (spec, autoscale) = autoscale::follow(step, &service, spec);
+    check_no_cycle(step.state, spec)?;
+    let (spec, autoscale) = autoscale::updated_spec(step, &service, spec);
     let spec = &spec;
     if service.spec == *spec && service.autoscale == autoscale {
-        return Ok(Outcome::Service(id));
+        return Ok(CommandOutcome::Service(id));
     }
     let service = Service { autoscale, ..service };
     let at = step.state.time;
-    let (updated, message) = if service.spec.runs_like(spec) {
+    let (updated, message) = if service.spec.can_reuse_instances(spec) {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
         let waits = service.waits && !spec.depends_on.is_empty();
         (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
@@ -83,17 +90,17 @@ pub(super) fn update(
     };
     let service = scheduled_jobs::follow(&service, updated, at);
     step.put_service(service.clone());
-    step.service_event(Severity::Info, "ServiceUpdated", &service, message);
-    Ok(Outcome::Service(id))
+    step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
+    Ok(CommandOutcome::Service(id))
 }
 
 pub(super) fn scale(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     id: ServiceId,
     expected: Option<Revision>,
     replicas: u32,
     stops: bool,
-) -> Answer {
+) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     let Some(before) = service.spec.replicas() else {
         return Err(precondition(
@@ -106,39 +113,43 @@ pub(super) fn scale(
         ));
     };
     let mut spec = ServiceSpec::clone(&service.spec);
-    spec.mode = Mode::Replicated { replicas };
+    spec.mode = ServiceMode::Replicated { replicas };
     // For old logs, see `validation`.
     validation::refuse(validation::replicas(replicas))?;
-    let autoscale = autoscale::by_hand(step, &service, replicas, stops)?;
+    let autoscale = autoscale::scale_manually(step, &service, replicas, stops)?;
     if before == replicas && service.autoscale == autoscale {
-        return Ok(Outcome::Service(id));
+        return Ok(CommandOutcome::Service(id));
     }
     let message = format!("service {} scaled from {before} to {replicas}", spec.name);
     let service = Service { autoscale, spec: Arc::new(spec), updated_at: step.state.time, ..service };
     step.put_service(service.clone());
     if before != replicas {
-        step.service_event(Severity::Info, "ServiceScaled", &service, message);
+        step.service_event(EventSeverity::Info, "ServiceScaled", &service, message);
     }
-    Ok(Outcome::Service(id))
+    Ok(CommandOutcome::Service(id))
 }
 
 /// Deleting a service again changes nothing.
-pub(super) fn delete(step: &mut Step<'_>, id: ServiceId, expected: Option<Revision>) -> Answer {
+pub(super) fn delete(
+    step: &mut ApplyContext<'_>,
+    id: ServiceId,
+    expected: Option<Revision>,
+) -> ApplyCommandResult {
     let service = step.state.services.get(&id).ok_or_else(|| not_found(id))?;
     if service.deleting {
-        return Ok(Outcome::Service(id));
+        return Ok(CommandOutcome::Service(id));
     }
     check_etag(ObjectKind::Service, expected, service.modified_revision)?;
     let service = Service { deleting: true, updated_at: step.state.time, ..Service::clone(service) };
     let message = format!("service {} is being deleted", service.spec.name);
     step.put_service(service.clone());
-    step.service_event(Severity::Info, "ServiceDeleting", &service, message);
+    step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
     // The runs of a schedule are deleted with it.
     let runs: Vec<_> = step.state.runs_of(id).map(|run| run.id).collect();
     for run in runs {
         delete(step, run, None)?;
     }
-    Ok(Outcome::Service(id))
+    Ok(CommandOutcome::Service(id))
 }
 
 /// Returns the service if it may be changed and is still at the revision `expected`.
@@ -169,7 +180,7 @@ pub(super) fn check_no_run(state: &ClusterState, service: &Service) -> Result<()
 }
 
 /// Rejects dependency cycles, because their services would wait forever.
-fn check_no_circle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+fn check_no_cycle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
     for (position, dependency) in spec.depends_on.iter().enumerate() {
         let mut seen = BTreeSet::new();
         let mut open = vec![dependency.service.as_str()];
@@ -235,7 +246,7 @@ pub(super) fn check_published(
 ) -> Result<(), Rejection> {
     let named = |id: ServiceId| state.services.get(&id).map(|service| service.spec.name.clone());
     for (position, port) in spec.ports.iter().enumerate() {
-        let Publish::Ingress { port: Some(number) } = port.publish else { continue };
+        let PortPublishing::Ingress { port: Some(number) } = port.publish else { continue };
         let sharer = state.sharing(number).map(|(owner, _)| owner).find(|owner| *owner != id);
         if let Some(name) = sharer.filter(|_| port.protocol == Protocol::Tcp).and_then(named) {
             return Err(precondition(
@@ -262,10 +273,10 @@ pub(super) fn check_published(
 fn wanted(spec: &ServiceSpec) -> impl fmt::Display {
     let image = &spec.container.image;
     fmt::from_fn(move |f| match spec.mode {
-        Mode::Replicated { replicas } => write!(f, "{replicas} × {image}"),
-        Mode::Job { completions, .. } => write!(f, "{completions} runs of {image}"),
-        Mode::Global => write!(f, "{image} on every matching node"),
-        Mode::GlobalJob => write!(f, "one run of {image} on every matching node"),
+        ServiceMode::Replicated { replicas } => write!(f, "{replicas} × {image}"),
+        ServiceMode::Job { completions, .. } => write!(f, "{completions} runs of {image}"),
+        ServiceMode::Global => write!(f, "{image} on every matching node"),
+        ServiceMode::GlobalJob => write!(f, "one run of {image} on every matching node"),
     })
 }
 

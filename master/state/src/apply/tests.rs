@@ -4,18 +4,21 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    instance::{Desired, Instance, News, Observed, Phase, Progress, Readiness, Slot},
+    instance::{
+        AttemptProgress, DesiredState, Instance, InstancePhase, ObservedState, ReadinessCounter,
+        ReportedStatus, Slot,
+    },
     node::{Availability, Liveness},
-    service::{Generation, Publish, ServiceSpec},
+    service::{Generation, PortPublishing, ServiceSpec},
 };
 use skein_master_planner::Scope;
 
-use super::{MAX_EVENTS, repeated_requests};
+use super::{MAX_EVENTS, idempotent_requests};
 use crate::{
-    Change, CommandKind, Level, Outcome, Rejection,
-    command::{DesiredChange, NewInstance, ObjectKind, Placement, Plan, Report, RequestKey},
+    CommandKind, CommandOutcome, FeatureLevel, Rejection, StateChange,
+    command::{AgentInstanceReport, DesiredChange, NewInstance, ObjectKind, Placement, Plan, RequestKey},
     invariant,
-    state::Applied,
+    state::AppliedCommand,
     testing::{Cluster, GIB, global, node, publishing, replicated, reserving, spec, with_image},
 };
 
@@ -23,7 +26,7 @@ fn new_id(cluster: &mut Cluster) -> ServiceId {
     ServiceId::from_random(cluster.bits())
 }
 
-fn create(cluster: &mut Cluster, spec: ServiceSpec) -> Applied {
+fn create(cluster: &mut Cluster, spec: ServiceSpec) -> AppliedCommand {
     let id = new_id(cluster);
     cluster.apply(CommandKind::CreateService { id, spec: Arc::new(spec) })
 }
@@ -33,20 +36,20 @@ fn update(id: ServiceId, expected: Option<u64>, spec: ServiceSpec) -> CommandKin
 }
 
 /// The message of a precondition that failed.
-fn refused(applied: &Applied) -> &str {
+fn refused(applied: &AppliedCommand) -> &str {
     match &applied.outcome {
         Err(Rejection::FailedPrecondition { message, .. }) => message,
         other => panic!("not refused: {other:?}"),
     }
 }
 
-fn reasons(applied: &Applied) -> Vec<&str> {
-    let event = |change: &'_ Change| matches!(change, Change::Event(_));
+fn reasons(applied: &AppliedCommand) -> Vec<&str> {
+    let event = |change: &'_ StateChange| matches!(change, StateChange::Event(_));
     let events = applied.changes.iter().filter(|change| event(change));
-    events.map(|c| if let Change::Event(e) = c { &*e.reason } else { "" }).collect()
+    events.map(|c| if let StateChange::Event(e) = c { &*e.reason } else { "" }).collect()
 }
 
-fn sound(cluster: &Cluster) {
+fn assert_invariants(cluster: &Cluster) {
     assert_eq!(invariant::check(&cluster.state), []);
 }
 
@@ -64,19 +67,19 @@ fn instance(cluster: &Cluster, id: InstanceId) -> Instance {
 }
 
 #[test]
-fn the_cluster_is_formed_once() {
+fn cluster_bootstrap_is_idempotent() {
     let mut cluster = Cluster::default();
     let first = skein_common::ClusterId::from_random(7);
     for id in [first, skein_common::ClusterId::from_random(8)] {
-        let applied = cluster.apply(CommandKind::FormCluster { id, level: Level::FIRST });
-        assert_eq!(applied.outcome, Ok(Outcome::Cluster(first)));
+        let applied = cluster.apply(CommandKind::FormCluster { id, level: FeatureLevel::FIRST });
+        assert_eq!(applied.outcome, Ok(CommandOutcome::Cluster(first)));
     }
     assert_eq!(cluster.state.cluster_id(), Some(first));
     assert_eq!(cluster.state.events().count(), 1);
 }
 
 #[test]
-fn a_service_is_created_under_a_free_name() {
+fn service_creation_requires_a_unique_name() {
     let mut cluster = Cluster::new(0);
     let applied = create(&mut cluster, replicated("web", 3));
     assert_eq!(reasons(&applied), ["ServiceCreated"]);
@@ -85,14 +88,14 @@ fn a_service_is_created_under_a_free_name() {
     assert_eq!(service.created_revision, cluster.state.revision());
     let again = create(&mut cluster, spec("web"));
     let exists = Rejection::AlreadyExists { kind: ObjectKind::Service, name: "web".to_owned() };
-    assert_eq!(again, Applied { outcome: Err(exists), changes: Vec::new() });
+    assert_eq!(again, AppliedCommand { outcome: Err(exists), changes: Vec::new() });
     let same = CommandKind::CreateService { id: service.id, spec: Arc::new(spec("other")) };
     assert!(matches!(cluster.apply(same).outcome, Err(Rejection::AlreadyExists { .. })));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn an_invalid_spec_is_refused_with_all_fields() {
+fn invalid_spec_is_rejected_with_all_violations() {
     let mut cluster = Cluster::new(0);
     let mut wrong = spec("-");
     wrong.container.image = String::new();
@@ -107,7 +110,7 @@ fn an_invalid_spec_is_refused_with_all_fields() {
 #[test]
 fn a_published_port_belongs_to_one_service() {
     let mut cluster = Cluster::new(0);
-    let port = |name, port| publishing(spec(name), 80, Publish::Ingress { port });
+    let port = |name, port| publishing(spec(name), 80, PortPublishing::Ingress { port });
     assert!(create(&mut cluster, port("a", Some(8080))).outcome.is_ok());
     let taken = create(&mut cluster, port("b", Some(8080)));
     assert_eq!(refused(&taken), "spec.ports[0].published_port: 8080/tcp is published by service a");
@@ -116,11 +119,11 @@ fn a_published_port_belongs_to_one_service() {
     let a = cluster.state.service_by_name("a").unwrap().id;
     cluster.update(a, port("a", Some(9090)));
     assert!(create(&mut cluster, port("b", Some(8080))).outcome.is_ok());
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn what_an_update_does() {
+fn update_bumps_generation_and_revision_only_when_needed() {
     let base = || replicated("web", 2);
     let mut labelled = base();
     labelled.labels.insert("a".to_owned(), "b".to_owned());
@@ -136,17 +139,17 @@ fn what_an_update_does() {
         let before = cluster.state.service(id).cloned().unwrap();
         let applied = cluster.apply(update(id, None, given.clone()));
         let after = cluster.state.service(id).cloned().unwrap();
-        assert_eq!(applied.outcome, Ok(Outcome::Service(id)));
+        assert_eq!(applied.outcome, Ok(CommandOutcome::Service(id)));
         assert_eq!(after.generation, Generation(generation), "{given:?}");
         assert_eq!(after.modified_revision != before.modified_revision, modified);
         assert_eq!(applied.changes.is_empty(), !modified);
         assert_eq!(cluster.state.spec(id, after.generation), Some(&after.spec));
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
 }
 
 #[test]
-fn what_an_update_must_not_do() {
+fn update_cannot_change_name_or_mode() {
     for (given, says) in [(spec("other"), "spec.name"), (global("web"), "spec.mode")] {
         let mut cluster = Cluster::new(0);
         let id = cluster.create(spec("web"));
@@ -156,7 +159,7 @@ fn what_an_update_must_not_do() {
 }
 
 #[test]
-fn etags_and_unknown_ids() {
+fn stale_etags_and_unknown_ids_are_rejected() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(spec("web"));
     let current = cluster.state.service(id).unwrap().modified_revision;
@@ -232,11 +235,11 @@ fn a_service_being_deleted_keeps_its_name() {
     cluster.settle();
     assert!(cluster.state.service(service).is_none());
     cluster.create(spec("web"));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn a_repeated_request_gets_the_first_answer() {
+fn retried_request_returns_the_original_response() {
     let mut cluster = Cluster::new(0);
     let key = |fingerprint| Some(RequestKey { id: "r1".to_owned(), fingerprint });
     let kind = |cluster: &mut Cluster| CommandKind::CreateService {
@@ -246,20 +249,20 @@ fn a_repeated_request_gets_the_first_answer() {
     let (first, second) = (kind(&mut cluster), kind(&mut cluster));
     let answer = cluster.apply_as(key(1), first).outcome;
     let repeated = cluster.apply_as(key(1), second.clone());
-    assert_eq!(repeated, Applied { outcome: answer, changes: Vec::new() });
+    assert_eq!(repeated, AppliedCommand { outcome: answer, changes: Vec::new() });
     let reused = cluster.apply_as(key(2), second.clone()).outcome;
     assert_eq!(reused, Err(Rejection::RequestIdReused { id: "r1".to_owned() }));
     assert_eq!(cluster.state.services().count(), 1);
-    cluster.pass(repeated_requests::KEEP_REQUESTS + Duration::from_millis(1));
+    cluster.pass(idempotent_requests::KEEP_REQUESTS + Duration::from_millis(1));
     assert!(matches!(cluster.apply_as(key(1), second).outcome, Err(Rejection::AlreadyExists { .. })));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
 fn requests_and_events_are_bounded() {
     let mut cluster = Cluster::new(1);
     let id = cluster.node("n1");
-    for number in 0..=repeated_requests::MAX_REQUESTS {
+    for number in 0..=idempotent_requests::MAX_REQUESTS {
         let key = RequestKey { id: number.to_string(), fingerprint: 0 };
         let availability = Some(if number % 2 == 0 { Availability::Paused } else { Availability::Active });
         cluster.apply_as(
@@ -268,15 +271,15 @@ fn requests_and_events_are_bounded() {
         );
         cluster.pass(Duration::from_millis(1));
     }
-    assert_eq!(cluster.state.requests.len(), repeated_requests::MAX_REQUESTS);
+    assert_eq!(cluster.state.requests.len(), idempotent_requests::MAX_REQUESTS);
     assert!(cluster.state.request("0").is_none());
     assert_eq!(cluster.state.events().count(), MAX_EVENTS);
     assert_eq!(cluster.state.events().next_back().map(|e| e.sequence), Some(cluster.state.last_event));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn time_never_goes_back() {
+fn cluster_time_is_monotonic() {
     let mut cluster = Cluster::new(1);
     let before = cluster.state.time();
     cluster.now = skein_common::Timestamp::from_unix_ms(5);
@@ -285,7 +288,7 @@ fn time_never_goes_back() {
 }
 
 #[test]
-fn how_a_node_registers() {
+fn node_registration_checks_incarnation_and_name() {
     let mut cluster = Cluster::new(1);
     let id = cluster.node("n1");
     let register = |id, name: &str, incarnation| CommandKind::RegisterNode {
@@ -314,13 +317,13 @@ fn how_a_node_registers() {
         replaces: None,
     });
     assert!(matches!(applied.outcome, Err(Rejection::Invalid { violations }) if violations.len() == 3));
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
 fn ports_follow_their_node_to_its_new_address() {
     let mut cluster = Cluster::new(1);
-    let service = cluster.create(publishing(spec("web"), 80, Publish::Host { port: 8080 }));
+    let service = cluster.create(publishing(spec("web"), 80, PortPublishing::Host { port: 8080 }));
     cluster.settle();
     assert!(cluster.state.host_port_in_use("n1", skein_common::service::Protocol::Tcp, 8080));
     let mut moved = node("n1");
@@ -333,15 +336,15 @@ fn ports_follow_their_node_to_its_new_address() {
         replaces: None,
     });
     assert_eq!(cluster.state.host_ports("10.0.0.1").count(), 1);
-    sound(&cluster);
+    assert_invariants(&cluster);
     cluster.accept(CommandKind::DeleteService { id: service, expected: None });
     cluster.settle();
     assert_eq!(cluster.state.host_ports("10.0.0.1").count(), 0);
-    sound(&cluster);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn which_nodes_may_be_deleted() {
+fn node_deletion_requires_a_down_node_without_live_instances() {
     let delete = |id, force| CommandKind::DeleteNode { id, expected: None, force };
     let (mut cluster, service, _) = with_instance();
     let id = cluster.node("n1");
@@ -350,18 +353,18 @@ fn which_nodes_may_be_deleted() {
     assert!(refused(&cluster.apply(delete(id, false))).contains("still holds 1"));
     cluster.plan_out();
     assert_eq!(reasons(&cluster.accept(delete(id, false))), ["NodeRemoved"], "its instance is lost");
-    sound(&cluster);
+    assert_invariants(&cluster);
     assert_eq!(cluster.live(service).len(), 1, "pending");
 
     let (mut cluster, service, _) = with_instance();
     let id = cluster.node("n1");
     cluster.accept(delete(id, true));
-    sound(&cluster);
+    assert_invariants(&cluster);
     assert_eq!(cluster.live(service).len(), 0);
 }
 
 #[test]
-fn verdicts_tell_once() {
+fn liveness_change_emits_one_event() {
     let mut cluster = Cluster::new(1);
     let id = cluster.node("n1");
     for (liveness, reason, then) in [
@@ -414,61 +417,74 @@ fn a_successor_waits_when_the_node_comes_back_before_the_plan_is_applied() {
     assert!(!instance(&cluster, old.id).lost);
     assert_eq!(cluster.live(service)[0].node, None, "the one before it runs on");
     cluster.settle();
-    assert_eq!(cluster.live(service)[0].observed.progress.phase, Phase::Ready);
-    sound(&cluster);
+    assert_eq!(cluster.live(service)[0].observed.progress.phase, InstancePhase::Ready);
+    assert_invariants(&cluster);
 }
 
 #[test]
-fn reports_only_move_forward() {
-    let at = |attempt, phase| Progress { attempt, phase };
+fn reported_progress_is_monotonic() {
+    let at = |attempt, phase| AttemptProgress { attempt, phase };
     for (given, when, moves) in [
-        (at(1, Phase::Running), at(1, Phase::Ready), true),
-        (at(1, Phase::Running), at(1, Phase::Starting), false),
-        (at(1, Phase::Running), at(1, Phase::Running), false),
-        (at(1, Phase::Ready), at(2, Phase::Assigned), true),
-        (at(2, Phase::Assigned), at(1, Phase::Ready), false),
-        (at(2, Phase::Failed), at(3, Phase::Assigned), false),
-        (at(1, Phase::Stopped), at(1, Phase::Failed), false),
+        (at(1, InstancePhase::Running), at(1, InstancePhase::Ready), true),
+        (at(1, InstancePhase::Running), at(1, InstancePhase::Starting), false),
+        (at(1, InstancePhase::Running), at(1, InstancePhase::Running), false),
+        (at(1, InstancePhase::Ready), at(2, InstancePhase::Assigned), true),
+        (at(2, InstancePhase::Assigned), at(1, InstancePhase::Ready), false),
+        (at(2, InstancePhase::Failed), at(3, InstancePhase::Assigned), false),
+        (at(1, InstancePhase::Stopped), at(1, InstancePhase::Failed), false),
     ] {
         let (mut cluster, _, id) = with_instance();
         let node = cluster.node("n1");
         let report = |progress| {
-            let observed = Observed::of(progress, skein_common::Timestamp::from_unix_ms(0));
+            let observed = ObservedState::of(progress, skein_common::Timestamp::from_unix_ms(0));
             CommandKind::Observe {
-                reports: vec![Report { node, instance: id, news: News::Observed(observed) }],
+                reports: vec![AgentInstanceReport {
+                    node,
+                    instance: id,
+                    news: ReportedStatus::Observed(observed),
+                }],
             }
         };
         cluster.accept(report(given));
         let applied = cluster.accept(report(when));
         assert_eq!(!applied.changes.is_empty(), moves, "{given} → {when}");
         assert_eq!(instance(&cluster, id).observed.progress, if moves { when } else { given });
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
 }
 
 #[test]
-fn readiness_moves_forward_within_a_phase_and_is_told() {
+fn readiness_advances_within_a_phase_and_emits_events() {
     let (mut cluster, service, id) = with_instance();
     let node = cluster.node("n1");
     let report = |phase, readiness, message: &str| {
-        let observed = Observed {
-            readiness: Readiness(readiness),
+        let observed = ObservedState {
+            readiness: ReadinessCounter(readiness),
             message: message.to_owned(),
-            ..Observed::of(Progress { attempt: 1, phase }, skein_common::Timestamp::from_unix_ms(0))
+            ..ObservedState::of(
+                AttemptProgress { attempt: 1, phase },
+                skein_common::Timestamp::from_unix_ms(0),
+            )
         };
-        CommandKind::Observe { reports: vec![Report { node, instance: id, news: News::Observed(observed) }] }
+        CommandKind::Observe {
+            reports: vec![AgentInstanceReport {
+                node,
+                instance: id,
+                news: ReportedStatus::Observed(observed),
+            }],
+        }
     };
     for (phase, readiness, then) in [
-        (Phase::Running, 0, (false, 0)),
-        (Phase::Ready, 0, (true, 0)),
-        (Phase::Ready, 1, (false, 1)),
+        (InstancePhase::Running, 0, (false, 0)),
+        (InstancePhase::Ready, 0, (true, 0)),
+        (InstancePhase::Ready, 1, (false, 1)),
         // Late and duplicate reports.
-        (Phase::Ready, 0, (false, 1)),
-        (Phase::Ready, 1, (false, 1)),
-        (Phase::Ready, 4, (true, 4)),
-        (Phase::Ready, 3, (true, 4)),
-        (Phase::Running, 9, (true, 4)),
-        (Phase::Stopping, 4, (false, 4)),
+        (InstancePhase::Ready, 0, (false, 1)),
+        (InstancePhase::Ready, 1, (false, 1)),
+        (InstancePhase::Ready, 4, (true, 4)),
+        (InstancePhase::Ready, 3, (true, 4)),
+        (InstancePhase::Running, 9, (true, 4)),
+        (InstancePhase::Stopping, 4, (false, 4)),
     ] {
         cluster.pass(Duration::from_secs(1));
         let before = instance(&cluster, id);
@@ -479,7 +495,7 @@ fn readiness_moves_forward_within_a_phase_and_is_told() {
         if before.observed.readiness != now.observed.readiness {
             assert_ne!(before.ready_since, now.ready_since, "{phase} {readiness}: watched anew");
         }
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
     let told: Vec<_> =
         cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
@@ -492,64 +508,73 @@ fn readiness_moves_forward_within_a_phase_and_is_told() {
 }
 
 #[test]
-fn more_can_be_said_about_the_same_progress() {
+fn newer_report_updates_details_of_the_same_progress() {
     let (mut cluster, _, id) = with_instance();
-    cluster.report_exit(id, Phase::Pulling, None, "");
+    cluster.report_exit(id, InstancePhase::Pulling, None, "");
     let before = cluster.state.revision();
     cluster.pass(Duration::from_secs(1));
-    cluster.report_exit(id, Phase::Pulling, None, "no such image; next try in 10 s");
+    cluster.report_exit(id, InstancePhase::Pulling, None, "no such image; next try in 10 s");
     let told = instance(&cluster, id);
     assert_eq!(told.observed.message, "no such image; next try in 10 s");
     assert!(told.modified_revision > before);
     cluster.now = skein_common::Timestamp::from_unix_ms(0);
-    cluster.report_exit(id, Phase::Pulling, None, "an older word");
+    cluster.report_exit(id, InstancePhase::Pulling, None, "an older word");
     assert_eq!(instance(&cluster, id), told);
 }
 
 #[test]
-fn strangers_are_not_believed() {
+fn reports_from_other_nodes_or_for_unknown_instances_are_ignored() {
     let (mut cluster, _, id) = with_instance();
     let stranger = cluster.add_node(node("n2"));
-    for news in [News::Gone, News::Observed(instance(&cluster, id).observed)] {
+    for news in [ReportedStatus::Gone, ReportedStatus::Observed(instance(&cluster, id).observed)] {
         for (node, instance) in [(stranger, id), (cluster.node("n1"), InstanceId::from_random(5))] {
-            let reports = vec![Report { node, instance, news: news.clone() }];
+            let reports = vec![AgentInstanceReport { node, instance, news: news.clone() }];
             assert_eq!(cluster.accept(CommandKind::Observe { reports }).changes, []);
         }
     }
 }
 
 #[test]
-fn what_gone_means() {
-    for (desired, then) in
-        [(Desired::Run, Some(Phase::Failed)), (Desired::Stop, Some(Phase::Stopped)), (Desired::Remove, None)]
-    {
+fn gone_report_depends_on_the_desired_state() {
+    for (desired, then) in [
+        (DesiredState::Run, Some(InstancePhase::Failed)),
+        (DesiredState::Stop, Some(InstancePhase::Stopped)),
+        (DesiredState::Remove, None),
+    ] {
         let (mut cluster, _, id) = with_instance();
         let change =
             DesiredChange { instance: id, desired, lost: false, only_live: false, reason: String::new() };
         cluster.accept(CommandKind::Plan(Plan { desire: vec![change], ..Plan::default() }));
         let node = cluster.node("n1");
-        let reports = vec![Report { node, instance: id, news: News::Gone }];
+        let reports = vec![AgentInstanceReport { node, instance: id, news: ReportedStatus::Gone }];
         cluster.accept(CommandKind::Observe { reports: reports.clone() });
         let phase = cluster.state.instance(id).map(|i| i.observed.progress.phase);
         assert_eq!(phase, then);
         assert_eq!(cluster.accept(CommandKind::Observe { reports }).changes, [], "repeated");
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
 }
 
 #[test]
-fn what_happened_is_told() {
+fn instance_reports_emit_events() {
     let (mut cluster, _, id) = with_instance();
     let at = cluster.now;
     let node = cluster.node("n1");
     let report = |attempt, phase, exit_code| {
-        let observed = Observed { exit_code, ..Observed::of(Progress { attempt, phase }, at) };
-        CommandKind::Observe { reports: vec![Report { node, instance: id, news: News::Observed(observed) }] }
+        let observed =
+            ObservedState { exit_code, ..ObservedState::of(AttemptProgress { attempt, phase }, at) };
+        CommandKind::Observe {
+            reports: vec![AgentInstanceReport {
+                node,
+                instance: id,
+                news: ReportedStatus::Observed(observed),
+            }],
+        }
     };
-    let seen = reasons(&cluster.accept(report(1, Phase::Ready, None))).len();
+    let seen = reasons(&cluster.accept(report(1, InstancePhase::Ready, None))).len();
     assert_eq!(seen, 0);
-    cluster.accept(report(2, Phase::Assigned, Some(1)));
-    cluster.accept(report(2, Phase::Failed, Some(3)));
+    cluster.accept(report(2, InstancePhase::Assigned, Some(1)));
+    cluster.accept(report(2, InstancePhase::Failed, Some(3)));
     let told: Vec<_> =
         cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
     let expected = [
@@ -560,7 +585,7 @@ fn what_happened_is_told() {
 }
 
 #[test]
-fn a_plan_that_no_longer_fits_is_skipped() {
+fn stale_plan_is_skipped() {
     let full = || reserving(spec("web"), 0, 5 * GIB);
     type Spoil = fn(&mut Cluster, ServiceId);
     let cases: [(&str, Spoil); 7] = [
@@ -592,13 +617,13 @@ fn a_plan_that_no_longer_fits_is_skipped() {
         spoil(&mut cluster, service);
         let applied = cluster.accept(CommandKind::Plan(plan));
         assert_eq!(applied.changes, [], "{case}");
-        sound(&cluster);
+        assert_invariants(&cluster);
         assert_eq!(invariant::check_capacity(&cluster.state), []);
     }
 }
 
 #[test]
-fn wishes_grow_and_placements_happen_once() {
+fn desired_state_is_monotonic_and_placement_happens_once() {
     let (mut cluster, service, id) = with_instance();
     let change = |desired, lost| Plan {
         desire: vec![DesiredChange { instance: id, desired, lost, only_live: false, reason: "r".to_owned() }],
@@ -608,16 +633,16 @@ fn wishes_grow_and_placements_happen_once() {
     let placement = Placement { instance: id, node, ports: Vec::new(), devices: Vec::new() };
     let place = Plan { place: vec![placement], ..Plan::default() };
     assert_eq!(cluster.accept(CommandKind::Plan(place)).changes, [], "it has a node");
-    assert_eq!(cluster.accept(CommandKind::Plan(change(Desired::Remove, true))).changes, [], "not down");
-    cluster.accept(CommandKind::Plan(change(Desired::Remove, false)));
-    assert_eq!(cluster.accept(CommandKind::Plan(change(Desired::Stop, false))).changes, []);
-    assert_eq!(instance(&cluster, id).desired, Desired::Remove);
+    assert_eq!(cluster.accept(CommandKind::Plan(change(DesiredState::Remove, true))).changes, [], "not down");
+    cluster.accept(CommandKind::Plan(change(DesiredState::Remove, false)));
+    assert_eq!(cluster.accept(CommandKind::Plan(change(DesiredState::Stop, false))).changes, []);
+    assert_eq!(instance(&cluster, id).desired, DesiredState::Remove);
     let plan = Plan { forget: vec![id], finish: vec![service], ..Plan::default() };
     assert_eq!(cluster.accept(CommandKind::Plan(plan)).changes, [], "held by a node; not deleted");
 }
 
 #[test]
-fn a_new_instance_must_suit_its_service() {
+fn new_instance_must_match_its_service() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(spec("web"));
     let new = |slot, generation| NewInstance {
@@ -642,46 +667,57 @@ fn a_new_instance_must_suit_its_service() {
     ] {
         let plan = Plan { create: vec![new.clone()], ..Plan::default() };
         assert_eq!(!cluster.accept(CommandKind::Plan(plan)).changes.is_empty(), accepted, "{new:?}");
-        sound(&cluster);
+        assert_invariants(&cluster);
     }
 }
 
 #[test]
-fn changes_tell_each_object_once() {
+fn changes_list_each_object_once() {
     let (mut cluster, _, id) = with_instance();
     let node = cluster.node("n1");
     let report = |phase| {
-        let progress = Progress { attempt: 1, phase };
-        let observed = Observed { progress, ..instance(&cluster, id).observed };
-        Report { node, instance: id, news: News::Observed(observed) }
+        let progress = AttemptProgress { attempt: 1, phase };
+        let observed = ObservedState { progress, ..instance(&cluster, id).observed };
+        AgentInstanceReport { node, instance: id, news: ReportedStatus::Observed(observed) }
     };
-    let reports = vec![report(Phase::Pulling), report(Phase::Running), report(Phase::Ready)];
+    let reports =
+        vec![report(InstancePhase::Pulling), report(InstancePhase::Running), report(InstancePhase::Ready)];
     let applied = cluster.accept(CommandKind::Observe { reports });
-    let [Change::Instance { instance, deleted: false }] = &applied.changes[..] else {
+    let [StateChange::Instance { instance, deleted: false }] = &applied.changes[..] else {
         panic!("{:?}", applied.changes);
     };
-    assert_eq!(instance.observed.progress.phase, Phase::Ready);
+    assert_eq!(instance.observed.progress.phase, InstancePhase::Ready);
     assert_eq!(instance.modified_revision, cluster.state.revision());
 }
 
 #[test]
-fn an_instance_keeps_its_story() {
+fn instance_records_its_transition_history() {
     let (mut cluster, _, id) = with_instance();
     let mut told = |attempt, phase| {
         let instance = cluster.state.instance(id).unwrap();
-        let observed = Observed { progress: Progress { attempt, phase }, ..instance.observed.clone() };
-        let (node, news) = (instance.node.unwrap(), News::Observed(observed));
-        cluster.apply(CommandKind::Observe { reports: vec![Report { node, instance: id, news }] });
+        let observed =
+            ObservedState { progress: AttemptProgress { attempt, phase }, ..instance.observed.clone() };
+        let (node, news) = (instance.node.unwrap(), ReportedStatus::Observed(observed));
+        cluster
+            .apply(CommandKind::Observe { reports: vec![AgentInstanceReport { node, instance: id, news }] });
     };
-    told(1, Phase::Ready);
-    told(2, Phase::Assigned);
-    told(2, Phase::Ready);
+    told(1, InstancePhase::Ready);
+    told(2, InstancePhase::Assigned);
+    told(2, InstancePhase::Ready);
     // A duplicate report is not a new step.
-    told(2, Phase::Ready);
+    told(2, InstancePhase::Ready);
     let instance = cluster.state.instance(id).unwrap();
     let steps: Vec<_> =
         instance.history.iter().map(|step| (step.progress.attempt, step.progress.phase)).collect();
-    assert_eq!(steps, [(1, Phase::Assigned), (1, Phase::Ready), (2, Phase::Assigned), (2, Phase::Ready)]);
+    assert_eq!(
+        steps,
+        [
+            (1, InstancePhase::Assigned),
+            (1, InstancePhase::Ready),
+            (2, InstancePhase::Assigned),
+            (2, InstancePhase::Ready)
+        ]
+    );
     let revisions: Vec<_> = instance.history.iter().map(|step| step.revision).collect();
     assert!(revisions.is_sorted() && revisions[0] == instance.created_revision, "{revisions:?}");
     let whole = rmp_serde::to_vec_named(&**instance).unwrap().len();

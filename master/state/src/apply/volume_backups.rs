@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use skein_common::{
     NodeId, ServiceId,
-    event::Severity,
-    instance::{Desired, Slot},
+    event::EventSeverity,
+    instance::{DesiredState, Slot},
 };
 
-use super::{Answer, Step, plan, precondition};
+use super::{ApplyCommandResult, ApplyContext, plan, precondition};
 use crate::{
-    command::{DesiredChange, ObjectKind, Outcome, Precondition, Rejection},
+    command::{CommandOutcome, DesiredChange, ObjectKind, Precondition, Rejection},
     state::Service,
     volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
 };
 
-pub(super) fn apply(step: &mut Step<'_>, command: &VolumeCommand) -> Answer {
+pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> ApplyCommandResult {
     let (id, slot) = (command.service, command.slot);
     let Some(service) = step.state.service(id).cloned() else {
         return Err(Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() });
@@ -34,12 +34,12 @@ pub(super) fn apply(step: &mut Step<'_>, command: &VolumeCommand) -> Answer {
         // Triggers planning for the service and an endpoint update for the balancers.
         step.put_service(Service::clone(&service));
     }
-    Ok(Outcome::Service(id))
+    Ok(CommandOutcome::Service(id))
 }
 
 /// Returns the updated backup record.
 fn follow(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     service: &Service,
     slot: Slot,
     known: ReplicaBackups,
@@ -53,7 +53,7 @@ fn follow(
         }
         VolumeChange::BackupFailed { reason } => {
             let message = format!("the volumes of {name} were not backed up: {reason}");
-            step.service_event(Severity::Warning, "VolumeBackupFailed", service, message);
+            step.service_event(EventSeverity::Warning, "VolumeBackupFailed", service, message);
             ReplicaBackups { failure: Some(failure(step, known.failure.as_ref(), reason)), ..known }
         }
         VolumeChange::Stop { cause } => {
@@ -72,7 +72,7 @@ fn follow(
         }
         VolumeChange::NotMoved { reason } => {
             let message = format!("{name} waits for its lost node, and does not go on elsewhere: {reason}");
-            step.service_event(Severity::Warning, "NodeLossRestoreFailed", service, message);
+            step.service_event(EventSeverity::Warning, "NodeLossRestoreFailed", service, message);
             let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
             ReplicaBackups { failed_restore, ..known }
         }
@@ -98,7 +98,7 @@ fn follow(
 
 /// The replica resumes if its volumes are unchanged.
 fn restore_failed(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     service: &Service,
     name: &str,
     known: ReplicaBackups,
@@ -112,7 +112,7 @@ fn restore_failed(
     let is_whole = unchanged && !known.incomplete;
     let then = if is_whole { "; it goes on with them as they were" } else { "" };
     let message = format!("the volumes of {name} were not restored: {reason}{then}");
-    step.service_event(Severity::Warning, "VolumeRestoreFailed", service, message);
+    step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
     let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
     let cause = StopCause::Restore { backup, volumes, node, lost, problem: reason.to_owned() };
     let stopped_for = (!is_whole).then_some(cause);
@@ -121,7 +121,7 @@ fn restore_failed(
 
 /// The replica resumes on this node, and leaves a stale copy of its volumes behind.
 fn settle(
-    step: &mut Step<'_>,
+    step: &mut ApplyContext<'_>,
     service: &Service,
     slot: Slot,
     known: ReplicaBackups,
@@ -138,7 +138,7 @@ fn settle(
         Some(_) => format!("{name} goes on with {node}, and reads its backup there"),
         None => format!("the volumes of {name} were restored on {node}"),
     };
-    step.service_event(Severity::Info, "VolumesRestored", service, message);
+    step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
     ReplicaBackups { unread, former_copies, ..known }
 }
 
@@ -150,18 +150,18 @@ fn unread(cause: &StopCause) -> Option<String> {
     }
 }
 
-fn loaded(step: &mut Step<'_>, service: &Service, name: &str, problem: &str) {
+fn loaded(step: &mut ApplyContext<'_>, service: &Service, name: &str, problem: &str) {
     if problem.is_empty() {
         let message = format!("{name} has read its backup");
-        return step.service_event(Severity::Info, "VolumesRestored", service, message);
+        return step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
     }
     let message = format!(
         "{name} runs without the data of its backup: {problem}; clients do not reach it, and no backups are made, until skein volume restore {name} succeeds; with --cancel it goes on as it is"
     );
-    step.service_event(Severity::Warning, "VolumeRestoreFailed", service, message);
+    step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
 }
 
-fn put(step: &mut Step<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups) {
+fn put(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups) {
     if next == ReplicaBackups::default() {
         step.state.backups.remove(&(service, slot));
     } else {
@@ -169,7 +169,7 @@ fn put(step: &mut Step<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups
     }
 }
 
-fn failure(step: &Step<'_>, before: Option<&BackupFailure>, reason: &str) -> BackupFailure {
+fn failure(step: &ApplyContext<'_>, before: Option<&BackupFailure>, reason: &str) -> BackupFailure {
     let at = step.state.time;
     BackupFailure {
         since: before.map_or(at, |before| before.since),
@@ -179,7 +179,7 @@ fn failure(step: &Step<'_>, before: Option<&BackupFailure>, reason: &str) -> Bac
     }
 }
 
-fn stop(step: &mut Step<'_>, service: &Service, slot: Slot, cause: &StopCause) {
+fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &StopCause) {
     let why = match cause {
         StopCause::Backup => "its volumes are backed up",
         StopCause::Restore { .. } => "its volumes are restored",
@@ -188,13 +188,13 @@ fn stop(step: &mut Step<'_>, service: &Service, slot: Slot, cause: &StopCause) {
         let name = step.state.slot_name(service, slot);
         let (node, lost) = (step.state.node_name(*node), step.state.node_name(*lost));
         let message = format!("{name} goes on with its last backup on {node}, because {lost} is lost");
-        step.service_event(Severity::Warning, "NodeLossRestore", service, message);
+        step.service_event(EventSeverity::Warning, "NodeLossRestore", service, message);
     }
     let running =
-        step.state.instances_in(service.id, slot).filter(|instance| instance.desired == Desired::Run);
+        step.state.instances_in(service.id, slot).filter(|instance| instance.desired == DesiredState::Run);
     let running: Vec<_> = running.map(|instance| instance.id).collect();
     for instance in running {
-        let (desired, reason) = (Desired::Stop, why.to_owned());
+        let (desired, reason) = (DesiredState::Stop, why.to_owned());
         plan::desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });
     }
 }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_moved_without_its_data_reads_a_backup() {
+    fn replica_moved_without_its_data_loads_a_backup() {
         let mut cluster = Cluster::new(1);
         let service = cluster.create(spec("db"));
         let node = cluster.node("n1");
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_thing_at_a_time_is_done_with_volumes() {
+    fn volume_operations_are_mutually_exclusive() {
         let mut cluster = Cluster::new(1);
         let service = cluster.create(spec("db"));
         let node = NodeId::from_random(1);

@@ -1,7 +1,7 @@
 //! The feature level that each command requires of all masters.
 //!
 //! A master exits when it finds an unknown command in the log, and it silently drops unknown fields. The cluster
-//! therefore has a [`Level`] that all of its masters support, and a command that requires a higher level is not
+//! therefore has a [`FeatureLevel`] that all of its masters support, and a command that requires a higher level is not
 //! proposed. This makes rolling upgrades safe.
 //!
 //! To add a command, variant or field that masters of the previous release do not support, return the next level for it
@@ -13,14 +13,14 @@
 
 use skein_common::{
     config::ConfigMount,
-    instance::News,
+    instance::ReportedStatus,
     service::{ContainerSpec, ServiceSpec},
 };
 
 use super::{Actor, Command, CommandKind};
-use crate::feature_level::Level;
+use crate::feature_level::FeatureLevel;
 
-/// Masters at [`Level::FIRST`] accept no larger config ...
+/// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
 const FIRST_CONFIG_BYTES: usize = 500 * 1024;
 /// ... and no service with more ports.
 const FIRST_PORTS: usize = 64;
@@ -28,8 +28,8 @@ const FIRST_PORTS: usize = 64;
 impl Command {
     /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
-    pub fn for_level(mut self, level: Level) -> Self {
-        if level >= Level::SECOND {
+    pub fn for_level(mut self, level: FeatureLevel) -> Self {
+        if level >= FeatureLevel::SECOND {
             return self;
         }
         if let Actor::Person(_) = self.actor {
@@ -42,7 +42,7 @@ impl Command {
             CommandKind::RegisterNode { replaces, .. } => *replaces = None,
             CommandKind::Observe { reports } => {
                 for report in reports {
-                    if let News::Observed(observed) = &mut report.news {
+                    if let ReportedStatus::Observed(observed) = &mut report.news {
                         observed.warns = false;
                         observed.restarts.interrupted = 0;
                     }
@@ -56,29 +56,29 @@ impl Command {
 
 /// The lowest level whose masters all apply this command in the same way.
 #[must_use]
-pub fn required_level(command: &Command) -> Level {
+pub fn required_level(command: &Command) -> FeatureLevel {
     let Command { request: _, at: _, actor, kind } = command;
     level_of_actor(actor).max(level_of_kind(kind))
 }
 
-const fn level_of_actor(actor: &Actor) -> Level {
+const fn level_of_actor(actor: &Actor) -> FeatureLevel {
     match actor {
-        Actor::Person(_) => Level::SECOND,
-        Actor::User | Actor::Agent(_) | Actor::Controller(_) => Level::FIRST,
+        Actor::Person(_) => FeatureLevel::SECOND,
+        Actor::User | Actor::Agent(_) | Actor::Controller(_) => FeatureLevel::FIRST,
     }
 }
 
-const fn second_if(is_new: bool) -> Level {
-    if is_new { Level::SECOND } else { Level::FIRST }
+const fn second_if(is_new: bool) -> FeatureLevel {
+    if is_new { FeatureLevel::SECOND } else { FeatureLevel::FIRST }
 }
 
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
-fn level_of_kind(kind: &CommandKind) -> Level {
+fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
         CommandKind::Access(_)
         | CommandKind::Recovery(_)
         | CommandKind::Volumes(_)
-        | CommandKind::CompareStates { replaced: _ } => Level::SECOND,
+        | CommandKind::CompareStates { replaced: _ } => FeatureLevel::SECOND,
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::ScaleService { id: _, expected: _, replicas: _, stops } => second_if(*stops),
@@ -90,7 +90,9 @@ fn level_of_kind(kind: &CommandKind) -> Level {
             second_if(reports.iter().any(|report| has_new_details(&report.news)))
         }
         // These are proposed only after all masters have reported that they support the level in the command.
-        CommandKind::FormCluster { id: _, level: _ } | CommandKind::RaiseLevel { level: _ } => Level::FIRST,
+        CommandKind::FormCluster { id: _, level: _ } | CommandKind::RaiseLevel { level: _ } => {
+            FeatureLevel::FIRST
+        }
         CommandKind::DeleteService { id: _, expected: _ }
         | CommandKind::ControlRollout { id: _, expected: _, control: _ }
         | CommandKind::RunJob { id: _, expected: _, run: _ }
@@ -113,12 +115,12 @@ fn level_of_kind(kind: &CommandKind) -> Level {
         | CommandKind::ConfigureAlerts { expected: _, config: _ }
         | CommandKind::CreateSilence { silence: _ }
         | CommandKind::ExpireSilence { id: _ }
-        | CommandKind::Alerts(_) => Level::FIRST,
+        | CommandKind::Alerts(_) => FeatureLevel::FIRST,
     }
 }
 
 #[rustfmt::skip] // One field on each line would take a page.
-fn level_of_spec(spec: &ServiceSpec) -> Level {
+fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
         container, ports, backup,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
@@ -135,10 +137,10 @@ fn level_of_spec(spec: &ServiceSpec) -> Level {
     second_if(backup.is_some() || !removed_environment.is_empty() || ports.len() > FIRST_PORTS || configs.iter().any(is_secret))
 }
 
-const fn has_new_details(news: &News) -> bool {
+const fn has_new_details(news: &ReportedStatus) -> bool {
     match news {
-        News::Observed(observed) => observed.warns || observed.restarts.interrupted > 0,
-        News::Gone => false,
+        ReportedStatus::Observed(observed) => observed.warns || observed.restarts.interrupted > 0,
+        ReportedStatus::Gone => false,
     }
 }
 
@@ -153,18 +155,18 @@ mod tests {
         ConfigId, InstanceId, NodeId, ServiceId,
         access::{Role, User},
         config::ConfigSpec,
-        instance::{Observed, Phase, Progress, Restarts},
-        service::{PortSpec, Protocol, Publish},
+        instance::{AttemptProgress, InstancePhase, ObservedState, ReportedRestarts},
+        service::{PortPublishing, PortSpec, Protocol},
     };
 
     use super::*;
     use crate::{
         access::AccessCommand,
-        command::Report,
+        command::AgentInstanceReport,
         testing::{EPOCH, node, spec},
     };
 
-    fn required(kind: CommandKind) -> Level {
+    fn required(kind: CommandKind) -> FeatureLevel {
         required_level(&Command::by(Actor::User, kind))
     }
 
@@ -175,7 +177,7 @@ mod tests {
     }
 
     fn ports(count: u16) -> Vec<PortSpec> {
-        let publish = Publish::Ingress { port: None };
+        let publish = PortPublishing::Ingress { port: None };
         (1..=count)
             .map(|container_port| PortSpec { container_port, protocol: Protocol::Tcp, publish })
             .collect()
@@ -201,32 +203,35 @@ mod tests {
     }
 
     #[test]
-    fn what_masters_of_the_first_version_do_not_know_needs_the_second_level() {
+    fn new_features_require_the_second_level() {
         let (stacks, privileges) = (BTreeSet::new(), BTreeSet::new());
         let user = User { name: "ann".to_owned(), role: Role::Admin, stacks, privileges };
         for (kind, level) in [
-            (creates(|_| {}), Level::FIRST),
-            (creates(|spec| spec.container.removed_environment = ["A".to_owned()].into()), Level::SECOND),
-            (creates(|spec| spec.container.configs = vec![secret("password")]), Level::SECOND),
-            (creates(|spec| spec.ports = ports(64)), Level::FIRST),
-            (creates(|spec| spec.ports = ports(65)), Level::SECOND),
-            (config(500 * 1024), Level::FIRST),
-            (config(500 * 1024 + 1), Level::SECOND),
-            (CommandKind::Access(AccessCommand::SetUser { user: Arc::new(user) }), Level::SECOND),
+            (creates(|_| {}), FeatureLevel::FIRST),
+            (
+                creates(|spec| spec.container.removed_environment = ["A".to_owned()].into()),
+                FeatureLevel::SECOND,
+            ),
+            (creates(|spec| spec.container.configs = vec![secret("password")]), FeatureLevel::SECOND),
+            (creates(|spec| spec.ports = ports(64)), FeatureLevel::FIRST),
+            (creates(|spec| spec.ports = ports(65)), FeatureLevel::SECOND),
+            (config(500 * 1024), FeatureLevel::FIRST),
+            (config(500 * 1024 + 1), FeatureLevel::SECOND),
+            (CommandKind::Access(AccessCommand::SetUser { user: Arc::new(user) }), FeatureLevel::SECOND),
         ] {
             assert_eq!(required(kind.clone()), level, "{kind:?}");
             // None of this can be omitted without changing what the user requested.
             let command = Command::by(Actor::User, kind);
-            assert_eq!(command.clone().for_level(Level::FIRST), command);
+            assert_eq!(command.clone().for_level(FeatureLevel::FIRST), command);
         }
     }
 
     #[test]
-    fn commands_of_every_day_are_possible_at_every_level() {
-        let progress = Progress { attempt: 2, phase: Phase::Ready };
-        let restarts = Restarts { total: 1, interrupted: 1, ..Restarts::default() };
-        let observed = Observed { warns: true, restarts, ..Observed::of(progress, EPOCH) };
-        let news = News::Observed(observed);
+    fn routine_commands_are_downgraded_to_any_level() {
+        let progress = AttemptProgress { attempt: 2, phase: InstancePhase::Ready };
+        let restarts = ReportedRestarts { total: 1, interrupted: 1, ..ReportedRestarts::default() };
+        let observed = ObservedState { warns: true, restarts, ..ObservedState::of(progress, EPOCH) };
+        let news = ReportedStatus::Observed(observed);
         let (service, machine) = (ServiceId::from_random(1), NodeId::from_random(1));
         for kind in [
             CommandKind::ScaleService { id: service, expected: None, replicas: 0, stops: true },
@@ -237,16 +242,20 @@ mod tests {
                 replaces: Some(NodeId::from_random(2)),
             },
             CommandKind::Observe {
-                reports: vec![Report { node: machine, instance: InstanceId::from_random(1), news }],
+                reports: vec![AgentInstanceReport {
+                    node: machine,
+                    instance: InstanceId::from_random(1),
+                    news,
+                }],
             },
         ] {
             let command = Command::by(Actor::Person("ann".to_owned()), kind);
-            assert_eq!(required_level(&command), Level::SECOND);
-            assert_eq!(command.clone().for_level(Level::SECOND), command);
-            let reduced = command.for_level(Level::FIRST);
+            assert_eq!(required_level(&command), FeatureLevel::SECOND);
+            assert_eq!(command.clone().for_level(FeatureLevel::SECOND), command);
+            let reduced = command.for_level(FeatureLevel::FIRST);
             assert_eq!(
                 (required_level(&reduced), &reduced.actor),
-                (Level::FIRST, &Actor::User),
+                (FeatureLevel::FIRST, &Actor::User),
                 "{reduced:?}"
             );
         }

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_back_and_unknown_ones_are_other() {
+    fn names_round_trip_and_unknown_names_map_to_other() {
         for precondition in Precondition::ALL {
             assert_eq!(Precondition::from(precondition.name().to_owned()), precondition);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
-    instance::{Observed, PortBinding, Slot},
+    instance::{ObservedState, PortBinding, Slot},
     placement::DeviceShare,
     service::{Generation, ServiceSpec},
 };
@@ -41,5 +41,5 @@ pub struct AdoptedInstance {
     pub ports: Vec<PortBinding>,
     pub devices: Vec<DeviceShare>,
     /// The last report of its agent.
-    pub observed: Observed,
+    pub observed: ObservedState,
 }

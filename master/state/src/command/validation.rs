@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_is_checked_before_it_is_proposed() {
+    fn each_command_kind_is_validated_before_it_is_proposed() {
         let (id, expected) = (ServiceId::from_random(1), None);
         let content = b"x".to_vec().into();
         let scheduling = SchedulingConfig { preemption_gap: Some(u8::MAX), ..SchedulingConfig::default() };
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn scaling_has_the_limit_of_specs() {
+    fn scaling_has_the_same_replica_limit_as_specs() {
         let id = ServiceId::from_random(1);
         for replicas in [MAX_REPLICAS, MAX_REPLICAS + 1] {
             let scaled = CommandKind::ScaleService { id, expected: None, replicas, stops: true };
@@ -238,7 +238,7 @@ mod tests {
 
     /// The previous release wrote these entries to the log, with these responses.
     #[test]
-    fn old_entries_are_refused_as_they_were() {
+    fn invalid_old_log_entries_are_still_rejected_on_replay() {
         use crate::{Command, command::Actor, testing::Cluster};
         let mut cluster = Cluster::new(1);
         let id = cluster.create(spec("web"));

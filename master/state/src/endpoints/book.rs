@@ -13,7 +13,7 @@ use skein_common::{
     endpoint::{EndpointsUpdate, ServiceEndpoints},
 };
 
-use crate::{ClusterState, state::Change};
+use crate::{ClusterState, state::StateChange};
 
 /// Maximum number of deleted services that are remembered. An agent that has not received the deletion of a forgotten
 /// one gets all endpoints again.
@@ -24,7 +24,7 @@ const GONE_MAX: usize = 1024;
 pub struct EndpointBook {
     /// Number of the latest entry.
     number: u64,
-    services: BTreeMap<ServiceId, Entry>,
+    services: BTreeMap<ServiceId, EndpointEntry>,
     by_number: BTreeMap<u64, ServiceId>,
     gone: BTreeMap<u64, ServiceId>,
     /// Deletions with a lower number have been forgotten.
@@ -32,14 +32,14 @@ pub struct EndpointBook {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct EndpointEntry {
     number: u64,
     endpoints: Arc<ServiceEndpoints>,
 }
 
 /// The endpoints that have been sent to one agent.
 #[derive(Debug)]
-pub struct ToldEndpoints {
+pub struct SentEndpoints {
     term: u64,
     generation: u64,
     /// Number of the latest entry that has been sent.
@@ -65,7 +65,7 @@ impl EndpointBook {
         for service in services {
             match state.endpoints_of(*service) {
                 Some(endpoints) => self.enter(endpoints),
-                None => self.strike(*service),
+                None => self.record_deletion(*service),
             }
         }
         self.number
@@ -81,10 +81,10 @@ impl EndpointBook {
         }
         self.number += 1;
         self.by_number.insert(self.number, service);
-        self.services.insert(service, Entry { number: self.number, endpoints: Arc::new(endpoints) });
+        self.services.insert(service, EndpointEntry { number: self.number, endpoints: Arc::new(endpoints) });
     }
 
-    fn strike(&mut self, service: ServiceId) {
+    fn record_deletion(&mut self, service: ServiceId) {
         let Some(known) = self.services.remove(&service) else { return };
         self.by_number.remove(&known.number);
         self.number += 1;
@@ -98,30 +98,33 @@ impl EndpointBook {
 }
 
 /// Services whose endpoints may have changed.
-pub fn touched<'a>(state: &ClusterState, changes: impl Iterator<Item = &'a Change>) -> BTreeSet<ServiceId> {
+pub fn touched<'a>(
+    state: &ClusterState,
+    changes: impl Iterator<Item = &'a StateChange>,
+) -> BTreeSet<ServiceId> {
     let mut touched = BTreeSet::new();
     for change in changes {
         match change {
-            Change::Service { service, .. } => _ = touched.insert(service.id),
-            Change::Instance { instance, .. } => _ = touched.insert(instance.service),
+            StateChange::Service { service, .. } => _ = touched.insert(service.id),
+            StateChange::Instance { instance, .. } => _ = touched.insert(instance.service),
             // The node may have another address.
-            Change::Node { node, .. } => {
+            StateChange::Node { node, .. } => {
                 touched.extend(state.instances_on(node.id).map(|instance| instance.service));
             }
-            Change::Event(_) | Change::Settings(_) => {}
+            StateChange::Event(_) | StateChange::Settings(_) => {}
         }
     }
     touched
 }
 
-impl ToldEndpoints {
+impl SentEndpoints {
     #[must_use]
     pub const fn new(term: u64) -> Self {
         Self { term, generation: 0, number: 0, labels: BTreeMap::new(), unheard: VecDeque::new(), heard: 0 }
     }
 
     /// A message with all endpoints of all services. `labels` are the labels of the agent's node.
-    pub fn everything(&mut self, book: &EndpointBook, labels: BTreeMap<String, String>) -> EndpointsUpdate {
+    pub fn full_update(&mut self, book: &EndpointBook, labels: BTreeMap<String, String>) -> EndpointsUpdate {
         self.labels.clone_from(&labels);
         self.number = book.number;
         self.generation += 1;
@@ -148,7 +151,7 @@ impl ToldEndpoints {
             return None;
         }
         if self.number < book.known_from {
-            return Some(self.everything(book, labels));
+            return Some(self.full_update(book, labels));
         }
         let changed = book.by_number.range(self.number + 1..).map(|(_, service)| service);
         let services = changed.filter_map(|service| book.services.get(service));
@@ -179,7 +182,7 @@ impl ToldEndpoints {
 
     /// Records that the agent has confirmed this message. Returns the latest entry that the agent now uses, or `None`
     /// if that was already known.
-    pub fn heard(&mut self, generation: u64) -> Option<u64> {
+    pub fn record_confirmation(&mut self, generation: u64) -> Option<u64> {
         self.heard = self.heard.max(generation);
         let heard = self.unheard.iter().take_while(|(sent, _)| *sent <= generation).count();
         self.unheard.drain(..heard).map(|(_, number)| number).next_back()
@@ -193,11 +196,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_word_says_nothing_of_now() {
-        let mut told = ToldEndpoints::new(7);
+    fn out_of_order_acknowledgement_is_stale() {
+        let mut told = SentEndpoints::new(7);
         for (said, is_late) in [(0, false), (3, false), (2, true), (3, false), (4, false), (3, true)] {
             assert_eq!(told.is_late(said), is_late, "{said}");
-            told.heard(said);
+            told.record_confirmation(said);
         }
     }
 
@@ -224,20 +227,20 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_what_is_missing_and_nothing_else() {
+    fn agent_receives_only_changed_endpoints() {
         let mut book = EndpointBook::default();
-        let mut told = ToldEndpoints::new(7);
+        let mut told = SentEndpoints::new(7);
         book.enter(service(1, "a"));
         book.enter(service(2, "b"));
-        assert_eq!(names(Some(told.everything(&book, BTreeMap::new()))), (None, "ab".to_owned(), 0));
+        assert_eq!(names(Some(told.full_update(&book, BTreeMap::new()))), (None, "ab".to_owned(), 0));
         assert_eq!(told.difference(&book, BTreeMap::new()), None);
         book.enter(service(2, "b"));
         assert_eq!(told.difference(&book, BTreeMap::new()), None, "the same again is no change");
         book.enter(service(1, "A"));
         book.enter(service(3, "c"));
-        book.strike(ServiceId::from_random(2));
+        book.record_deletion(ServiceId::from_random(2));
         assert_eq!(names(told.difference(&book, BTreeMap::new())), (Some(1), "Ac".to_owned(), 1));
-        book.strike(ServiceId::from_random(3));
+        book.record_deletion(ServiceId::from_random(3));
         book.enter(service(3, "C"));
         assert_eq!(
             names(told.difference(&book, BTreeMap::new())),
@@ -245,24 +248,27 @@ mod tests {
             "gone and back is there"
         );
         let number = book.number;
-        assert_eq!(told.heard(1), Some(2));
+        assert_eq!(told.record_confirmation(1), Some(2));
         let labels: BTreeMap<String, String> = [("zone".to_owned(), "a".to_owned())].into();
         let update = told.difference(&book, labels.clone()).unwrap();
         assert_eq!((update.from, update.labels.as_ref()), (Some(3), Some(&labels)));
         assert_eq!(told.difference(&book, labels), None);
-        assert_eq!([told.heard(1), told.heard(4), told.heard(9)], [None, Some(number), None]);
+        assert_eq!(
+            [told.record_confirmation(1), told.record_confirmation(4), told.record_confirmation(9)],
+            [None, Some(number), None]
+        );
     }
 
     #[test]
-    fn who_missed_too_much_is_told_everything() {
+    fn lagging_agent_receives_a_full_resync() {
         let mut book = EndpointBook::default();
-        let mut told = ToldEndpoints::new(7);
-        told.everything(&book, BTreeMap::new());
+        let mut told = SentEndpoints::new(7);
+        told.full_update(&book, BTreeMap::new());
         book.enter(service(1, "a"));
         let last = GONE_MAX as u64 + 3;
         for id in 2..=last {
             book.enter(service(id, "x"));
-            book.strike(ServiceId::from_random(id));
+            book.record_deletion(ServiceId::from_random(id));
         }
         assert_eq!(names(told.difference(&book, BTreeMap::new())), (None, "a".to_owned(), 0));
         assert_eq!(told.difference(&book, BTreeMap::new()), None);

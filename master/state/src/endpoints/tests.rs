@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::{
     ServiceId,
     endpoint::ServiceEndpoints,
-    instance::{Instance, News, Observed, Phase, PortBinding, Progress, Slot},
+    instance::{AttemptProgress, Instance, InstancePhase, ObservedState, PortBinding, ReportedStatus, Slot},
     node::Liveness,
     rollout::RolloutControl,
-    service::{BalanceMode, NodeWeight, Protocol, Publish, UpdatePolicy},
+    service::{BalanceMode, NodeWeight, PortPublishing, Protocol, UpdatePolicy},
 };
 
 use crate::{
     CommandKind,
-    command::Report,
+    command::AgentInstanceReport,
     endpoints::touched,
     testing::{Cluster, global, publishing, replicated},
     volume_backups::{StopCause, VolumeChange, VolumeCommand},
@@ -21,8 +21,8 @@ use crate::{
 
 fn cluster(replicas: u32) -> (Cluster, ServiceId) {
     let mut cluster = Cluster::new(2);
-    let web = publishing(replicated("web", replicas), 80, Publish::Ingress { port: Some(8080) });
-    let web = cluster.create(publishing(web, 81, Publish::Host { port: 9090 }));
+    let web = publishing(replicated("web", replicas), 80, PortPublishing::Ingress { port: Some(8080) });
+    let web = cluster.create(publishing(web, 81, PortPublishing::Host { port: 9090 }));
     cluster.plan_out();
     (cluster, web)
 }
@@ -38,16 +38,16 @@ fn first(cluster: &Cluster, service: ServiceId) -> Vec<String> {
 }
 
 #[test]
-fn only_the_ready_are_endpoints() {
+fn only_ready_instances_are_endpoints() {
     let (mut cluster, web) = cluster(2);
     assert_eq!(first(&cluster, web), Vec::<String>::new());
     let [one, two] = [0, 1].map(|index| cluster.live(web)[index].clone());
-    for phase in [Phase::Starting, Phase::Running] {
+    for phase in [InstancePhase::Starting, InstancePhase::Running] {
         cluster.report(one.id, phase);
         assert_eq!(first(&cluster, web), Vec::<String>::new(), "{phase}");
     }
-    cluster.report(one.id, Phase::Ready);
-    cluster.report(two.id, Phase::Ready);
+    cluster.report(one.id, InstancePhase::Ready);
+    cluster.report(two.id, InstancePhase::Ready);
     let expected: Vec<String> = cluster
         .live(web)
         .iter()
@@ -67,7 +67,7 @@ fn only_the_ready_are_endpoints() {
 }
 
 #[test]
-fn who_is_to_stop_or_is_lost_is_none_any_more() {
+fn stopping_and_lost_instances_are_not_endpoints() {
     let (mut cluster, web) = cluster(2);
     cluster.settle();
     assert_eq!(first(&cluster, web).len(), 2);
@@ -86,7 +86,7 @@ fn who_is_to_stop_or_is_lost_is_none_any_more() {
 #[test]
 fn a_global_service_has_no_endpoint_on_a_node_that_is_down() {
     let mut cluster = Cluster::new(3);
-    let log = cluster.create(publishing(global("log"), 80, Publish::Ingress { port: Some(8080) }));
+    let log = cluster.create(publishing(global("log"), 80, PortPublishing::Ingress { port: Some(8080) }));
     cluster.settle();
     assert_eq!(first(&cluster, log).len(), 3);
     let n3 = cluster.node("n3");
@@ -98,7 +98,7 @@ fn a_global_service_has_no_endpoint_on_a_node_that_is_down() {
 }
 
 #[test]
-fn the_policy_is_of_now_and_needs_no_new_instances() {
+fn balance_policy_changes_without_replacing_instances() {
     let (mut cluster, web) = cluster(1);
     cluster.settle();
     let before = first(&cluster, web);
@@ -111,7 +111,7 @@ fn the_policy_is_of_now_and_needs_no_new_instances() {
 }
 
 #[test]
-fn weights_go_by_labels_of_nodes_and_change_without_a_restart() {
+fn weights_follow_node_labels_and_change_without_a_restart() {
     let (mut cluster, web) = cluster(2);
     cluster.settle();
     let weights = |cluster: &Cluster| -> Vec<u32> {
@@ -149,7 +149,8 @@ fn roll(cluster: &mut Cluster) {
 #[test]
 fn canaries_get_their_share_until_they_are_promoted() {
     let mut cluster = Cluster::new(2);
-    let web = cluster.create(publishing(replicated("web", 4), 80, Publish::Ingress { port: Some(8080) }));
+    let web =
+        cluster.create(publishing(replicated("web", 4), 80, PortPublishing::Ingress { port: Some(8080) }));
     cluster.settle();
     let mut spec = (*cluster.state.service(web).unwrap().spec).clone();
     spec.update = UpdatePolicy { canary: 1, monitor: Duration::ZERO, ..UpdatePolicy::default() };
@@ -175,8 +176,8 @@ fn canaries_get_their_share_until_they_are_promoted() {
 
 /// The agent reports the phase of the instance, and the node ports of its last container for the ports that the image
 /// exposes.
-fn expose(cluster: &mut Cluster, instance: &Instance, at: (u32, Phase), ports: &[(u16, u16)]) {
-    let progress = Progress { attempt: at.0, phase: at.1 };
+fn expose(cluster: &mut Cluster, instance: &Instance, at: (u32, InstancePhase), ports: &[(u16, u16)]) {
+    let progress = AttemptProgress { attempt: at.0, phase: at.1 };
     let binding = |(container_port, host_port)| PortBinding {
         container_port,
         host_port,
@@ -184,9 +185,9 @@ fn expose(cluster: &mut Cluster, instance: &Instance, at: (u32, Phase), ports: &
         public: false,
     };
     let exposed = ports.iter().copied().map(binding).collect();
-    let observed = Observed { exposed, ..Observed::of(progress, cluster.now) };
+    let observed = ObservedState { exposed, ..ObservedState::of(progress, cluster.now) };
     let (node, instance) = (instance.node.unwrap(), instance.id);
-    let report = Report { node, instance, news: News::Observed(observed) };
+    let report = AgentInstanceReport { node, instance, news: ReportedStatus::Observed(observed) };
     cluster.accept(CommandKind::Observe { reports: vec![report] });
 }
 
@@ -197,59 +198,59 @@ fn ports(cluster: &Cluster, service: ServiceId) -> Vec<(u16, Vec<u16>)> {
 }
 
 #[test]
-fn what_images_expose_needs_no_declaration() {
+fn ports_exposed_by_the_image_need_no_declaration() {
     let mut cluster = Cluster::new(1);
     let db = cluster.create(replicated("db", 2));
     cluster.plan_out();
     let [one, two] = [0, 1].map(|index| cluster.live(db)[index].clone());
-    expose(&mut cluster, &one, (1, Phase::Ready), &[(5432, 40_000)]);
+    expose(&mut cluster, &one, (1, InstancePhase::Ready), &[(5432, 40_000)]);
     assert_eq!(ports(&cluster, db), [(5432, vec![40_000])]);
     assert_eq!(told(&cluster, db).ports[0].published, None);
     // Another version of the image exposes another port.
-    expose(&mut cluster, &two, (1, Phase::Ready), &[(5433, 40_001)]);
+    expose(&mut cluster, &two, (1, InstancePhase::Ready), &[(5433, 40_001)]);
     assert_eq!(ports(&cluster, db), [(5432, vec![40_000]), (5433, vec![40_001])]);
     // The next attempt was given another port of the node.
-    expose(&mut cluster, &one, (2, Phase::Ready), &[(5432, 40_002)]);
+    expose(&mut cluster, &one, (2, InstancePhase::Ready), &[(5432, 40_002)]);
     assert_eq!(ports(&cluster, db), [(5432, vec![40_002]), (5433, vec![40_001])]);
-    expose(&mut cluster, &one, (3, Phase::Starting), &[(5432, 40_002)]);
+    expose(&mut cluster, &one, (3, InstancePhase::Starting), &[(5432, 40_002)]);
     assert_eq!(ports(&cluster, db), [(5432, vec![]), (5433, vec![40_001])], "who asks now is waited with");
 }
 
 #[test]
-fn what_is_declared_and_exposed_is_one_port() {
+fn declared_and_exposed_port_is_listed_once() {
     let mut cluster = Cluster::new(1);
     let web = cluster.create(replicated("web", 1));
     cluster.plan_out();
     let old = cluster.live(web)[0].clone();
-    expose(&mut cluster, &old, (1, Phase::Ready), &[(80, 40_000), (81, 40_001)]);
+    expose(&mut cluster, &old, (1, InstancePhase::Ready), &[(80, 40_000), (81, 40_001)]);
     let spec = (*cluster.state.service(web).unwrap().spec).clone();
-    cluster.update(web, publishing(spec, 80, Publish::Ingress { port: Some(8080) }));
+    cluster.update(web, publishing(spec, 80, PortPublishing::Ingress { port: Some(8080) }));
     assert_eq!(ports(&cluster, web), [(80, vec![40_000]), (81, vec![40_001])], "the old version goes on");
     assert_eq!(told(&cluster, web).ports[0].published, Some(8080));
 }
 
 #[test]
-fn a_single_instance_that_is_replaced_leaves_its_ports_open() {
+fn ports_stay_open_while_a_single_instance_is_replaced() {
     let mut cluster = Cluster::new(1);
     let db = cluster.create(replicated("db", 1));
     cluster.plan_out();
     let old = cluster.live(db)[0].clone();
-    expose(&mut cluster, &old, (1, Phase::Ready), &[(5432, 40_000)]);
+    expose(&mut cluster, &old, (1, InstancePhase::Ready), &[(5432, 40_000)]);
     let mut spec = (*cluster.state.service(db).unwrap().spec).clone();
     spec.container.image = "db:2".to_owned();
     cluster.update(db, spec);
     cluster.plan_out();
     assert_eq!(ports(&cluster, db), [(5432, vec![])]);
-    expose(&mut cluster, &old, (1, Phase::Stopped), &[(5432, 40_000)]);
+    expose(&mut cluster, &old, (1, InstancePhase::Stopped), &[(5432, 40_000)]);
     cluster.plan_out();
     let new = cluster.live(db)[0].clone();
     assert_eq!((new.id == old.id, ports(&cluster, db)), (false, vec![(5432, vec![])]));
-    expose(&mut cluster, &new, (1, Phase::Ready), &[(5433, 40_000)]);
+    expose(&mut cluster, &new, (1, InstancePhase::Ready), &[(5433, 40_000)]);
     assert_eq!(ports(&cluster, db), [(5433, vec![40_000])]);
 }
 
 #[test]
-fn without_ports_there_is_a_name_and_nothing_to_balance() {
+fn service_without_ports_still_has_a_name_and_address() {
     let mut cluster = Cluster::new(1);
     let plain = cluster.create(replicated("plain", 1));
     cluster.settle();
@@ -261,7 +262,7 @@ fn without_ports_there_is_a_name_and_nothing_to_balance() {
 }
 
 #[test]
-fn a_replica_is_no_endpoint_until_it_has_read_its_backup() {
+fn replica_is_not_an_endpoint_until_its_backup_is_loaded() {
     let (mut cluster, db) = cluster(1);
     cluster.settle();
     assert_eq!(first(&cluster, db).len(), 1);
@@ -280,7 +281,7 @@ fn a_replica_is_no_endpoint_until_it_has_read_its_backup() {
     let cause = StopCause::Restore { backup, volumes, node, lost: None, problem };
     assert_eq!(change(&mut cluster, VolumeChange::Stop { cause }), (0, true));
     assert_eq!(change(&mut cluster, VolumeChange::Release { home: Some(node) }), (0, true));
-    assert_eq!(cluster.picture(db).len(), 1, "it runs");
+    assert_eq!(cluster.describe_instances(db).len(), 1, "it runs");
     assert_eq!(change(&mut cluster, VolumeChange::Loaded { problem: "exit code 1".to_owned() }), (0, false));
     assert_eq!(change(&mut cluster, VolumeChange::Loaded { problem: String::new() }), (1, true));
 }

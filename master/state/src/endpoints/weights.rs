@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canaries_have_their_share_and_groups_their_proportions() {
+    fn canary_share_preserves_proportions_within_groups() {
         for (weights, canaries, share, then) in [
             (&[100, 100, 100][..], &[true, false, false][..], 50, &[50, 475, 475][..]),
             (&[100, 100, 100, 100], &[true, true, false, false], 200, &[100, 100, 400, 400]),

@@ -5,15 +5,15 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     Revision, SilenceId,
     alert::{
-        AlertConfig, AlertRule, EmailTarget, GroupKey, Inhibition, LabelSet, Receiver, ReceiverKind, Route,
-        Silence,
+        AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailTarget, GroupKey, InhibitionRule,
+        LabelSet, ReceiverKind, Silence,
     },
 };
 
 use super::golden;
 use crate::{
     ClusterState, Command, CommandKind,
-    alerts::{AlertChange, AlertPass, AlertStep, Alerts, Sent},
+    alerts::{AlertChange, AlertPass, AlertStep, AlertingState, NotificationLogEntry},
     command::Actor,
     invariant,
     testing::{Cluster, EPOCH},
@@ -24,7 +24,7 @@ fn set(labels: &[(&str, &str)]) -> LabelSet {
 }
 
 fn config() -> AlertConfig {
-    let receiver = |name: &str, kind| Receiver {
+    let receiver = |name: &str, kind| AlertReceiverSpec {
         name: name.to_owned(),
         kind,
         send_resolved: true,
@@ -49,12 +49,16 @@ fn config() -> AlertConfig {
             labels: set(&[("team", "web")]),
             annotations: set(&[("summary", "{{ $value }}")]),
         }],
-        route: Route {
+        route: AlertRouteSpec {
             receiver: "hook".to_owned(),
             group_by: Some(vec!["node".to_owned()]),
             group_wait: Some(Duration::ZERO),
-            routes: vec![Route { matchers: vec!["a=b".to_owned()], goes_on: true, ..Route::default() }],
-            ..Route::default()
+            routes: vec![AlertRouteSpec {
+                matchers: vec!["a=b".to_owned()],
+                goes_on: true,
+                ..AlertRouteSpec::default()
+            }],
+            ..AlertRouteSpec::default()
         },
         receivers: vec![
             receiver("hook", ReceiverKind::Webhook { url: "http://a".to_owned(), headers: headers.clone() }),
@@ -62,7 +66,7 @@ fn config() -> AlertConfig {
             receiver("mail", ReceiverKind::Email(email)),
             receiver("run", ReceiverKind::Exec { command: vec!["/bin/x".to_owned()] }),
         ],
-        inhibit: vec![Inhibition {
+        inhibit: vec![InhibitionRule {
             source: vec!["a=b".to_owned()],
             target: vec!["c=d".to_owned()],
             equal: vec!["node".to_owned()],
@@ -89,7 +93,12 @@ fn pass() -> AlertPass {
             step("n3", AlertChange::End { reason: "why".to_owned() }),
             step("n3", AlertChange::Forget),
         ],
-        sent: vec![Sent { group: group.clone(), firing: vec![labels("n1")], unsure: vec![], at: EPOCH }],
+        sent: vec![NotificationLogEntry {
+            group: group.clone(),
+            firing: vec![labels("n1")],
+            unsure: vec![],
+            at: EPOCH,
+        }],
         drop_groups: vec![GroupKey { receiver: "gone".to_owned(), ..group }],
         drop_silences: vec![SilenceId::from_random(9)],
     }
@@ -131,14 +140,14 @@ fn commands_load() {
 
 /// This field was added later. It lists alerts whose notification may or may not have reached the receiver.
 #[test]
-fn doubts_load() {
+fn unconfirmed_notifications_load() {
     let mut pass = pass();
     pass.sent.iter_mut().for_each(|sent| sent.unsure.clone_from(&sent.firing));
     let mut cluster = Cluster::new(0);
     cluster.accept(CommandKind::Alerts(pass.clone()));
-    let expected = (pass, Alerts::clone(cluster.state.alerts()));
+    let expected = (pass, AlertingState::clone(cluster.state.alerts()));
     let bytes = golden("alert_doubts", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: (AlertPass, Alerts) = rmp_serde::from_slice(&bytes).expect("doubts load");
+    let loaded: (AlertPass, AlertingState) = rmp_serde::from_slice(&bytes).expect("doubts load");
     assert_eq!(loaded, expected);
 }
 

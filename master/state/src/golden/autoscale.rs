@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    service::{AutoscalePolicy, Metric},
+    service::{AutoscaleMetric, AutoscalePolicy},
 };
 
 use super::golden;
@@ -13,16 +13,16 @@ use crate::{
     command::{Actor, AutoscaleStep, DemandBucket},
     invariant,
     scaling_decision::{
-        Broken, Burst, DecisionRecord, ForecastRecord, ForeseenNeed, Limit, LimitKind, ProposalRecord,
-        Reason, Source,
+        Burst, DecisionRecord, ForecastRecord, ForeseenNeed, LimitKind, MetricProblem, ProposalRecord,
+        ProposalSource, ScalingLimitRecord, ScalingReason,
     },
     testing::{Cluster, EPOCH, replicated},
 };
 
 fn record() -> DecisionRecord {
     let proposal = ProposalRecord {
-        metric: Metric::Requests,
-        source: Source::Measured,
+        metric: AutoscaleMetric::Requests,
+        source: ProposalSource::Measured,
         target_milli: 10_000,
         value_milli: 25_000,
         pressure_permille: 2_500,
@@ -32,16 +32,20 @@ fn record() -> DecisionRecord {
         moves: true,
         edges_milli: (11_000, 9_000),
     };
-    let broken = ProposalRecord { metric: Metric::Cpu, replicas: Err(Broken::NoReading), ..proposal.clone() };
+    let broken = ProposalRecord {
+        metric: AutoscaleMetric::Cpu,
+        replicas: Err(MetricProblem::NoReading),
+        ..proposal.clone()
+    };
     DecisionRecord {
         at: EPOCH,
         from: 2,
         replicas: 4,
         ready: 2,
         wish: Some(5),
-        reason: Reason::Limited(LimitKind::UpRate),
+        reason: ScalingReason::Limited(LimitKind::UpRate),
         proposals: vec![proposal, broken],
-        limits: vec![Limit { kind: LimitKind::UpRate, from: 5, to: 4 }],
+        limits: vec![ScalingLimitRecord { kind: LimitKind::UpRate, from: 5, to: 4 }],
         broken: true,
         forecast: Some(ForecastRecord {
             model: "daily season".to_owned(),
@@ -63,7 +67,8 @@ fn commands(service: ServiceId, drawn_from: Revision) -> Vec<Command> {
         foreseen: Some(ForeseenNeed { replicas: 6, at: Timestamp::from_unix_ms(EPOCH.unix_ms() + 60_000) }),
         text: "2 → 4; requests 25 of 10 → 5, 1 not ready, 2 without a reading; cpu: no reading; the rate for growing: 4 instead of 5".to_owned(),
     };
-    let demand = DemandBucket { service, metric: Metric::Requests, target_milli: 10_000, need_milli: 2_500 };
+    let demand =
+        DemandBucket { service, metric: AutoscaleMetric::Requests, target_milli: 10_000, need_milli: 2_500 };
     let kinds = [
         CommandKind::Autoscale { decisions: vec![step] },
         CommandKind::RecordDemand { bucket: 5_666_666, demands: vec![demand] },
@@ -74,7 +79,7 @@ fn commands(service: ServiceId, drawn_from: Revision) -> Vec<Command> {
 fn state() -> ClusterState {
     let mut cluster = Cluster::new(1);
     let mut spec = replicated("web", 2);
-    spec.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(Metric::Requests, 10)));
+    spec.autoscale = Some(Box::new(AutoscalePolicy::new(9).with(AutoscaleMetric::Requests, 10)));
     let id = cluster.create(spec);
     let drawn_from = cluster.state.service(id).map(|service| service.modified_revision).unwrap_or_default();
     for command in commands(id, drawn_from) {
@@ -84,7 +89,7 @@ fn state() -> ClusterState {
 }
 
 #[test]
-fn what_the_autoscaler_left_loads() {
+fn autoscaler_commands_and_state_load() {
     let expected = commands(ServiceId::from_random(31), Revision(7));
     let bytes = golden("autoscale_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
     let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
@@ -96,5 +101,8 @@ fn what_the_autoscaler_left_loads() {
     let known = service.autoscale.clone().expect("it has a policy");
     assert_eq!((service.spec.replicas(), known.last.as_deref()), (Some(4), Some(&record())));
     assert_eq!(known.foreseen.map(|foreseen| foreseen.replicas), Some(6));
-    assert_eq!(loaded.demand(service.id, &Metric::Requests).map(|demand| demand.needs.len()), Some(1));
+    assert_eq!(
+        loaded.demand(service.id, &AutoscaleMetric::Requests).map(|demand| demand.needs.len()),
+        Some(1)
+    );
 }

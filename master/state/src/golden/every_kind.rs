@@ -19,7 +19,7 @@ use skein_common::{
 
 use super::golden;
 use crate::{
-    Command, CommandKind, Level,
+    Command, CommandKind, FeatureLevel,
     access::{AccessCommand, SealedVersion, Token, TokenKind},
     command::{Actor, PoolChange, PoolStep, RecoveryCommand},
     testing::{EPOCH, pool},
@@ -112,7 +112,7 @@ fn commands() -> Vec<Command> {
     let labels = [("team".to_owned(), "a".to_owned())].into();
     let spec = ConfigSpec { name: "settings".to_owned(), labels, content: b"a = 1".to_vec().into() };
     let mut kinds = vec![
-        CommandKind::RaiseLevel { level: Level::SECOND },
+        CommandKind::RaiseLevel { level: FeatureLevel::SECOND },
         CommandKind::CompareStates { replaced: vec!["m2".to_owned()] },
         CommandKind::RunJob { id: service, expected: None, run },
         CommandKind::ControlSchedule { id: service, expected: Some(Revision(7)), suspend: true },

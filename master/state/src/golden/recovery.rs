@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{
     InstanceId, NodeId, ServiceId,
-    instance::{Observed, Phase, Progress, Slot},
+    instance::{AttemptProgress, InstancePhase, ObservedState, Slot},
     service::Generation,
 };
 
@@ -24,7 +24,7 @@ fn commands() -> Vec<Command> {
         node: NodeId::from_random(11),
         ports: Vec::new(),
         devices: Vec::new(),
-        observed: Observed::of(Progress { attempt: 2, phase: Phase::Ready }, EPOCH),
+        observed: ObservedState::of(AttemptProgress { attempt: 2, phase: InstancePhase::Ready }, EPOCH),
     };
     let finish = RecoveryCommand::Finish {
         specs: vec![(adopted.service, Arc::new(replicated("web", 2)))],

@@ -4,16 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    instance::Phase,
+    instance::InstancePhase,
     node::Liveness,
     placement::{
-        Affinity, DeviceShare, Direction, GenericRequest, GenericResource, Strategy, TopologyKey,
+        Affinity, AffinityKind, DeviceShare, GenericRequest, GenericResource, PlacementStrategy, TopologyKey,
         TopologySpread,
     },
     rollout::{RolloutControl, RolloutPhase},
     service::{
-        Disruption, FailureAction, Generation, JobPolicy, Mode, RestartCondition, ServiceSpec, Ulimit,
-        UpdateOrder, UpdatePolicy,
+        DisruptionBudget, FailureAction, Generation, JobPolicy, RestartCondition, ServiceMode, ServiceSpec,
+        Ulimit, UpdateOrder, UpdatePolicy,
     },
 };
 
@@ -43,7 +43,7 @@ fn rich_spec() -> ServiceSpec {
     spec.ports.truncate(1);
     spec.update = update();
     spec.rollback = Some(UpdatePolicy::default());
-    spec.disruption = Some(Disruption::MinAvailable(1));
+    spec.disruption = Some(DisruptionBudget::MinAvailable(1));
     spec.container.hostname = "web".to_owned();
     spec.container.init = true;
     spec.container.cap_drop = vec!["ALL".to_owned()];
@@ -52,19 +52,23 @@ fn rich_spec() -> ServiceSpec {
     let zone = TopologyKey::Label("zone".to_owned());
     let policy = &mut spec.placement;
     policy.priority = 70;
-    policy.strategy = Some(Strategy::Balanced);
+    policy.strategy = Some(PlacementStrategy::Balanced);
     policy.max_replicas_per_node = Some(2);
     policy.constraints.push("node.labels.zone regex ^[ac]$".parse().expect("a constraint"));
     policy.spread = vec![TopologySpread { key: zone.clone(), max_skew: 1, min_domains: 1 }];
     policy.preferences = vec![zone.clone()];
-    policy.affinities =
-        vec![Affinity { service: "db".to_owned(), key: zone, direction: Direction::Away, weight: Some(20) }];
+    policy.affinities = vec![Affinity {
+        service: "db".to_owned(),
+        key: zone,
+        direction: AffinityKind::Away,
+        weight: Some(20),
+    }];
     policy.tolerations = vec!["gpu".to_owned()];
     spec
 }
 
 fn job() -> ServiceSpec {
-    let mut job = ServiceSpec { mode: Mode::Job { completions: 2, parallelism: 1 }, ..spec("sum") };
+    let mut job = ServiceSpec { mode: ServiceMode::Job { completions: 2, parallelism: 1 }, ..spec("sum") };
     job.restart.condition = RestartCondition::OnFailure;
     job.job = JobPolicy {
         backoff_limit: 3,
@@ -155,7 +159,8 @@ fn a_state_loads() {
     let rollout = web.rollout.as_ref().expect("a rollout");
     assert_eq!((rollout.phase, web.kept.as_slice()), (RolloutPhase::Running, &[Generation(1)][..]));
     assert!(loaded.instances().any(|instance| instance.beside.is_some()));
-    let ready = |i: &&Arc<skein_common::instance::Instance>| i.observed.progress.phase == Phase::Ready;
+    let ready =
+        |i: &&Arc<skein_common::instance::Instance>| i.observed.progress.phase == InstancePhase::Ready;
     assert!(loaded.instances().filter(ready).all(|instance| instance.ready_since.is_some()));
     assert!(loaded.service_by_name("sum").is_some_and(|job| job.job.is_some()));
     assert!(loaded.instances().any(|instance| !instance.devices.is_empty()));

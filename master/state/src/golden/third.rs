@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, Revision, ServiceId,
-    cluster::{ClusterConfig, RebalanceConfig, RebalanceGoal, SchedulingConfig, ScoreWeights, Weight},
-    placement::Strategy,
+    cluster::{ClusterConfig, RebalanceConfig, RebalanceGoal, SchedulingConfig, ScoreWeight, ScoreWeights},
+    placement::PlacementStrategy,
 };
 
 use super::{golden, plan};
@@ -19,8 +19,8 @@ use crate::{
 fn config() -> ClusterConfig {
     ClusterConfig {
         scheduling: SchedulingConfig {
-            strategy: Some(Strategy::Binpack),
-            weights: ScoreWeights { utilisation: Some(Weight(1_500)), ..ScoreWeights::default() },
+            strategy: Some(PlacementStrategy::Binpack),
+            weights: ScoreWeights { utilisation: Some(ScoreWeight(1_500)), ..ScoreWeights::default() },
             preemption_gap: Some(20),
             rebalance: RebalanceConfig {
                 enabled: Some(true),

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     CommandKind,
     assignment_sync::SentAssignments,
-    drain::Drains,
+    drain::ConnectionDrains,
     invariant,
     testing::{Cluster, global, node, replicated, with_image},
 };
@@ -14,7 +14,8 @@ use crate::{
 /// The instances that this cluster's agents report.
 fn held(cluster: &Cluster) -> Vec<HeldInstance> {
     let of_node = |node: &Arc<Node>| {
-        let update = SentAssignments::new(node.id, 1).everything(&cluster.state, &Drains::default());
+        let update =
+            SentAssignments::new(node.id, 1).full_update(&cluster.state, &ConnectionDrains::default());
         let AssignmentContent::Full(assignments) = update.content else { panic!("all assignments") };
         let node = node.id;
         assignments.into_iter().map(move |assignment| HeldInstance {
@@ -40,8 +41,8 @@ fn restore(backup: &Cluster, now: &Cluster) -> Cluster {
     restored
 }
 
-fn show(state: &ClusterState, comparison: &Comparison) -> Vec<String> {
-    let show = |one: &Finding| {
+fn show(state: &ClusterState, comparison: &RecoveryComparison) -> Vec<String> {
+    let show = |one: &RecoveryDifference| {
         let confirm = if one.needs_discard { " !" } else { "" };
         format!("{:?} {}@{}{confirm}", one.action, one.name, state.node_name(one.node))
     };
@@ -55,7 +56,7 @@ fn id(cluster: &Cluster, service: &str) -> ServiceId {
 type Change = fn(&mut Cluster);
 
 #[test]
-fn what_runs_is_adopted_and_not_restarted() {
+fn running_instances_are_adopted_without_a_restart() {
     let nothing: Change = |_| {};
     let scale: Change = |cluster| cluster.scale(id(cluster, "web"), 3);
     let stop: Change = |cluster| cluster.scale(id(cluster, "web"), 0);
@@ -113,9 +114,9 @@ fn recover(after_backup: Change, during_recovery: Change, expected: &[&str]) {
     for one in running.iter_mut().filter(|one| restored.state.node(one.node).is_none()) {
         one.node = restored.node("n2");
     }
-    let comparison = Comparison::new(&restored.state, &nodes(&restored.state), &running);
+    let comparison = RecoveryComparison::new(&restored.state, &nodes(&restored.state), &running);
     assert_eq!(show(&restored.state, &comparison), expected);
-    let stays = |one: &Finding| one.action == RecoveryAction::Adopt && one.reason.is_empty();
+    let stays = |one: &RecoveryDifference| one.action == RecoveryAction::Adopt && one.reason.is_empty();
     let needs_nothing = comparison.findings.iter().all(stays);
     let finish = CommandKind::Recovery(comparison.finish());
     restored.accept(finish.clone());
@@ -139,7 +140,7 @@ fn recover(after_backup: Change, during_recovery: Change, expected: &[&str]) {
 }
 
 #[test]
-fn only_nodes_that_are_down_may_stay_silent() {
+fn recovery_waits_for_all_nodes_that_are_not_down() {
     let mut cluster = Cluster::new(3);
     let reported = [cluster.node("n1")].into();
     cluster.judge(cluster.node("n3"), Liveness::Down);
@@ -147,7 +148,7 @@ fn only_nodes_that_are_down_may_stay_silent() {
 }
 
 #[test]
-fn nothing_is_lost_without_a_confirmation() {
+fn destructive_recovery_actions_require_confirmation() {
     let mut cluster = Cluster::new(2);
     let web = cluster.create(replicated("web", 2));
     cluster.settle();
@@ -163,7 +164,7 @@ fn nothing_is_lost_without_a_confirmation() {
     let n1 = restored.node("n1");
     let connected: BTreeSet<_> = [new.node].into();
     running.retain(|one| connected.contains(&one.node));
-    let comparison = Comparison::new(&restored.state, &connected, &running);
+    let comparison = RecoveryComparison::new(&restored.state, &connected, &running);
     let other = if connected.contains(&n1) { "n2" } else { "n1" };
     let same = if other == "n1" { "n2" } else { "n1" };
     assert_eq!(
@@ -174,7 +175,7 @@ fn nothing_is_lost_without_a_confirmation() {
 }
 
 #[test]
-fn an_instance_that_runs_again_elsewhere_takes_its_slot() {
+fn rescheduled_instance_takes_over_its_slot() {
     let mut cluster = Cluster::new(2);
     let web = cluster.create(replicated("web", 1));
     cluster.settle();
@@ -187,7 +188,7 @@ fn an_instance_that_runs_again_elsewhere_takes_its_slot() {
     assert_ne!(after.node, Some(home));
 
     let mut restored = restore(&backup, &cluster);
-    let comparison = Comparison::new(&restored.state, &nodes(&restored.state), &held(&cluster));
+    let comparison = RecoveryComparison::new(&restored.state, &nodes(&restored.state), &held(&cluster));
     restored.accept(CommandKind::Recovery(comparison.finish()));
     let live: Vec<_> = restored.live(web).iter().map(|instance| instance.id).collect();
     assert_eq!(live, [after.id]);

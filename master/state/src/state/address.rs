@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_its_own_address_as_long_as_it_lives() {
+    fn service_keeps_a_unique_address_for_its_lifetime() {
         let mut cluster = Cluster::new(1);
         let (web, db) = (cluster.create(replicated("web", 1)), cluster.create(replicated("db", 1)));
         let (first, other) = (address(&cluster, web), address(&cluster, db));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn another_range_moves_who_is_outside_and_a_full_one_leaves_the_rest_without() {
+    fn range_change_readdresses_outside_services_until_it_is_full() {
         let mut cluster = Cluster::new(1);
         let services: Vec<_> = (0..20).map(|n| cluster.create(replicated(&format!("s{n}"), 1))).collect();
         configure(&mut cluster, "10.9.0.0/28");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_an_address_gets_a_free_one_by_a_plan() {
+    fn plan_assigns_a_free_address_to_a_service_without_one() {
         let mut cluster = Cluster::new(1);
         let web = cluster.create(replicated("web", 1));
         let without = |state: &mut ClusterState| {

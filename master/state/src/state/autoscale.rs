@@ -11,11 +11,11 @@ use imbl::Vector;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     Timestamp,
-    service::{AutoscaleMode, Metric, ServiceSpec},
+    service::{AutoscaleMetric, AutoscaleMode, ServiceSpec},
 };
 
 use super::Service;
-use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, MAX_DECISIONS, Step};
+use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, MAX_DECISIONS, ReplicaChange};
 
 /// Maximum number of retained changes. It exceeds the number of changes in any period of a policy.
 const MAX_STEPS: usize = 256;
@@ -40,7 +40,7 @@ pub struct AutoscaleState {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
     /// All changes to the replica count, by the autoscaler or by users, oldest first.
-    pub steps: VecDeque<Step>,
+    pub steps: VecDeque<ReplicaChange>,
     pub burst: Option<Burst>,
     /// The replica count that a user set manually.
     pub floor: Option<ManualFloor>,
@@ -62,7 +62,7 @@ pub struct ManualFloor {
 /// The past demand of a service at low resolution. Forecasts use it, even for a policy that is added later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandHistory {
-    pub metric: Metric,
+    pub metric: AutoscaleMetric,
     /// The target that the numbers refer to.
     pub target_milli: u64,
     /// Number of the latest bucket, counted in five-minute intervals since 1970.
@@ -84,8 +84,8 @@ impl AutoscaleState {
         if by == 0 {
             return;
         }
-        self.steps.push_back(Step { at, by });
-        let stale = |steps: &VecDeque<Step>| {
+        self.steps.push_back(ReplicaChange { at, by });
+        let stale = |steps: &VecDeque<ReplicaChange>| {
             steps.front().is_some_and(|first| steps.len() > MAX_STEPS || at.since(first.at) > STEPS_KEPT)
         };
         while stale(&self.steps) {
@@ -93,7 +93,7 @@ impl AutoscaleState {
         }
     }
 
-    pub(crate) fn tell(&mut self, record: &Arc<DecisionRecord>) {
+    pub(crate) fn record_decision(&mut self, record: &Arc<DecisionRecord>) {
         let lost_or_found = record.broken != self.last.as_ref().is_some_and(|last| last.broken);
         if record.from != record.replicas || lost_or_found {
             self.decisions.push_back(record.clone());
@@ -108,7 +108,7 @@ impl Service {
     /// Whether a policy determines the number of instances.
     #[must_use]
     pub fn is_autoscaled(&self) -> bool {
-        acts(&self.spec) && !self.deleting
+        has_active_policy(&self.spec) && !self.deleting
     }
 
     /// Whether a user has scaled the service to 0. The policy then does nothing until the service is scaled again,
@@ -124,7 +124,7 @@ impl Service {
 
 /// Whether the policy of the spec determines the number of instances.
 #[must_use]
-pub fn acts(spec: &ServiceSpec) -> bool {
+pub fn has_active_policy(spec: &ServiceSpec) -> bool {
     let mode = spec.autoscale.as_deref().map(|policy| policy.mode);
     spec.replicas().is_some() && mode.is_some_and(|mode| mode != AutoscaleMode::Off)
 }
@@ -180,7 +180,7 @@ impl DemandHistory {
         }
     }
 
-    pub(crate) fn begin(metric: Metric, target_milli: u64, bucket: u64, need_milli: u32) -> Self {
+    pub(crate) fn begin(metric: AutoscaleMetric, target_milli: u64, bucket: u64, need_milli: u32) -> Self {
         Self { metric, target_milli, newest: bucket, needs: Vector::unit(need_milli) }
     }
 }

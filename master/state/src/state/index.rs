@@ -10,16 +10,16 @@ use skein_common::{
     ConfigId, InstanceId, NodeId, Resources, ServiceId,
     config::Config,
     event::Event,
-    instance::{Desired, Instance, PortBinding, Slot},
+    instance::{DesiredState, Instance, PortBinding, Slot},
     node::Node,
-    service::{Generation, Metric, Protocol, Publish, Route, ServiceSpec},
+    service::{AutoscaleMetric, Generation, PortPublishing, Protocol, Route, ServiceSpec},
 };
 
-use super::{ClusterState, DemandHistory, Index, Occupancy, RecordedRequest, Service};
+use super::{ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Service, StateIndexes};
 
 /// The data of an instance that the indexes depend on.
 #[derive(PartialEq)]
-struct Footprint<'a> {
+struct IndexedFields<'a> {
     node: Option<NodeId>,
     occupies: Option<NodeId>,
     pending: bool,
@@ -27,20 +27,20 @@ struct Footprint<'a> {
     ports: &'a [PortBinding],
 }
 
-fn footprint(instance: &Instance) -> Footprint<'_> {
-    Footprint {
+fn footprint(instance: &Instance) -> IndexedFields<'_> {
+    IndexedFields {
         node: instance.node,
         occupies: instance.occupies(),
-        pending: instance.node.is_none() && instance.desired == Desired::Run,
-        stopping: instance.desired > Desired::Run && instance.occupies().is_some(),
+        pending: instance.node.is_none() && instance.desired == DesiredState::Run,
+        stopping: instance.desired > DesiredState::Run && instance.occupies().is_some(),
         ports: &instance.ports,
     }
 }
 
 fn ingress_ports(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, u16)> {
     spec.ports.iter().filter_map(|port| match port.publish {
-        Publish::Ingress { port: published } => published.map(|number| (port.protocol, number)),
-        Publish::Host { .. } => None,
+        PortPublishing::Ingress { port: published } => published.map(|number| (port.protocol, number)),
+        PortPublishing::Host { .. } => None,
     })
 }
 
@@ -86,7 +86,7 @@ impl ClusterState {
         for port in ingress_ports(&service.spec) {
             self.index.ingress_ports.insert(port, service.id);
         }
-        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::takes) {
+        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
             self.index.routes.insert(key, (service.id, has_tls));
         }
         for name in repelled(&service.spec) {
@@ -112,7 +112,7 @@ impl ClusterState {
 
     pub(crate) fn forget_demand(&mut self, id: ServiceId, gone: impl Fn(&DemandHistory) -> bool) {
         // The first metric in the order of keys.
-        let own = self.demand.range((id, Metric::Cpu)..).take_while(|((owner, _), _)| *owner == id);
+        let own = self.demand.range((id, AutoscaleMetric::Cpu)..).take_while(|((owner, _), _)| *owner == id);
         let lost: Vec<_> = own.filter(|(_, history)| gone(history)).map(|(key, _)| key.clone()).collect();
         for key in lost {
             self.demand.remove(&key);
@@ -157,7 +157,7 @@ impl ClusterState {
                 self.index.ingress_ports.remove(&port);
             }
         }
-        for (key, _) in service.spec.routes.iter().flat_map(Route::takes) {
+        for (key, _) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
             if self.index.routes.get(&key).is_some_and(|(owner, _)| *owner == service.id) {
                 self.index.routes.remove(&key);
             }
@@ -276,7 +276,7 @@ impl ClusterState {
             let reserved = before.reserved.saturating_add(self.reservation(instance));
             let instances = before.instances.saturating_add(1);
             let pids = before.pids.saturating_add(self.pids(instance));
-            self.index.set_occupancy(node, Occupancy { reserved, instances, pids });
+            self.index.set_occupancy(node, NodeOccupancy { reserved, instances, pids });
             if let Some(node) = self.nodes.get(&node) {
                 self.index.take_ports(&node.description.address, instance.id, &instance.ports);
             }
@@ -300,7 +300,7 @@ impl ClusterState {
             let reserved = before.reserved.saturating_sub(self.reservation(instance));
             let instances = before.instances.saturating_sub(1);
             let pids = before.pids.saturating_sub(self.pids(instance));
-            self.index.set_occupancy(node, Occupancy { reserved, instances, pids });
+            self.index.set_occupancy(node, NodeOccupancy { reserved, instances, pids });
             if let Some(node) = self.nodes.get(&node) {
                 self.index.release_ports(&node.description.address, instance.id, &instance.ports);
             }
@@ -349,7 +349,7 @@ impl ClusterState {
     }
 }
 
-impl Index {
+impl StateIndexes {
     fn stop_repelling(&mut self, name: &str, service: ServiceId) {
         let Some(services) = self.repelling.get_mut(name) else { return };
         services.remove(&service);
@@ -358,8 +358,8 @@ impl Index {
         }
     }
 
-    fn set_occupancy(&mut self, node: NodeId, occupancy: Occupancy) {
-        if occupancy == Occupancy::default() {
+    fn set_occupancy(&mut self, node: NodeId, occupancy: NodeOccupancy) {
+        if occupancy == NodeOccupancy::default() {
             self.occupancy.remove(&node);
         } else {
             self.occupancy.insert(node, occupancy);

@@ -6,40 +6,45 @@
 
 use std::sync::Arc;
 
-use super::{Change, ClusterState};
+use super::{ClusterState, StateChange};
 
 impl ClusterState {
     /// Whether the services, nodes and settings of these changes are still as they were then.
     #[must_use]
-    pub fn is_as_left_by(&self, changes: &[Change]) -> bool {
+    pub fn is_as_left_by(&self, changes: &[StateChange]) -> bool {
         changes.iter().all(|change| match change {
-            Change::Service { service, deleted: false } => {
+            StateChange::Service { service, deleted: false } => {
                 self.services.get(&service.id).is_some_and(|present| Arc::ptr_eq(present, service))
             }
-            Change::Node { node, deleted: false } => {
+            StateChange::Node { node, deleted: false } => {
                 self.nodes.get(&node.id).is_some_and(|present| Arc::ptr_eq(present, node))
             }
-            Change::Settings(settings) => Arc::ptr_eq(&self.settings, settings),
-            Change::Service { .. } | Change::Node { .. } | Change::Instance { .. } | Change::Event(_) => true,
+            StateChange::Settings(settings) => Arc::ptr_eq(&self.settings, settings),
+            StateChange::Service { .. }
+            | StateChange::Node { .. }
+            | StateChange::Instance { .. }
+            | StateChange::Event(_) => true,
         })
     }
 
     /// This state, but with the services, nodes and settings of these changes as they were then.
     #[must_use]
-    pub fn with(&self, changes: &[Change]) -> Self {
+    pub fn with(&self, changes: &[StateChange]) -> Self {
         let mut state = self.clone();
         for change in changes {
             match change {
-                Change::Service { service, deleted: false } => {
+                StateChange::Service { service, deleted: false } => {
                     state.services.insert(service.id, service.clone());
                 }
-                Change::Node { node, deleted: false } => {
+                StateChange::Node { node, deleted: false } => {
                     state.nodes.insert(node.id, node.clone());
                 }
-                Change::Settings(settings) => state.settings = settings.clone(),
+                StateChange::Settings(settings) => state.settings = settings.clone(),
                 // Instances are shown in their current state, and deleted objects stay deleted.
-                Change::Service { .. } | Change::Node { .. } | Change::Instance { .. } | Change::Event(_) => {
-                }
+                StateChange::Service { .. }
+                | StateChange::Node { .. }
+                | StateChange::Instance { .. }
+                | StateChange::Event(_) => {}
             }
         }
         state

@@ -8,22 +8,24 @@ use skein_common::{
     ClusterId, ConfigId, InstanceId, NodeId, PoolId, Resources, Revision, ServiceId, Timestamp,
     config::Config,
     event::Event,
-    instance::{Desired, Instance, Slot},
-    monitoring::Monitoring,
+    instance::{DesiredState, Instance, Slot},
+    monitoring::SamplingSettings,
     node::{Liveness, Node},
-    placeholder::Names,
+    placeholder::PlaceholderValues,
     placement::Affinity,
     pool::Pool,
-    service::{Generation, JobPhase, Metric, Protocol, RouteKey, ServiceSpec},
+    service::{AutoscaleMetric, Generation, JobPhase, Protocol, RouteKey, ServiceSpec},
 };
 
-use super::{ClusterState, DemandHistory, Occupancy, RecordedRequest, Recovery, Service, Settings};
-use crate::{alerts::Alerts, feature_level::Level};
+use super::{
+    ClusterSettings, ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Recovery, Service,
+};
+use crate::{alerts::AlertingState, feature_level::FeatureLevel};
 
 impl ClusterState {
     /// The past demand of a service, as measured by one metric.
     #[must_use]
-    pub fn demand(&self, service: ServiceId, metric: &Metric) -> Option<&Arc<DemandHistory>> {
+    pub fn demand(&self, service: ServiceId, metric: &AutoscaleMetric) -> Option<&Arc<DemandHistory>> {
         self.demand.get(&(service, metric.clone()))
     }
 
@@ -35,7 +37,7 @@ impl ClusterState {
 
     /// The feature level of the cluster, which all masters support.
     #[must_use]
-    pub const fn level(&self) -> Level {
+    pub const fn level(&self) -> FeatureLevel {
         self.level
     }
 
@@ -53,7 +55,7 @@ impl ClusterState {
 
     /// Settings of the cluster as a whole.
     #[must_use]
-    pub const fn settings(&self) -> &Arc<Settings> {
+    pub const fn settings(&self) -> &Arc<ClusterSettings> {
         &self.settings
     }
 
@@ -65,7 +67,7 @@ impl ClusterState {
 
     /// The replicated state of alerting.
     #[must_use]
-    pub const fn alerts(&self) -> &Arc<Alerts> {
+    pub const fn alerts(&self) -> &Arc<AlertingState> {
         &self.alerts
     }
 
@@ -157,8 +159,8 @@ impl ClusterState {
 
     /// The values of the placeholders in the spec of an instance; `None` before it has a node.
     #[must_use]
-    pub fn names_of<'a>(&'a self, instance: &Instance) -> Option<Names<'a>> {
-        Some(Names {
+    pub fn names_of<'a>(&'a self, instance: &Instance) -> Option<PlaceholderValues<'a>> {
+        Some(PlaceholderValues {
             node: self.node(instance.node?)?,
             service: instance.service,
             spec: self.spec_of(instance)?,
@@ -169,11 +171,11 @@ impl ClusterState {
 
     /// How often agents measure the usage of nodes and containers.
     #[must_use]
-    pub fn monitoring(&self) -> Monitoring {
+    pub fn monitoring(&self) -> SamplingSettings {
         let config = &self.settings.config.monitoring;
-        let usual = Monitoring::default();
+        let usual = SamplingSettings::default();
         let own = self.services().filter_map(|service| Some((service.id, service.spec.monitoring_interval?)));
-        Monitoring {
+        SamplingSettings {
             interval: config.interval.unwrap_or(usual.interval),
             sampling: config.sampling.unwrap_or(usual.sampling),
             services: own.collect(),
@@ -186,7 +188,7 @@ impl ClusterState {
     pub fn is_current(&self, instance: &Instance) -> bool {
         self.service(instance.service).is_some_and(|service| {
             instance.generation == service.generation
-                || self.spec_of(instance).is_some_and(|spec| spec.runs_like(&service.spec))
+                || self.spec_of(instance).is_some_and(|spec| spec.can_reuse_instances(&service.spec))
         })
     }
 
@@ -194,14 +196,16 @@ impl ClusterState {
     pub fn current_generations<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = Generation> + 'a {
         service.holds().filter(move |generation| {
             *generation == service.generation
-                || self.spec(service.id, *generation).is_some_and(|spec| spec.runs_like(&service.spec))
+                || self
+                    .spec(service.id, *generation)
+                    .is_some_and(|spec| spec.can_reuse_instances(&service.spec))
         })
     }
 
     /// Whether the instance may get requests: it should run, is ready, and its node is not down.
     #[must_use]
     pub fn is_serving(&self, instance: &Instance) -> bool {
-        instance.desired == Desired::Run && instance.is_ready() && !self.is_out_of_reach(instance)
+        instance.desired == DesiredState::Run && instance.is_ready() && !self.is_out_of_reach(instance)
     }
 
     /// Whether the instance was abandoned with its node, or is pinned to a node that is down. An instance of a global
@@ -305,7 +309,7 @@ impl ClusterState {
     /// Services with a stored spec that uses this config, for display: `service web`, `service web (generation 3)`.
     #[must_use]
     pub fn config_users(&self, id: ConfigId) -> Vec<String> {
-        let holders = self.specs.iter().filter(|(_, spec)| spec.names_config(id));
+        let holders = self.specs.iter().filter(|(_, spec)| spec.uses_config(id));
         let users = holders.map(|((service, generation), spec)| {
             let is_present = self.services.get(service).is_some_and(|one| one.generation == *generation);
             if is_present {
@@ -359,7 +363,7 @@ impl ClusterState {
 
     /// The number of these instances and the sum of their reservations.
     #[must_use]
-    pub fn occupancy(&self, node: NodeId) -> Occupancy {
+    pub fn occupancy(&self, node: NodeId) -> NodeOccupancy {
         self.index.occupancy.get(&node).copied().unwrap_or_default()
     }
 
@@ -446,7 +450,7 @@ impl Service {
     /// The last generation whose rollout was complete, while the current rollout is paused.
     #[must_use]
     pub fn held_generation(&self) -> Option<Generation> {
-        let rollout = self.rollout.as_ref().filter(|rollout| rollout.is_held_up())?;
+        let rollout = self.rollout.as_ref().filter(|rollout| rollout.is_waiting_for_user())?;
         self.kept.contains(&rollout.from).then_some(rollout.from)
     }
 

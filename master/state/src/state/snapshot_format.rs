@@ -16,8 +16,10 @@ use skein_common::{
     service::{Generation, ServiceSpec},
 };
 
-use super::{ClusterState, DemandHistory, RecordedRequest, Service, Settings, WrittenObjects};
-use crate::{access::AccessState, alerts::Alerts, feature_level::Level, volume_backups::ReplicaBackups};
+use super::{ClusterSettings, ClusterState, DemandHistory, RecordedRequest, Service, WrittenObjects};
+use crate::{
+    access::AccessState, alerts::AlertingState, feature_level::FeatureLevel, volume_backups::ReplicaBackups,
+};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {
@@ -35,7 +37,7 @@ pub(super) struct Stored {
     #[serde(default)]
     written: WrittenObjects,
     #[serde(default)]
-    settings: Arc<Settings>,
+    settings: Arc<ClusterSettings>,
     #[serde(default)]
     homes: Vec<(ServiceId, Slot, NodeId)>,
     #[serde(default)]
@@ -45,11 +47,11 @@ pub(super) struct Stored {
     #[serde(default)]
     pools: Vec<Arc<Pool>>,
     #[serde(default)]
-    alerts: Arc<Alerts>,
+    alerts: Arc<AlertingState>,
     #[serde(default)]
     access: Arc<AccessState>,
-    #[serde(default, skip_serializing_if = "Level::is_first")]
-    level: Level,
+    #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
+    level: FeatureLevel,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     backups: Vec<(ServiceId, Slot, Arc<ReplicaBackups>)>,
 }

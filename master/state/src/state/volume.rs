@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     instance::Slot,
-    placeholder::Names,
+    placeholder::PlaceholderValues,
     service::{BackupMethod, Mount},
 };
 
@@ -139,7 +139,7 @@ impl ClusterState {
         let Some(node) = self.node(node) else { return Vec::new() };
         // The names of volumes do not depend on the instance, because instances are replaced.
         let instance = InstanceId::from_random(1);
-        let names = Names { node, service: service.id, spec: &service.spec, instance, slot };
+        let names = PlaceholderValues { node, service: service.id, spec: &service.spec, instance, slot };
         let mounts = service.spec.container.mounts.iter();
         let local = mounts.filter(|mount| mount.is_local_volume() && is_wanted(mount));
         local.map(|mount| names.fill(&mount.source)).collect()

@@ -30,7 +30,7 @@ impl Cluster {
     /// Applies one pass of the planner. Returns whether it changed anything.
     pub fn step(&mut self) -> bool {
         let plan = self.plan();
-        self.carry_out(plan)
+        self.apply_plan(plan)
     }
 
     /// Applies plans until there is nothing left to do.

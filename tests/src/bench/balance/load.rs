@@ -27,7 +27,7 @@ const LARGEST_ANSWER: usize = 4 << 10;
 
 /// The result of a measurement.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct HttpLoadResult {
     pub answered: u64,
     /// Requests that timed out or got a status other than 200.
     pub failed: u64,
@@ -35,7 +35,7 @@ pub struct Load {
     pub over: Duration,
 }
 
-impl Load {
+impl HttpLoadResult {
     #[must_use]
     pub fn per_second(&self) -> f64 {
         self.answered as f64 / self.over.as_secs_f64()
@@ -46,14 +46,14 @@ impl Load {
 ///
 /// # Errors
 /// When no request gets a response.
-pub async fn run(port: u16, clients: usize, over: Duration) -> Result<Load> {
+pub async fn run(port: u16, clients: usize, over: Duration) -> Result<HttpLoadResult> {
     match found("wrk") {
         Some(program) => wrk(program, port, clients, over).await,
-        None => own(port, clients, over).await,
+        None => run_builtin(port, clients, over).await,
     }
 }
 
-async fn wrk(program: PathBuf, port: u16, clients: usize, over: Duration) -> Result<Load> {
+async fn wrk(program: PathBuf, port: u16, clients: usize, over: Duration) -> Result<HttpLoadResult> {
     let arguments = [
         "-t1".to_owned(),
         format!("-c{clients}"),
@@ -67,7 +67,7 @@ async fn wrk(program: PathBuf, port: u16, clients: usize, over: Duration) -> Res
 }
 
 /// Parses the summary that wrk prints.
-fn read(said: &str) -> Result<Load> {
+fn read(said: &str) -> Result<HttpLoadResult> {
     let lines = || said.lines().map(str::trim);
     let (answered, over) = lines().find_map(|line| line.split_once(" requests in ")).context("requests")?;
     let failed = |prefix: &str| {
@@ -76,7 +76,7 @@ fn read(said: &str) -> Result<Load> {
         Some(numbers.sum::<u64>())
     };
     let failed = ["Non-2xx or 3xx responses:", "Socket errors:"].iter().filter_map(|prefix| failed(prefix));
-    Ok(Load {
+    Ok(HttpLoadResult {
         answered: answered.parse().context("requests")?,
         failed: failed.sum(),
         p99: time_of(lines().find_map(|line| line.strip_prefix("99%")).context("99%")?)?,
@@ -103,7 +103,7 @@ fn time_of(text: &str) -> Result<Duration> {
 ///
 /// # Errors
 /// When no request gets a response.
-pub async fn own(port: u16, clients: usize, over: Duration) -> Result<Load> {
+pub async fn run_builtin(port: u16, clients: usize, over: Duration) -> Result<HttpLoadResult> {
     let (told, heard) = tokio::sync::oneshot::channel();
     let worker = thread::spawn(move || {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
@@ -118,7 +118,7 @@ pub async fn own(port: u16, clients: usize, over: Duration) -> Result<Load> {
     Ok(load)
 }
 
-async fn all(port: u16, clients: usize, over: Duration) -> Result<Load> {
+async fn all(port: u16, clients: usize, over: Duration) -> Result<HttpLoadResult> {
     let begin = Instant::now();
     let until = begin + over;
     let mut clients: Vec<_> = (0..clients).map(|_| task::spawn_local(one(port, until))).collect();
@@ -129,7 +129,7 @@ async fn all(port: u16, clients: usize, over: Duration) -> Result<Load> {
         whole.add(times)?;
         failed += failures;
     }
-    Ok(Load {
+    Ok(HttpLoadResult {
         answered: whole.len(),
         failed,
         p99: Duration::from_micros(whole.value_at_quantile(0.99)),
@@ -142,7 +142,7 @@ async fn one(port: u16, until: Instant) -> Result<(Histogram<u64>, u64)> {
     let mut stream = None;
     while Instant::now() < until {
         let begin = Instant::now();
-        let answer = time::timeout(PATIENCE, ask(port, &mut stream)).await;
+        let answer = time::timeout(PATIENCE, send_one_request(port, &mut stream)).await;
         if matches!(answer, Ok(Ok(200))) {
             times.record(u64::try_from(begin.elapsed().as_micros())?.max(1))?;
         } else {
@@ -155,7 +155,7 @@ async fn one(port: u16, until: Instant) -> Result<(Histogram<u64>, u64)> {
 }
 
 /// Sends one request, and returns the status of the response.
-async fn ask(port: u16, kept: &mut Option<TcpStream>) -> Result<u16> {
+async fn send_one_request(port: u16, kept: &mut Option<TcpStream>) -> Result<u16> {
     let stream = match kept {
         Some(stream) => stream,
         None => kept.insert(connect(port).await?),
@@ -166,7 +166,7 @@ async fn ask(port: u16, kept: &mut Option<TcpStream>) -> Result<u16> {
         let count = stream.read(&mut buffer[filled..]).await?;
         ensure!(count > 0, "the connection ended");
         filled += count;
-        if let Some(status) = whole(&buffer[..filled])? {
+        if let Some(status) = status_if_complete(&buffer[..filled])? {
             return Ok(status);
         }
     }
@@ -179,7 +179,7 @@ async fn connect(port: u16) -> Result<TcpStream> {
 }
 
 /// Returns the status once the response is complete.
-fn whole(answer: &[u8]) -> Result<Option<u16>> {
+fn status_if_complete(answer: &[u8]) -> Result<Option<u16>> {
     let Some(head) = answer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let text = std::str::from_utf8(&answer[..head])?;
     let status = text.get(9..12).context("a status")?.parse()?;
@@ -197,7 +197,8 @@ pub async fn idle(port: u16, count: usize) -> Result<Vec<TcpStream>> {
     let mut open = Vec::with_capacity(count);
     for _ in 0..count {
         let mut stream = None;
-        let status = time::timeout(PATIENCE, ask(port, &mut stream)).await.context("in time")??;
+        let status =
+            time::timeout(PATIENCE, send_one_request(port, &mut stream)).await.context("in time")??;
         ensure!(status == 200, "an idle connection's one answer was {status}");
         open.extend(stream);
     }
@@ -209,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_wrk_says_is_understood() {
+    fn wrk_output_is_parsed() {
         let said = "Running 4s test @ http://127.0.0.1:1/\n  1 threads and 64 connections\n  Latency Distribution\n     \
                     50%    1.50ms\n     99%  812.00us\n  163200 requests in 4.00s, 30.1MB read\n  Socket errors: \
                     connect 0, read 1, write 0, timeout 2\n  Non-2xx or 3xx responses: 4\nRequests/sec:  40800.11\n";
@@ -220,10 +221,10 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_whole_when_its_body_is_there() {
+    fn a_response_is_complete_once_its_body_has_arrived() {
         let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-        assert_eq!(whole(answer).expect("an answer"), Some(200));
-        assert_eq!(whole(&answer[..answer.len() - 1]).expect("a part"), None);
-        assert!(whole(b"nonsense\r\n\r\n").is_err());
+        assert_eq!(status_if_complete(answer).expect("an answer"), Some(200));
+        assert_eq!(status_if_complete(&answer[..answer.len() - 1]).expect("a part"), None);
+        assert!(status_if_complete(b"nonsense\r\n\r\n").is_err());
     }
 }

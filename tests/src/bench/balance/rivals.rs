@@ -12,14 +12,14 @@ use std::{
 
 use anyhow::{Context as _, Result};
 
-use crate::{ports::Port, process::Process};
+use crate::{ports::ReservedPort, process::TestProcess};
 
 /// Debian installs them in directories that may not be in a user's PATH.
 const FOLDERS: [&str; 2] = ["/usr/sbin", "/usr/bin"];
 
 /// The load balancer that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Carrier {
+pub enum BalancerProduct {
     Skein,
     Haproxy,
     Nginx,
@@ -27,12 +27,12 @@ pub enum Carrier {
 
 /// The protocol level at which it works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub enum BalancerProtocol {
     Http,
     Tcp,
 }
 
-impl Mode {
+impl BalancerProtocol {
     const fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -49,16 +49,22 @@ pub fn found(name: &str) -> Option<PathBuf> {
     known.map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
-impl Carrier {
+impl BalancerProduct {
     /// Starts the program on this port. Returns `None` if it is not installed or does not support the mode.
     ///
     /// # Errors
     /// When it does not start.
-    pub fn start(self, mode: Mode, port: &Port, backends: &[Port], folder: &Path) -> Result<Option<Process>> {
+    pub fn start(
+        self,
+        mode: BalancerProtocol,
+        port: &ReservedPort,
+        backends: &[ReservedPort],
+        folder: &Path,
+    ) -> Result<Option<TestProcess>> {
         let name = format!("{self:?}-{}-{}", mode.name(), port.number()).to_lowercase();
         let mut process = match self {
             Self::Skein => {
-                let endpoints: Vec<String> = backends.iter().map(Port::to_string).collect();
+                let endpoints: Vec<String> = backends.iter().map(ReservedPort::to_string).collect();
                 let arguments = vec![
                     "proxy".to_owned(),
                     format!("--listen={}", port.number()),
@@ -72,17 +78,19 @@ impl Carrier {
                 let file = folder.join(format!("{name}.cfg"));
                 fs::write(&file, haproxy(mode, port, backends)?)?;
                 let file = file.to_str().context("a path in UTF-8")?.to_owned();
-                Process::foreign(&name, &program, vec!["-db".to_owned(), "-f".to_owned(), file], folder)
+                TestProcess::foreign(&name, &program, vec!["-db".to_owned(), "-f".to_owned(), file], folder)
             }
             Self::Nginx => {
-                let Some(program) = found("nginx").filter(|_| mode == Mode::Http) else { return Ok(None) };
+                let Some(program) = found("nginx").filter(|_| mode == BalancerProtocol::Http) else {
+                    return Ok(None);
+                };
                 let own = folder.join(&name);
                 fs::create_dir_all(&own)?;
                 let file = own.join("nginx.conf");
                 fs::write(&file, nginx(&own, port, backends)?)?;
                 let path = |path: &Path| path.to_str().map(ToOwned::to_owned).context("a path in UTF-8");
                 let arguments = vec!["-p".to_owned(), path(&own)?, "-c".to_owned(), path(&file)?];
-                Process::foreign(&name, &program, arguments, folder)
+                TestProcess::foreign(&name, &program, arguments, folder)
             }
         };
         process.start()?;
@@ -90,10 +98,10 @@ impl Carrier {
     }
 }
 
-fn haproxy(mode: Mode, port: &Port, backends: &[Port]) -> Result<String> {
+fn haproxy(mode: BalancerProtocol, port: &ReservedPort, backends: &[ReservedPort]) -> Result<String> {
     let mode_lines = match mode {
-        Mode::Http => "  mode http\n  option forwardfor\n  http-reuse always\n",
-        Mode::Tcp => "  mode tcp\n",
+        BalancerProtocol::Http => "  mode http\n  option forwardfor\n  http-reuse always\n",
+        BalancerProtocol::Tcp => "  mode tcp\n",
     };
     let mut text = format!(
         "global\n  nbthread 1\ndefaults\n{mode_lines}  timeout connect 2s\n  timeout client 5m\n  \
@@ -106,7 +114,7 @@ fn haproxy(mode: Mode, port: &Port, backends: &[Port]) -> Result<String> {
     Ok(text)
 }
 
-fn nginx(own: &Path, port: &Port, backends: &[Port]) -> Result<String> {
+fn nginx(own: &Path, port: &ReservedPort, backends: &[ReservedPort]) -> Result<String> {
     let own = own.display();
     let mut servers = String::new();
     for backend in backends {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, Result};
-use skein_hollow::{AppliedEndpoints, Flock};
+use skein_hollow::{AppliedEndpoints, HollowFleet};
 use tokio::{
     sync::mpsc,
     time::{self, Instant},
@@ -13,8 +13,8 @@ use tokio::{
 
 use crate::{
     bench::{
-        Plan,
-        figure::{Figure, Table, Target, Unit},
+        BenchSettings,
+        results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
     },
     deployment::Deployment,
     spec,
@@ -27,10 +27,10 @@ const CHANGES: usize = 40;
 
 /// # Errors
 /// When the cluster does not reach the desired state.
-pub async fn measure(plan: &Plan) -> Result<Table> {
+pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 0, &crate::bench::options()).await?;
     let (applied, mut heard) = mpsc::unbounded_channel();
-    let flock = Flock {
+    let flock = HollowFleet {
         masters: skein.api_addresses(),
         agents: AGENTS,
         first: 0,
@@ -41,24 +41,26 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
     let agents = tokio::spawn(skein_hollow::run(flock));
     skein.client.apply(spec::service("web").port(8080).replicas(REPLICAS)).await?;
     let mut known = BTreeMap::new();
-    agree(&mut heard, &mut known, REPLICAS as usize).await.context("all agents know all endpoints")?;
-    let (mut all, mut each) = (Figure::new(Unit::Milliseconds), Vec::new());
+    wait_for_endpoints(&mut heard, &mut known, REPLICAS as usize)
+        .await
+        .context("all agents know all endpoints")?;
+    let (mut all, mut each) = (BenchMeasurement::new(MeasurementUnit::Milliseconds), Vec::new());
     for change in 0..CHANGES.max(plan.rounds) {
         // Alternately scales down and up, so that an endpoint is removed and another one is added.
         let replicas = if change % 2 == 0 { REPLICAS - 1 } else { REPLICAS };
         let begin = Instant::now();
         skein.client.scale("web", replicas).await?;
-        let times = agree(&mut heard, &mut known, replicas as usize).await?;
+        let times = wait_for_endpoints(&mut heard, &mut known, replicas as usize).await?;
         let times: Vec<f64> =
             times.into_iter().map(|at| at.saturating_duration_since(begin).as_secs_f64() * 1e3).collect();
         all.add(times.iter().copied().fold(0.0, f64::max));
         each.extend(times);
     }
     each.sort_by(f64::total_cmp);
-    let mut p99 = Figure::new(Unit::Milliseconds);
+    let mut p99 = BenchMeasurement::new(MeasurementUnit::Milliseconds);
     p99.add(*each.get(each.len() * 99 / 100).context("no times")?);
-    let mut table = Table::new(format!("Endpoints to {AGENTS} hollow agents, {CHANGES} changes"), "");
-    table.add("scale asked for → applied by an agent, p99", p99, None, Some(Target::AtMost(200.0)));
+    let mut table = ResultTable::new(format!("Endpoints to {AGENTS} hollow agents, {CHANGES} changes"), "");
+    table.add("scale asked for → applied by an agent, p99", p99, None, Some(BenchTarget::AtMost(200.0)));
     table.add("scale asked for → applied by all agents", all, None, None);
     agents.abort();
     skein.machines.passed();
@@ -66,7 +68,7 @@ pub async fn measure(plan: &Plan) -> Result<Table> {
 }
 
 /// Waits until every agent has applied this number of endpoints, and returns when each of them did.
-async fn agree(
+async fn wait_for_endpoints(
     heard: &mut mpsc::UnboundedReceiver<AppliedEndpoints>,
     known: &mut BTreeMap<usize, usize>,
     wanted: usize,

@@ -28,9 +28,9 @@ use skein_agent_balancer::{Balancer, ProxyConfig};
 use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
-    service::{Algorithm, BalanceMode, BalancePolicy, Protocol},
+    service::{BalanceMode, BalancePolicy, BalancingAlgorithm, Protocol},
 };
-use skein_tests::traffic::{Shape, Traffic};
+use skein_tests::traffic::{Traffic, TrafficShape};
 use tokio::{net::TcpListener, runtime, sync::Semaphore, task, time};
 use tokio_util::sync::CancellationToken;
 
@@ -38,15 +38,15 @@ use tokio_util::sync::CancellationToken;
 const PERSISTENT: u32 = 20;
 
 #[derive(Debug, Subcommand)]
-pub enum Arguments {
+pub enum BalancePeerCommand {
     /// Shares what comes to the port out among the endpoints.
     Proxy {
         #[arg(long)]
         listen: u16,
-        #[arg(long, default_value_t = Mode::Http)]
-        mode: Mode,
-        #[arg(long, default_value_t = Choice::LeastRequests)]
-        algorithm: Choice,
+        #[arg(long, default_value_t = PeerProtocol::Http)]
+        mode: PeerProtocol,
+        #[arg(long, default_value_t = PeerAlgorithm::LeastRequests)]
+        algorithm: PeerAlgorithm,
         #[arg(long, default_value_t = 1)]
         threads: usize,
         /// In milliseconds, to the head of an answer.
@@ -59,8 +59,8 @@ pub enum Arguments {
     Backend {
         #[arg(long)]
         listen: u16,
-        #[arg(long, default_value_t = Behaviour::Answers)]
-        behaviour: Behaviour,
+        #[arg(long, default_value_t = BackendBehaviour::Answers)]
+        behaviour: BackendBehaviour,
         /// Microseconds of work for each request; at most `--workers` are worked on at once.
         #[arg(long, default_value_t = 0)]
         work: u64,
@@ -78,20 +78,20 @@ pub enum Arguments {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Mode {
+pub enum PeerProtocol {
     Http,
     Tcp,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Choice {
+pub enum PeerAlgorithm {
     RoundRobin,
     LeastRequests,
     Adaptive,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Behaviour {
+pub enum BackendBehaviour {
     Answers,
     Hangs,
     Fails,
@@ -106,46 +106,46 @@ macro_rules! shown_as_values {
         }
     )*};
 }
-shown_as_values!(Mode, Choice, Behaviour);
+shown_as_values!(PeerProtocol, PeerAlgorithm, BackendBehaviour);
 
-pub fn run(arguments: Arguments) -> ExitCode {
+pub fn run(arguments: BalancePeerCommand) -> ExitCode {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     task::LocalSet::new().block_on(&runtime, serve(arguments))
 }
 
-async fn serve(arguments: Arguments) -> ExitCode {
+async fn serve(arguments: BalancePeerCommand) -> ExitCode {
     match arguments {
-        Arguments::Proxy { listen, mode, algorithm, threads, request_timeout, endpoints } => {
+        BalancePeerCommand::Proxy { listen, mode, algorithm, threads, request_timeout, endpoints } => {
             let mut policy = BalancePolicy {
                 mode: match mode {
-                    Mode::Http => BalanceMode::Http,
-                    Mode::Tcp => BalanceMode::Tcp,
+                    PeerProtocol::Http => BalanceMode::Http,
+                    PeerProtocol::Tcp => BalanceMode::Tcp,
                 },
                 algorithm: match algorithm {
-                    Choice::RoundRobin => Algorithm::RoundRobin,
-                    Choice::LeastRequests => Algorithm::LeastRequests,
-                    Choice::Adaptive => Algorithm::Adaptive,
+                    PeerAlgorithm::RoundRobin => BalancingAlgorithm::RoundRobin,
+                    PeerAlgorithm::LeastRequests => BalancingAlgorithm::LeastRequests,
+                    PeerAlgorithm::Adaptive => BalancingAlgorithm::Adaptive,
                 },
                 ..BalancePolicy::default()
             };
             policy.timeouts.request = Duration::from_millis(request_timeout);
             proxy(listen, threads, policy, &endpoints).await;
         }
-        Arguments::Backend { listen, behaviour, work, workers } => {
+        BalancePeerCommand::Backend { listen, behaviour, work, workers } => {
             backend(listen, behaviour, Duration::from_micros(work), workers).await;
         }
-        Arguments::Clients { address, per_second } => return clients(address, per_second).await,
+        BalancePeerCommand::Clients { address, per_second } => return clients(address, per_second).await,
     }
     ExitCode::SUCCESS
 }
 
 async fn clients(address: SocketAddr, per_second: u32) -> ExitCode {
     let (addresses, fresh) = ([address.to_string()], per_second / 2);
-    let none = Shape { kept: 0, per_second: 0, fresh_per_second: 0 };
+    let none = TrafficShape { kept: 0, per_second: 0, fresh_per_second: 0 };
     let began = Instant::now();
-    let persistent = Shape { kept: PERSISTENT, per_second: per_second - fresh, ..none };
+    let persistent = TrafficShape { kept: PERSISTENT, per_second: per_second - fresh, ..none };
     let persistent = Traffic::start(&addresses, persistent);
-    let new = Traffic::start(&addresses, Shape { fresh_per_second: fresh, ..none });
+    let new = Traffic::start(&addresses, TrafficShape { fresh_per_second: fresh, ..none });
     task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()))
         .await
         .expect("a thread")
@@ -207,7 +207,7 @@ async fn proxy(listen: u16, threads: usize, policy: BalancePolicy, endpoints: &[
     running.await.expect("the balancer runs");
 }
 
-async fn backend(listen: u16, behaviour: Behaviour, work: Duration, workers: usize) {
+async fn backend(listen: u16, behaviour: BackendBehaviour, work: Duration, workers: usize) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, listen)).await.expect("the port is free");
     let workers = Arc::new(Semaphore::new(workers));
     loop {
@@ -222,11 +222,11 @@ async fn backend(listen: u16, behaviour: Behaviour, work: Duration, workers: usi
 }
 
 async fn answer(
-    behaviour: Behaviour,
+    behaviour: BackendBehaviour,
     work: Duration,
     workers: &Semaphore,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    if behaviour == Behaviour::Hangs {
+    if behaviour == BackendBehaviour::Hangs {
         std::future::pending::<()>().await;
     }
     if !work.is_zero() {
@@ -234,7 +234,7 @@ async fn answer(
         time::sleep(work).await; // polls: nothing, this is the work
     }
     let mut response = Response::new(Full::new(Bytes::from_static(&[b'x'; 128])));
-    if behaviour == Behaviour::Fails {
+    if behaviour == BackendBehaviour::Fails {
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     }
     Ok(response)

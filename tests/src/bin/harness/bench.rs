@@ -7,14 +7,14 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum as _};
 use skein_tests::{
-    bench::{Bench, Plan},
+    bench::{BenchSettings, BenchmarkKind},
     machines,
 };
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct BenchArgs {
     /// Which tables; all of them when none is named.
-    benches: Vec<Bench>,
+    benches: Vec<BenchmarkKind>,
     /// One short round of everything.
     #[arg(long)]
     quick: bool,
@@ -29,13 +29,13 @@ pub struct Arguments {
     kills: Option<usize>,
 }
 
-pub fn run(arguments: &Arguments) -> ExitCode {
-    let mut plan = if arguments.quick { Plan::QUICK } else { Plan::FULL };
+pub fn run(arguments: &BenchArgs) -> ExitCode {
+    let mut plan = if arguments.quick { BenchSettings::QUICK } else { BenchSettings::FULL };
     plan.rounds = arguments.rounds.unwrap_or(plan.rounds).max(1);
     plan.kills = arguments.kills.unwrap_or(plan.kills).max(1);
     plan.clients = arguments.clients;
     let benches = match arguments.benches.as_slice() {
-        [] => Bench::value_variants(),
+        [] => BenchmarkKind::value_variants(),
         named => named,
     };
     let mut failed = false;

@@ -7,14 +7,14 @@ use std::{process::ExitCode, time::Instant};
 use anyhow::Result;
 use clap::{Args, ValueEnum as _};
 use skein_tests::{
-    chaos::{self, Case},
+    chaos::{self, ChaosCase},
     machines,
 };
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct ChaosArgs {
     /// Which faults; all of them when none is named.
-    cases: Vec<Case>,
+    cases: Vec<ChaosCase>,
     /// Repetitions of each fault, with other times and victims.
     #[arg(long, default_value_t = 3)]
     seeds: u64,
@@ -23,7 +23,7 @@ pub struct Arguments {
     seed: u64,
 }
 
-pub fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(arguments: &ChaosArgs) -> ExitCode {
     match machines::isolated(async || break_everything(arguments).await) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -34,8 +34,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn break_everything(arguments: &Arguments) -> Result<bool> {
-    let cases = if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases };
+async fn break_everything(arguments: &ChaosArgs) -> Result<bool> {
+    let cases = if arguments.cases.is_empty() { ChaosCase::value_variants() } else { &arguments.cases };
     println!("| case             | seeds |   writes |    reads |  longest | violations |");
     println!("|                  |       |          |          |    pause |            |");
     println!("|------------------|-------|----------|----------|----------|------------|");

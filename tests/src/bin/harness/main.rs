@@ -14,26 +14,26 @@ use clap::Parser;
 
 #[derive(Debug, Parser)]
 #[command(about = "Long tests and benchmarks of Skein")]
-enum Command {
+enum HarnessCommand {
     /// Run the balancer alone, a backend for it, or its clients
     #[command(subcommand)]
-    BalancePeer(balance_peer::Arguments),
+    BalancePeer(balance_peer::BalancePeerCommand),
     /// Measure Skein: each figure is the median of its rounds (least…greatest)
-    Bench(bench::Arguments),
+    Bench(bench::BenchArgs),
     /// Break masters and their network while clients write, read and watch
-    Chaos(chaos::Arguments),
+    Chaos(chaos::ChaosArgs),
     /// Kill everything at random under a running scale loop, then check the damage
-    Soak(soak::Arguments),
+    Soak(soak::SoakArgs),
     /// Upgrade masters and agents one after the other while clients write and send requests
-    Upgrade(upgrade::Arguments),
+    Upgrade(upgrade::UpgradeTestArgs),
 }
 
 fn main() -> ExitCode {
-    match Command::parse() {
-        Command::BalancePeer(arguments) => balance_peer::run(arguments),
-        Command::Bench(arguments) => bench::run(&arguments),
-        Command::Chaos(arguments) => chaos::run(&arguments),
-        Command::Soak(arguments) => soak::run(&arguments),
-        Command::Upgrade(arguments) => upgrade::run(&arguments),
+    match HarnessCommand::parse() {
+        HarnessCommand::BalancePeer(arguments) => balance_peer::run(arguments),
+        HarnessCommand::Bench(arguments) => bench::run(&arguments),
+        HarnessCommand::Chaos(arguments) => chaos::run(&arguments),
+        HarnessCommand::Soak(arguments) => soak::run(&arguments),
+        HarnessCommand::Upgrade(arguments) => upgrade::run(&arguments),
     }
 }

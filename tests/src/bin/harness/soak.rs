@@ -10,11 +10,11 @@ use std::{process::ExitCode, time::Duration};
 use clap::Args;
 use skein_tests::{
     machines,
-    soak::{self, Plan},
+    soak::{self, SoakSettings},
 };
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct SoakArgs {
     /// How long faults happen.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
@@ -27,12 +27,13 @@ pub struct Arguments {
     agents: usize,
 }
 
-pub fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(arguments: &SoakArgs) -> ExitCode {
     let Ok(time) = Duration::try_from_secs_f64(arguments.minutes * 60.0) else {
         eprintln!("soak: --minutes {}: a positive number, please", arguments.minutes);
         return ExitCode::from(64);
     };
-    let plan = Plan { time, seed: arguments.seed, masters: arguments.masters, agents: arguments.agents };
+    let plan =
+        SoakSettings { time, seed: arguments.seed, masters: arguments.masters, agents: arguments.agents };
     match machines::isolated(async || soak::run(&plan).await) {
         Ok(report) => {
             println!("{report}");

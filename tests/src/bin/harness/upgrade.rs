@@ -9,12 +9,12 @@ use clap::Args;
 use skein_tests::{machines, upgrade};
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct UpgradeTestArgs {
     /// Folder with skein-master and skein-agent of the earlier version.
     earlier: PathBuf,
 }
 
-pub fn run(arguments: &Arguments) -> ExitCode {
+pub fn run(arguments: &UpgradeTestArgs) -> ExitCode {
     match machines::isolated(async || upgrade::run(&arguments.earlier).await) {
         Ok(report) => {
             println!("{report}");

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use skein_tests::{
-    machines::{Machines, nodes_ready, voters},
-    manual::Page,
+    machines::{MachineSet, nodes_ready, voters},
+    manual::ManualPage,
     spec::service,
     wait,
 };
@@ -13,7 +13,7 @@ use super::{LIMIT, client, containers, ready, three_masters_and_a_node};
 const HEADING: &str = "Change master addresses";
 
 pub async fn all_masters_move_to_other_addresses() -> Result<()> {
-    let machines = Machines::new()?;
+    let machines = MachineSet::new()?;
     let [m1, m2, m3, node] = three_masters_and_a_node(&machines).await?;
     client(&m1).apply(service("web").replicas(1)).await?;
     ready(&m1, "web", 1).await?;
@@ -23,7 +23,7 @@ pub async fn all_masters_move_to_other_addresses() -> Result<()> {
         master.run(&format!("ip address flush dev eth0; ip address add {address}/24 dev eth0")).await?;
     }
 
-    let mut page = Page::section("install.md", HEADING)?;
+    let mut page = ManualPage::section("install.md", HEADING)?;
     let commands = page.next(HEADING)?;
     for (master, address) in masters {
         commands.replace(r#""10.0.0.21""#, &format!("{address:?}")).run(master).await?;

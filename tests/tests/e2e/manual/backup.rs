@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{Machine, Machines, form, join},
-    manual::Page,
+    machines::{Machine, MachineSet, form, join},
+    manual::ManualPage,
     wait,
 };
 
@@ -45,15 +45,15 @@ async fn shown(master: &Machine, expected: &str) -> Result<()> {
     .await
 }
 
-pub async fn a_restored_cluster_adopts_what_is_newer_than_the_backup() -> Result<()> {
-    let machines = Machines::new()?;
+pub async fn a_restored_cluster_adopts_containers_newer_than_the_backup() -> Result<()> {
+    let machines = MachineSet::new()?;
     let (master, node) = tokio::try_join!(machines.add("m1", 1), machines.add("n1", 11))?;
     let master = &master;
     form(&[master]).await?;
     join(&node, master).await?;
     deploy(master, OLD).await?;
 
-    let mut page = Page::open("backup.md")?;
+    let mut page = ManualPage::open("backup.md")?;
     master.master().configure(&page.next(NIGHTLY)?.text)?;
     page.follow(NIGHTLY, master).await?;
     backed_up(master).await?;

@@ -4,8 +4,8 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{Machines, configure_join, join_token, nodes_ready, voters},
-    manual::Page,
+    machines::{MachineSet, configure_join, join_token, nodes_ready, voters},
+    manual::ManualPage,
     spec::service,
 };
 
@@ -13,8 +13,8 @@ use super::{client, containers, ready, three_masters_and_a_node};
 
 const ADD: &str = "Add the other masters";
 
-pub async fn the_last_master_goes_on_alone_and_gets_two_others() -> Result<()> {
-    let machines = Machines::new()?;
+pub async fn a_cluster_recovers_from_its_last_surviving_master() -> Result<()> {
+    let machines = MachineSet::new()?;
     let [m1, m2, m3, node] = &three_masters_and_a_node(&machines).await?;
     client(m1).apply(service("web").replicas(1)).await?;
     // A response from this master shows that it has stored the data.
@@ -23,7 +23,7 @@ pub async fn the_last_master_goes_on_alone_and_gets_two_others() -> Result<()> {
     m1.master().kill().await?;
     m2.wipe().await?;
 
-    let mut page = Page::open("lost-masters.md")?;
+    let mut page = ManualPage::open("lost-masters.md")?;
     page.follow("Recover", m3).await?;
     let told = page.follow("Recover", m3).await?;
     ensure!(told.contains("m3 is now the only master"), "{told}");

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Liveness, Node};
 use skein_tests::{
-    machines::{Machine, Machines, form, join},
-    manual::Page,
+    machines::{Machine, MachineSet, form, join},
+    manual::ManualPage,
     spec::service,
     status::show_nodes,
     wait,
@@ -43,8 +43,8 @@ async fn nodes(master: &Machine, what: &str, condition: impl Fn(&[Node]) -> bool
     .await
 }
 
-pub async fn a_node_is_maintained_as_the_manual_says() -> Result<()> {
-    let machines = Machines::new()?;
+pub async fn documented_node_maintenance_steps_work() -> Result<()> {
+    let machines = MachineSet::new()?;
     let add = |name, number| machines.add(name, number);
     let (n1, n2, n3) = tokio::try_join!(add("n1", 1), add(NODE, 2), add("n3", 3))?;
     form(&[&n1]).await?;
@@ -52,7 +52,7 @@ pub async fn a_node_is_maintained_as_the_manual_says() -> Result<()> {
     n2.run(&n1.run("skein user add anna --role admin").await?).await?;
     client(&n1).apply(service("web").replicas(3)).await?;
 
-    let mut page = Page::open("nodes.md")?;
+    let mut page = ManualPage::open("nodes.md")?;
     // The page says to retry this until the masters have noticed that the agent has stopped.
     page.replace("skein node rm n2\n", "until skein node rm n2; do sleep 0.5; done\n");
     for heading in STEPS {

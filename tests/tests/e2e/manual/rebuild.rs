@@ -5,8 +5,8 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{Machine, Machines, form, join},
-    manual::Page,
+    machines::{Machine, MachineSet, form, join},
+    manual::ManualPage,
     wait,
 };
 
@@ -42,7 +42,7 @@ async fn reads(master: &Machine, text: &str) -> Result<()> {
 }
 
 /// Follows the page about volumes up to the loss of a node.
-async fn back_up_volumes(page: &mut Page, master: &Machine) -> Result<()> {
+async fn back_up_volumes(page: &mut ManualPage, master: &Machine) -> Result<()> {
     page.follow("Choose a backup location", master).await?;
     fs::write(master.path("compose.yaml"), COMPOSE)?;
     master.run("skein stack deploy -c compose.yaml shop").await?;
@@ -61,14 +61,14 @@ async fn back_up_volumes(page: &mut Page, master: &Machine) -> Result<()> {
     reads(master, "one").await
 }
 
-pub async fn a_cluster_is_rebuilt_from_nothing_but_backups() -> Result<()> {
-    let machines = Machines::new()?;
+pub async fn a_cluster_is_rebuilt_from_backups_alone() -> Result<()> {
+    let machines = MachineSet::new()?;
     let (master, lost) = tokio::try_join!(machines.add("m1", 1), machines.add("n1", 11))?;
     let old = &master;
     form(&[old]).await?;
     join(&lost, old).await?;
     old.run("mkdir /mnt/backup").await?;
-    let mut volumes = Page::open("volume-backups.md")?;
+    let mut volumes = ManualPage::open("volume-backups.md")?;
     back_up_volumes(&mut volumes, old).await?;
     old.run("skein backup save cluster.backup").await?;
 
@@ -78,9 +78,9 @@ pub async fn a_cluster_is_rebuilt_from_nothing_but_backups() -> Result<()> {
     let (new, node) = tokio::try_join!(machines.add("m1-new", 2), machines.add("n3", 13))?;
     new.master().set("name", "m1")?;
     new.run("cp /mnt/cluster.backup /mnt/cluster.key .").await?;
-    let mut page = Page::open("rebuild.md")?;
+    let mut page = ManualPage::open("rebuild.md")?;
     // The page says to add this on a machine with another address.
-    let restore = Page::section("backup.md", "Restore")?.next("Restore")?;
+    let restore = ManualPage::section("backup.md", "Restore")?.next("Restore")?;
     restore
         .replace("--cluster-key-file", "--cluster-address 10.0.0.2:7071 --cluster-key-file")
         .run(&new)

@@ -2,21 +2,21 @@
 
 use proptest::prelude::*;
 
-use super::Requests;
+use super::Http1Tracker;
 
 /// Which side sends what.
 #[derive(Debug, Clone, Copy)]
-enum Sent {
+enum SentBytes {
     Client(&'static str),
     Instance(&'static str),
 }
-use Sent::{Client, Instance};
+use SentBytes::{Client, Instance};
 
 /// Returns the number of requests started, the response statuses, and the connection's state after each piece: idle
 /// (`i`), busy (`b`) or opaque (`o`).
-fn follow(story: &[Sent], piece: usize) -> (u32, Vec<u16>, String) {
+fn follow(story: &[SentBytes], piece: usize) -> (u32, Vec<u16>, String) {
     let (mut requests, mut begun, mut statuses, mut states) =
-        (Requests::default(), 0, Vec::new(), String::new());
+        (Http1Tracker::default(), 0, Vec::new(), String::new());
     for sent in story {
         let (Client(text) | Instance(text)) = sent;
         for bytes in text.as_bytes().chunks(piece) {
@@ -34,11 +34,11 @@ fn follow(story: &[Sent], piece: usize) -> (u32, Vec<u16>, String) {
     (begun, statuses, states)
 }
 
-const GET: Sent = Client("GET / HTTP/1.1\r\nHost: web\r\n\r\n");
-const OK: Sent = Instance("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
+const GET: SentBytes = Client("GET / HTTP/1.1\r\nHost: web\r\n\r\n");
+const OK: SentBytes = Instance("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
 
 /// Name, what is sent, requests that begin, statuses, states.
-type Case = (&'static str, &'static [Sent], u32, &'static [u16], &'static str);
+type Case = (&'static str, &'static [SentBytes], u32, &'static [u16], &'static str);
 
 const CASES: &[Case] = &[
     ("nothing was sent yet", &[], 0, &[], ""),
@@ -178,7 +178,7 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
-fn requests_are_followed_however_the_bytes_are_cut() {
+fn requests_are_tracked_regardless_of_fragmentation() {
     for (name, story, begun, statuses, states) in CASES {
         for piece in [usize::MAX, 1, 2, 3, 7, 20] {
             let followed = follow(story, piece);
@@ -188,22 +188,22 @@ fn requests_are_followed_however_the_bytes_are_cut() {
 }
 
 #[test]
-fn what_is_kept_is_bounded() {
-    let mut requests = Requests::default();
+fn buffered_bytes_are_bounded() {
+    let mut requests = Http1Tracker::default();
     assert_eq!(requests.client_sent(b"GET /"), 0);
     for _ in 0..100 {
         requests.client_sent(&[b'a'; 1_000]);
         assert!(requests.from_client.unfinished.len() <= super::MAX_LINE);
     }
     assert!(requests.is_opaque());
-    let mut requests = Requests::default();
+    let mut requests = Http1Tracker::default();
     let many = "GET / HTTP/1.1\r\n\r\n".repeat(65);
     assert_eq!(requests.client_sent(many.as_bytes()), 64);
     assert!(requests.is_opaque(), "nobody sends so many ahead");
 }
 
 #[test]
-fn whatever_is_sent_is_followed_or_given_up() {
+fn arbitrary_input_is_tracked_or_marked_opaque() {
     let corpus: Vec<&[u8]> = CASES
         .iter()
         .flat_map(|case| case.1)
@@ -212,7 +212,7 @@ fn whatever_is_sent_is_followed_or_given_up() {
             text.as_bytes()
         })
         .collect();
-    let mut requests = Requests::default();
+    let mut requests = Http1Tracker::default();
     let mut is_client = false;
     crate::fuzz::run(&corpus, 100_000, |bytes| {
         is_client = !is_client;
@@ -222,7 +222,7 @@ fn whatever_is_sent_is_followed_or_given_up() {
             requests.instance_sent(bytes, |status| assert!((100..1_000).contains(&status)));
         }
         if requests.is_opaque() {
-            requests = Requests::default();
+            requests = Http1Tracker::default();
         }
     });
 }
@@ -230,8 +230,8 @@ fn whatever_is_sent_is_followed_or_given_up() {
 proptest! {
     /// Bodies of any length and content between requests that stay in order.
     #[test]
-    fn bodies_are_no_requests(bodies in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..40), any::<bool>()), 1..8), piece in 1usize..50) {
-        let mut requests = Requests::default();
+    fn bodies_are_not_parsed_as_requests(bodies in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..40), any::<bool>()), 1..8), piece in 1usize..50) {
+        let mut requests = Http1Tracker::default();
         for (body, is_chunked) in &bodies {
             let mut message = b"\r\n".to_vec();
             if *is_chunked {

@@ -3,9 +3,9 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
-use skein_common::service::Algorithm;
+use skein_common::service::BalancingAlgorithm;
 
-use super::{super::Lease, Ending, EndpointRequest, EndpointSet, RULE, SplitMix64, set};
+use super::{super::EndpointLease, AttemptResult, EndpointRequest, EndpointSet, RULE, SplitMix64, set};
 
 const REQUESTS: usize = 40_000;
 /// The client's timeout.
@@ -15,7 +15,7 @@ const WINDOW_US: u64 = 2 * TIMEOUT_US + 200_000;
 const WORKERS: usize = 2;
 
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum EndpointBehavior {
     Takes(u64),
     Hangs,
     Fails,
@@ -28,19 +28,19 @@ fn pause(random: &mut SplitMix64, mean_us: f64) -> u64 {
     (-(1.0 - uniform).ln() * mean_us) as u64
 }
 
-struct Run {
+struct LatencySimulation {
     set: EndpointSet,
-    kinds: Vec<Kind>,
+    kinds: Vec<EndpointBehavior>,
     /// When each worker of each endpoint is free.
     free_at: Vec<[u64; WORKERS]>,
     ends: BinaryHeap<Reverse<(u64, usize)>>,
-    open: Vec<Option<(Lease, u64, Ending)>>,
+    open: Vec<Option<(EndpointLease, u64, AttemptResult)>>,
     answers_us: Vec<u64>,
     failures_after_window: usize,
 }
 
-impl Run {
-    fn of(algorithm: &Algorithm, kinds: &[Kind], every_us: f64) -> Self {
+impl LatencySimulation {
+    fn of(algorithm: &BalancingAlgorithm, kinds: &[EndpointBehavior], every_us: f64) -> Self {
         let mut run = Self {
             set: set(&vec![100; kinds.len()]),
             kinds: kinds.to_vec(),
@@ -60,7 +60,7 @@ impl Run {
         run
     }
 
-    fn begin(&mut self, algorithm: &Algorithm, now: u64, random: &mut SplitMix64) {
+    fn begin(&mut self, algorithm: &BalancingAlgorithm, now: u64, random: &mut SplitMix64) {
         let request = EndpointRequest {
             now: Duration::from_micros(now),
             key: None,
@@ -71,15 +71,15 @@ impl Run {
         let lease = self.set.choose(algorithm, &request, random).unwrap();
         let index = usize::try_from(lease.endpoint.instance.get()).unwrap() - 1;
         let (end, outcome) = match self.kinds[index] {
-            Kind::Hangs => (now + TIMEOUT_US, Ending::Unreachable),
-            Kind::Fails => (now + 100, Ending::Unreachable),
-            Kind::Takes(time) => {
+            EndpointBehavior::Hangs => (now + TIMEOUT_US, AttemptResult::Unreachable),
+            EndpointBehavior::Fails => (now + 100, AttemptResult::Unreachable),
+            EndpointBehavior::Takes(time) => {
                 let worker = self.free_at[index].iter_mut().min().unwrap();
                 *worker = (*worker).max(now) + time;
                 if *worker > now + TIMEOUT_US {
-                    (now + TIMEOUT_US, Ending::Unreachable)
+                    (now + TIMEOUT_US, AttemptResult::Unreachable)
                 } else {
-                    (*worker, Ending::Answered(200))
+                    (*worker, AttemptResult::Answered(200))
                 }
             }
         };
@@ -94,10 +94,16 @@ impl Run {
             self.ends.pop();
             let (lease, began, outcome) = self.open[request].take().unwrap();
             let took = end - began;
-            self.set.note(&lease, outcome, Duration::from_micros(took), Duration::from_micros(end), RULE);
+            self.set.record_result(
+                &lease,
+                outcome,
+                Duration::from_micros(took),
+                Duration::from_micros(end),
+                RULE,
+            );
             self.answers_us.push(took);
             self.failures_after_window +=
-                usize::from(outcome == Ending::Unreachable && end > WINDOW_US && end < 30_000_000);
+                usize::from(outcome == AttemptResult::Unreachable && end > WINDOW_US && end < 30_000_000);
         }
     }
 
@@ -107,29 +113,31 @@ impl Run {
 }
 
 #[test]
-fn one_slow_endpoint_does_not_set_the_tail() {
-    let mut kinds = vec![Kind::Takes(2_000); 9];
-    kinds.push(Kind::Takes(10_000));
-    let p99 = |algorithm| Run::of(&algorithm, &kinds, 160.0).p99_us();
-    let round_robin = p99(Algorithm::RoundRobin);
-    for algorithm in [Algorithm::LeastRequests, Algorithm::Adaptive] {
+fn one_slow_endpoint_does_not_dominate_tail_latency() {
+    let mut kinds = vec![EndpointBehavior::Takes(2_000); 9];
+    kinds.push(EndpointBehavior::Takes(10_000));
+    let p99 = |algorithm| LatencySimulation::of(&algorithm, &kinds, 160.0).p99_us();
+    let round_robin = p99(BalancingAlgorithm::RoundRobin);
+    for algorithm in [BalancingAlgorithm::LeastRequests, BalancingAlgorithm::Adaptive] {
         let own = p99(algorithm.clone());
         assert!(own * 2 <= round_robin, "{algorithm:?}: {own} µs against {round_robin} µs");
     }
 }
 
 #[test]
-fn a_hanging_and_a_failing_endpoint_are_out_after_the_first_window() {
+fn hanging_and_failing_endpoints_are_ejected_after_the_first_window() {
     let kinds = [
-        Kind::Takes(2_000),
-        Kind::Takes(2_000),
-        Kind::Takes(2_000),
-        Kind::Takes(10_000),
-        Kind::Hangs,
-        Kind::Fails,
+        EndpointBehavior::Takes(2_000),
+        EndpointBehavior::Takes(2_000),
+        EndpointBehavior::Takes(2_000),
+        EndpointBehavior::Takes(10_000),
+        EndpointBehavior::Hangs,
+        EndpointBehavior::Fails,
     ];
-    for algorithm in [Algorithm::RoundRobin, Algorithm::LeastRequests, Algorithm::Adaptive] {
-        let run = Run::of(&algorithm, &kinds, 1_400.0);
+    for algorithm in
+        [BalancingAlgorithm::RoundRobin, BalancingAlgorithm::LeastRequests, BalancingAlgorithm::Adaptive]
+    {
+        let run = LatencySimulation::of(&algorithm, &kinds, 1_400.0);
         assert_eq!(run.failures_after_window, 0, "{algorithm:?}");
         assert_eq!(run.set.out(Duration::from_secs(20)), 2, "{algorithm:?}");
     }

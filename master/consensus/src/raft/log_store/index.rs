@@ -16,7 +16,7 @@ use std::{
 
 use openraft::EntryPayload;
 
-use crate::raft::{Entry, LogId, Vote, codec::Position, term_of};
+use crate::raft::{Entry, LogId, Vote, codec::LogPosition, term_of};
 
 /// Memory limit of the cached entries. Replication reads from the cache. A follower that is further behind is served
 /// from the files, which the kernel caches.
@@ -45,13 +45,13 @@ pub struct Segment {
 
 /// The result of a lookup: a cached entry, or its location in a file.
 #[derive(Debug)]
-pub enum Found {
+pub enum EntryLocation {
     Cached(Entry),
-    InFile { segment: Segment, offset: u64, payload: usize, position: Position },
+    InFile { segment: Segment, offset: u64, payload: usize, position: LogPosition },
 }
 
 #[derive(Debug, Default)]
-pub struct Index {
+pub struct LogIndex {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
@@ -73,7 +73,7 @@ fn weight(entry: &Entry) -> usize {
         }
 }
 
-impl Index {
+impl LogIndex {
     /// Creates the index of a log in which `places` starts at `base`.
     #[must_use]
     pub fn new(base: u64, places: VecDeque<RecordPosition>, cache_budget: usize) -> Self {
@@ -201,7 +201,7 @@ impl Index {
     }
 
     /// Returns the part of `range` that the log contains, from memory or as file locations.
-    pub fn find(&self, range: Range<u64>, max_entries: usize) -> io::Result<Vec<Found>> {
+    pub fn find(&self, range: Range<u64>, max_entries: usize) -> io::Result<Vec<EntryLocation>> {
         let end = range.end.min(self.next());
         let cache_start = self.next() - self.cache.len() as u64;
         let mut found = Vec::new();
@@ -210,24 +210,24 @@ impl Index {
                 break;
             }
             found.push(match index.checked_sub(cache_start).and_then(|slot| usize::try_from(slot).ok()) {
-                Some(slot) => Found::Cached(self.cache[slot].clone()),
+                Some(slot) => EntryLocation::Cached(self.cache[slot].clone()),
                 None => self.in_file(index)?,
             });
         }
         Ok(found)
     }
 
-    fn in_file(&self, index: u64) -> io::Result<Found> {
+    fn in_file(&self, index: u64) -> io::Result<EntryLocation> {
         let place = self.slot(index).map(|slot| self.places[slot]);
         let segment = place.and_then(|place| Some((place, self.segments.get(&place.segment)?)));
         let Some((place, segment)) = segment else {
             return Err(io::Error::other(format!("log entry {index} is not in any segment")));
         };
-        Ok(Found::InFile {
+        Ok(EntryLocation::InFile {
             segment: segment.clone(),
             offset: u64::from(place.offset),
             payload: place.payload as usize,
-            position: Position { term: place.term, index },
+            position: LogPosition { term: place.term, index },
         })
     }
 
@@ -256,16 +256,16 @@ mod tests {
         range.map(|index| Entry::new_blank(log_id(term, index))).collect()
     }
 
-    fn filled() -> Index {
-        let mut index = Index::new(0, VecDeque::new(), 3 * ENTRY_OVERHEAD);
+    fn filled() -> LogIndex {
+        let mut index = LogIndex::new(0, VecDeque::new(), 3 * ENTRY_OVERHEAD);
         index.append(&entries(1, 0..10)).unwrap();
         index
     }
 
-    fn found(index: &Index, range: Range<u64>) -> Vec<u64> {
+    fn found(index: &LogIndex, range: Range<u64>) -> Vec<u64> {
         let position = |found| match found {
-            Found::Cached(entry) => entry.log_id.index,
-            Found::InFile { position, .. } => position.index,
+            EntryLocation::Cached(entry) => entry.log_id.index,
+            EntryLocation::InFile { position, .. } => position.index,
         };
         index.find(range, usize::MAX).unwrap().into_iter().map(position).collect()
     }
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_write_does_not_claim_a_replaced_entry() {
+    fn late_write_does_not_overwrite_a_replaced_entry() {
         let mut index = filled();
         index.truncate_after(Some(4));
         index.append(&entries(2, 5..7)).unwrap();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_what_was_written() {
+    fn byte_counts_match_written_payloads() {
         let mut index = filled();
         for (number, payload) in (0..10).zip([9, 9, 9, 9, 9, 100, 1, 2, 3, 4]) {
             index.written(number, RecordPosition { term: 1, segment: 1, offset: 512, payload });
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_refused() {
+    fn append_with_a_gap_is_rejected() {
         assert!(filled().append(&entries(1, 11..12)).is_err());
     }
 }

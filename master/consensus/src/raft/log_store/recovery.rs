@@ -15,11 +15,11 @@ use std::{
 };
 
 use super::{
-    index::{Index, RecordPosition, Segment},
-    segment::{self, Checkpoint, Group, RECORD_HEADER, Record, RecordKind, SECTOR},
-    writer::Current,
+    index::{LogIndex, RecordPosition, Segment},
+    segment::{self, Checkpoint, RECORD_HEADER, RecordGroup, RecordKind, SECTOR, SegmentRecord},
+    writer::ActiveSegment,
 };
-use crate::raft::codec::{Ballot, DecodeError, Position, StoredEntry};
+use crate::raft::codec::{DecodeError, LogPosition, StoredEntry, StoredVote};
 
 /// Why a log cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -38,14 +38,14 @@ pub enum OpenLogError {
 }
 
 /// The log as read from the disk.
-pub struct Recovered {
-    pub index: Index,
-    pub current: Current,
+pub struct RecoveredLog {
+    pub index: LogIndex,
+    pub current: ActiveSegment,
     pub state: Checkpoint,
 }
 
 /// The result of replaying the records.
-struct Replay {
+struct LogReplay {
     state: Checkpoint,
     /// Index of `places[0]`.
     base: u64,
@@ -54,7 +54,7 @@ struct Replay {
 }
 
 /// Where the records of a segment end.
-struct End {
+struct RecordsEnd {
     offset: u64,
     /// Group of the last record, and whether that record closes it.
     group: u32,
@@ -69,19 +69,19 @@ struct SegmentFile {
 }
 
 /// Opens the log in `folder`, and creates an empty one if there is none.
-pub fn recover(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> Result<Recovered, OpenLogError> {
+pub fn recover(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> Result<RecoveredLog, OpenLogError> {
     let io_error = |source| OpenLogError::Io { folder: folder.to_owned(), source };
     let numbers = list(folder).map_err(io_error)?;
     let Some((first, last)) = numbers.first().zip(numbers.last()) else {
         return create(folder, segment_bytes, cache_bytes).map_err(io_error);
     };
-    let mut replay: Option<Replay> = None;
-    let mut end = End { offset: SECTOR, group: 0, closed: true };
+    let mut replay: Option<LogReplay> = None;
+    let mut end = RecordsEnd { offset: SECTOR, group: 0, closed: true };
     let mut open = None;
     for number in *first..=*last {
         let segment = SegmentFile::read(folder, number)?;
         match &replay {
-            None => replay = Some(Replay::start(&segment.header)),
+            None => replay = Some(LogReplay::start(&segment.header)),
             Some(replay) => replay.check_continues(&segment, end.offset)?,
         }
         let Some(replay) = &mut replay else { continue };
@@ -108,15 +108,15 @@ fn list(folder: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-fn create(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> io::Result<Recovered> {
+fn create(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> io::Result<RecoveredLog> {
     let state = Checkpoint { segment: 1, capacity: segment_bytes, ..Checkpoint::default() };
     let (file, path) =
         segment::prepare(folder, 1, segment_bytes, &AtomicBool::new(true))?.activate(folder, &state)?;
     let file = Arc::new(file);
-    let mut index = Index::new(0, VecDeque::new(), cache_bytes);
+    let mut index = LogIndex::new(0, VecDeque::new(), cache_bytes);
     index.segments.insert(1, Segment { file: file.clone(), path, highest: None });
-    let current = Current { number: 1, file, capacity: segment_bytes, end: SECTOR, group: 1 };
-    Ok(Recovered { index, current, state })
+    let current = ActiveSegment { number: 1, file, capacity: segment_bytes, end: SECTOR, group: 1 };
+    Ok(RecoveredLog { index, current, state })
 }
 
 impl SegmentFile {
@@ -152,7 +152,7 @@ impl SegmentFile {
     }
 
     /// Checks the bytes after the last valid record. `Ok` means that the log may end here.
-    fn judge_end(&self, end: &End, is_last: bool) -> Result<(), OpenLogError> {
+    fn check_tail(&self, end: &RecordsEnd, is_last: bool) -> Result<(), OpenLogError> {
         let rest = self.at(end.offset);
         if rest.iter().all(|byte| *byte == 0) {
             return Ok(());
@@ -166,12 +166,12 @@ impl SegmentFile {
     }
 
     /// Whether a later group follows, which can only have been written after the bytes at `end` were synced.
-    fn has_later_group(&self, end: &End) -> bool {
+    fn has_later_group(&self, end: &RecordsEnd) -> bool {
         let damaged_group = if end.closed { end.group.wrapping_add(1) } else { end.group };
         let mut offset = end.offset;
         while let Some(position) = self.at(offset).windows(2).step_by(8).position(|pair| pair == b"SR") {
             offset += position as u64 * 8;
-            match Record::parse(self.at(offset)) {
+            match SegmentRecord::parse(self.at(offset)) {
                 Some(record) if record.group > damaged_group => return true,
                 Some(record) => offset += record.size() as u64,
                 None => offset += 8,
@@ -185,14 +185,14 @@ impl SegmentFile {
     /// incomplete, only the header is checked, because the length in it is meaningless.
     fn lacks_a_sector(&self, offset: u64) -> bool {
         let rest = self.at(offset);
-        let size = Record::claimed_size(rest).unwrap_or(RECORD_HEADER).min(rest.len());
+        let size = SegmentRecord::claimed_size(rest).unwrap_or(RECORD_HEADER).min(rest.len());
         let to_boundary = usize::try_from(SECTOR - offset % SECTOR).unwrap_or(512).min(size);
         let (head, tail) = rest[..size].split_at(to_boundary);
         std::iter::once(head).chain(tail.chunks(512)).any(|part| part.iter().all(|byte| *byte == 0))
     }
 }
 
-impl Replay {
+impl LogReplay {
     fn start(header: &Checkpoint) -> Self {
         Self {
             base: header.last.map_or(0, |last| last.index + 1),
@@ -221,25 +221,25 @@ impl Replay {
     }
 
     /// Replays one segment's records.
-    fn segment(&mut self, segment: &SegmentFile, is_last: bool) -> Result<End, OpenLogError> {
+    fn segment(&mut self, segment: &SegmentFile, is_last: bool) -> Result<RecordsEnd, OpenLogError> {
         let number = u32::try_from(segment.header.segment).unwrap_or(u32::MAX);
         let handle = Segment { file: segment.file.clone(), path: segment.path.clone(), highest: None };
         self.segments.insert(number, handle);
-        let mut end = End { offset: SECTOR, group: 0, closed: true };
-        while let Some(record) = Record::parse(segment.at(end.offset)) {
+        let mut end = RecordsEnd { offset: SECTOR, group: 0, closed: true };
+        while let Some(record) = SegmentRecord::parse(segment.at(end.offset)) {
             self.record(number, end.offset, &record).map_err(|what| segment.corrupt(end.offset, what))?;
-            end = End {
+            end = RecordsEnd {
                 offset: end.offset + record.size() as u64,
                 group: record.group,
                 closed: record.last_of_group,
             };
         }
-        segment.judge_end(&end, is_last)?;
+        segment.check_tail(&end, is_last)?;
         Ok(end)
     }
 
-    fn record(&mut self, segment: u32, offset: u64, record: &Record<'_>) -> Result<(), String> {
-        fn read<T: serde::de::DeserializeOwned>(record: &Record<'_>) -> Result<T, String> {
+    fn record(&mut self, segment: u32, offset: u64, record: &SegmentRecord<'_>) -> Result<(), String> {
+        fn read<T: serde::de::DeserializeOwned>(record: &SegmentRecord<'_>) -> Result<T, String> {
             rmp_serde::from_slice(record.payload)
                 .map_err(DecodeError::from)
                 .map_err(|error| format!("{error}: a newer version may have written it"))
@@ -251,17 +251,17 @@ impl Replay {
                     segment,
                     offset,
                     record.payload.len(),
-                    Position { term: entry.term, index: entry.index },
+                    LogPosition { term: entry.term, index: entry.index },
                 )
             }
-            RecordKind::Vote => read::<Ballot>(record).map(|vote| self.state.vote = Some(vote)),
+            RecordKind::Vote => read::<StoredVote>(record).map(|vote| self.state.vote = Some(vote)),
             RecordKind::Committed => read(record).map(|committed| self.state.committed = Some(committed)),
             RecordKind::Truncate => read(record).map(|keep| self.truncate(keep)),
             RecordKind::Purge => read(record).map(|upto| self.purge(upto)),
         }
     }
 
-    fn entry(&mut self, segment: u32, offset: u64, payload: usize, at: Position) -> Result<(), String> {
+    fn entry(&mut self, segment: u32, offset: u64, payload: usize, at: LogPosition) -> Result<(), String> {
         if self.places.is_empty() && self.state.last.is_none() {
             self.base = at.index;
         }
@@ -281,7 +281,7 @@ impl Replay {
         Ok(())
     }
 
-    fn truncate(&mut self, keep: Option<Position>) {
+    fn truncate(&mut self, keep: Option<LogPosition>) {
         let next = keep.map_or(0, |position| position.index + 1);
         while self.next() > next && self.places.pop_back().is_some() {}
         if self.places.is_empty() {
@@ -290,7 +290,7 @@ impl Replay {
         self.state.last = keep.or(self.state.purged);
     }
 
-    fn purge(&mut self, upto: Position) {
+    fn purge(&mut self, upto: LogPosition) {
         while self.base <= upto.index && self.places.pop_front().is_some() {
             self.base += 1;
         }
@@ -301,7 +301,12 @@ impl Replay {
         }
     }
 
-    fn finish(self, segment: &SegmentFile, end: End, cache_bytes: usize) -> Result<Recovered, OpenLogError> {
+    fn finish(
+        self,
+        segment: &SegmentFile,
+        end: RecordsEnd,
+        cache_bytes: usize,
+    ) -> Result<RecoveredLog, OpenLogError> {
         let purged = self.state.purged;
         let known_from = purged.map_or(self.base, |purged| purged.index + 1);
         let oldest_is_first = segment.header.segment == 1 || self.segments.contains_key(&1);
@@ -316,24 +321,24 @@ impl Replay {
         }
         let end = seal(segment, &end, self.state.last)
             .map_err(|source| OpenLogError::Io { folder: segment.path.clone(), source })?;
-        let mut index = Index::new(self.base, self.places, cache_bytes);
+        let mut index = LogIndex::new(self.base, self.places, cache_bytes);
         index.vote = self.state.vote.map(Into::into);
         index.committed = self.state.committed.map(Into::into);
         index.purged = purged.map(Into::into);
         index.segments = self.segments;
-        let current = Current {
+        let current = ActiveSegment {
             number: segment.header.segment,
             file: segment.file.clone(),
             capacity: segment.header.capacity,
             end: end.offset,
             group: end.group.wrapping_add(1).max(1),
         };
-        Ok(Recovered { index, current, state: self.state })
+        Ok(RecoveredLog { index, current, state: self.state })
     }
 }
 
 /// Erases a torn tail and closes an open group, so that new records cannot be mistaken for part of the lost group.
-fn seal(segment: &SegmentFile, end: &End, last: Option<Position>) -> io::Result<End> {
+fn seal(segment: &SegmentFile, end: &RecordsEnd, last: Option<LogPosition>) -> io::Result<RecordsEnd> {
     let rest = segment.at(end.offset);
     if let Some(torn) = rest.iter().rposition(|byte| *byte != 0) {
         tracing::warn!(
@@ -346,18 +351,18 @@ fn seal(segment: &SegmentFile, end: &End, last: Option<Position>) -> io::Result<
         segment.file.sync_data()?;
     }
     if end.closed {
-        return Ok(End { ..*end });
+        return Ok(RecordsEnd { ..*end });
     }
-    let mut group = Group::default();
+    let mut group = RecordGroup::default();
     group.restart(end.group);
     // This record restates the current end of the log, so it is a no-op.
     group.push(RecordKind::Truncate, &last)?;
     let bytes = group.finish(true);
     if end.offset + bytes.len() as u64 > segment.header.capacity {
         // Another record does not fit, so the next one starts a new segment.
-        return Ok(End { closed: true, ..*end });
+        return Ok(RecordsEnd { closed: true, ..*end });
     }
     segment.file.write_all_at(bytes, end.offset)?;
     segment.file.sync_data()?;
-    Ok(End { offset: end.offset + bytes.len() as u64, group: end.group, closed: true })
+    Ok(RecordsEnd { offset: end.offset + bytes.len() as u64, group: end.group, closed: true })
 }

@@ -24,7 +24,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::raft::codec::{Ballot, Position};
+use crate::raft::codec::{LogPosition, StoredVote};
 
 pub const MAGIC: [u8; 8] = *b"SKEINLOG";
 pub const VERSION: u32 = 1;
@@ -47,7 +47,7 @@ const LAST_OF_GROUP: u8 = 1;
 pub enum RecordKind {
     Entry = 1,
     Vote = 2,
-    /// Entries after a position (`Option<Position>`) are invalid.
+    /// Entries after a position (`Option<LogPosition>`) are invalid.
     Truncate = 3,
     /// Entries up to a position are no longer needed.
     Purge = 4,
@@ -69,10 +69,10 @@ pub struct Checkpoint {
     pub capacity: u64,
     /// The offset at which the previous segment's records ended.
     pub previous_end: u64,
-    pub vote: Option<Ballot>,
-    pub committed: Option<Position>,
-    pub purged: Option<Position>,
-    pub last: Option<Position>,
+    pub vote: Option<StoredVote>,
+    pub committed: Option<LogPosition>,
+    pub purged: Option<LogPosition>,
+    pub last: Option<LogPosition>,
 }
 
 impl Checkpoint {
@@ -127,7 +127,7 @@ pub const fn record_size(payload: usize) -> usize {
 
 /// Records that are written together.
 #[derive(Debug, Default)]
-pub struct Group {
+pub struct RecordGroup {
     bytes: Vec<u8>,
     /// Start, kind and payload length of the last record, whose header is not yet filled in,
     /// and of the one before.
@@ -136,7 +136,7 @@ pub struct Group {
     number: u32,
 }
 
-impl Group {
+impl RecordGroup {
     pub fn restart(&mut self, number: u32) {
         self.bytes.clear();
         // Release most of the memory that a burst has needed.
@@ -203,14 +203,14 @@ impl Group {
 
 /// A record as stored in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct SegmentRecord<'a> {
     pub kind: RecordKind,
     pub last_of_group: bool,
     pub group: u32,
     pub payload: &'a [u8],
 }
 
-impl<'a> Record<'a> {
+impl<'a> SegmentRecord<'a> {
     /// Parses the record that starts here; `None` if it is not complete.
     #[must_use]
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
@@ -263,13 +263,13 @@ pub fn number_of(path: &Path) -> Option<u64> {
 }
 
 /// Syncs a directory, so that changes to its entries are durable.
-pub fn sync_folder(folder: &Path) -> io::Result<()> {
+pub fn sync_directory(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
 /// A file filled with zeros that will become a segment.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreallocatedSegment {
     pub file: File,
     pub path: PathBuf,
     pub capacity: u64,
@@ -280,11 +280,16 @@ pub struct Prepared {
 /// machine, best of three medians). If the disk is full, the file is removed.
 ///
 /// Until `is_urgent` is set, writing is throttled in favor of the log. Unpark the thread when setting it.
-pub fn prepare(folder: &Path, number: u64, capacity: u64, is_urgent: &AtomicBool) -> io::Result<Prepared> {
+pub fn prepare(
+    folder: &Path,
+    number: u64,
+    capacity: u64,
+    is_urgent: &AtomicBool,
+) -> io::Result<PreallocatedSegment> {
     let path = folder.join(format!("{number:020}.new"));
     let file = OpenOptions::new().create(true).truncate(true).read(true).write(true).open(&path)?;
     match fill(&file, capacity, is_urgent) {
-        Ok(()) => Ok(Prepared { file, path, capacity }),
+        Ok(()) => Ok(PreallocatedSegment { file, path, capacity }),
         Err(error) => {
             let _ = std::fs::remove_file(path);
             Err(error)
@@ -310,14 +315,14 @@ fn fill(file: &File, capacity: u64, is_urgent: &AtomicBool) -> io::Result<()> {
     file.sync_all()
 }
 
-impl Prepared {
+impl PreallocatedSegment {
     /// Writes the header and renames the file to its final name, durably.
     pub fn activate(self, folder: &Path, checkpoint: &Checkpoint) -> io::Result<(File, PathBuf)> {
         self.file.write_all_at(&checkpoint.encode()?, 0)?;
         self.file.sync_data()?;
         let path = path_of(folder, checkpoint.segment);
         std::fs::rename(&self.path, &path)?;
-        sync_folder(folder)?;
+        sync_directory(folder)?;
         Ok((self.file, path))
     }
 }
@@ -328,7 +333,7 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_only_the_last_is_flagged() {
-        let mut group = Group::default();
+        let mut group = RecordGroup::default();
         group.restart(7);
         for number in 0..3_u64 {
             group.push(RecordKind::Committed, &number).unwrap();
@@ -336,7 +341,7 @@ mod tests {
         let bytes = group.finish(true).to_vec();
         let mut at = 0;
         for number in 0..3_u64 {
-            let record = Record::parse(&bytes[at..]).unwrap();
+            let record = SegmentRecord::parse(&bytes[at..]).unwrap();
             assert_eq!((record.group, record.last_of_group), (7, number == 2));
             assert_eq!(rmp_serde::from_slice::<u64>(record.payload).unwrap(), number);
             at += record.size();
@@ -345,29 +350,29 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_record_shows() {
-        let mut group = Group::default();
+    fn every_bit_flip_in_a_record_is_detected() {
+        let mut group = RecordGroup::default();
         group.restart(1);
-        group.push(RecordKind::Vote, &Ballot { term: 3, member: 9, committed: true }).unwrap();
+        group.push(RecordKind::Vote, &StoredVote { term: 3, member: 9, committed: true }).unwrap();
         let bytes = group.finish(true).to_vec();
-        let used = RECORD_HEADER + Record::parse(&bytes).unwrap().payload.len() + 1;
+        let used = RECORD_HEADER + SegmentRecord::parse(&bytes).unwrap().payload.len() + 1;
         for bit in 0..used * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Record::parse(&damaged), None, "bit {bit}");
+            assert_eq!(SegmentRecord::parse(&damaged), None, "bit {bit}");
         }
     }
 
     #[test]
-    fn a_checkpoint_survives_its_sector() {
+    fn checkpoint_round_trips_and_detects_corruption() {
         let checkpoint = Checkpoint {
             segment: 4,
             capacity: 1 << 24,
             previous_end: u64::MAX,
-            vote: Some(Ballot { term: u64::MAX, member: u64::MAX, committed: true }),
-            committed: Some(Position { term: u64::MAX, index: u64::MAX }),
-            purged: Some(Position { term: u64::MAX, index: u64::MAX }),
-            last: Some(Position { term: u64::MAX, index: u64::MAX }),
+            vote: Some(StoredVote { term: u64::MAX, member: u64::MAX, committed: true }),
+            committed: Some(LogPosition { term: u64::MAX, index: u64::MAX }),
+            purged: Some(LogPosition { term: u64::MAX, index: u64::MAX }),
+            last: Some(LogPosition { term: u64::MAX, index: u64::MAX }),
         };
         let sector = checkpoint.encode().unwrap();
         assert_eq!(sector.len(), 512);

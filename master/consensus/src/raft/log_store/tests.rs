@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::raft::{
-    Proposal, codec::Ballot, log_id, snapshot::SnapshotFolder, state_machine::StateMachine, term_of,
+    Proposal, codec::StoredVote, log_id, snapshot::SnapshotDirectory, state_machine::StateMachine, term_of,
 };
 
 /// Small enough that the suite and the tests cross many segments.
@@ -23,13 +23,13 @@ fn must_not_fail() -> FatalHandler {
     FatalHandler::new(|reason| panic!("{reason}"))
 }
 
-struct Build;
+struct TestStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Build {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TestStoreBuilder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let folder = tempfile::tempdir().unwrap();
         let (log, _closed) = LogStore::open(&folder.path().join("log"), SMALL, must_not_fail()).unwrap();
-        let snapshots = SnapshotFolder::open(&folder.path().join("snapshots")).unwrap();
+        let snapshots = SnapshotDirectory::open(&folder.path().join("snapshots")).unwrap();
         let (machine, _published) = StateMachine::open(snapshots, must_not_fail()).unwrap();
         Ok((folder, log, machine))
     }
@@ -37,21 +37,21 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Build {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openrafts_conformance_suite_passes() {
-    Suite::test_all(Build).await.unwrap();
+    Suite::test_all(TestStoreBuilder).await.unwrap();
 }
 
 /// A log that is closed and opened again.
-struct Log {
+struct TestLog {
     folder: TempDir,
     options: LogOptions,
 }
 
-impl Log {
+impl TestLog {
     fn new() -> Self {
         Self { folder: tempfile::tempdir().unwrap(), options: SMALL }
     }
 
-    fn try_open(&self) -> Result<(LogStore, Closed), OpenLogError> {
+    fn try_open(&self) -> Result<(LogStore, WriterClosed), OpenLogError> {
         LogStore::open(self.folder.path(), self.options, must_not_fail())
     }
 
@@ -125,7 +125,7 @@ async fn append(log: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
 }
 
 fn vote(term: u64) -> Vote {
-    Ballot { term, member: 7, committed: true }.into()
+    StoredVote { term, member: 7, committed: true }.into()
 }
 
 /// The end of the last written record, located by its end byte.
@@ -137,7 +137,7 @@ fn used(bytes: &[u8]) -> usize {
 fn records(bytes: &[u8]) -> Vec<usize> {
     let mut at = 512;
     let mut records = Vec::new();
-    while let Some(record) = Record::parse(&bytes[at..]) {
+    while let Some(record) = SegmentRecord::parse(&bytes[at..]) {
         records.push(at);
         at += record.size();
     }
@@ -145,8 +145,8 @@ fn records(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn everything_is_there_after_reopening() {
-    let log = Log::new();
+async fn log_contents_survive_reopening() {
+    let log = TestLog::new();
     let before = log
         .with(async |log| {
             log.save_vote(&vote(3)).await.unwrap();
@@ -163,8 +163,8 @@ async fn everything_is_there_after_reopening() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_still_gone_after_reopening() {
-    let log = Log::new();
+async fn truncation_survives_reopening() {
+    let log = TestLog::new();
     let before = log
         .with(async |log| {
             append(log, 1, 0..60).await;
@@ -180,7 +180,7 @@ async fn a_conflict_is_still_gone_after_reopening() {
 
 #[tokio::test]
 async fn purging_deletes_segments_and_survives_reopening() {
-    let log = Log::new();
+    let log = TestLog::new();
     let (before, segments) = log
         .with(async |log_store| {
             append(log_store, 1, 0..100).await;
@@ -207,7 +207,7 @@ async fn purging_deletes_segments_and_survives_reopening() {
 
 #[tokio::test]
 async fn truncating_below_deleted_segments_survives_reopening() {
-    let log = Log::new();
+    let log = TestLog::new();
     let before = log
         .with(async |log| {
             append(log, 1, 0..60).await;
@@ -223,7 +223,7 @@ async fn truncating_below_deleted_segments_survives_reopening() {
 
 #[tokio::test]
 async fn an_entry_larger_than_a_segment_gets_its_own() {
-    let log = Log::new();
+    let log = TestLog::new();
     log.with(async |log| {
         append(log, 1, 0..3).await;
         let bytes = rmp_serde::to_vec(&BytesOnly(vec![b'y'; 20_000])).unwrap();
@@ -236,17 +236,17 @@ async fn an_entry_larger_than_a_segment_gets_its_own() {
 }
 
 #[tokio::test]
-async fn a_folder_belongs_to_one_process() {
-    let log = Log::new();
+async fn log_directory_is_locked_exclusively() {
+    let log = TestLog::new();
     let (_open, _closed) = log.try_open().unwrap();
     assert!(matches!(log.try_open(), Err(OpenLogError::InUse { .. })));
 }
 
 #[tokio::test]
-async fn a_torn_end_is_cut_and_the_log_goes_on() {
+async fn torn_tail_is_truncated_and_appends_resume() {
     // The last group: a vote and entries, some of whose sectors never reached the disk.
     for lost_from_end in [8, 100, 512, 700] {
-        let log = Log { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..Log::new() };
+        let log = TestLog { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..TestLog::new() };
         log.with(async |log| {
             append(log, 1, 0..10).await;
             append(log, 1, 10..30).await;
@@ -268,8 +268,8 @@ async fn a_torn_end_is_cut_and_the_log_goes_on() {
 }
 
 #[tokio::test]
-async fn a_first_lost_sector_of_the_last_group_is_cut_too() {
-    let log = Log { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..Log::new() };
+async fn last_group_with_a_lost_first_sector_is_truncated() {
+    let log = TestLog { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..TestLog::new() };
     log.with(async |log| {
         append(log, 1, 0..10).await;
     })
@@ -284,8 +284,8 @@ async fn a_first_lost_sector_of_the_last_group_is_cut_too() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_anywhere_is_refused() {
-    let log = Log { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..Log::new() };
+async fn bit_flip_anywhere_is_reported_as_corruption() {
+    let log = TestLog { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..TestLog::new() };
     log.with(async |log| {
         append(log, 1, 0..3).await;
         log.save_vote(&vote(3)).await.unwrap();
@@ -315,8 +315,8 @@ async fn a_flipped_bit_anywhere_is_refused() {
 }
 
 #[tokio::test]
-async fn zeros_in_the_middle_are_refused() {
-    let log = Log { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..Log::new() };
+async fn zeroed_sector_mid_log_is_reported_as_corruption() {
+    let log = TestLog { options: LogOptions { segment_bytes: 1 << 16, ..SMALL }, ..TestLog::new() };
     log.with(async |log| {
         append(log, 1, 0..20).await;
         append(log, 1, 20..22).await;
@@ -330,8 +330,8 @@ async fn zeros_in_the_middle_are_refused() {
 }
 
 #[tokio::test]
-async fn short_and_missing_segments_are_refused() {
-    let log = Log::new();
+async fn truncated_or_missing_segments_are_reported_as_corruption() {
+    let log = TestLog::new();
     log.with(async |log| append(log, 1, 0..100).await).await;
     let segments = log.segments();
     for segment in [&segments[0], &segments[2], segments.last().unwrap()] {
@@ -355,8 +355,8 @@ async fn short_and_missing_segments_are_refused() {
 }
 
 #[tokio::test]
-async fn what_committed_alone_leaves_behind_is_no_damage() {
-    let log = Log::new();
+async fn unsynced_commit_record_is_not_corruption() {
+    let log = TestLog::new();
     log.with(async |log| {
         append(log, 1, 0..2).await;
         log.save_committed(Some(log_id(1, 1))).await.unwrap();
@@ -385,7 +385,7 @@ async fn a_failed_write_is_fatal_and_acknowledges_nothing() {
 
 #[tokio::test]
 async fn entries_that_left_the_cache_are_read_from_the_files() {
-    let log = Log::new();
+    let log = TestLog::new();
     log.with(async |log| {
         append(log, 1, 0..200).await;
         let mut reader = log.get_log_reader().await;
@@ -401,14 +401,14 @@ async fn entries_that_left_the_cache_are_read_from_the_files() {
 
 /// The expected content of the log.
 #[derive(Default)]
-struct Model {
+struct LogModel {
     term: u64,
     vote: Option<Vote>,
     purged: Option<LogId>,
     entries: std::collections::BTreeMap<u64, u64>,
 }
 
-impl Model {
+impl LogModel {
     fn next(&self) -> u64 {
         let purged = self.purged.map_or(0, |purged| purged.index + 1);
         self.entries.last_key_value().map_or(purged, |(last, _)| last + 1)
@@ -460,11 +460,11 @@ impl Model {
 }
 
 #[tokio::test]
-async fn whatever_happens_reopening_finds_what_was_written() {
+async fn random_operations_match_the_model_after_reopening() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut model = Model::default();
-        let log = Log::new();
+        let mut model = LogModel::default();
+        let log = TestLog::new();
         for round in 0..12 {
             let steps = random.random_range(1..15);
             let why = format!("seed {seed}, round {round}");
@@ -486,8 +486,8 @@ async fn whatever_happens_reopening_finds_what_was_written() {
 async fn a_crash_in_the_last_write_loses_nothing_that_was_acknowledged() {
     for seed in 0..40 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut model = Model::default();
-        let log = Log { options: LogOptions { segment_bytes: 1 << 18, ..SMALL }, ..Log::new() };
+        let mut model = LogModel::default();
+        let log = TestLog { options: LogOptions { segment_bytes: 1 << 18, ..SMALL }, ..TestLog::new() };
         for round in 0..8 {
             log.with(async |log| {
                 for _ in 0..random.random_range(1..6) {

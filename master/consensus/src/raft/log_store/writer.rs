@@ -23,14 +23,14 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    index::{Index, RecordPosition, Segment},
-    segment::{self, Checkpoint, Group, Prepared, RecordKind, SECTOR},
+    index::{LogIndex, RecordPosition, Segment},
+    segment::{self, Checkpoint, PreallocatedSegment, RecordGroup, RecordKind, SECTOR},
 };
 use crate::{
     meter::Meter,
     raft::{
         Entry, LogId, TypeConfig, Vote,
-        codec::{Ballot, Position, StoredEntry},
+        codec::{LogPosition, StoredEntry, StoredVote},
         fatal::FatalHandler,
         term_of,
     },
@@ -43,7 +43,7 @@ const GROUP_BYTES: usize = 8 << 20;
 const COMMITTED_DELAY: Duration = Duration::from_millis(50);
 
 /// The requests to the writer.
-pub enum Request {
+pub enum WriterRequest {
     Append { entries: Vec<Entry>, flushed: IOFlushed<TypeConfig> },
     Vote { vote: Vote, saved: oneshot::Sender<io::Result<()>> },
     Committed(Option<LogId>),
@@ -52,13 +52,13 @@ pub enum Request {
 }
 
 /// A request that waits for the fdatasync.
-enum Waiter {
+enum SyncWaiter {
     Append(IOFlushed<TypeConfig>),
     Vote(Vote, oneshot::Sender<io::Result<()>>),
 }
 
 /// The segment being written.
-pub struct Current {
+pub struct ActiveSegment {
     pub number: u64,
     pub file: Arc<File>,
     pub capacity: u64,
@@ -67,32 +67,32 @@ pub struct Current {
     pub group: u32,
 }
 
-pub struct Writer {
+pub struct LogWriter {
     pub folder: PathBuf,
     pub segment_bytes: u64,
-    pub index: Arc<Mutex<Index>>,
+    pub index: Arc<Mutex<LogIndex>>,
     syncs: Arc<Meter>,
-    pub current: Current,
+    pub current: ActiveSegment,
     /// The state after the records written so far. The header of a new segment repeats it.
     pub state: Checkpoint,
     pub fatal: FatalHandler,
     /// Holds the directory lock until this thread exits.
     _lock: File,
-    group: Group,
-    waiting: Vec<Waiter>,
+    group: RecordGroup,
+    waiting: Vec<SyncWaiter>,
     places: Vec<(u64, RecordPosition)>,
-    unsaved_committed: Option<Position>,
+    unsaved_committed: Option<LogPosition>,
     obsolete: bool,
-    next: Option<Preparation>,
+    next: Option<SegmentPreallocation>,
 }
 
 /// A thread that prepares the next segment.
-struct Preparation {
-    thread: thread::JoinHandle<io::Result<Prepared>>,
+struct SegmentPreallocation {
+    thread: thread::JoinHandle<io::Result<PreallocatedSegment>>,
     is_urgent: Arc<AtomicBool>,
 }
 
-impl Preparation {
+impl SegmentPreallocation {
     fn begin(folder: PathBuf, number: u64, capacity: u64) -> io::Result<Self> {
         let is_urgent = Arc::new(AtomicBool::new(false));
         let urgent = is_urgent.clone();
@@ -103,23 +103,23 @@ impl Preparation {
     }
 
     /// Waits for the segment, which is now filled without throttling.
-    fn finish(self) -> io::Result<Prepared> {
+    fn finish(self) -> io::Result<PreallocatedSegment> {
         self.is_urgent.store(true, Ordering::Relaxed);
         self.thread.thread().unpark();
         self.thread.join().unwrap_or_else(|_| Err(io::Error::other("preparing a segment panicked")))
     }
 }
 
-impl Writer {
+impl LogWriter {
     pub fn new(
         folder: PathBuf,
         segment_bytes: u64,
-        (index, syncs): (Arc<Mutex<Index>>, Arc<Meter>),
-        (current, state): (Current, Checkpoint),
+        (index, syncs): (Arc<Mutex<LogIndex>>, Arc<Meter>),
+        (current, state): (ActiveSegment, Checkpoint),
         fatal: FatalHandler,
         lock: File,
     ) -> Self {
-        let mut group = Group::default();
+        let mut group = RecordGroup::default();
         group.restart(current.group);
         Self {
             folder,
@@ -140,7 +140,7 @@ impl Writer {
     }
 
     /// Handles requests until all senders are gone.
-    pub fn run(mut self, requests: &mpsc::Receiver<Request>) {
+    pub fn run(mut self, requests: &mpsc::Receiver<WriterRequest>) {
         while let Some(first) = self.wait(requests) {
             let result = self.one_group(first, requests);
             if let Err(error) = result {
@@ -151,10 +151,10 @@ impl Writer {
             // Best effort: it only speeds up the next startup.
             let _ = self.write_committed_alone();
         }
-        drop(self.next.take().map(Preparation::finish));
+        drop(self.next.take().map(SegmentPreallocation::finish));
     }
 
-    fn wait(&mut self, requests: &mpsc::Receiver<Request>) -> Option<Request> {
+    fn wait(&mut self, requests: &mpsc::Receiver<WriterRequest>) -> Option<WriterRequest> {
         if self.unsaved_committed.is_none() {
             return requests.recv().ok();
         }
@@ -171,7 +171,11 @@ impl Writer {
         }
     }
 
-    fn one_group(&mut self, first: Request, requests: &mpsc::Receiver<Request>) -> io::Result<()> {
+    fn one_group(
+        &mut self,
+        first: WriterRequest,
+        requests: &mpsc::Receiver<WriterRequest>,
+    ) -> io::Result<()> {
         let mut next = Some(first);
         while let Some(request) = next {
             self.take(request)?;
@@ -190,28 +194,28 @@ impl Writer {
     }
 
     /// Adds a request to the group.
-    fn take(&mut self, request: Request) -> io::Result<()> {
+    fn take(&mut self, request: WriterRequest) -> io::Result<()> {
         match request {
-            Request::Append { entries, flushed } => {
+            WriterRequest::Append { entries, flushed } => {
                 for entry in &entries {
                     self.add_entry(entry)?;
                 }
-                self.waiting.push(Waiter::Append(flushed));
+                self.waiting.push(SyncWaiter::Append(flushed));
             }
-            Request::Vote { vote, saved } => {
-                let ballot = Ballot::from(vote);
+            WriterRequest::Vote { vote, saved } => {
+                let ballot = StoredVote::from(vote);
                 self.add(RecordKind::Vote, &ballot)?;
                 self.state.vote = Some(ballot);
-                self.waiting.push(Waiter::Vote(vote, saved));
+                self.waiting.push(SyncWaiter::Vote(vote, saved));
             }
-            Request::Committed(committed) => self.unsaved_committed = committed.map(Into::into),
-            Request::TruncateAfter(keep) => {
-                let keep = keep.map(Position::from);
+            WriterRequest::Committed(committed) => self.unsaved_committed = committed.map(Into::into),
+            WriterRequest::TruncateAfter(keep) => {
+                let keep = keep.map(LogPosition::from);
                 self.add(RecordKind::Truncate, &keep)?;
                 self.state.last = keep.or(self.state.purged);
             }
-            Request::Purge(upto) => {
-                let upto = Position::from(upto);
+            WriterRequest::Purge(upto) => {
+                let upto = LogPosition::from(upto);
                 self.add(RecordKind::Purge, &upto)?;
                 self.state.purged = Some(upto);
                 if self.state.last.is_none_or(|last| last.index < upto.index) {
@@ -290,7 +294,7 @@ impl Writer {
                 index.written(number, place);
             }
             for waiter in &self.waiting {
-                if let Waiter::Vote(vote, _) = waiter {
+                if let SyncWaiter::Vote(vote, _) = waiter {
                     index.vote = Some(*vote);
                 }
             }
@@ -298,8 +302,8 @@ impl Writer {
         }
         for waiter in self.waiting.drain(..) {
             match waiter {
-                Waiter::Append(flushed) => flushed.io_completed(Ok(())),
-                Waiter::Vote(_, saved) => drop(saved.send(Ok(()))),
+                SyncWaiter::Append(flushed) => flushed.io_completed(Ok(())),
+                SyncWaiter::Vote(_, saved) => drop(saved.send(Ok(()))),
             }
         }
         Ok(())
@@ -311,7 +315,7 @@ impl Writer {
         let number = self.current.number + 1;
         let room = SECTOR + needed;
         let now = AtomicBool::new(true);
-        let prepared = match self.next.take().map(Preparation::finish) {
+        let prepared = match self.next.take().map(SegmentPreallocation::finish) {
             Some(Ok(prepared)) => prepared,
             // The cause of the earlier failure (a full disk) may have been resolved.
             Some(Err(_)) | None => {
@@ -332,7 +336,7 @@ impl Writer {
             .lock()
             .segments
             .insert(narrow(number)?, Segment { file: file.clone(), path, highest: None });
-        self.current = Current { number, file, capacity, end: SECTOR, group: 1 };
+        self.current = ActiveSegment { number, file, capacity, end: SECTOR, group: 1 };
         self.group.restart(1);
         Ok(())
     }
@@ -343,7 +347,9 @@ impl Writer {
             return;
         }
         // If no thread could be started, the next rotation prepares the segment itself.
-        self.next = Preparation::begin(self.folder.clone(), self.current.number + 1, self.segment_bytes).ok();
+        self.next =
+            SegmentPreallocation::begin(self.folder.clone(), self.current.number + 1, self.segment_bytes)
+                .ok();
     }
 
     fn delete_obsolete(&self) -> io::Result<()> {
@@ -354,11 +360,11 @@ impl Writer {
         for segment in &obsolete {
             std::fs::remove_file(&segment.path)?;
         }
-        segment::sync_folder(&self.folder)
+        segment::sync_directory(&self.folder)
     }
 
     /// Terminates the process. In tests, where the process keeps running, rejects all further requests.
-    fn fail(&mut self, error: &io::Error, requests: &mpsc::Receiver<Request>) {
+    fn fail(&mut self, error: &io::Error, requests: &mpsc::Receiver<WriterRequest>) {
         self.fatal.call(&format!(
             "writing the Raft log in {} failed: {error}; no further writes are acknowledged, and the log is \
              checked on restart",
@@ -369,19 +375,19 @@ impl Writer {
         }
         while let Ok(request) = requests.recv() {
             match request {
-                Request::Append { flushed, .. } => refuse(Waiter::Append(flushed), error),
-                Request::Vote { vote, saved } => refuse(Waiter::Vote(vote, saved), error),
-                Request::Committed(_) | Request::TruncateAfter(_) | Request::Purge(_) => {}
+                WriterRequest::Append { flushed, .. } => refuse(SyncWaiter::Append(flushed), error),
+                WriterRequest::Vote { vote, saved } => refuse(SyncWaiter::Vote(vote, saved), error),
+                WriterRequest::Committed(_) | WriterRequest::TruncateAfter(_) | WriterRequest::Purge(_) => {}
             }
         }
     }
 }
 
-fn refuse(waiter: Waiter, error: &io::Error) {
+fn refuse(waiter: SyncWaiter, error: &io::Error) {
     let error = io::Error::new(error.kind(), error.to_string());
     match waiter {
-        Waiter::Append(flushed) => flushed.io_completed(Err(error)),
-        Waiter::Vote(_, saved) => drop(saved.send(Err(error))),
+        SyncWaiter::Append(flushed) => flushed.io_completed(Err(error)),
+        SyncWaiter::Vote(_, saved) => drop(saved.send(Err(error))),
     }
 }
 

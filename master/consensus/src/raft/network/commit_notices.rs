@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn under_load_only_the_last_commit_gets_a_message() {
+    async fn commit_notices_are_coalesced_under_load() {
         let requests = [(0, 8), (1, 0), (2, 1), (3, 0), (3, 7), (4, 0), (50, 1), (51, 0), (99, 1)];
         assert_eq!(sent(&requests).await, [(0, 8), (2, 1), (3, 7), (6, 0), (50, 1), (51, 0), (99, 1)]);
         assert_eq!(sent(&[(0, 8), (1, 0)]).await, [(0, 8), (1, 0)]);

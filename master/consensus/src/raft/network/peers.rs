@@ -20,7 +20,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use skein_common::Timestamp;
 use skein_proto::v1::{self, raft_service_client::RaftServiceClient};
-use skein_security::{Trust, connect::TrustVersion};
+use skein_security::{ConnectionTrust, connect::TrustVersion};
 use tokio::time::Instant;
 use tonic::{
     Request, Status,
@@ -32,7 +32,7 @@ use tonic::{
 use super::round_trip::RoundTrip;
 use crate::raft::{
     MemberNode, TypeConfig,
-    codec::{self, AskVote, Kind, Voted},
+    codec::{self, FrameKind, VoteMessage, VoteReply},
     identity::Identity,
     member_id,
     version::MasterVersion,
@@ -62,11 +62,11 @@ const CLOCK_AGE: Duration = Duration::from_secs(10);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub type Client = RaftServiceClient<InterceptedService<Channel, Headers>>;
+pub type PeerRpcClient = RaftServiceClient<InterceptedService<Channel, Headers>>;
 
 /// A traffic class. Each has its own connection, so that they cannot delay each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Replication, and forwarded commands in the other direction.
     Log,
     /// Heartbeats, votes, read indexes, membership.
@@ -78,21 +78,21 @@ pub enum Lane {
 #[derive(Debug, Clone)]
 pub struct Peers {
     identity: Identity,
-    trust: Trust,
+    trust: ConnectionTrust,
     known: Arc<Mutex<BTreeMap<u64, Peer>>>,
     /// Member addresses that this master was given at startup. They may be newer than the addresses in the membership.
     told: Arc<BTreeMap<u64, String>>,
     /// Raft's metrics. They are set later, because the Raft instance is created after this struct.
-    metrics: Arc<OnceLock<Metrics>>,
+    metrics: Arc<OnceLock<RaftMetricsWatch>>,
     /// The last clock reading of each member, and when it arrived.
     clocks: Arc<Mutex<BTreeMap<u64, (Timestamp, Instant)>>>,
 }
 
 type MetricsReceiver = openraft::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
 
-struct Metrics(MetricsReceiver);
+struct RaftMetricsWatch(MetricsReceiver);
 
-impl std::fmt::Debug for Metrics {
+impl std::fmt::Debug for RaftMetricsWatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Metrics")
     }
@@ -117,8 +117,8 @@ pub struct Peer {
     identity: Identity,
     /// Its addresses; usually only one.
     endpoints: Arc<Vec<Endpoint>>,
-    trust: Trust,
-    connections: Arc<ArcSwap<Connections>>,
+    trust: ConnectionTrust,
+    connections: Arc<ArcSwap<PeerChannels>>,
     /// The index of the route in use, and when it was chosen.
     route: Arc<Mutex<(usize, Option<Instant>)>>,
     reachable: Arc<AtomicBool>,
@@ -131,14 +131,14 @@ pub struct Peer {
 
 /// The connections to each address of a master.
 #[derive(Debug)]
-struct Connections {
+struct PeerChannels {
     /// The version of the keys with which the connections were opened.
     trust: TrustVersion,
     routes: Vec<[Channel; 3]>,
 }
 
-impl Connections {
-    fn new(endpoints: &[Endpoint], trust: &Trust) -> Self {
+impl PeerChannels {
+    fn new(endpoints: &[Endpoint], trust: &ConnectionTrust) -> Self {
         let lanes = |endpoint| [(); 3].map(|()| trust.connect_lazy(endpoint));
         Self { trust: trust.version(), routes: endpoints.iter().map(lanes).collect() }
     }
@@ -155,7 +155,7 @@ pub struct InvalidAddress {
 
 impl Peers {
     #[must_use]
-    pub fn new(identity: Identity, told: &[MemberNode], trust: Trust) -> Self {
+    pub fn new(identity: Identity, told: &[MemberNode], trust: ConnectionTrust) -> Self {
         let told = told.iter().map(|node| (member_id(&node.name), node.cluster_address.clone())).collect();
         Self {
             identity,
@@ -170,7 +170,7 @@ impl Peers {
     /// Sets the source of the membership.
     pub fn follow(&self, metrics: MetricsReceiver) {
         // There is only one Raft instance, so later calls are ignored.
-        let _ = self.metrics.set(Metrics(metrics));
+        let _ = self.metrics.set(RaftMetricsWatch(metrics));
     }
 
     /// Stores the clock reading that comes with a heartbeat or a response.
@@ -224,8 +224,8 @@ impl Peers {
     }
 
     /// Queries the log position of the master with this ID at exactly this address; `None` if it is unreachable.
-    pub async fn standing_at(&self, id: u64, node: &MemberNode) -> Option<LogStatus> {
-        self.peer(id, node, None).ok()?.standing().await
+    pub async fn query_log_status_at(&self, id: u64, node: &MemberNode) -> Option<LogStatus> {
+        self.peer(id, node, None).ok()?.query_log_status().await
     }
 
     fn peer(&self, id: u64, node: &MemberNode, other: Option<&String>) -> Result<Peer, InvalidAddress> {
@@ -235,7 +235,7 @@ impl Peers {
             .flatten()
             .map(endpoint)
             .collect::<Result<Vec<_>, _>>()?;
-        let connections = ArcSwap::from_pointee(Connections::new(&endpoints, &self.trust));
+        let connections = ArcSwap::from_pointee(PeerChannels::new(&endpoints, &self.trust));
         Ok(Peer {
             id,
             node: node.clone(),
@@ -272,7 +272,7 @@ fn endpoint(node: &MemberNode) -> Result<Endpoint, InvalidAddress> {
 
 impl Peer {
     #[must_use]
-    pub fn client(&self, lane: Lane) -> Client {
+    pub fn client(&self, lane: TrafficClass) -> PeerRpcClient {
         let headers = Headers::new(&self.identity, self.id);
         let (route, _) = *self.route.lock();
         RaftServiceClient::with_interceptor(self.channel(route, lane), headers)
@@ -281,17 +281,17 @@ impl Peer {
     }
 
     /// Calls that started before the cluster key was rotated finish on the old connection.
-    fn channel(&self, route: usize, lane: Lane) -> Channel {
+    fn channel(&self, route: usize, lane: TrafficClass) -> Channel {
         let mut connections = self.connections.load_full();
         if connections.trust != self.trust.version() {
-            connections = Arc::new(Connections::new(&self.endpoints, &self.trust));
+            connections = Arc::new(PeerChannels::new(&self.endpoints, &self.trust));
             self.connections.store(connections.clone());
         }
         connections.routes[route][lane as usize].clone()
     }
 
     /// Switches to the next address of this peer, if it has several.
-    fn turn(&self) {
+    fn switch_address(&self) {
         let mut route = self.route.lock();
         let (current, since) = *route;
         if self.endpoints.len() > 1 && since.is_none_or(|since| since.elapsed() >= TURN_EVERY) {
@@ -299,7 +299,7 @@ impl Peer {
         }
     }
 
-    /// One past the last entry that the peer has acknowledged since [`Peer::forget`].
+    /// One past the last entry that the peer has acknowledged since [`Peer::reset_progress`].
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
@@ -311,36 +311,36 @@ impl Peer {
     }
 
     /// Discards what the peer has acknowledged, and whether it had lost its data.
-    pub fn forget(&self) {
+    pub fn reset_progress(&self) {
         self.acknowledged.store(0, Ordering::Relaxed);
         self.empty.store(false, Ordering::Relaxed);
     }
 
     /// Whether the peer has lost its data.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub fn reported_data_loss(&self) -> bool {
         self.empty.load(Ordering::Relaxed)
     }
 
-    async fn ask(&self) -> Result<Voted, Status> {
+    async fn send_status_probe(&self) -> Result<VoteReply, Status> {
         let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
-        let question = AskVote::for_standing(self.identity.id());
-        let payload = codec::encode(Kind::Vote, &question).map_err(|error| internal(&error))?.into();
-        let mut client = self.client(Lane::Control);
+        let question = VoteMessage::status_probe(self.identity.id());
+        let payload = codec::encode(FrameKind::Vote, &question).map_err(|error| internal(&error))?.into();
+        let mut client = self.client(TrafficClass::Control);
         let asked = client.pre_vote(v1::PreVoteRequest { payload });
         let answer = tokio::time::timeout(STANDING_TIMEOUT, asked).await;
         let answer = answer.map_err(|_| Status::deadline_exceeded("timed out waiting for a response"))??;
-        codec::decode(Kind::Voted, &answer.get_ref().payload).map_err(|error| internal(&error))
+        codec::decode(FrameKind::Voted, &answer.get_ref().payload).map_err(|error| internal(&error))
     }
 
     /// Queries the peer's version; `None` if it is unreachable.
     pub async fn version(&self) -> Option<MasterVersion> {
-        self.ask().await.ok().map(|answer| answer.version)
+        self.send_status_probe().await.ok().map(|answer| answer.version)
     }
 
     /// Queries the peer's log position; `None` if it is unreachable.
-    pub async fn standing(&self) -> Option<LogStatus> {
-        let voted = match self.ask().await {
+    pub async fn query_log_status(&self) -> Option<LogStatus> {
+        let voted = match self.send_status_probe().await {
             Ok(voted) => voted,
             // A leader of an earlier version returns this to a master that is not a member.
             Err(status) if status.code() == tonic::Code::PermissionDenied => return Some(LogStatus::HasData),
@@ -363,7 +363,7 @@ impl Peer {
             return;
         }
         if result.is_err() {
-            self.turn();
+            self.switch_address();
         }
         let was_reachable = self.reachable.swap(result.is_ok(), Ordering::Relaxed);
         match result {
@@ -371,7 +371,7 @@ impl Peer {
                 tracing::warn!(
                     master = self.node.name,
                     address = self.node.cluster_address,
-                    reason = %Reason(status),
+                    reason = %StatusDisplay(status),
                     "master unreachable"
                 );
             }
@@ -382,9 +382,9 @@ impl Peer {
 }
 
 /// Formats a status with its causes, more briefly than its debug form.
-pub struct Reason<'a>(pub &'a Status);
+pub struct StatusDisplay<'a>(pub &'a Status);
 
-impl std::fmt::Display for Reason<'_> {
+impl std::fmt::Display for StatusDisplay<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut text = format!("{:?}: {}", self.0.code(), self.0.message());
         for cause in causes(self.0).map(ToString::to_string) {
@@ -442,11 +442,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_names_each_cause_once() {
+    fn status_display_includes_each_cause_once() {
         let reason = |message: &str| {
             let mut status = Status::unavailable(message);
             status.set_source(Arc::new(std::io::Error::other("connection refused")));
-            Reason(&status).to_string()
+            StatusDisplay(&status).to_string()
         };
         assert_eq!(reason("no answer"), "Unavailable: no answer: connection refused");
         assert_eq!(reason("connection refused"), "Unavailable: connection refused");

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn one_slow_answer_counts_little_and_old_ones_nothing() {
+    async fn round_trip_average_is_smoothed_and_expires() {
         let trip = RoundTrip::default();
         trip.record(Duration::from_millis(10));
         trip.record(Duration::from_millis(90));

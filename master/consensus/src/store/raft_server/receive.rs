@@ -18,10 +18,10 @@ use skein_proto::v1::{self, install_snapshot_request::Part};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Status, Streaming};
 
-use super::{RaftServer, decode, empty};
+use super::{RaftServer, decode, no_data_error};
 use crate::raft::{
     SnapshotMeta, TypeConfig, Vote,
-    codec::{Kind, SnapshotBegin},
+    codec::{FrameKind, SnapshotBegin},
     snapshot::{self, SnapshotFile},
     term_of,
 };
@@ -32,9 +32,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// Deletes the received file on drop, unless it has been adopted (and renamed).
-struct Aside(PathBuf);
+struct TempSnapshotFile(PathBuf);
 
-impl Drop for Aside {
+impl Drop for TempSnapshotFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
@@ -48,7 +48,7 @@ impl RaftServer {
     ) -> BoxFuture<'_, Result<Vote, Status>> {
         Box::pin(async move {
             if !self.store.0.admission.is_open() {
-                return Err(empty());
+                return Err(no_data_error());
             }
             let Ok(_permit) = self.receiving.try_acquire() else {
                 return Err(Status::resource_exhausted("snapshots are already being received"));
@@ -56,13 +56,13 @@ impl RaftServer {
             let Some(Part::Begin(begin)) = next_part(&mut parts).await? else {
                 return Err(Status::invalid_argument("a snapshot must start with a begin message"));
             };
-            let begin: SnapshotBegin = decode(Kind::SnapshotBegin, &begin)?;
+            let begin: SnapshotBegin = decode(FrameKind::SnapshotBegin, &begin)?;
             let vote = Vote::from(begin.vote);
             let meta = SnapshotMeta::try_from(begin.coverage)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             self.check(&vote, &meta)?;
             let number = self.received.fetch_add(1, Ordering::Relaxed);
-            let aside = Aside(self.store.0.snapshots.receiving(number));
+            let aside = TempSnapshotFile(self.store.0.snapshots.receiving(number));
             write_parts(&aside.0, begin.length, &mut parts).await?;
             let path = aside.0.clone();
             let read = tokio::task::spawn_blocking(move || snapshot::read(&path)).await;

@@ -12,8 +12,8 @@ use super::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-struct Chaos {
-    town: Town,
+struct FaultSimulation {
+    town: AlertingFixture,
     dice: u64,
     /// Alerts that the receiver considers firing.
     knows: BTreeSet<String>,
@@ -22,12 +22,12 @@ struct Chaos {
     faults: bool,
 }
 
-impl Chaos {
+impl FaultSimulation {
     fn new(seed: u64) -> Self {
         let mut config = config(vec![rule("High", "figure > 10", 30)]);
         config.route.group_by = Some(vec!["...".to_owned()]);
         let (knows, doubts) = (BTreeSet::new(), BTreeSet::new());
-        Self { town: Town::new(config), dice: seed << 32, knows, doubts, faults: true }
+        Self { town: AlertingFixture::new(config), dice: seed << 32, knows, doubts, faults: true }
     }
 
     fn one_in(&mut self, sides: u64) -> bool {
@@ -65,7 +65,7 @@ impl Chaos {
         }
         self.town.deaf = self.faults && self.one_in(4);
         self.town.dumb = self.faults && self.one_in(4);
-        let told = self.town.tell(notices);
+        let told = self.town.deliver_notifications(notices);
         self.hear();
         if self.dies() || self.town.dumb && !self.town.deaf {
             return self.doubts.extend(begun);
@@ -77,7 +77,7 @@ impl Chaos {
     }
 
     fn hear(&mut self) {
-        for message in self.town.heard() {
+        for message in self.town.take_received() {
             let (sign, node) = message.strip_prefix("hook: ").unwrap().split_at(1);
             let is_news =
                 if sign == "+" { self.knows.insert(node.to_owned()) } else { self.knows.remove(node) };
@@ -87,7 +87,7 @@ impl Chaos {
 }
 
 fn run(seed: u64) {
-    let mut chaos = Chaos::new(seed);
+    let mut chaos = FaultSimulation::new(seed);
     for _ in 0..150 {
         for node in NODES {
             if chaos.one_in(6) {
@@ -107,7 +107,7 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn whoever_leads_and_whoever_is_deaf() {
+fn notifications_survive_random_leader_and_receiver_failures() {
     for seed in 0..12 {
         run(seed);
     }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::alert::{EmailSecurity, EmailTarget, Inhibition, Route};
+use skein_common::alert::{AlertRouteSpec, EmailSecurity, EmailTarget, InhibitionRule};
 
 use super::*;
 
-type Change = fn(&mut AlertConfig);
+type ConfigMutation = fn(&mut AlertConfig);
 
 #[test]
 #[allow(clippy::too_many_lines)] // A table.
-fn everything_that_is_wrong_is_named() {
-    let cases: &[(Change, &str, &str)] = &[
+fn invalid_alert_config_reports_the_field_path() {
+    let cases: &[(ConfigMutation, &str, &str)] = &[
         (|c| c.rules[0].expr = "up >\n > 1".to_owned(), "rules[0].expr", "line 2, column 2"),
         (|c| c.rules[0].expr.clear(), "rules[0].expr", "line 1, column 1"),
         (|c| c.rules[0].name.clear(), "rules[0].name", "name"),
@@ -27,13 +27,13 @@ fn everything_that_is_wrong_is_named() {
         (|c| c.route.receiver = "x".to_owned(), "route.receiver", "there is no receiver \"x\""),
         (|c| c.route.receiver.clear(), "route.receiver", "is required"),
         (|c| c.route.matchers = vec!["a=b".to_owned()], "route.matchers", "root route"),
-        (|c| c.route.routes = vec![Route::default()], "route.routes[0].matchers", "at least one"),
+        (|c| c.route.routes = vec![AlertRouteSpec::default()], "route.routes[0].matchers", "at least one"),
         (|c| c.route.group_by = Some(vec!["a b".to_owned()]), "route.group_by[0]", "not a valid label name"),
         (|c| c.route.repeat_interval = Some(Duration::ZERO), "route.repeat_interval", "must be between"),
         (
             |c| {
                 let matchers = vec!["a=~\"(\"".to_owned()];
-                c.route.routes = vec![Route { matchers, ..Route::default() }];
+                c.route.routes = vec![AlertRouteSpec { matchers, ..AlertRouteSpec::default() }];
             },
             "route.routes[0].matchers[0]",
             "no pattern",
@@ -77,7 +77,7 @@ fn everything_that_is_wrong_is_named() {
             "requires TLS",
         ),
         (|c| c.receivers.push(webhook("hook")), "receivers[1].name", "twice"),
-        (|c| c.inhibit = vec![Inhibition::default()], "inhibit[0].source", "at least one"),
+        (|c| c.inhibit = vec![InhibitionRule::default()], "inhibit[0].source", "at least one"),
     ];
     for (change, field, said) in cases {
         let mut config = config(vec![rule("High", "figure > 1", 0)]);
@@ -90,7 +90,7 @@ fn everything_that_is_wrong_is_named() {
 }
 
 #[test]
-fn an_etag_is_heeded() {
+fn alert_config_with_stale_etag_is_rejected() {
     let mut cluster = Cluster::new(1);
     let configure =
         |expected, rules| CommandKind::ConfigureAlerts { expected, config: Arc::new(config(rules)) };
@@ -103,7 +103,7 @@ fn an_etag_is_heeded() {
 }
 
 #[test]
-fn the_default_pack_can_be_evaluated() {
+fn default_rules_are_valid_and_use_known_metrics() {
     let config = AlertConfig::default();
     assert_eq!(violations(&config).0, []);
     let names: Vec<String> = default_rules().into_iter().map(|rule| rule.name).collect();

@@ -9,8 +9,8 @@ use skein_common::random::SplitMix64;
 
 use super::*;
 
-struct Chaos {
-    world: World,
+struct ChaosRun {
+    world: PoolTestCluster,
     random: SplitMix64,
     pool: PoolId,
     /// All names under which machines were ever created.
@@ -18,9 +18,9 @@ struct Chaos {
     faults: bool,
 }
 
-impl Chaos {
+impl ChaosRun {
     fn new(seed: u64) -> Self {
-        let mut world = World::new(2);
+        let mut world = PoolTestCluster::new(2);
         let mut spec = pool("burst", 1, 5);
         spec.pace = PoolPace {
             quiet: Some(seconds(20)),
@@ -45,7 +45,7 @@ impl Chaos {
                 mix(counter)
             };
             let steps =
-                world.keeper.look(&world.cluster.state, &world.listings, world.cluster.now, &mut bits);
+                world.keeper.next_steps(&world.cluster.state, &world.listings, world.cluster.now, &mut bits);
             if steps.is_empty() {
                 break;
             }
@@ -78,8 +78,8 @@ impl Chaos {
     }
 
     /// For each node the call succeeds, fails, or succeeds but reports a failure.
-    fn call(&mut self, call: &Call) {
-        let mut failures = Failures::new();
+    fn call(&mut self, call: &ProviderCall) {
+        let mut failures = NodeFailures::new();
         for record in &call.nodes {
             let fails = self.faults && self.random.below(5) == 0;
             if fails {
@@ -95,7 +95,7 @@ impl Chaos {
                 }
             }
         }
-        let steps = self.world.keeper.ended(call, &failures);
+        let steps = self.world.keeper.steps_after_call(call, &failures);
         self.world.cluster.accept(CommandKind::PoolSteps { steps });
     }
 
@@ -145,7 +145,7 @@ impl Chaos {
 }
 
 fn run(seed: u64) {
-    let mut chaos = Chaos::new(seed);
+    let mut chaos = ChaosRun::new(seed);
     let web = chaos.world.cluster.create(big("web", 1));
     let small = chaos.world.cluster.create(reserving(replicated("small", 3), 500, GIB));
     for _ in 0..150 {
@@ -158,14 +158,14 @@ fn run(seed: u64) {
         chaos.boot();
         chaos.world.cluster.plan_out();
         if !chaos.random.below(4) == 0 {
-            chaos.world.cluster.obey();
+            chaos.world.cluster.run_agents();
         }
         chaos.look();
     }
     chaos.faults = false;
     chaos.world.cluster.scale(web, 4);
     chaos.world.cluster.scale(small, 2);
-    let pass = |chaos: &mut Chaos, times: u32| {
+    let pass = |chaos: &mut ChaosRun, times: u32| {
         for _ in 0..times {
             chaos.world.cluster.pass(seconds(1));
             chaos.boot();
@@ -178,7 +178,7 @@ fn run(seed: u64) {
     assert!(
         live.len() == 4 && live.iter().all(|one| one.is_ready()),
         "seed {seed}: {:?}",
-        chaos.world.cluster.picture(web)
+        chaos.world.cluster.describe_instances(web)
     );
     chaos.world.cluster.scale(web, 1);
     pass(&mut chaos, 300);
@@ -188,7 +188,7 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn whoever_leads_and_whatever_fails() {
+fn pool_invariants_hold_under_leader_and_provider_faults() {
     for seed in 0..6 {
         run(seed);
     }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn pool_names_are_unique() {
-    let mut world = World::new(1);
+    let mut world = PoolTestCluster::new(1);
     world.add(pool("burst", 0, 5));
     let id = PoolId::from_random(world.cluster.bits());
     let again = world.cluster.apply(CommandKind::CreatePool { id, spec: Arc::new(pool("burst", 0, 5)) });
@@ -13,7 +13,7 @@ fn pool_names_are_unique() {
 
 #[test]
 fn two_records_never_claim_one_machine() {
-    let mut world = World::new(1);
+    let mut world = PoolTestCluster::new(1);
     let burst = world.add(pool("burst", 0, 5));
     let step =
         |node: &str, change| PoolStep { pool: burst, node: node.to_owned(), change, reason: String::new() };

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, ServiceId,
-    instance::Phase,
+    instance::InstancePhase,
     node::Liveness,
-    service::{Dependency, DependencyCondition, Mode, RestartCondition, ServiceSpec},
+    service::{Dependency, DependencyCondition, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{CommandKind, Rejection, invariant};
 
@@ -22,7 +22,7 @@ fn after(mut spec: ServiceSpec, others: &[(&str, DependencyCondition)]) -> Servi
 }
 
 fn job(name: &str) -> ServiceSpec {
-    let mut spec = ServiceSpec { mode: Mode::Job { completions: 1, parallelism: 0 }, ..spec(name) };
+    let mut spec = ServiceSpec { mode: ServiceMode::Job { completions: 1, parallelism: 0 }, ..spec(name) };
     spec.restart.condition = RestartCondition::OnFailure;
     spec
 }
@@ -31,7 +31,7 @@ fn reasons(cluster: &Cluster, service: ServiceId) -> Vec<String> {
     cluster.live(service).iter().map(|instance| instance.explanation.clone()).collect()
 }
 
-fn report(cluster: &mut Cluster, service: ServiceId, phase: Phase, exit_code: Option<i64>) {
+fn report(cluster: &mut Cluster, service: ServiceId, phase: InstancePhase, exit_code: Option<i64>) {
     let all: Vec<InstanceId> = cluster.live(service).iter().map(|instance| instance.id).collect();
     all.into_iter().for_each(|id| cluster.report_exit(id, phase, exit_code, ""));
     cluster.plan_out();
@@ -46,7 +46,7 @@ fn is_placed(cluster: &Cluster, service: ServiceId) -> bool {
 use DependencyCondition::{CompletedSuccessfully, Healthy, Started};
 
 #[test]
-fn the_first_instances_wait() {
+fn first_instances_wait_for_dependencies() {
     let mut cluster = Cluster::new(2);
     let web =
         cluster.create(after(replicated("web", 2), &[("db", Healthy), ("migrate", CompletedSuccessfully)]));
@@ -59,20 +59,20 @@ fn the_first_instances_wait() {
     cluster.plan_out();
     assert_eq!(reasons(&cluster, app), ["waits for db to start"]);
     assert_eq!(reasons(&cluster, migrate), ["waits for db to be healthy"]);
-    report(&mut cluster, db, Phase::Running, None);
+    report(&mut cluster, db, InstancePhase::Running, None);
     assert!(is_placed(&cluster, app), "{:?}", reasons(&cluster, app));
     assert!(!is_placed(&cluster, migrate));
-    report(&mut cluster, db, Phase::Ready, None);
+    report(&mut cluster, db, InstancePhase::Ready, None);
     assert!(is_placed(&cluster, migrate));
     let one = "waits for migrate to complete";
     assert_eq!(reasons(&cluster, web), [one, one]);
-    report(&mut cluster, migrate, Phase::Stopped, Some(0));
+    report(&mut cluster, migrate, InstancePhase::Stopped, Some(0));
     assert!(is_placed(&cluster, web));
     assert!(!cluster.state.service(web).is_some_and(|service| service.waits));
 }
 
 #[test]
-fn only_the_beginning_waits() {
+fn dependencies_block_only_the_initial_start() {
     let mut cluster = Cluster::new(2);
     let db = cluster.create(replicated("db", 1));
     let web = cluster.create(after(replicated("web", 2), &[("db", Healthy)]));
@@ -89,12 +89,12 @@ fn only_the_beginning_waits() {
 /// A typical deployment: the job that migrates the tables runs again, and the new web waits for it while the old one
 /// continues.
 #[test]
-fn each_generation_waits_anew() {
+fn each_generation_waits_for_dependencies_again() {
     let mut cluster = Cluster::new(2);
     let migrate = cluster.create(job("migrate"));
     let web = cluster.create(after(replicated("web", 2), &[("migrate", CompletedSuccessfully)]));
     cluster.settle();
-    report(&mut cluster, migrate, Phase::Stopped, Some(0));
+    report(&mut cluster, migrate, InstancePhase::Stopped, Some(0));
     cluster.settle();
     cluster.update(migrate, with_image(job("migrate"), "skein-sample:2"));
     let waits = |name| {
@@ -107,10 +107,10 @@ fn each_generation_waits_anew() {
     let generations = |cluster: &Cluster| -> Vec<_> {
         cluster.live(web).iter().map(|i| (i.generation.0, i.observed.progress.phase)).collect()
     };
-    assert_eq!(generations(&cluster), [(1, Phase::Ready), (1, Phase::Ready)]);
-    report(&mut cluster, migrate, Phase::Stopped, Some(0));
+    assert_eq!(generations(&cluster), [(1, InstancePhase::Ready), (1, InstancePhase::Ready)]);
+    report(&mut cluster, migrate, InstancePhase::Stopped, Some(0));
     cluster.settle();
-    assert_eq!(generations(&cluster), [(2, Phase::Ready), (2, Phase::Ready)]);
+    assert_eq!(generations(&cluster), [(2, InstancePhase::Ready), (2, InstancePhase::Ready)]);
     // A rollback waits for nothing.
     cluster.update(migrate, with_image(job("migrate"), "skein-sample:3"));
     cluster.update(web, with_image(waits("migrate"), "skein-sample:3"));
@@ -121,7 +121,7 @@ fn each_generation_waits_anew() {
 }
 
 #[test]
-fn circles_are_refused() {
+fn dependency_cycles_are_rejected() {
     let mut cluster = Cluster::new(1);
     cluster.create(after(spec("a"), &[("b", Started)]));
     cluster.create(after(spec("b"), &[("c", Started)]));
@@ -139,7 +139,7 @@ fn circles_are_refused() {
 }
 
 #[test]
-fn a_deadline_begins_with_the_release() {
+fn job_deadline_starts_when_dependencies_are_met() {
     let mut cluster = Cluster::new(1);
     let db = cluster.create(replicated("db", 1));
     let mut spec = after(job("sum"), &[("db", Healthy)]);
@@ -149,7 +149,7 @@ fn a_deadline_begins_with_the_release() {
     cluster.pass(std::time::Duration::from_secs(60));
     cluster.plan_out();
     assert_eq!(reasons(&cluster, sum), ["waits for db to be healthy"]);
-    report(&mut cluster, db, Phase::Ready, None);
+    report(&mut cluster, db, InstancePhase::Ready, None);
     let started = cluster.state.service(sum).and_then(|s| s.job.clone()).map(|run| run.started_at);
     assert_eq!(started, Some(cluster.now));
     assert!(is_placed(&cluster, sum));

@@ -12,32 +12,33 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId, Timestamp,
-    instance::{Desired, Instance, Slot},
-    service::{Generation, Mode, ServiceSpec},
+    instance::{DesiredState, Instance, Slot},
+    service::{Generation, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{
-    command::{Explanation, Placement},
+    command::{PendingExplanation, Placement},
     state::ClusterState,
 };
 
 use super::{
     super::{
-        GIVES_WAY, Scope,
-        retry_pending::{Prospect, RetryFilter},
+        GIVES_WAY, PlanScope,
+        retry_pending::{RetryFilter, RetryProspect},
         scheduled_jobs,
     },
-    Draft,
+    PlanDraft,
 };
 use crate::scheduler::{
-    BACKOFF_TRUST, Bound, Decision, Explained, Group, Item, Placed, Preemption, Scheduler,
+    BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
+    PlacementItem, Preemption, Scheduler,
 };
 
 const WAITS_FOR_PREDECESSOR: &str = "waits until its predecessor has stopped";
 
 /// An instance that needs a node, from the state or created by this plan.
 #[derive(Clone, Copy)]
-struct Waiting {
-    source: Source,
+struct QueuedInstance {
+    source: QueueOrigin,
     instance: InstanceId,
     service: ServiceId,
     generation: Generation,
@@ -47,25 +48,25 @@ struct Waiting {
 }
 
 #[derive(Clone, Copy)]
-enum Source {
+enum QueueOrigin {
     State,
     Created { position: usize },
 }
 
 /// The pending instances of one service and generation.
-struct Crowd<'a> {
+struct PendingGroup<'a> {
     service: ServiceId,
     spec: &'a ServiceSpec,
     priority: u8,
     /// Placement is attempted even if the scheduler's quick check finds no suitable node.
     is_sure: bool,
-    waiting: Vec<Waiting>,
+    waiting: Vec<QueuedInstance>,
 }
 
-impl Waiting {
+impl QueuedInstance {
     fn of(instance: &Instance) -> Self {
         Self {
-            source: Source::State,
+            source: QueueOrigin::State,
             instance: instance.id,
             service: instance.service,
             generation: instance.generation,
@@ -75,7 +76,7 @@ impl Waiting {
     }
 
     /// What the scheduler needs to know about the instance.
-    fn item(&self, state: &ClusterState, now: Timestamp) -> Item {
+    fn item(&self, state: &ClusterState, now: Timestamp) -> PlacementItem {
         let follows = state.spec(self.service, self.generation).is_some_and(|spec| spec.has_local_volumes());
         let home = state.home(self.service, self.slot).filter(|_| follows);
         let pinned = match self.slot {
@@ -90,7 +91,7 @@ impl Waiting {
         failed.sort_by_key(|other| (other.created_revision, other.id));
         let failed_on = failed.into_iter().filter_map(|other| other.node).collect();
         let is_home = home.is_some();
-        Item { pinned, is_home, former_copies, failed_on, ..Item::new(self.instance) }
+        PlacementItem { pinned, is_home, former_copies, failed_on, ..PlacementItem::new(self.instance) }
     }
 }
 
@@ -101,18 +102,18 @@ pub fn explain(
     instance: &Instance,
     measured: &BTreeMap<NodeId, u16>,
     nodes: usize,
-) -> Option<Explained> {
+) -> Option<PlacementExplanation> {
     let spec = state.spec_of(instance)?;
     let others = state.without(instance.id);
-    let items = vec![Waiting::of(instance).item(&others, state.time())];
-    let group = Group { service: instance.service, items, spec };
+    let items = vec![QueuedInstance::of(instance).item(&others, state.time())];
+    let group = PlacementGroup { service: instance.service, items, spec };
     Some(Scheduler::new(&others).with_measured(measured).explain(&group, nodes))
 }
 
-impl<'a> Draft<'a> {
+impl<'a> PlanDraft<'a> {
     /// Places the pending instances that may now fit: highest priority first, then oldest first. An instance that does
     /// not fit may preempt others.
-    pub(in crate::orchestrator) fn schedule(&mut self, scope: &Scope, measured: &BTreeMap<NodeId, u16>) {
+    pub(in crate::orchestrator) fn schedule(&mut self, scope: &PlanScope, measured: &BTreeMap<NodeId, u16>) {
         let chances = RetryFilter::of(self.state, scope);
         let mut groups = self.waiting(&chances);
         for group in &mut groups {
@@ -134,21 +135,21 @@ impl<'a> Draft<'a> {
     }
 
     /// Pending instances from the state and from this plan, except those that cannot currently be placed.
-    fn waiting(&self, chances: &RetryFilter<'_>) -> Vec<Crowd<'a>> {
-        let known = self.state.pending().filter(|instance| !self.ends(instance.id));
-        let known = known.map(|instance| Waiting::of(instance));
-        let created = self.plan.create.iter().enumerate().map(|(position, new)| Waiting {
-            source: Source::Created { position },
+    fn waiting(&self, chances: &RetryFilter<'_>) -> Vec<PendingGroup<'a>> {
+        let known = self.state.pending().filter(|instance| !self.stops_instance(instance.id));
+        let known = known.map(|instance| QueuedInstance::of(instance));
+        let created = self.plan.create.iter().enumerate().map(|(position, new)| QueuedInstance {
+            source: QueueOrigin::Created { position },
             instance: new.id,
             service: new.service,
             generation: new.generation,
             slot: new.slot,
             since: Revision(u64::MAX),
         });
-        let mut groups: BTreeMap<(ServiceId, Generation), Option<Crowd<'a>>> = BTreeMap::new();
+        let mut groups: BTreeMap<(ServiceId, Generation), Option<PendingGroup<'a>>> = BTreeMap::new();
         for waiting in known.chain(created) {
             let key = (waiting.service, waiting.generation);
-            let group = groups.entry(key).or_insert_with(|| self.crowd(chances, key));
+            let group = groups.entry(key).or_insert_with(|| self.pending_group(chances, key));
             if let Some(group) = group {
                 group.waiting.push(waiting);
             }
@@ -157,31 +158,31 @@ impl<'a> Draft<'a> {
     }
 
     /// `None` = the instances cannot currently be placed.
-    fn crowd(
+    fn pending_group(
         &self,
         chances: &RetryFilter<'_>,
         (service, generation): (ServiceId, Generation),
-    ) -> Option<Crowd<'a>> {
+    ) -> Option<PendingGroup<'a>> {
         let spec = self.state.spec(service, generation)?.as_ref();
         // From the latest spec of the service.
         let priority = self.state.service(service).map_or(0, |service| service.spec.placement.priority);
         let is_sure = match chances.prospect(service, spec, priority) {
-            Prospect::None => return None,
-            Prospect::Perhaps => false,
-            Prospect::Good => true,
+            RetryProspect::None => return None,
+            RetryProspect::Perhaps => false,
+            RetryProspect::Good => true,
         };
-        Some(Crowd { service, spec, priority, is_sure, waiting: Vec::new() })
+        Some(PendingGroup { service, spec, priority, is_sure, waiting: Vec::new() })
     }
 
     /// Whether the instance's backoff has expired, and nothing from its slot or from the run that it replaces can still
     /// be running.
-    fn may_be_placed(&mut self, waiting: &Waiting) -> bool {
+    fn may_be_placed(&mut self, waiting: &QueuedInstance) -> bool {
         let (not_before, beside) = match waiting.source {
-            Source::State => {
+            QueueOrigin::State => {
                 let known = self.state.instance(waiting.instance);
                 (known.map(|i| i.not_before), known.and_then(|i| i.beside))
             }
-            Source::Created { position } => {
+            QueueOrigin::Created { position } => {
                 let new = self.plan.create.get(position);
                 (new.map(|new| new.not_before), new.and_then(|new| new.beside))
             }
@@ -213,17 +214,17 @@ impl<'a> Draft<'a> {
             .state
             .instances_in(waiting.service, waiting.slot)
             .filter(|other| other.id != waiting.instance && Some(other.id) != beside)
-            .any(|other| other.occupies().is_some() && !self.loses(other));
+            .any(|other| other.occupies().is_some() && !self.is_instance_lost(other));
         if vacating {
             self.explain(waiting, WAITS_FOR_PREDECESSOR);
         }
         !vacating
     }
 
-    fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &Crowd<'a>) {
-        let Crowd { service, spec, waiting: group, .. } = crowd;
+    fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {
+        let PendingGroup { service, spec, waiting: group, .. } = crowd;
         let items = group.iter().map(|waiting| self.item(waiting)).collect();
-        let items = Group { service: *service, items, spec };
+        let items = PlacementGroup { service: *service, items, spec };
         if spec.job.gang && spec.mode.is_job() {
             return self.place_gang(scheduler, group, &items);
         }
@@ -231,8 +232,8 @@ impl<'a> Draft<'a> {
         let (mut homeless, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
-                Decision::Placed(placed) => self.assign(waiting, placed),
-                Decision::Unplaced { explanation } => {
+                PlacementDecision::Placed(placed) => self.assign(waiting, placed),
+                PlacementDecision::Unplaced { explanation } => {
                     self.explain(waiting, &explanation);
                     // Preemption may choose any node, including one with a stale copy of the volumes.
                     homeless += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
@@ -241,15 +242,20 @@ impl<'a> Draft<'a> {
             }
         }
         if homeless > 0 {
-            self.make_room(scheduler.preempt(&items, homeless), items.spec);
+            self.evict_victims(scheduler.preempt(&items, homeless), items.spec);
         }
         if !pinned.is_empty() {
-            self.make_room(scheduler.preempt_on(&items, &pinned), items.spec);
+            self.evict_victims(scheduler.preempt_on(&items, &pinned), items.spec);
         }
     }
 
     /// Places all pending instances of a job, or none. The job waits until its gang is complete.
-    fn place_gang(&mut self, scheduler: &mut Scheduler<'a>, group: &[Waiting], items: &Group<'a>) {
+    fn place_gang(
+        &mut self,
+        scheduler: &mut Scheduler<'a>,
+        group: &[QueuedInstance],
+        items: &PlacementGroup<'a>,
+    ) {
         let missing = self.missing_of_gang(group, items.spec);
         if missing > 0 {
             let text = format!("waits for {missing} more instances of its gang");
@@ -270,28 +276,30 @@ impl<'a> Draft<'a> {
                     unfit.explanation
                 );
                 group.iter().for_each(|waiting| self.explain(waiting, &text));
-                self.make_room(unfit.preemptions, items.spec);
+                self.evict_victims(unfit.preemptions, items.spec);
             }
         }
     }
 
     /// Number of slots of the job that are neither pending here, nor running, nor done. They are not created yet, or
     /// wait for their backoff.
-    fn missing_of_gang(&self, group: &[Waiting], spec: &ServiceSpec) -> usize {
-        let (Some(first), Mode::Job { completions, .. }) = (group.first(), spec.mode) else { return 0 };
+    fn missing_of_gang(&self, group: &[QueuedInstance], spec: &ServiceSpec) -> usize {
+        let (Some(first), ServiceMode::Job { completions, .. }) = (group.first(), spec.mode) else {
+            return 0;
+        };
         let Some(service) = self.state.service(first.service) else { return 0 };
         let records = self.state.instances_of(first.service);
-        let begun =
-            records.filter(|i| i.generation == first.generation && i.node.is_some() && !self.loses(i));
+        let begun = records
+            .filter(|i| i.generation == first.generation && i.node.is_some() && !self.is_instance_lost(i));
         let mut slots: BTreeSet<Slot> =
-            begun.filter(|i| i.desired == Desired::Run && !i.has_failed()).map(|i| i.slot).collect();
+            begun.filter(|i| i.desired == DesiredState::Run && !i.has_failed()).map(|i| i.slot).collect();
         slots.extend(service.job.iter().flat_map(|run| &run.done).map(|slot| Slot::Number(*slot)));
         slots.extend(group.iter().map(|waiting| waiting.slot));
         usize::try_from(completions).unwrap_or(usize::MAX).saturating_sub(slots.len())
     }
 
     /// Stops the victims. A later pass uses the freed capacity once they have stopped.
-    fn make_room(&mut self, preemptions: Vec<Preemption>, spec: &ServiceSpec) {
+    fn evict_victims(&mut self, preemptions: Vec<Preemption>, spec: &ServiceSpec) {
         let reason = format!("{GIVES_WAY}{} of priority {}", spec.name, spec.placement.priority);
         let victims = preemptions.into_iter().flat_map(|preemption| preemption.victims);
         for victim in victims.filter_map(|victim| self.state.instance(victim)) {
@@ -300,51 +308,55 @@ impl<'a> Draft<'a> {
     }
 
     /// The target node of a move, and the instance that the new one starts alongside.
-    fn wanted_on(&self, waiting: &Waiting) -> Option<(NodeId, Option<InstanceId>)> {
+    fn move_target(&self, waiting: &QueuedInstance) -> Option<(NodeId, Option<InstanceId>)> {
         match waiting.source {
-            Source::State => self.state.instance(waiting.instance).map(|i| (i.moves_to, i.beside)),
-            Source::Created { position } => self.plan.create.get(position).map(|n| (n.moves_to, n.beside)),
+            QueueOrigin::State => self.state.instance(waiting.instance).map(|i| (i.moves_to, i.beside)),
+            QueueOrigin::Created { position } => {
+                self.plan.create.get(position).map(|n| (n.moves_to, n.beside))
+            }
         }
         .and_then(|(to, beside)| to.map(|to| (to, beside)))
     }
 
-    fn item(&self, waiting: &Waiting) -> Item {
-        let bound = self.wanted_on(waiting).map(|(to, beside)| {
+    fn item(&self, waiting: &QueuedInstance) -> PlacementItem {
+        let bound = self.move_target(waiting).map(|(to, beside)| {
             let beside = beside.and_then(|beside| self.state.instance(beside));
-            Bound { to, from: beside.and_then(|beside| beside.node) }
+            MoveTarget { to, from: beside.and_then(|beside| beside.node) }
         });
-        Item { bound, ..waiting.item(self.state, self.now) }
+        PlacementItem { bound, ..waiting.item(self.state, self.now) }
     }
 
-    fn assign(&mut self, waiting: &Waiting, placed: Placed) {
-        let Placed { node, ports, devices } = placed;
+    fn assign(&mut self, waiting: &QueuedInstance, placed: NodeAllocation) {
+        let NodeAllocation { node, ports, devices } = placed;
         match waiting.source {
-            Source::Created { position } => {
+            QueueOrigin::Created { position } => {
                 if let Some(new) = self.plan.create.get_mut(position) {
                     new.placed = Some((node, ports));
                     new.devices = devices;
                     new.explanation.clear();
                 }
             }
-            Source::State if self.is_full(self.plan.place.len()) => {}
-            Source::State => {
+            QueueOrigin::State if self.is_full(self.plan.place.len()) => {}
+            QueueOrigin::State => {
                 let placement = Placement { instance: waiting.instance, node, ports, devices };
                 self.plan.place.push(placement);
             }
         }
     }
 
-    fn explain(&mut self, waiting: &Waiting, text: &str) {
+    fn explain(&mut self, waiting: &QueuedInstance, text: &str) {
         match waiting.source {
-            Source::Created { position } => {
+            QueueOrigin::Created { position } => {
                 if let Some(new) = self.plan.create.get_mut(position) {
                     text.clone_into(&mut new.explanation);
                 }
             }
-            Source::State => {
+            QueueOrigin::State => {
                 let told = self.state.instance(waiting.instance).is_some_and(|i| i.explanation == text);
                 if !told && !self.is_full(self.plan.explain.len()) {
-                    self.plan.explain.push(Explanation { instance: waiting.instance, text: text.to_owned() });
+                    self.plan
+                        .explain
+                        .push(PendingExplanation { instance: waiting.instance, text: text.to_owned() });
                 }
             }
         }

@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
-    instance::{Desired, Instance, Slot},
+    instance::{DesiredState, Instance, Slot},
     rollout::RolloutPhase,
-    service::{Disruption, ServiceSpec},
+    service::{DisruptionBudget, ServiceSpec},
 };
 use skein_master_state::{
     command::{CommandKind, Plan, Rejection},
@@ -28,12 +28,12 @@ const MOST_BATCHES: u32 = 32;
 
 /// What happens to one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fate {
+pub struct SlotChange {
     pub service: ServiceId,
     pub service_name: String,
     /// Service and slot.
     pub name: String,
-    pub what: What,
+    pub what: SlotChangeKind,
     pub from: Option<NodeId>,
     /// `None` = nowhere: it was removed, or is pending.
     pub to: Option<NodeId>,
@@ -42,7 +42,7 @@ pub struct Fate {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum What {
+pub enum SlotChangeKind {
     Created,
     Replaced,
     /// It is preempted by a higher-priority instance, and is rescheduled where there is capacity.
@@ -57,19 +57,19 @@ pub enum What {
 ///
 /// # Errors
 /// If one of the commands would be rejected.
-pub fn foresee(
+pub fn predict_changes(
     state: &ClusterState,
     specs: &[Arc<ServiceSpec>],
     remove: &[ServiceId],
     now: Timestamp,
     is_awaited: &dyn Fn() -> bool,
-) -> Result<Vec<Fate>, Rejection> {
+) -> Result<Vec<SlotChange>, Rejection> {
     let mut dry_run = DryRun::new(state, now);
     let mut planned = Vec::new();
     for (number, spec) in specs.iter().enumerate() {
         let known = state.service_by_name(&spec.name).map(|service| service.id);
         let id = known.unwrap_or_else(|| free_id(state, number));
-        let spec = Arc::new(hasten(state, known, spec));
+        let spec = Arc::new(with_fast_rollout(state, known, spec));
         dry_run.command(match known {
             Some(id) => CommandKind::UpdateService { id, expected: None, spec },
             None => CommandKind::CreateService { id, spec },
@@ -79,12 +79,12 @@ pub fn foresee(
     for id in remove {
         dry_run.command(CommandKind::DeleteService { id: *id, expected: None })?;
     }
-    let victims = play(&mut dry_run, &planned, is_awaited);
+    let victims = run_to_completion(&mut dry_run, &planned, is_awaited);
     Ok(victims.map_or_else(Vec::new, |victims| compare(state, &dry_run.state, &planned, &victims)))
 }
 
 /// The spec with a pace that needs few passes and no waiting. The pace changes when instances are replaced, not which.
-fn hasten(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) -> ServiceSpec {
+fn with_fast_rollout(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) -> ServiceSpec {
     let live = known.map_or(0, |id| state.instances_of(id).filter(|instance| instance.is_live()).count());
     let live = u32::try_from(live).unwrap_or(u32::MAX);
     let batch = live.div_ceil(MOST_BATCHES);
@@ -95,7 +95,7 @@ fn hasten(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) ->
     (spec.update.delay, spec.update.monitor) = (Duration::ZERO, Duration::ZERO);
     // A limit that allows no disruption is left unchanged.
     let most = spec.disruption.map(|limit| limit.max_unavailable(live)).filter(|most| *most > 0);
-    spec.disruption = most.map(|most| Disruption::MaxUnavailable(most.max(batch))).or(spec.disruption);
+    spec.disruption = most.map(|most| DisruptionBudget::MaxUnavailable(most.max(batch))).or(spec.disruption);
     spec
 }
 
@@ -108,7 +108,7 @@ fn free_id(state: &ClusterState, number: usize) -> ServiceId {
 
 /// Runs until nothing changes and no planned rollout continues. Returns the preempted instances, with the reasons.
 /// `None` = the caller has stopped waiting.
-fn play(
+fn run_to_completion(
     dry_run: &mut DryRun,
     planned: &[ServiceId],
     is_awaited: &dyn Fn() -> bool,
@@ -120,8 +120,8 @@ fn play(
             return None;
         }
         let pass = dry_run.pass();
-        victims.extend(giving_way(&pass.plan));
-        if dry_run.obey() || !pass.plan.is_empty() {
+        victims.extend(preempted_instances(&pass.plan));
+        if dry_run.run_agents() || !pass.plan.is_empty() {
             continue;
         }
         let rolls = planned.iter().filter_map(|id| dry_run.state.service(*id)).any(|service| rolls(service));
@@ -137,18 +137,18 @@ fn rolls(service: &Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running)
 }
 
-fn giving_way(plan: &Plan) -> impl Iterator<Item = (InstanceId, String)> + '_ {
-    let stopped = plan.desire.iter().filter(|wish| wish.desired == Desired::Stop);
+fn preempted_instances(plan: &Plan) -> impl Iterator<Item = (InstanceId, String)> + '_ {
+    let stopped = plan.desire.iter().filter(|wish| wish.desired == DesiredState::Stop);
     stopped
         .filter(|wish| wish.reason.starts_with(crate::orchestrator::GIVES_WAY))
         .map(|wish| (wish.instance, wish.reason.clone()))
 }
 
-type Slots<'a> = BTreeMap<(ServiceId, Slot), &'a Instance>;
+type SlotHolders<'a> = BTreeMap<(ServiceId, Slot), &'a Instance>;
 
 /// The holder of each slot: the oldest live instance, because its successor may run alongside it.
-fn holders(state: &ClusterState) -> Slots<'_> {
-    let mut slots = Slots::new();
+fn holders(state: &ClusterState) -> SlotHolders<'_> {
+    let mut slots = SlotHolders::new();
     let mut live: Vec<&Instance> = state.instances().filter(|i| i.is_live()).map(AsRef::as_ref).collect();
     live.sort_by_key(|instance| (instance.created_revision, instance.id));
     for instance in live {
@@ -162,7 +162,7 @@ fn compare(
     after: &ClusterState,
     planned: &[ServiceId],
     victims: &BTreeMap<InstanceId, String>,
-) -> Vec<Fate> {
+) -> Vec<SlotChange> {
     let (was, is) = (holders(before), holders(after));
     let mut fates = Vec::new();
     for (key, now) in &is {
@@ -172,13 +172,13 @@ fn compare(
         let gave_way = earlier.and_then(|earlier| victims.get(&earlier.id));
         // An instance that was pending before is reported for the planned services only.
         let what = match now.node {
-            None if gave_way.is_some() => What::Preempted,
+            None if gave_way.is_some() => SlotChangeKind::Preempted,
             None if same && !planned.contains(&now.service) => continue,
-            None => What::Pending,
+            None => SlotChangeKind::Pending,
             Some(_) if same && from.is_some() => continue,
-            Some(_) if gave_way.is_some() => What::Preempted,
-            Some(_) if from.is_some() => What::Replaced,
-            Some(_) => What::Created,
+            Some(_) if gave_way.is_some() => SlotChangeKind::Preempted,
+            Some(_) if from.is_some() => SlotChangeKind::Replaced,
+            Some(_) => SlotChangeKind::Created,
         };
         let reason = match (gave_way, now.node) {
             (Some(way), None) => format!("{way}; {}", now.explanation),
@@ -186,39 +186,43 @@ fn compare(
             (None, None) => now.explanation.clone(),
             (None, Some(_)) => String::new(),
         };
-        fates.push(fate(after, now, what, from, now.node, reason));
+        fates.push(slot_change(after, now, what, from, now.node, reason));
     }
     let gone = was.iter().filter(|(key, _)| !is.contains_key(key));
     // A finished slot of a job has no live instance, but was not removed.
     let gone = gone.filter(|(_, i)| before.spec_of(i).is_none_or(|spec| !spec.mode.is_job()));
-    fates.extend(gone.map(|(_, one)| fate(before, one, What::Removed, one.node, None, String::new())));
+    fates.extend(
+        gone.map(|(_, one)| slot_change(before, one, SlotChangeKind::Removed, one.node, None, String::new())),
+    );
     fates.extend(completed(before, after, planned));
     fates.sort_by(|a, b| (a.what, &a.service_name, a.service).cmp(&(b.what, &b.service_name, b.service)));
     fates
 }
 
 /// Instances of planned jobs that started and finished during the dry run.
-fn completed(before: &ClusterState, after: &ClusterState, planned: &[ServiceId]) -> Vec<Fate> {
+fn completed(before: &ClusterState, after: &ClusterState, planned: &[ServiceId]) -> Vec<SlotChange> {
     let mut fates = Vec::new();
     for service in planned {
         let new = after.instances_of(*service).filter(|i| before.instance(i.id).is_none() && !i.is_live());
         let jobs = new.filter(|i| after.spec_of(i).is_some_and(|spec| spec.mode.is_job()));
-        fates.extend(jobs.map(|i| fate(after, i, What::Created, None, i.node, String::new())));
+        fates.extend(
+            jobs.map(|i| slot_change(after, i, SlotChangeKind::Created, None, i.node, String::new())),
+        );
     }
     fates
 }
 
-fn fate(
+fn slot_change(
     state: &ClusterState,
     instance: &Instance,
-    what: What,
+    what: SlotChangeKind,
     from: Option<NodeId>,
     to: Option<NodeId>,
     reason: String,
-) -> Fate {
+) -> SlotChange {
     let service_name = state.spec_of(instance).map(|spec| spec.name.clone()).unwrap_or_default();
     let name = state.instance_name(instance);
-    Fate { service: instance.service, service_name, name, what, from, to, reason }
+    SlotChange { service: instance.service, service_name, name, what, from, to, reason }
 }
 
 #[cfg(test)]
@@ -228,7 +232,7 @@ mod tests {
 
     fn told(cluster: &Cluster, specs: &[ServiceSpec], remove: &[ServiceId]) -> Vec<String> {
         let specs: Vec<_> = specs.iter().cloned().map(Arc::new).collect();
-        let fates = foresee(&cluster.state, &specs, remove, cluster.now, &|| true).expect("accepted");
+        let fates = predict_changes(&cluster.state, &specs, remove, cluster.now, &|| true).expect("accepted");
         let node = |node: Option<NodeId>| node.map_or("-".to_owned(), |node| cluster.state.node_name(node));
         let told = fates.into_iter().map(|fate| {
             let (from, to) = (node(fate.from), node(fate.to));
@@ -238,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_service_and_what_finds_no_room() {
+    fn predicts_created_and_pending_instances_of_a_new_service() {
         let cluster = Cluster::new(2);
         let spec = reserving(replicated("web", 3), 0, 5 * GIB);
         let told = told(&cluster, &[spec], &[]);
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_is_followed_to_its_end() {
+    fn rollout_is_simulated_to_completion() {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(replicated("web", 3));
         cluster.create(replicated("api", 1));
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_way_is_named() {
+    fn preempted_instances_are_listed() {
         let mut cluster = Cluster::new(1);
         cluster.create(reserving(replicated("low", 1), 0, 6 * GIB));
         cluster.settle();
@@ -290,7 +294,7 @@ mod tests {
             count.set(count.get() + 1);
             true
         };
-        let fates = foresee(&cluster.state, &[new], &[], cluster.now, &is_awaited).expect("accepted");
+        let fates = predict_changes(&cluster.state, &[new], &[], cluster.now, &is_awaited).expect("accepted");
         assert_eq!(fates.len(), usize::try_from(replicas).unwrap_or_default());
         count.get()
     }
@@ -302,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn work_ends_when_its_caller_has_gone() {
+    fn dry_run_stops_when_the_caller_cancels() {
         let cluster = Cluster::new(1);
         let count = std::cell::Cell::new(0);
         let is_awaited = || {
@@ -310,15 +314,15 @@ mod tests {
             count.get() < 2
         };
         let new = Arc::new(replicated("web", 3));
-        assert_eq!(foresee(&cluster.state, &[new], &[], cluster.now, &is_awaited), Ok(Vec::new()));
+        assert_eq!(predict_changes(&cluster.state, &[new], &[], cluster.now, &is_awaited), Ok(Vec::new()));
         assert_eq!(count.get(), 2);
     }
 
     #[test]
-    fn what_would_be_rejected_is() {
+    fn dry_run_fails_if_the_command_would_be_rejected() {
         let mut cluster = Cluster::new(1);
         cluster.create(replicated("web", 1));
         let other = Arc::new(crate::testing::global("web"));
-        assert!(foresee(&cluster.state, &[other], &[], cluster.now, &|| true).is_err());
+        assert!(predict_changes(&cluster.state, &[other], &[], cluster.now, &|| true).is_err());
     }
 }

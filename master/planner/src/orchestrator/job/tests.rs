@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use skein_common::{
     InstanceId, NodeId, ServiceId,
-    instance::{News, Observed, Phase, Progress, Slot},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus, Slot},
     node::{Availability, Liveness},
     placement::EXCLUSIVE_LABEL,
-    service::{Disruption, JobPhase, JobPolicy, JobRun, Mode, RestartCondition, ServiceSpec},
+    service::{DisruptionBudget, JobPhase, JobPolicy, JobRun, RestartCondition, ServiceMode, ServiceSpec},
 };
-use skein_master_state::{CommandKind, Rejection, command::Report, invariant};
+use skein_master_state::{CommandKind, Rejection, command::AgentInstanceReport, invariant};
 
 use crate::testing::{Cluster, Planning, node, reserving, spec, with_image};
 
 fn job(completions: u32, parallelism: u32) -> ServiceSpec {
-    let mut spec = ServiceSpec { mode: Mode::Job { completions, parallelism }, ..spec("sum") };
+    let mut spec = ServiceSpec { mode: ServiceMode::Job { completions, parallelism }, ..spec("sum") };
     spec.restart.condition = RestartCondition::OnFailure;
     spec
 }
@@ -28,12 +28,12 @@ fn live(cluster: &Cluster, service: ServiceId) -> Vec<InstanceId> {
 }
 
 fn end(cluster: &mut Cluster, id: InstanceId, exit_code: i64) {
-    let phase = if exit_code == 0 { Phase::Stopped } else { Phase::Failed };
+    let phase = if exit_code == 0 { InstancePhase::Stopped } else { InstancePhase::Failed };
     cluster.report_exit(id, phase, Some(exit_code), "");
 }
 
 /// Completes running instances until the job finishes. Returns the maximum number that ran concurrently.
-fn work_off(cluster: &mut Cluster, service: ServiceId) -> usize {
+fn run_to_completion(cluster: &mut Cluster, service: ServiceId) -> usize {
     let mut most = 0;
     for _ in 0..1_000 {
         cluster.plan_out();
@@ -43,7 +43,7 @@ fn work_off(cluster: &mut Cluster, service: ServiceId) -> usize {
         if run(cluster, service).phase != JobPhase::Running {
             return most;
         }
-        cluster.obey();
+        cluster.run_agents();
         if let Some(first) = alive.first() {
             end(cluster, *first, 0);
         } else if let Some(later) = cluster.plan().wake_at {
@@ -54,11 +54,11 @@ fn work_off(cluster: &mut Cluster, service: ServiceId) -> usize {
 }
 
 #[test]
-fn runs_every_slot_once_and_few_at_a_time() {
+fn job_runs_each_slot_once_within_its_parallelism() {
     for (completions, parallelism, most) in [(1, 0, 1), (5, 2, 2), (4, 0, 4), (3, 9, 3)] {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(job(completions, parallelism));
-        assert_eq!(work_off(&mut cluster, service), most, "{completions} by {parallelism}");
+        assert_eq!(run_to_completion(&mut cluster, service), most, "{completions} by {parallelism}");
         assert_eq!(run(&cluster, service).phase, JobPhase::Completed);
         let slots: Vec<_> = cluster.state.instances_of(service).map(|i| i.slot).collect();
         assert_eq!(slots, (1..=completions).map(Slot::Number).collect::<Vec<_>>(), "each slot once");
@@ -69,7 +69,7 @@ fn runs_every_slot_once_and_few_at_a_time() {
 }
 
 #[test]
-fn a_failed_slot_is_tried_again_elsewhere_in_time() {
+fn failed_slot_is_retried_on_another_node_after_backoff() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(job(2, 1));
     cluster.settle();
@@ -81,7 +81,7 @@ fn a_failed_slot_is_tried_again_elsewhere_in_time() {
     cluster.plan_out();
     let next = live(&cluster, service)[0];
     assert_ne!(cluster.state.instance(next).and_then(|i| i.node), node);
-    work_off(&mut cluster, service);
+    run_to_completion(&mut cluster, service);
     assert_eq!(run(&cluster, service).phase, JobPhase::Completed);
 }
 
@@ -93,7 +93,7 @@ fn fails_when_its_failures_exceed_the_limit() {
     cluster.settle();
     for id in live(&cluster, service) {
         assert_eq!(run(&cluster, service).phase, JobPhase::Running);
-        cluster.report_exit(id, Phase::Failed, Some(1), "exit code 1");
+        cluster.report_exit(id, InstancePhase::Failed, Some(1), "exit code 1");
     }
     cluster.settle();
     let over = run(&cluster, service);
@@ -103,7 +103,7 @@ fn fails_when_its_failures_exceed_the_limit() {
 }
 
 #[test]
-fn restarts_in_place_count_after_their_instance_too() {
+fn in_place_restarts_still_count_after_the_instance_is_replaced() {
     let mut cluster = Cluster::new(1);
     let policy = JobPolicy { backoff_limit: 4, ..JobPolicy::default() };
     let service = cluster.create(ServiceSpec { job: policy, ..job(1, 1) });
@@ -121,7 +121,7 @@ fn restarts_in_place_count_after_their_instance_too() {
 }
 
 #[test]
-fn fails_when_it_takes_too_long() {
+fn job_fails_when_its_deadline_is_exceeded() {
     let mut cluster = Cluster::new(1);
     let limit = Some(Duration::from_secs(60));
     let policy = JobPolicy { active_deadline: limit, ..JobPolicy::default() };
@@ -139,11 +139,11 @@ fn fails_when_it_takes_too_long() {
 }
 
 #[test]
-fn is_forgotten_when_its_time_is_over() {
+fn finished_job_is_deleted_after_its_ttl() {
     let mut cluster = Cluster::new(1);
     let policy = JobPolicy { ttl_after_finished: Some(Duration::from_secs(30)), ..JobPolicy::default() };
     let service = cluster.create(ServiceSpec { job: policy, ..job(1, 1) });
-    work_off(&mut cluster, service);
+    run_to_completion(&mut cluster, service);
     cluster.settle();
     assert!(cluster.state.service(service).is_some());
     cluster.now = cluster.plan().wake_at.expect("an end");
@@ -153,10 +153,10 @@ fn is_forgotten_when_its_time_is_over() {
 }
 
 #[test]
-fn a_new_spec_runs_it_anew() {
+fn spec_change_reruns_the_job() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(job(2, 1));
-    work_off(&mut cluster, service);
+    run_to_completion(&mut cluster, service);
     let mut labelled = job(2, 1);
     labelled.labels.insert("team".to_owned(), "a".to_owned());
     cluster.update(service, labelled);
@@ -164,29 +164,29 @@ fn a_new_spec_runs_it_anew() {
     assert_eq!(run(&cluster, service).phase, JobPhase::Completed, "a label is no reason");
     cluster.update(service, with_image(job(2, 1), "sum:2"));
     assert_eq!(run(&cluster, service).phase, JobPhase::Running);
-    assert_eq!(work_off(&mut cluster, service), 1);
+    assert_eq!(run_to_completion(&mut cluster, service), 1);
     assert_eq!(run(&cluster, service).phase, JobPhase::Completed);
 }
 
 #[test]
 fn runs_once_on_every_node() {
     let mut cluster = Cluster::new(3);
-    let mut spec = ServiceSpec { mode: Mode::GlobalJob, ..job(1, 0) };
-    spec.mode = Mode::GlobalJob;
+    let mut spec = ServiceSpec { mode: ServiceMode::GlobalJob, ..job(1, 0) };
+    spec.mode = ServiceMode::GlobalJob;
     let service = cluster.create(spec);
     cluster.settle();
     assert_eq!(live(&cluster, service).len(), 3);
     cluster.add_node(node("n4"));
     cluster.settle();
     assert_eq!(live(&cluster, service).len(), 4, "a node that comes while it runs takes part");
-    work_off(&mut cluster, service);
+    run_to_completion(&mut cluster, service);
     cluster.add_node(node("n5"));
     cluster.settle();
     assert!(live(&cluster, service).is_empty(), "one that comes later does not");
 }
 
 #[test]
-fn has_no_replicas_and_stays_a_job() {
+fn job_cannot_be_scaled_or_change_its_mode() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(job(1, 1));
     let scale = CommandKind::ScaleService { id: service, expected: None, replicas: 2, stops: true };
@@ -208,7 +208,7 @@ fn placed(cluster: &Cluster, service: ServiceId) -> usize {
 }
 
 #[test]
-fn a_gang_starts_together_or_not_at_all() {
+fn gang_is_placed_completely_or_not_at_all() {
     // Each 4-core node fits one 3-core instance.
     let mut cluster = Cluster::new(2);
     let sum = cluster.create(gang(3, 3_000));
@@ -218,7 +218,7 @@ fn a_gang_starts_together_or_not_at_all() {
     assert!(why.starts_with("the gang needs capacity for all 3 instances, but only 2 would fit: "), "{why}");
     // Capacity that the gang does not use is available to others.
     let mut small = reserving(spec("small"), 3_000, 0);
-    small.mode = Mode::Replicated { replicas: 1 };
+    small.mode = ServiceMode::Replicated { replicas: 1 };
     let small = cluster.create(small);
     cluster.settle();
     assert_eq!(placed(&cluster, small), 1);
@@ -241,7 +241,7 @@ fn a_gang_starts_together_or_not_at_all() {
 /// Between planning and applying, a node leaves or another instance takes the capacity. This also covers instances that
 /// the same plan creates.
 #[test]
-fn a_gang_is_not_placed_in_part_when_its_plan_is_stale() {
+fn stale_plan_does_not_place_a_partial_gang() {
     for waits in [false, true] {
         let mut cluster = Cluster::new(2);
         let sum = cluster.create(gang(3, 3_000));
@@ -273,13 +273,13 @@ fn a_gang_is_not_placed_in_part_when_its_plan_is_stale() {
 }
 
 #[test]
-fn others_give_way_to_a_gang_only_when_that_is_enough() {
+fn gang_preempts_only_if_all_members_then_fit() {
     for (nodes, then) in [(2, 0), (3, 3)] {
         let mut cluster = Cluster::new(nodes);
         let mut low = reserving(spec("low"), 3_000, 0);
         low.placement.priority = 10;
-        low.disruption = Some(Disruption::MaxUnavailable(9));
-        low.mode = Mode::Replicated { replicas: 2 };
+        low.disruption = Some(DisruptionBudget::MaxUnavailable(9));
+        low.mode = ServiceMode::Replicated { replicas: 2 };
         let low = cluster.create(low);
         cluster.settle();
         let mut high = gang(3, 3_000);
@@ -293,7 +293,7 @@ fn others_give_way_to_a_gang_only_when_that_is_enough() {
 
 /// Exit code of the slot, whether it counts as done afterwards, and the failures that are kept.
 #[test]
-fn results_outlive_their_node() {
+fn job_results_survive_node_removal() {
     for (exit_code, is_done, failures) in [(0, true, 0), (1, false, 1)] {
         let mut cluster = Cluster::new(2);
         let sum = cluster.create(job(3, 0));
@@ -313,7 +313,7 @@ fn results_outlive_their_node() {
             |cluster: &Cluster| cluster.state.instances_in(sum, Slot::Number(1)).next().is_some();
         assert_eq!(runs_again(&cluster), !is_done, "exit code {exit_code}");
         cluster.pass(Duration::from_secs(60));
-        work_off(&mut cluster, sum);
+        run_to_completion(&mut cluster, sum);
         assert_eq!(run(&cluster, sum).phase, JobPhase::Completed);
         assert_eq!(runs_again(&cluster), !is_done, "exit code {exit_code}");
     }
@@ -321,7 +321,7 @@ fn results_outlive_their_node() {
 
 /// A plan computed before the instance exited must not run its slot twice.
 #[test]
-fn who_is_done_gives_way_to_nobody() {
+fn preemption_does_not_rerun_a_completed_slot() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(reserving(job(1, 0), 3_000, 0));
     cluster.settle();
@@ -344,15 +344,15 @@ fn node_of(cluster: &Cluster, id: InstanceId) -> NodeId {
 
 /// The instance fails and is restarted in place.
 fn restarts(cluster: &mut Cluster, id: InstanceId, attempt: u32) {
-    let progress = Progress { attempt, phase: Phase::Ready };
-    let news = News::Observed(Observed::of(progress, cluster.now));
-    let report = Report { node: node_of(cluster, id), instance: id, news };
+    let progress = AttemptProgress { attempt, phase: InstancePhase::Ready };
+    let news = ReportedStatus::Observed(ObservedState::of(progress, cluster.now));
+    let report = AgentInstanceReport { node: node_of(cluster, id), instance: id, news };
     cluster.accept(CommandKind::Observe { reports: vec![report] });
 }
 
 #[test]
-fn a_drain_lets_it_finish_until_its_deadline() {
-    for mode in [Mode::Job { completions: 1, parallelism: 1 }, Mode::GlobalJob] {
+fn drain_lets_a_job_run_until_the_drain_deadline() {
+    for mode in [ServiceMode::Job { completions: 1, parallelism: 1 }, ServiceMode::GlobalJob] {
         let mut cluster = Cluster::new(1);
         let limit = JobPolicy { backoff_limit: 3, ..JobPolicy::default() };
         let service = cluster.create(ServiceSpec { mode, job: limit, ..job(1, 1) });
@@ -372,7 +372,7 @@ fn a_drain_lets_it_finish_until_its_deadline() {
         let next = live(&cluster, service);
         assert_eq!(next.len(), 1, "{mode:?}");
         assert_ne!(node_of(&cluster, next[0]), home, "{mode:?}: elsewhere");
-        if mode != Mode::GlobalJob {
+        if mode != ServiceMode::GlobalJob {
             let failures = cluster.state.instance(next[0]).map(|instance| instance.failures);
             assert_eq!(failures, Some(2), "its own count, the drain's stop does not");
         }
@@ -383,7 +383,7 @@ fn a_drain_lets_it_finish_until_its_deadline() {
 }
 
 #[test]
-fn what_a_drain_stops_late_stays_done() {
+fn late_drain_stop_does_not_rerun_a_completed_slot() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(job(1, 1));
     cluster.settle();
@@ -399,23 +399,23 @@ fn what_a_drain_stops_late_stays_done() {
 }
 
 #[test]
-fn what_has_not_begun_leaves_a_drained_node_at_once() {
+fn unstarted_job_instance_leaves_a_drained_node_immediately() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(job(1, 1));
     cluster.plan_out();
     let first = live(&cluster, service)[0];
     let home = node_of(&cluster, first);
-    cluster.report(first, Phase::Pulling);
+    cluster.report(first, InstancePhase::Pulling);
     cluster.set_availability(home, Availability::Drained);
     cluster.settle();
     assert_ne!(node_of(&cluster, live(&cluster, service)[0]), home);
 }
 
 #[test]
-fn a_cordon_stops_nothing_and_begins_nothing() {
+fn cordon_neither_stops_nor_starts_job_instances() {
     let mut cluster = Cluster::new(2);
     cluster.set_availability(cluster.node("n2"), Availability::Paused);
-    let service = cluster.create(ServiceSpec { mode: Mode::GlobalJob, ..job(1, 0) });
+    let service = cluster.create(ServiceSpec { mode: ServiceMode::GlobalJob, ..job(1, 0) });
     cluster.settle();
     let first = live(&cluster, service);
     assert_eq!(first.len(), 1, "only where it may begin");
@@ -429,32 +429,32 @@ fn a_cordon_stops_nothing_and_begins_nothing() {
 }
 
 #[test]
-fn a_node_that_is_not_for_it_is_not_waited_for() {
+fn global_job_does_not_wait_for_ineligible_nodes() {
     for (tolerates, then) in [(false, 1), (true, 2)] {
         let mut cluster = Cluster::new(1);
         let mut exclusive = node("n2");
         exclusive.labels.insert(EXCLUSIVE_LABEL.to_owned(), "gpu".to_owned());
         cluster.add_node(exclusive);
-        let mut spec = ServiceSpec { mode: Mode::GlobalJob, ..job(1, 0) };
+        let mut spec = ServiceSpec { mode: ServiceMode::GlobalJob, ..job(1, 0) };
         spec.placement.tolerations.extend(tolerates.then(|| "gpu".to_owned()));
         let service = cluster.create(spec);
         cluster.settle();
         assert_eq!(live(&cluster, service).len(), then);
-        work_off(&mut cluster, service);
+        run_to_completion(&mut cluster, service);
         assert_eq!(run(&cluster, service).phase, JobPhase::Completed);
     }
 }
 
 #[test]
-fn a_global_job_names_the_nodes_that_it_left_out() {
+fn global_job_reports_skipped_nodes() {
     let mut cluster = Cluster::new(4);
     let mut other = node("n5");
     other.labels.insert(EXCLUSIVE_LABEL.to_owned(), "gpu".to_owned());
     cluster.add_node(other);
     cluster.judge(cluster.node("n2"), Liveness::Down);
     cluster.set_availability(cluster.node("n3"), Availability::Drained);
-    let service = cluster.create(ServiceSpec { mode: Mode::GlobalJob, ..job(1, 0) });
-    work_off(&mut cluster, service);
+    let service = cluster.create(ServiceSpec { mode: ServiceMode::GlobalJob, ..job(1, 0) });
+    run_to_completion(&mut cluster, service);
     let run = run(&cluster, service);
     let left_out = "2 nodes skipped: n2 (down), n3 (drained)";
     assert_eq!((run.phase, run.reason.as_str()), (JobPhase::Completed, left_out));
@@ -463,14 +463,14 @@ fn a_global_job_names_the_nodes_that_it_left_out() {
 }
 
 #[test]
-fn a_global_job_drops_what_waits_for_a_drained_node() {
+fn global_job_drops_instances_pending_on_a_drained_node() {
     let mut cluster = Cluster::new(2);
     let mut big = reserving(spec("big"), 3_000, 0);
-    big.mode = Mode::Replicated { replicas: 2 };
+    big.mode = ServiceMode::Replicated { replicas: 2 };
     cluster.create(big);
     cluster.settle();
     let mut each = reserving(spec("each"), 3_000, 0);
-    each.mode = Mode::GlobalJob;
+    each.mode = ServiceMode::GlobalJob;
     each.restart.condition = RestartCondition::OnFailure;
     let each = cluster.create(each);
     cluster.settle();

@@ -2,32 +2,33 @@
 
 use skein_common::{
     ServiceId,
-    instance::Phase,
+    instance::InstancePhase,
     node::Liveness,
     rollout::RolloutControl,
     service::{
-        Dependency, DependencyCondition, FailureAction, Mode, RestartCondition, ServiceSpec, UpdatePolicy,
+        Dependency, DependencyCondition, FailureAction, RestartCondition, ServiceMode, ServiceSpec,
+        UpdatePolicy,
     },
 };
-use skein_master_state::{CommandKind, command::Report};
+use skein_master_state::{CommandKind, command::AgentInstanceReport};
 
-use super::{Cause, DeploymentStatus, readiness};
+use super::{DeploymentStatus, ObstacleCause, readiness};
 use crate::testing::{Cluster, Planning, global, replicated, with_image};
 
-fn of(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<Cause>, String) {
+fn of(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<ObstacleCause>, String) {
     let service = cluster.state.service(service).expect("the service is there");
     let readiness = readiness(&cluster.state, service);
-    let standing = readiness.standing();
+    let standing = readiness.deployment_status();
     let obstacle = readiness.obstacle;
     (standing, obstacle.as_ref().map(|one| one.cause), obstacle.map(|one| one.message).unwrap_or_default())
 }
 
-fn look(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<Cause>) {
+fn look(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<ObstacleCause>) {
     let (standing, cause, _) = of(cluster, service);
     (standing, cause)
 }
 
-const HEALTHY: (DeploymentStatus, Option<Cause>) = (DeploymentStatus::Healthy, None);
+const HEALTHY: (DeploymentStatus, Option<ObstacleCause>) = (DeploymentStatus::Healthy, None);
 
 /// Lets time pass until the planner has nothing more to wait for.
 fn roll(cluster: &mut Cluster) {
@@ -47,12 +48,12 @@ fn updating(replicas: u32, update: UpdatePolicy) -> ServiceSpec {
 /// The instance of the new generation that was placed first fails.
 fn fail_one(cluster: &mut Cluster, service: ServiceId) {
     cluster.plan_out();
-    cluster.obey();
+    cluster.run_agents();
     cluster.plan_out();
     let generation = cluster.state.service(service).expect("known").generation;
     let live = cluster.live(service);
     let victim = live.iter().find(|one| one.generation == generation && one.node.is_some()).expect("one");
-    cluster.report_exit(victim.id, Phase::Failed, Some(3), "exit code 3");
+    cluster.report_exit(victim.id, InstancePhase::Failed, Some(3), "exit code 3");
 }
 
 #[test]
@@ -61,23 +62,23 @@ fn a_new_service_is_healthy_when_all_its_instances_are_ready() {
     let service = cluster.create(replicated("web", 2));
     let none = (
         DeploymentStatus::Converging,
-        Some(Cause::InstancesNotReady),
+        Some(ObstacleCause::InstancesNotReady),
         "0 of 2 instances are ready".to_owned(),
     );
     assert_eq!(of(&cluster, service), none, "nothing has been planned yet");
     cluster.settle();
     assert_eq!(look(&cluster, service), HEALTHY);
     let first = cluster.live(service)[0].id;
-    cluster.report_exit(first, Phase::Failed, Some(1), "exit code 1");
+    cluster.report_exit(first, InstancePhase::Failed, Some(1), "exit code 1");
     let (standing, cause, message) = of(&cluster, service);
-    assert_eq!((standing, cause), (DeploymentStatus::Converging, Some(Cause::InstancesNotReady)));
+    assert_eq!((standing, cause), (DeploymentStatus::Converging, Some(ObstacleCause::InstancesNotReady)));
     assert_eq!(message, "1 of 2 instances are ready; web.1: exit code 1");
     cluster.scale(service, 0);
     cluster.settle();
     assert_eq!(look(&cluster, service), HEALTHY, "a service at rest");
     cluster.accept(CommandKind::DeleteService { id: service, expected: None });
     if let Some(service) = cluster.state.service(service) {
-        assert_eq!(readiness(&cluster.state, service).standing(), DeploymentStatus::Converging);
+        assert_eq!(readiness(&cluster.state, service).deployment_status(), DeploymentStatus::Converging);
     }
 }
 
@@ -89,18 +90,18 @@ fn a_rollout_is_healthy_when_it_is_complete() {
     cluster.settle();
     cluster.update(service, with_image(spec, "sample:2"));
     cluster.plan_out();
-    assert_eq!(look(&cluster, service), (DeploymentStatus::Converging, Some(Cause::RollingOut)));
+    assert_eq!(look(&cluster, service), (DeploymentStatus::Converging, Some(ObstacleCause::RollingOut)));
     roll(&mut cluster);
     assert_eq!(look(&cluster, service), HEALTHY);
     let control = RolloutControl::Undo { to: None };
     cluster.accept(CommandKind::ControlRollout { id: service, expected: None, control });
-    assert_eq!(look(&cluster, service), (DeploymentStatus::Converging, Some(Cause::RollingBack)));
+    assert_eq!(look(&cluster, service), (DeploymentStatus::Converging, Some(ObstacleCause::RollingBack)));
     roll(&mut cluster);
     assert_eq!(look(&cluster, service), HEALTHY, "a user asked for the earlier spec");
 }
 
 #[test]
-fn a_rollback_by_the_masters_is_a_failure_until_the_user_changes_something() {
+fn automatic_rollback_is_a_failure_until_the_next_user_change() {
     let mut cluster = Cluster::new(2);
     let update = UpdatePolicy { failure_action: FailureAction::Rollback, ..UpdatePolicy::default() };
     let service = cluster.create(updating(2, update));
@@ -109,7 +110,7 @@ fn a_rollback_by_the_masters_is_a_failure_until_the_user_changes_something() {
     fail_one(&mut cluster, service);
     roll(&mut cluster);
     let (standing, cause, message) = of(&cluster, service);
-    assert_eq!((standing, cause), (DeploymentStatus::Failed, Some(Cause::RolledBack)));
+    assert_eq!((standing, cause), (DeploymentStatus::Failed, Some(ObstacleCause::RolledBack)));
     assert_eq!(message, "the last rollout failed and was rolled back: slot 1 failed: exit code 3");
     cluster.pass(std::time::Duration::from_secs(1));
     cluster.scale(service, 3);
@@ -118,14 +119,14 @@ fn a_rollback_by_the_masters_is_a_failure_until_the_user_changes_something() {
 }
 
 #[test]
-fn a_rollout_that_waits_for_a_user_says_so() {
+fn paused_and_canary_rollouts_report_their_status() {
     let mut cluster = Cluster::new(2);
     for (update, fails, expected) in [
-        (UpdatePolicy::default(), true, (DeploymentStatus::Failed, Some(Cause::RolloutPaused))),
+        (UpdatePolicy::default(), true, (DeploymentStatus::Failed, Some(ObstacleCause::RolloutPaused))),
         (
             UpdatePolicy { canary: 1, ..UpdatePolicy::default() },
             false,
-            (DeploymentStatus::AwaitingPromotion, Some(Cause::AwaitingPromotion)),
+            (DeploymentStatus::AwaitingPromotion, Some(ObstacleCause::AwaitingPromotion)),
         ),
     ] {
         let name = if fails { "paused" } else { "canary" };
@@ -142,32 +143,32 @@ fn a_rollout_that_waits_for_a_user_says_so() {
 }
 
 #[test]
-fn an_instance_without_restarts_left_is_a_failure() {
+fn exhausted_restarts_fail_the_deployment() {
     let mut cluster = Cluster::new(1);
     let mut spec = replicated("web", 1);
     spec.restart.max_attempts = Some(0);
     let service = cluster.create(spec);
     cluster.settle();
     let mut failed = cluster.live(service)[0].observed.clone();
-    failed.progress.phase = Phase::Failed;
+    failed.progress.phase = InstancePhase::Failed;
     failed.container_id = "c1".to_owned();
     failed.message = "exit code 1".to_owned();
     let instance = cluster.live(service)[0].clone();
-    let news = skein_common::instance::News::Observed(failed);
-    let report = Report { node: instance.node.expect("placed"), instance: instance.id, news };
+    let news = skein_common::instance::ReportedStatus::Observed(failed);
+    let report = AgentInstanceReport { node: instance.node.expect("placed"), instance: instance.id, news };
     cluster.accept(CommandKind::Observe { reports: vec![report] });
     roll(&mut cluster);
     let (standing, cause, message) = of(&cluster, service);
-    assert_eq!((standing, cause), (DeploymentStatus::Failed, Some(Cause::RestartsExhausted)));
+    assert_eq!((standing, cause), (DeploymentStatus::Failed, Some(ObstacleCause::RestartsExhausted)));
     assert_eq!(message, "web.1 has reached its restart limit: exit code 1");
 }
 
 #[test]
-fn jobs_and_what_waits_for_them() {
+fn readiness_of_jobs_and_their_dependents() {
     let mut cluster = Cluster::new(1);
     let mut migrate = ServiceSpec {
         name: "migrate".to_owned(),
-        mode: Mode::Job { completions: 1, parallelism: 0 },
+        mode: ServiceMode::Job { completions: 1, parallelism: 0 },
         ..replicated("migrate", 1)
     };
     migrate.job.backoff_limit = 0;
@@ -178,17 +179,20 @@ fn jobs_and_what_waits_for_them() {
     web.depends_on = vec![Dependency { service: "migrate".to_owned(), condition }];
     let web = cluster.create(web);
     cluster.plan_out();
-    assert_eq!(look(&cluster, migrate), (DeploymentStatus::Converging, Some(Cause::JobRunning)));
-    assert_eq!(look(&cluster, web), (DeploymentStatus::Converging, Some(Cause::WaitingForDependencies)));
+    assert_eq!(look(&cluster, migrate), (DeploymentStatus::Converging, Some(ObstacleCause::JobRunning)));
+    assert_eq!(
+        look(&cluster, web),
+        (DeploymentStatus::Converging, Some(ObstacleCause::WaitingForDependencies))
+    );
     let instance = cluster.live(migrate)[0].id;
-    cluster.report_exit(instance, Phase::Failed, Some(1), "exit code 1");
+    cluster.report_exit(instance, InstancePhase::Failed, Some(1), "exit code 1");
     cluster.plan_out();
-    assert_eq!(look(&cluster, migrate), (DeploymentStatus::Failed, Some(Cause::JobFailed)));
-    assert_eq!(look(&cluster, web), (DeploymentStatus::Failed, Some(Cause::DependencyFailed)));
+    assert_eq!(look(&cluster, migrate), (DeploymentStatus::Failed, Some(ObstacleCause::JobFailed)));
+    assert_eq!(look(&cluster, web), (DeploymentStatus::Failed, Some(ObstacleCause::DependencyFailed)));
     cluster.accept(CommandKind::RunJob { id: migrate, expected: None, run: ServiceId::from_random(7) });
     cluster.plan_out();
     let instance = cluster.live(migrate)[0].id;
-    cluster.report_exit(instance, Phase::Stopped, Some(0), "");
+    cluster.report_exit(instance, InstancePhase::Stopped, Some(0), "");
     cluster.settle();
     assert_eq!(look(&cluster, migrate), HEALTHY);
     assert_eq!(look(&cluster, web), HEALTHY);
@@ -200,7 +204,7 @@ fn a_global_service_does_not_wait_for_nodes_that_are_down() {
     let service = cluster.create(global("every"));
     let none = (
         DeploymentStatus::Converging,
-        Some(Cause::InstancesNotReady),
+        Some(ObstacleCause::InstancesNotReady),
         "0 of 3 instances are ready".to_owned(),
     );
     assert_eq!(of(&cluster, service), none, "nothing has been planned yet");

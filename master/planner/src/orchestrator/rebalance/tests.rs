@@ -7,7 +7,7 @@ use skein_common::{
     ServiceId,
     cluster::{ClusterConfig, RebalanceGoal},
     node::NodeDescription,
-    placement::{Strategy as Taste, TopologySpread},
+    placement::{PlacementStrategy as Taste, TopologySpread},
     service::{Mount, MountKind, MountOptions},
 };
 use skein_master_state::{CommandKind, invariant};
@@ -49,7 +49,7 @@ fn counts(of: &[(&str, usize)]) -> BTreeMap<String, usize> {
 }
 
 /// Runs until the rebalancing has finished. Each service always has at least `least` Ready instances.
-fn run_out(cluster: &mut Cluster, least: &[(ServiceId, usize)]) -> u32 {
+fn finish_rebalancing(cluster: &mut Cluster, least: &[(ServiceId, usize)]) -> u32 {
     let mut moves = 0;
     for _ in 0..2_000 {
         moves = moves.max(cluster.state.settings().rebalance.as_ref().map_or(0, |run| run.moves));
@@ -59,7 +59,7 @@ fn run_out(cluster: &mut Cluster, least: &[(ServiceId, usize)]) -> u32 {
             assert!(ready >= *least, "{ready} Ready of {least}");
         }
         assert_eq!(invariant::check(&cluster.state), []);
-        if cluster.obey() || stepped {
+        if cluster.run_agents() || stepped {
             continue;
         }
         if cluster.state.settings().rebalance.is_none() {
@@ -71,11 +71,11 @@ fn run_out(cluster: &mut Cluster, least: &[(ServiceId, usize)]) -> u32 {
 }
 
 #[test]
-fn a_new_node_gets_its_part() {
+fn rebalancing_moves_instances_to_a_new_node() {
     for (spec, least) in [
         (replicated("web", 6), 6),
         (reserving(replicated("web", 6), 500, GIB), 6),
-        (publishing(replicated("web", 2), 80, Publish::Host { port: 80 }), 1),
+        (publishing(replicated("web", 2), 80, PortPublishing::Host { port: 80 }), 1),
     ] {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(spec.clone());
@@ -86,20 +86,20 @@ fn a_new_node_gets_its_part() {
         let foreseen =
             dry_run::moves(&cluster.state, RebalanceGoal::Even, None, cluster.now).expect("accepted");
         ask(&mut cluster, RebalanceGoal::Even);
-        let moves = run_out(&mut cluster, &[(service, least)]);
+        let moves = finish_rebalancing(&mut cluster, &[(service, least)]);
         assert_eq!(foreseen.len(), usize::try_from(moves).expect("few"), "{foreseen:?}");
         assert!(foreseen.iter().all(|one| one.start_first == (least > 1)), "{foreseen:?}");
         if spec.ports.is_empty() {
             assert_eq!(spread(&cluster, service), counts(&[("n1", 2), ("n2", 2), ("n3", 2)]));
         }
         ask(&mut cluster, RebalanceGoal::Even);
-        assert_eq!(run_out(&mut cluster, &[]), 0, "twice is no better");
+        assert_eq!(finish_rebalancing(&mut cluster, &[]), 0, "twice is no better");
     }
 }
 
 /// An instance may never fit on any node, but a user-initiated rebalancing must terminate.
 #[test]
-fn a_run_does_not_wait_for_who_finds_no_room() {
+fn rebalancing_does_not_wait_for_unschedulable_instances() {
     let mut cluster = Cluster::new(2);
     let web = cluster.create(replicated("web", 3));
     let big = cluster.create(reserving(replicated("big", 1), 900_000, GIB));
@@ -108,13 +108,13 @@ fn a_run_does_not_wait_for_who_finds_no_room() {
     cluster.settle();
     let began = cluster.now;
     ask(&mut cluster, RebalanceGoal::Even);
-    assert_eq!(run_out(&mut cluster, &[(web, 3)]), 1);
+    assert_eq!(finish_rebalancing(&mut cluster, &[(web, 3)]), 1);
     assert!(cluster.now.since(began) < PATIENCE, "nobody was waited for");
     assert_eq!(spread(&cluster, big), counts(&[("", 1)]));
 }
 
 #[test]
-fn a_run_waits_for_a_node_that_is_late() {
+fn rebalancing_waits_for_an_unresponsive_node() {
     // The node's eventual liveness, how many instances are moved to it, and whether the wait times out.
     for (then, moves, in_vain) in
         [(Liveness::Ready, 2, false), (Liveness::Down, 0, false), (Liveness::Unknown, 0, true)]
@@ -129,13 +129,13 @@ fn a_run_waits_for_a_node_that_is_late() {
         cluster.settle();
         assert!(cluster.state.settings().rebalance.is_some(), "{then:?}: it waits");
         cluster.judge(late, then);
-        assert_eq!(run_out(&mut cluster, &[(web, 4)]), moves, "{then:?}");
+        assert_eq!(finish_rebalancing(&mut cluster, &[(web, 4)]), moves, "{then:?}");
         assert_eq!(cluster.now.since(began) >= PATIENCE, in_vain, "{then:?}");
     }
 }
 
 #[test]
-fn one_replica_is_moved_stop_first_unless_its_service_says_otherwise() {
+fn single_replica_moves_in_its_update_order() {
     for (order, least) in [(UpdateOrder::StopFirst, 0), (UpdateOrder::StartFirst, 1)] {
         let mut cluster = Cluster::new(1);
         let mut specs = vec![];
@@ -148,14 +148,14 @@ fn one_replica_is_moved_stop_first_unless_its_service_says_otherwise() {
         cluster.add_node(node("n2"));
         ask(&mut cluster, RebalanceGoal::Even);
         let least: Vec<_> = specs.iter().map(|service| (*service, least)).collect();
-        assert_eq!(run_out(&mut cluster, &least), 2);
+        assert_eq!(finish_rebalancing(&mut cluster, &least), 2);
         let there = specs.iter().filter(|s| spread(&cluster, **s).contains_key("n2")).count();
         assert_eq!(there, 2);
     }
 }
 
 #[test]
-fn spread_over_zones_comes_before_nodes_and_load() {
+fn zone_spread_takes_precedence_over_node_spread_and_load() {
     let mut cluster = Cluster::new(0);
     cluster.add_node(zoned("n1", "a"));
     cluster.add_node(zoned("n2", "a"));
@@ -165,12 +165,12 @@ fn spread_over_zones_comes_before_nodes_and_load() {
     cluster.settle();
     cluster.add_node(zoned("n3", "b"));
     ask(&mut cluster, RebalanceGoal::Even);
-    assert_eq!(run_out(&mut cluster, &[(service, 4)]), 2);
+    assert_eq!(finish_rebalancing(&mut cluster, &[(service, 4)]), 2);
     assert_eq!(spread(&cluster, service), counts(&[("n1", 1), ("n2", 1), ("n3", 2)]));
 }
 
 #[test]
-fn hard_spread_is_kept_while_moving() {
+fn moves_respect_hard_spread_rules() {
     let mut cluster = Cluster::new(0);
     for (name, zone) in [("n1", "a"), ("n2", "b")] {
         cluster.add_node(zoned(name, zone));
@@ -182,12 +182,12 @@ fn hard_spread_is_kept_while_moving() {
     cluster.settle();
     cluster.add_node(zoned("n3", "c"));
     ask(&mut cluster, RebalanceGoal::Even);
-    run_out(&mut cluster, &[(service, 6)]);
+    finish_rebalancing(&mut cluster, &[(service, 6)]);
     assert_eq!(spread(&cluster, service), counts(&[("n1", 2), ("n2", 2), ("n3", 2)]));
 }
 
 #[test]
-fn what_must_stay_stays() {
+fn immovable_instances_are_not_moved() {
     let volume = Mount {
         kind: MountKind::Volume,
         source: "data".to_owned(),
@@ -205,16 +205,16 @@ fn what_must_stay_stays() {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(spec);
         cluster.settle();
-        let before = cluster.picture(service);
+        let before = cluster.describe_instances(service);
         cluster.add_node(node("n3"));
         ask(&mut cluster, RebalanceGoal::Even);
-        assert_eq!(run_out(&mut cluster, &[]), 0);
-        assert_eq!(cluster.picture(service), before);
+        assert_eq!(finish_rebalancing(&mut cluster, &[]), 0);
+        assert_eq!(cluster.describe_instances(service), before);
     }
 }
 
 #[test]
-fn it_is_paced() {
+fn moves_respect_parallelism_and_max_moves() {
     let mut cluster = Cluster::new(1);
     configure(&mut cluster, |config| config.max_moves = Some(3));
     let mut services = Vec::new();
@@ -235,14 +235,14 @@ fn it_is_paced() {
     // A service that is updated during the run is skipped. Moves that had already started continue or finish.
     cluster.update(services[0], with_image(replicated("a", 6), "skein-sample:2"));
     let least: Vec<_> = services.iter().skip(1).map(|service| (*service, 6)).collect();
-    run_out(&mut cluster, &least);
+    finish_rebalancing(&mut cluster, &least);
     for service in &services[1..] {
         assert_eq!(spread(&cluster, *service), counts(&[("n1", 3), ("n2", 3)]));
     }
 }
 
 #[test]
-fn a_move_that_fails_is_not_tried_again_at_once() {
+fn failed_move_is_not_retried_immediately() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(replicated("web", 2));
     cluster.settle();
@@ -251,16 +251,16 @@ fn a_move_that_fails_is_not_tried_again_at_once() {
     cluster.plan_out();
     let moving: Vec<_> = cluster.live(service).into_iter().filter(|i| is_moving(i)).collect();
     assert_eq!(moving.len(), 1);
-    cluster.report(moving[0].id, Phase::Failed);
+    cluster.report(moving[0].id, InstancePhase::Failed);
     // The other slot is moved, and the one whose move failed is not.
-    run_out(&mut cluster, &[(service, 2)]);
+    finish_rebalancing(&mut cluster, &[(service, 2)]);
     let (slot, node) = (moving[0].slot, cluster.node("n1"));
     let stays = cluster.live(service).iter().any(|i| i.slot == slot && i.node == Some(node));
-    assert!(stays, "{:?}", cluster.picture(service));
+    assert!(stays, "{:?}", cluster.describe_instances(service));
 }
 
 #[test]
-fn by_itself_after_a_node_has_joined_and_at_the_interval() {
+fn automatic_rebalancing_runs_on_node_join_and_periodically() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(replicated("web", 4));
     cluster.settle();
@@ -268,18 +268,18 @@ fn by_itself_after_a_node_has_joined_and_at_the_interval() {
     cluster.settle();
     cluster.add_node(node("n2"));
     assert!(cluster.state.settings().rebalance.is_some(), "at once");
-    run_out(&mut cluster, &[(service, 4)]);
+    finish_rebalancing(&mut cluster, &[(service, 4)]);
     assert_eq!(spread(&cluster, service), counts(&[("n1", 2), ("n2", 2)]));
     let next = cluster.plan().wake_at.expect("the interval");
     assert_eq!(next.since(cluster.now), RebalanceConfig::DEFAULT_INTERVAL);
     cluster.now = next;
     assert!(cluster.step());
     assert!(cluster.state.settings().rebalance.is_some(), "and again");
-    assert_eq!(run_out(&mut cluster, &[]), 0);
+    assert_eq!(finish_rebalancing(&mut cluster, &[]), 0);
 }
 
 #[test]
-fn asked_for_once() {
+fn only_one_rebalancing_run_is_active_at_a_time() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(replicated("web", 2));
     cluster.settle();
@@ -302,29 +302,29 @@ fn asked_for_once() {
 }
 
 #[test]
-fn nodes_are_emptied_when_asked_for() {
+fn consolidation_empties_nodes() {
     let mut cluster = Cluster::new(4);
     let service = cluster.create(reserving(replicated("web", 4), 1_000, GIB));
     let global = cluster.create(crate::testing::global("log"));
     cluster.settle();
     ask(&mut cluster, RebalanceGoal::Even);
-    assert_eq!(run_out(&mut cluster, &[]), 0);
+    assert_eq!(finish_rebalancing(&mut cluster, &[]), 0);
     // Consolidation would worsen the spread over nodes, so services with that strategy are not packed.
     ask(&mut cluster, RebalanceGoal::Consolidate);
-    assert_eq!(run_out(&mut cluster, &[]), 0);
+    assert_eq!(finish_rebalancing(&mut cluster, &[]), 0);
     let mut spec = reserving(replicated("web", 4), 1_000, GIB);
     spec.placement.strategy = Some(Taste::Binpack);
     cluster.update(service, spec);
     cluster.settle();
     ask(&mut cluster, RebalanceGoal::Consolidate);
-    assert_eq!(run_out(&mut cluster, &[(service, 4)]), 3);
+    assert_eq!(finish_rebalancing(&mut cluster, &[(service, 4)]), 3);
     assert_eq!(spread(&cluster, service).len(), 1);
     assert_eq!(cluster.live(global).len(), 4);
 }
 
 /// A service for the property test.
 #[derive(Debug, Clone)]
-struct Shape {
+struct ServiceShape {
     replicas: u32,
     cpu: u64,
     taste: u8,
@@ -333,9 +333,9 @@ struct Shape {
     parallelism: u32,
 }
 
-fn shape() -> impl Strategy<Value = Shape> {
+fn shape() -> impl Strategy<Value = ServiceShape> {
     (0..7u32, 0..4u64, 0..4u8, any::<bool>(), prop::bool::weighted(0.1), 0..3u32).prop_map(
-        |(replicas, cpu, taste, prefers_zone, host_port, parallelism)| Shape {
+        |(replicas, cpu, taste, prefers_zone, host_port, parallelism)| ServiceShape {
             replicas,
             cpu,
             taste,
@@ -348,7 +348,7 @@ fn shape() -> impl Strategy<Value = Shape> {
 
 fn build(
     before: &[u8],
-    shapes: &[Shape],
+    shapes: &[ServiceShape],
     after: &[u8],
     max_moves: u32,
 ) -> (Cluster, Vec<(ServiceId, usize)>) {
@@ -373,7 +373,7 @@ fn build(
             spec.placement.preferences = vec!["node.labels.zone".parse().expect("a key")];
         }
         if shape.host_port {
-            spec = publishing(spec, 80, Publish::Host { port: 8000 });
+            spec = publishing(spec, 80, PortPublishing::Host { port: 8000 });
         }
         let unavailable = if starts_first(&spec) { 0 } else { spec.max_unavailable(shape.replicas) };
         let service = cluster.create(spec);
@@ -398,7 +398,7 @@ proptest! {
     /// For any cluster: the rebalancing terminates, no more instances than allowed are unavailable during it, and a
     /// second run changes nothing.
     #[test]
-    fn it_comes_to_rest(
+    fn rebalancing_terminates_and_is_idempotent(
         before in vec(0..6u8, 1..5),
         shapes in vec(shape(), 1..6),
         after in vec(0..6u8, 0..4),
@@ -419,20 +419,20 @@ proptest! {
                 }
                 prop_assert_eq!(invariant::check(&cluster.state), []);
                 prop_assert_eq!(invariant::check_capacity(&cluster.state), []);
-                if !cluster.obey() && !stepped {
+                if !cluster.run_agents() && !stepped {
                     break;
                 }
             }
             cluster.now = cluster.now + PATIENCE;
         }
         prop_assert_eq!(&cluster.state.settings().rebalance, &None);
-        let picture: Vec<_> = least.iter().map(|(service, _)| cluster.picture(*service)).collect();
+        let picture: Vec<_> = least.iter().map(|(service, _)| cluster.describe_instances(*service)).collect();
         ask(&mut cluster, goal);
         for _ in 0..10 {
             cluster.settle();
             cluster.now = cluster.now + PATIENCE;
         }
-        let again: Vec<_> = least.iter().map(|(service, _)| cluster.picture(*service)).collect();
+        let again: Vec<_> = least.iter().map(|(service, _)| cluster.describe_instances(*service)).collect();
         prop_assert_eq!(picture, again, "a further pass is empty");
         prop_assert_eq!(&cluster.state.settings().rebalance, &None);
     }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use skein_common::{
     ServiceId,
-    instance::{News, Observed, Phase, Progress},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
     node::{Availability, Liveness},
     rollout::{Rollout, RolloutControl, RolloutPhase},
     service::{
-        Disruption, FailureAction, Generation, KEPT_GENERATIONS, Publish, ServiceSpec, UpdateOrder,
-        UpdatePolicy,
+        DisruptionBudget, FailureAction, Generation, KEPT_GENERATIONS, PortPublishing, ServiceSpec,
+        UpdateOrder, UpdatePolicy,
     },
 };
-use skein_master_state::{CommandKind, Rejection, command::Report, invariant};
+use skein_master_state::{CommandKind, Rejection, command::AgentInstanceReport, invariant};
 
 use crate::testing::{Cluster, Planning, global, publishing, replicated, with_image};
 
@@ -45,7 +45,7 @@ fn control(cluster: &mut Cluster, id: ServiceId, control: RolloutControl) {
 }
 
 fn ready(cluster: &Cluster, service: ServiceId) -> usize {
-    cluster.live(service).iter().filter(|i| i.observed.progress.phase == Phase::Ready).count()
+    cluster.live(service).iter().filter(|i| i.observed.progress.phase == InstancePhase::Ready).count()
 }
 
 fn current(cluster: &Cluster, service: ServiceId) -> usize {
@@ -61,7 +61,7 @@ fn roll(cluster: &mut Cluster, service: ServiceId) -> (usize, usize) {
         assert_eq!(invariant::check(&cluster.state), []);
         least = least.min(ready(cluster, service));
         most = most.max(cluster.live(service).len());
-        if cluster.obey() {
+        if cluster.run_agents() {
             continue;
         }
         match cluster.plan().wake_at {
@@ -75,32 +75,32 @@ fn roll(cluster: &mut Cluster, service: ServiceId) -> (usize, usize) {
 /// The next instance of the new generation fails.
 fn fail_one(cluster: &mut Cluster, service: ServiceId) {
     cluster.plan_out();
-    cluster.obey();
+    cluster.run_agents();
     cluster.plan_out();
     let generation = cluster.state.service(service).expect("known").generation;
     let placed = |i: &&std::sync::Arc<skein_common::instance::Instance>| {
         i.generation == generation && i.node.is_some()
     };
     let victim = cluster.live(service).iter().find(placed).expect("one of the new generation").id;
-    cluster.report_exit(victim, Phase::Failed, Some(3), "exit code 3");
+    cluster.report_exit(victim, InstancePhase::Failed, Some(3), "exit code 3");
 }
 
 #[test]
-fn never_fewer_ready_than_promised() {
+fn rollout_respects_availability_and_surge_limits() {
     for (name, update, disruption, least, most) in [
         ("stop-first, one", UpdatePolicy::default(), None, 5, 6),
         ("stop-first, two", UpdatePolicy { parallelism: 2, ..UpdatePolicy::default() }, None, 4, 6),
         (
             "two, but one missing",
             UpdatePolicy { parallelism: 2, ..UpdatePolicy::default() },
-            Some(Disruption::MaxUnavailable(1)),
+            Some(DisruptionBudget::MaxUnavailable(1)),
             5,
             6,
         ),
         (
             "all, but four stay",
             UpdatePolicy { parallelism: 0, ..UpdatePolicy::default() },
-            Some(Disruption::MinAvailable(4)),
+            Some(DisruptionBudget::MinAvailable(4)),
             4,
             6,
         ),
@@ -116,9 +116,9 @@ fn never_fewer_ready_than_promised() {
 }
 
 #[test]
-fn start_first_gives_way_where_a_port_is_exclusive() {
+fn start_first_falls_back_to_stop_first_for_host_ports() {
     let mut cluster = Cluster::new(2);
-    let spec = publishing(rolling(2, start_first(1)), 80, Publish::Host { port: 8080 });
+    let spec = publishing(rolling(2, start_first(1)), 80, PortPublishing::Host { port: 8080 });
     let service = updated(&mut cluster, spec);
     assert_eq!(roll(&mut cluster, service), (1, 2));
 }
@@ -132,7 +132,7 @@ fn a_global_service_starts_first_on_each_node() {
 }
 
 #[test]
-fn a_drain_starts_first_too() {
+fn drain_uses_start_first_order() {
     let mut cluster = Cluster::new(2);
     let service = cluster.create(rolling(4, start_first(1)));
     cluster.settle();
@@ -141,7 +141,7 @@ fn a_drain_starts_first_too() {
     loop {
         cluster.plan_out();
         least = least.min(ready(&cluster, service));
-        if !cluster.obey() {
+        if !cluster.run_agents() {
             break;
         }
     }
@@ -150,7 +150,7 @@ fn a_drain_starts_first_too() {
 }
 
 #[test]
-fn waits_between_instances_and_watches_the_last() {
+fn rollout_delays_batches_and_monitors_the_last_one() {
     let mut cluster = Cluster::new(2);
     let delay = Duration::from_secs(30);
     let service = updated(&mut cluster, rolling(2, UpdatePolicy { delay, ..UpdatePolicy::default() }));
@@ -183,7 +183,7 @@ fn the_next_batch_waits_until_the_last_one_was_monitored() {
 }
 
 #[test]
-fn a_failure_pauses_and_the_user_resumes() {
+fn failure_pauses_the_rollout_until_it_is_resumed() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(4, on_failure(FailureAction::Pause)));
     fail_one(&mut cluster, service);
@@ -200,7 +200,7 @@ fn a_failure_pauses_and_the_user_resumes() {
 }
 
 #[test]
-fn a_failure_goes_back_without_touching_what_was_not_replaced() {
+fn automatic_rollback_keeps_instances_that_were_not_replaced() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(4, on_failure(FailureAction::Rollback)));
     let untouched: Vec<_> = cluster.live(service).iter().skip(1).map(|i| i.id).collect();
@@ -219,7 +219,7 @@ fn a_failure_goes_back_without_touching_what_was_not_replaced() {
 }
 
 #[test]
-fn failures_within_the_ratio_are_put_up_with() {
+fn failures_within_the_ratio_are_tolerated() {
     let mut cluster = Cluster::new(2);
     let update = UpdatePolicy { max_failure_permille: 250, ..UpdatePolicy::default() };
     let service = updated(&mut cluster, rolling(4, update));
@@ -229,7 +229,7 @@ fn failures_within_the_ratio_are_put_up_with() {
 }
 
 #[test]
-fn goes_back_to_the_last_generation_that_was_complete() {
+fn rollback_targets_the_last_completed_generation() {
     let mut cluster = Cluster::new(2);
     let spec = rolling(2, on_failure(FailureAction::Rollback));
     let service = cluster.create(spec.clone());
@@ -258,7 +258,7 @@ fn canaries_wait_for_promotion() {
 }
 
 #[test]
-fn canaries_promote_themselves_when_asked() {
+fn auto_promote_promotes_canaries() {
     let mut cluster = Cluster::new(2);
     let update = UpdatePolicy { canary: 2, auto_promote: true, ..start_first(1) };
     let service = updated(&mut cluster, rolling(4, update));
@@ -268,7 +268,7 @@ fn canaries_promote_themselves_when_asked() {
 }
 
 #[test]
-fn no_progress_until_the_deadline_is_a_failure() {
+fn rollout_fails_after_its_progress_deadline() {
     let mut cluster = Cluster::new(2);
     let spec = rolling(2, start_first(1));
     let service = cluster.create(spec.clone());
@@ -289,7 +289,7 @@ fn no_progress_until_the_deadline_is_a_failure() {
 }
 
 #[test]
-fn a_user_pauses_resumes_and_goes_back() {
+fn user_can_pause_resume_and_roll_back() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(3, UpdatePolicy::default()));
     cluster.plan_out();
@@ -330,7 +330,7 @@ fn ten_generations_are_kept() {
 }
 
 #[test]
-fn there_is_nothing_to_control_without_a_rollout() {
+fn rollout_control_is_rejected_without_a_rollout() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(rolling(1, UpdatePolicy::default()));
     cluster.settle();
@@ -346,20 +346,20 @@ fn there_is_nothing_to_control_without_a_rollout() {
 }
 
 #[test]
-fn a_successor_whose_predecessor_dies_takes_its_place() {
+fn successor_takes_over_when_its_predecessor_fails() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(1, start_first(1)));
     cluster.plan_out();
     let old = cluster.live(service).iter().find(|i| i.beside.is_none()).expect("the old one").id;
     assert_eq!(cluster.live(service).len(), 2);
-    cluster.report_exit(old, Phase::Failed, Some(1), "");
+    cluster.report_exit(old, InstancePhase::Failed, Some(1), "");
     roll(&mut cluster, service);
     assert_eq!((ready(&cluster, service), cluster.live(service).len()), (1, 1));
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::Completed);
 }
 
 #[test]
-fn a_node_that_takes_nothing_is_not_waited_for() {
+fn rollout_does_not_wait_for_unschedulable_nodes() {
     for is_down in [true, false] {
         let mut cluster = Cluster::new(3);
         let service = updated(&mut cluster, global("log"));
@@ -381,7 +381,7 @@ fn a_node_that_takes_nothing_is_not_waited_for() {
 }
 
 #[test]
-fn nothing_new_runs_what_a_rollout_was_paused_for() {
+fn paused_rollout_does_not_spread_the_new_generation() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(4, on_failure(FailureAction::Pause)));
     fail_one(&mut cluster, service);
@@ -399,40 +399,41 @@ fn nothing_new_runs_what_a_rollout_was_paused_for() {
 }
 
 #[test]
-fn a_restart_is_answered_for_once() {
+fn restart_counts_as_a_rollout_failure_only_once() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(3, on_failure(FailureAction::Pause)));
     cluster.plan_out();
-    cluster.obey();
+    cluster.run_agents();
     cluster.plan_out();
     let new =
         cluster.live(service).into_iter().find(|one| one.generation == Generation(2) && one.node.is_some());
     let new = new.expect("one of the new generation");
     let report = |cluster: &mut Cluster, phase| {
-        let observed = Observed::of(Progress { attempt: 2, phase }, cluster.now);
+        let observed = ObservedState::of(AttemptProgress { attempt: 2, phase }, cluster.now);
         let node = new.node.expect("its node");
-        let reports = vec![Report { node, instance: new.id, news: News::Observed(observed) }];
+        let reports =
+            vec![AgentInstanceReport { node, instance: new.id, news: ReportedStatus::Observed(observed) }];
         cluster.accept(CommandKind::Observe { reports });
         cluster.plan_out();
     };
-    report(&mut cluster, Phase::Starting);
+    report(&mut cluster, InstancePhase::Starting);
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::Paused);
     control(&mut cluster, service, RolloutControl::Resume);
-    report(&mut cluster, Phase::Ready);
+    report(&mut cluster, InstancePhase::Ready);
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::Running, "the same attempt");
     roll(&mut cluster, service);
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::Completed);
 }
 
 #[test]
-fn who_must_leave_does_not_wait_for_who_cannot_start() {
+fn drain_is_not_blocked_by_instances_that_cannot_start() {
     for update in [UpdatePolicy::default(), start_first(1)] {
         let mut cluster = Cluster::new(3);
-        let disruption = Some(Disruption::MaxUnavailable(3));
+        let disruption = Some(DisruptionBudget::MaxUnavailable(3));
         let service = cluster.create(ServiceSpec { disruption, ..rolling(6, update) });
         cluster.settle();
         let on_n1 = cluster.live(service).into_iter().find(|one| one.node == Some(cluster.node("n1")));
-        cluster.report_exit(on_n1.expect("one on n1").id, Phase::Failed, Some(1), "exit code 1");
+        cluster.report_exit(on_n1.expect("one on n1").id, InstancePhase::Failed, Some(1), "exit code 1");
         cluster.set_availability(cluster.node("n2"), Availability::Drained);
         cluster.settle();
         let left = cluster.live(service).iter().filter(|one| one.node == Some(cluster.node("n2"))).count();
@@ -441,14 +442,14 @@ fn who_must_leave_does_not_wait_for_who_cannot_start() {
 }
 
 #[test]
-fn who_fails_while_a_rollout_is_held_up_waits_as_ever() {
+fn backoff_still_applies_while_a_rollout_is_paused() {
     let mut cluster = Cluster::new(2);
     let service = updated(&mut cluster, rolling(3, on_failure(FailureAction::Pause)));
     fail_one(&mut cluster, service);
     cluster.settle();
     let good = cluster.live(service).into_iter().find(|one| one.generation == Generation(1));
     let good = good.expect("one of the last generation");
-    cluster.report_exit(good.id, Phase::Failed, Some(1), "no database");
+    cluster.report_exit(good.id, InstancePhase::Failed, Some(1), "no database");
     cluster.plan_out();
     let next = cluster.live(service).into_iter().find(|one| one.slot == good.slot).expect("the next one");
     assert_eq!((next.generation, next.failures), (Generation(1), 1));
@@ -456,7 +457,7 @@ fn who_fails_while_a_rollout_is_held_up_waits_as_ever() {
 }
 
 #[test]
-fn a_drain_while_a_rollout_is_held_up_brings_back_what_was_good() {
+fn drain_during_a_paused_rollout_uses_the_last_good_generation() {
     let mut cluster = Cluster::new(3);
     let service = updated(&mut cluster, rolling(1, start_first(1)));
     cluster.plan_out();
@@ -470,9 +471,9 @@ fn a_drain_while_a_rollout_is_held_up_brings_back_what_was_good() {
 }
 
 #[test]
-fn who_serves_on_a_closed_node_counts_as_available() {
+fn ready_instance_on_an_unschedulable_node_counts_as_available() {
     let mut cluster = Cluster::new(5);
-    let disruption = Some(Disruption::MinAvailable(3));
+    let disruption = Some(DisruptionBudget::MinAvailable(3));
     let service = updated(&mut cluster, ServiceSpec { disruption, ..global("log") });
     for name in ["n4", "n5"] {
         cluster.set_availability(cluster.node(name), Availability::Paused);
@@ -483,7 +484,7 @@ fn who_serves_on_a_closed_node_counts_as_available() {
 }
 
 #[test]
-fn canaries_are_promoted_before_those_that_are_away_follow() {
+fn canaries_need_promotion_before_deferred_slots_are_updated() {
     let mut cluster = Cluster::new(3);
     let update = UpdatePolicy { canary: 1, ..UpdatePolicy::default() };
     let service = updated(&mut cluster, ServiceSpec { update, ..global("log") });

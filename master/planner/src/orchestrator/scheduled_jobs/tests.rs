@@ -4,24 +4,27 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    instance::{News, Phase},
-    service::{Concurrency, JobPhase, MissedRuns, Mode, RestartCondition, Schedule, ServiceSpec},
+    instance::{InstancePhase, ReportedStatus},
+    service::{
+        ConcurrencyPolicy, JobPhase, MissedRuns, RestartCondition, Schedule, ServiceMode, ServiceSpec,
+    },
 };
 use skein_master_state::{
     Command, CommandKind, Rejection,
-    command::{Actor, Plan, Report},
+    command::{Actor, AgentInstanceReport, Plan},
     invariant,
     state::Service,
 };
 
 use crate::{
-    orchestrator::Scope,
+    orchestrator::PlanScope,
     testing::{Cluster, EPOCH, Planning, node, spec, with_image},
 };
 
 /// EPOCH is 2023-11-14T22:13:20Z, so the first minute is due 40 s later.
 fn scheduled(line: &str) -> ServiceSpec {
-    let mut spec = ServiceSpec { mode: Mode::Job { completions: 1, parallelism: 0 }, ..spec("backup") };
+    let mut spec =
+        ServiceSpec { mode: ServiceMode::Job { completions: 1, parallelism: 0 }, ..spec("backup") };
     spec.restart.condition = RestartCondition::OnFailure;
     spec.schedule = Some(Schedule::new(line));
     spec
@@ -60,7 +63,7 @@ fn wake(cluster: &mut Cluster) {
 fn finish(cluster: &mut Cluster, exit_code: i64) {
     cluster.settle();
     let running: Vec<_> = cluster.state.instances().filter(|i| i.is_live()).map(|i| i.id).collect();
-    let phase = if exit_code == 0 { Phase::Stopped } else { Phase::Failed };
+    let phase = if exit_code == 0 { InstancePhase::Stopped } else { InstancePhase::Failed };
     running.into_iter().for_each(|id| cluster.report_exit(id, phase, Some(exit_code), ""));
     cluster.settle();
 }
@@ -71,7 +74,7 @@ fn jump(cluster: &mut Cluster, seconds: u64) {
 }
 
 #[test]
-fn each_due_time_is_a_run_of_its_own() {
+fn each_due_time_creates_a_separate_run() {
     let mut cluster = Cluster::new(2);
     let owner = cluster.create(scheduled("* * * * *"));
     cluster.plan_out();
@@ -90,7 +93,7 @@ fn each_due_time_is_a_run_of_its_own() {
 
 /// An old and a new leader propose the same plan, and an old log entry repeats it.
 #[test]
-fn a_plan_that_is_applied_twice_makes_one_run() {
+fn duplicate_plan_creates_one_run() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     cluster.pass(Duration::from_secs(41));
@@ -111,7 +114,7 @@ fn a_plan_that_is_applied_twice_makes_one_run() {
 }
 
 #[test]
-fn however_long_nobody_led_one_run_follows() {
+fn missed_due_times_start_at_most_one_run() {
     let skip = || with(|schedule| schedule.missed = MissedRuns::Skip);
     let within_10_s = || with(|schedule| schedule.starting_deadline = Some(Duration::from_secs(10)));
     for (spec, passes, then, missed) in [
@@ -147,7 +150,7 @@ fn however_long_nobody_led_one_run_follows() {
 
 /// A leader whose clock is behind, or steps back, starts no run twice.
 #[test]
-fn a_clock_that_steps_back_repeats_nothing() {
+fn clock_regression_does_not_duplicate_runs() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     jump(&mut cluster, 3_600);
@@ -162,11 +165,11 @@ fn a_clock_that_steps_back_repeats_nothing() {
 }
 
 #[test]
-fn what_becomes_of_a_run_while_another_is_under_way() {
+fn concurrency_policy_decides_about_overlapping_runs() {
     for (concurrency, then, event) in [
-        (Concurrency::Allow, vec!["backup-20231114t2214", "backup-20231114t2215"], ""),
-        (Concurrency::Forbid, vec!["backup-20231114t2214"], "RunSkipped"),
-        (Concurrency::Replace, vec!["backup-20231114t2215"], "RunReplaced"),
+        (ConcurrencyPolicy::Allow, vec!["backup-20231114t2214", "backup-20231114t2215"], ""),
+        (ConcurrencyPolicy::Forbid, vec!["backup-20231114t2214"], "RunSkipped"),
+        (ConcurrencyPolicy::Replace, vec!["backup-20231114t2215"], "RunReplaced"),
     ] {
         let mut cluster = Cluster::new(1);
         let owner = cluster.create(with(|schedule| schedule.concurrency = concurrency));
@@ -184,9 +187,9 @@ fn what_becomes_of_a_run_while_another_is_under_way() {
 
 /// Two runs at the same time would write to the same place.
 #[test]
-fn a_run_that_replaces_another_waits_until_that_has_stopped() {
+fn replacing_run_waits_for_the_previous_run_to_stop() {
     let mut cluster = Cluster::new(2);
-    let owner = cluster.create(with(|schedule| schedule.concurrency = Concurrency::Replace));
+    let owner = cluster.create(with(|schedule| schedule.concurrency = ConcurrencyPolicy::Replace));
     wake(&mut cluster);
     cluster.settle();
     wake(&mut cluster);
@@ -196,9 +199,13 @@ fn a_run_that_replaces_another_waits_until_that_has_stopped() {
     // The termination of the old run triggers planning for the new one.
     let old =
         cluster.state.instances().find(|instance| instance.service != next).expect("the old run's").clone();
-    let report = Report { node: old.node.expect("its node"), instance: old.id, news: News::Gone };
+    let report = AgentInstanceReport {
+        node: old.node.expect("its node"),
+        instance: old.id,
+        news: ReportedStatus::Gone,
+    };
     let applied = cluster.accept(CommandKind::Observe { reports: vec![report] });
-    let plan = cluster.plan_for(&Scope::of(&applied.changes)).plan;
+    let plan = cluster.plan_for(&PlanScope::of(&applied.changes)).plan;
     cluster.accept(CommandKind::Plan(plan));
     assert!(cluster.live(next)[0].node.is_some(), "{}", waits(&cluster));
 }
@@ -207,7 +214,7 @@ fn a_run_that_replaces_another_waits_until_that_has_stopped() {
 #[test]
 fn a_corrected_service_runs_although_its_last_run_is_stuck() {
     let on = |disk: &str| {
-        let mut spec = with(|schedule| schedule.concurrency = Concurrency::Forbid);
+        let mut spec = with(|schedule| schedule.concurrency = ConcurrencyPolicy::Forbid);
         spec.placement.constraints =
             vec![format!("node.labels.disk == {disk}").parse().expect("a constraint")];
         spec
@@ -233,9 +240,9 @@ fn a_corrected_service_runs_although_its_last_run_is_stuck() {
 }
 
 #[test]
-fn a_run_under_way_is_not_ended_by_a_change() {
+fn update_does_not_cancel_a_run_in_progress() {
     let mut cluster = Cluster::new(1);
-    let forbid = || with(|schedule| schedule.concurrency = Concurrency::Forbid);
+    let forbid = || with(|schedule| schedule.concurrency = ConcurrencyPolicy::Forbid);
     let owner = cluster.create(forbid());
     wake(&mut cluster);
     cluster.settle();
@@ -246,15 +253,15 @@ fn a_run_under_way_is_not_ended_by_a_change() {
 }
 
 #[test]
-fn runs_that_never_end_do_not_fill_the_cluster() {
+fn concurrent_runs_are_bounded() {
     let mut cluster = Cluster::new(1);
-    let owner = cluster.create(with(|schedule| schedule.concurrency = Concurrency::Allow));
+    let owner = cluster.create(with(|schedule| schedule.concurrency = ConcurrencyPolicy::Allow));
     (0..34).for_each(|_| wake(&mut cluster));
     assert_eq!((names(&cluster, owner).len(), events(&cluster, "RunSkipped").len()), (32, 2));
 }
 
 #[test]
-fn as_many_runs_are_kept_as_are_asked_for() {
+fn finished_runs_are_retained_up_to_the_history_limits() {
     let mut cluster = Cluster::new(1);
     let mut spec = with(|schedule| (schedule.keep_completed, schedule.keep_failed) = (2, 1));
     spec.job.backoff_limit = 0;
@@ -275,7 +282,7 @@ fn as_many_runs_are_kept_as_are_asked_for() {
 }
 
 #[test]
-fn runs_go_with_their_owner() {
+fn runs_are_deleted_with_their_owner() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     wake(&mut cluster);
@@ -297,7 +304,7 @@ fn runs_go_with_their_owner() {
 }
 
 #[test]
-fn a_change_concerns_later_runs_only() {
+fn update_affects_only_later_runs() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     wake(&mut cluster);
@@ -319,7 +326,7 @@ fn a_change_concerns_later_runs_only() {
 }
 
 #[test]
-fn suspended_until_resumed() {
+fn suspended_schedule_starts_no_runs_until_resumed() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     let control = |cluster: &mut Cluster, suspend| {
@@ -339,9 +346,10 @@ fn suspended_until_resumed() {
 }
 
 #[test]
-fn a_user_runs_it_now() {
+fn user_can_trigger_a_run_manually() {
     let mut cluster = Cluster::new(1);
-    let mut spec = with(|schedule| (schedule.suspend, schedule.concurrency) = (true, Concurrency::Forbid));
+    let mut spec =
+        with(|schedule| (schedule.suspend, schedule.concurrency) = (true, ConcurrencyPolicy::Forbid));
     let owner = cluster.create(spec.clone());
     for number in 1..=2 {
         let run = ServiceId::from_random(number);
@@ -363,7 +371,7 @@ fn a_user_runs_it_now() {
 }
 
 #[test]
-fn a_schedule_comes_and_goes() {
+fn schedule_can_be_added_and_removed() {
     let mut cluster = Cluster::new(1);
     let plain = ServiceSpec { schedule: None, ..scheduled("* * * * *") };
     let service = cluster.create(plain.clone());
@@ -385,7 +393,7 @@ fn a_schedule_comes_and_goes() {
 
 /// A schedule that only a newer version understands must not cause a failure.
 #[test]
-fn an_unknown_line_does_nothing() {
+fn unparsable_cron_expression_starts_no_runs() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("every now and then"));
     cluster.plan_out();
@@ -394,7 +402,7 @@ fn an_unknown_line_does_nothing() {
 }
 
 #[test]
-fn late_commands_change_nothing() {
+fn stale_schedule_commands_are_skipped() {
     let mut cluster = Cluster::new(1);
     let owner = cluster.create(scheduled("* * * * *"));
     cluster.pass(Duration::from_secs(41));

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use skein_common::{
     ServiceId,
-    instance::{News, Observed, Phase, Progress},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
     node::Availability,
     rollout::RolloutPhase,
-    service::{Disruption, FailureAction, RestartCondition, ServiceSpec},
+    service::{DisruptionBudget, FailureAction, RestartCondition, ServiceSpec},
 };
-use skein_master_state::{CommandKind, command::Report, invariant};
+use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
 
 use crate::testing::{Cluster, GIB, Planning, replicated, reserving, with_image};
 
@@ -47,7 +47,7 @@ fn roll(cluster: &mut Cluster, service: ServiceId, seconds: u64) {
 }
 
 #[test]
-fn a_slot_that_had_no_room_holds_up_no_update() {
+fn unschedulable_slot_does_not_block_an_update() {
     for (replicas, drained) in [(3, true), (4, false)] {
         let mut cluster = Cluster::new(3);
         let service = cluster.create(alone(replicas));
@@ -68,9 +68,9 @@ fn a_slot_that_had_no_room_holds_up_no_update() {
 }
 
 #[test]
-fn a_limit_that_the_user_set_holds_whatever_the_reason() {
+fn explicit_disruption_limit_also_counts_stranded_slots() {
     let mut cluster = Cluster::new(3);
-    let spec = ServiceSpec { disruption: Some(Disruption::MinAvailable(3)), ..alone(4) };
+    let spec = ServiceSpec { disruption: Some(DisruptionBudget::MinAvailable(3)), ..alone(4) };
     let service = cluster.create(spec.clone());
     cluster.settle();
     cluster.update(service, with_image(spec, "skein-sample:2"));
@@ -80,7 +80,7 @@ fn a_limit_that_the_user_set_holds_whatever_the_reason() {
 
 /// Each of these versions requests more memory than any node has.
 #[test]
-fn a_version_that_fits_nowhere_takes_one_instance() {
+fn unschedulable_version_takes_down_only_one_instance() {
     let mut cluster = Cluster::new(4);
     let service = cluster.create(alone(4));
     cluster.settle();
@@ -95,16 +95,18 @@ fn a_version_that_fits_nowhere_takes_one_instance() {
 /// The instance reports its n-th failure, and its agent stops restarting it.
 fn give_up(cluster: &mut Cluster, service: ServiceId, attempt: u32) {
     let instance = cluster.live(service).remove(0);
-    let progress = Progress { attempt, phase: Phase::Failed };
+    let progress = AttemptProgress { attempt, phase: InstancePhase::Failed };
     let container_id = "c1".to_owned();
-    let observed = Observed { container_id, exit_code: Some(1), ..Observed::of(progress, cluster.now) };
+    let observed =
+        ObservedState { container_id, exit_code: Some(1), ..ObservedState::of(progress, cluster.now) };
     let node = instance.node.expect("its node");
-    let reports = vec![Report { node, instance: instance.id, news: News::Observed(observed) }];
+    let reports =
+        vec![AgentInstanceReport { node, instance: instance.id, news: ReportedStatus::Observed(observed) }];
     cluster.accept(CommandKind::Observe { reports });
 }
 
 #[test]
-fn a_slot_whose_restarts_are_used_up_waits_for_an_update() {
+fn slot_with_exhausted_restarts_waits_for_an_update() {
     for (max_attempts, attempt, is_given_up) in [(Some(2), 3, true), (Some(2), 2, false), (None, 9, false)] {
         let mut cluster = Cluster::new(2);
         let mut spec = replicated("web", 1);
@@ -130,7 +132,7 @@ fn a_slot_whose_restarts_are_used_up_waits_for_an_update() {
 }
 
 #[test]
-fn a_slot_that_was_given_up_holds_up_no_rollout_that_goes_on() {
+fn exhausted_slot_does_not_block_a_continuing_rollout() {
     let mut cluster = Cluster::new(2);
     let mut spec = replicated("web", 3);
     spec.restart.max_attempts = Some(1);

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use proptest::prelude::*;
 use skein_common::{
     Resources,
-    instance::Phase,
+    instance::InstancePhase,
     node::Availability,
     placement::{
-        Affinity, DeviceShare, Direction, EXCLUSIVE_LABEL, GenericRequest, GenericResource, Strategy,
-        TopologyKey, TopologySpread,
+        Affinity, AffinityKind, DeviceShare, EXCLUSIVE_LABEL, GenericRequest, GenericResource,
+        PlacementStrategy, TopologyKey, TopologySpread,
     },
-    service::Disruption,
+    service::DisruptionBudget,
 };
 use skein_master_state::{CommandKind, invariant};
 
@@ -49,13 +49,13 @@ fn spread(mut spec: ServiceSpec, max_skew: u32, min_domains: u32) -> ServiceSpec
     spec
 }
 
-fn related(mut spec: ServiceSpec, to: &str, key: TopologyKey, direction: Direction) -> ServiceSpec {
+fn related(mut spec: ServiceSpec, to: &str, key: TopologyKey, direction: AffinityKind) -> ServiceSpec {
     spec.placement.affinities.push(Affinity { service: to.to_owned(), key, direction, weight: None });
     spec
 }
 
 #[test]
-fn a_hard_spread_leaves_pending_what_would_break_it() {
+fn hard_spread_leaves_violating_instances_pending() {
     let cluster = zoned(&["a", "a", "a", "b", ""]);
     let told =
         chosen(&cluster, &place(&cluster, &spread(reserving(spec("web"), 0, 5 * GIB), 1, 0), items(4)));
@@ -71,7 +71,7 @@ fn a_hard_spread_leaves_pending_what_would_break_it() {
 }
 
 #[test]
-fn preferences_spread_as_evenly_as_there_is_room() {
+fn spread_preferences_are_limited_by_capacity() {
     let cluster = zoned(&["a", "a", "a", "a", "b", "c"]);
     let mut asked = spec("web");
     asked.placement.preferences = vec![zone()];
@@ -84,7 +84,7 @@ fn preferences_spread_as_evenly_as_there_is_room() {
 }
 
 #[test]
-fn a_node_takes_no_more_replicas_than_it_may() {
+fn max_replicas_per_node_is_enforced() {
     let cluster = Cluster::new(2);
     let mut asked = spec("web");
     asked.placement.max_replicas_per_node = Some(2);
@@ -99,29 +99,29 @@ fn affinity_holds_in_both_directions() {
     cluster.settle();
     let home = cluster.live(db)[0].node.unwrap();
     let home_zone = cluster.state.node(home).unwrap().label("zone").unwrap().to_owned();
-    let near = related(spec("web"), "db", zone(), Direction::Near);
+    let near = related(spec("web"), "db", zone(), AffinityKind::Near);
     let told = chosen(&cluster, &place(&cluster, &near, items(3)));
     assert_eq!(per_zone(&cluster, &told), BTreeMap::from([(home_zone.clone(), 3)]));
-    let away = related(spec("web"), "db", zone(), Direction::Away);
+    let away = related(spec("web"), "db", zone(), AffinityKind::Away);
     let told = chosen(&cluster, &place(&cluster, &away, items(2)));
     assert_eq!(per_zone(&cluster, &told).get(&home_zone), None);
     // A service with an anti-affinity also keeps the others away.
-    let lonely = cluster.create(related(spec("lonely"), "cache", TopologyKey::Node, Direction::Away));
+    let lonely = cluster.create(related(spec("lonely"), "cache", TopologyKey::Node, AffinityKind::Away));
     cluster.settle();
     let taken = cluster.state.node_name(cluster.live(lonely)[0].node.unwrap());
     let told = chosen(&cluster, &place(&cluster, &spec("cache"), items(6)));
     assert!(!told.contains(&taken), "{told:?} with lonely on {taken}");
     // The first instance of a service with an affinity to itself may go anywhere.
-    let together = related(spec("web"), "web", TopologyKey::Node, Direction::Near);
+    let together = related(spec("web"), "web", TopologyKey::Node, AffinityKind::Near);
     let told = chosen(&cluster, &place(&cluster, &together, items(3)));
     assert!(told.iter().all(|name| *name == told[0]), "{told:?}");
-    let apart = related(spec("web"), "web", TopologyKey::Node, Direction::Away);
+    let apart = related(spec("web"), "web", TopologyKey::Node, AffinityKind::Away);
     let told = chosen(&cluster, &place(&cluster, &apart, items(4)));
     assert_eq!(told[3], "3 nodes: 3 too close to web (anti_affinity)");
 }
 
 #[test]
-fn exclusive_nodes_take_only_who_tolerates_them() {
+fn exclusive_nodes_require_a_toleration() {
     let mut cluster = Cluster::new(0);
     let mut description = node("n1");
     description.labels.insert(EXCLUSIVE_LABEL.to_owned(), "gpu".to_owned());
@@ -153,7 +153,7 @@ fn on_gpu(mut spec: ServiceSpec, count: u16, millis: u16, models: &[&str]) -> Se
 }
 
 #[test]
-fn devices_are_given_recorded_and_not_given_twice() {
+fn devices_are_allocated_once_and_recorded() {
     let mut cluster = with_gpus(&[(2, "T4"), (1, "A100")]);
     let shares = cluster.create(on_gpu(replicated("shares", 3), 1, 400, &["T4"]));
     cluster.settle();
@@ -183,14 +183,17 @@ fn each_strategy_chooses_its_node() {
     let first = cluster.create(on_gpu(reserving(spec("first"), 500, 0), 1, 500, &[]));
     cluster.settle();
     let taken = cluster.state.node_name(cluster.live(first)[0].node.unwrap());
-    for (strategy, same) in [(Strategy::Spread, false), (Strategy::Binpack, true), (Strategy::Balanced, true)]
-    {
+    for (strategy, same) in [
+        (PlacementStrategy::Spread, false),
+        (PlacementStrategy::Binpack, true),
+        (PlacementStrategy::Balanced, true),
+    ] {
         let mut asked = on_gpu(reserving(spec("web"), 500, 0), 1, 500, &[]);
         asked.placement.strategy = Some(strategy);
         // The typical workload needs whole devices.
         let usual = on_gpu(spec("usual"), 1, 1_000, &[]);
         let mut scheduler = Scheduler::new(&cluster.state).with_mix([(&usual, 1)].into_iter());
-        let group = Group { service: ServiceId::from_random(1), items: items(1), spec: &asked };
+        let group = PlacementGroup { service: ServiceId::from_random(1), items: items(1), spec: &asked };
         let told = chosen(&cluster, &scheduler.place(&group));
         assert_eq!(told[0] == taken, same, "{strategy}: {told:?}");
     }
@@ -198,7 +201,7 @@ fn each_strategy_chooses_its_node() {
 
 /// Three services of different priorities fill a node of 8 GiB. Which of them are preempted for another one?
 #[test]
-fn the_least_important_give_way_and_no_more_than_needed() {
+fn preemption_picks_a_minimal_set_of_lowest_priority_victims() {
     let important = |name: &str, priority, gib| {
         let mut spec = reserving(spec(name), 0, gib * GIB);
         spec.placement.priority = priority;
@@ -219,7 +222,7 @@ fn the_least_important_give_way_and_no_more_than_needed() {
         }
         let asked = important("web", priority, gib);
         let mut scheduler = Scheduler::new(&cluster.state);
-        let group = Group { service: ServiceId::from_random(1), items: items(1), spec: &asked };
+        let group = PlacementGroup { service: ServiceId::from_random(1), items: items(1), spec: &asked };
         let found = scheduler.preempt(&group, 1);
         let names = found.first().map(|preemption| {
             let named = preemption.victims.iter().filter_map(|id| cluster.state.instance(*id));
@@ -231,16 +234,16 @@ fn the_least_important_give_way_and_no_more_than_needed() {
 }
 
 #[test]
-fn a_disruption_limit_protects_and_room_in_the_making_is_waited_for() {
+fn preemption_respects_the_budget_and_waits_for_stopping_victims() {
     let mut cluster = Cluster::new(2);
     let mut low = reserving(replicated("low", 2), 0, 6 * GIB);
     low.placement.priority = 10;
-    low.disruption = Some(Disruption::MaxUnavailable(1));
+    low.disruption = Some(DisruptionBudget::MaxUnavailable(1));
     let low = cluster.create(low);
     cluster.settle();
     let asked = reserving(replicated("web", 2), 0, 4 * GIB);
     let found = {
-        let group = Group { service: ServiceId::from_random(1), items: items(2), spec: &asked };
+        let group = PlacementGroup { service: ServiceId::from_random(1), items: items(2), spec: &asked };
         Scheduler::new(&cluster.state).preempt(&group, 2)
     };
     assert_eq!(found.len(), 1, "one of the two may be missing");
@@ -248,19 +251,19 @@ fn a_disruption_limit_protects_and_room_in_the_making_is_waited_for() {
     assert!(cluster.live(low).iter().any(|live| live.id == instance));
     let change = skein_master_state::command::DesiredChange {
         instance,
-        desired: skein_common::instance::Desired::Stop,
+        desired: skein_common::instance::DesiredState::Stop,
         lost: false,
         only_live: false,
         reason: "gives way".to_owned(),
     };
     let plan = skein_master_state::command::Plan { desire: vec![change], ..Default::default() };
     cluster.accept(skein_master_state::CommandKind::Plan(plan));
-    let group = Group { service: ServiceId::from_random(1), items: items(1), spec: &asked };
+    let group = PlacementGroup { service: ServiceId::from_random(1), items: items(1), spec: &asked };
     assert_eq!(Scheduler::new(&cluster.state).preempt(&group, 1), [], "it is stopping already");
 }
 
 #[test]
-fn an_explanation_tells_filters_and_terms() {
+fn explanation_lists_filters_and_score_terms() {
     let mut cluster = zoned(&["a", "a", "b", "b", "b"]);
     let web = cluster.create(reserving(spec("web"), 1_000, 0));
     cluster.settle();
@@ -269,11 +272,11 @@ fn an_explanation_tells_filters_and_terms() {
     let mut asked = reserving(spec("web"), 1_000, 0);
     asked.placement.preferences = vec![zone()];
     let failed_on = vec![cluster.node("n1")];
-    let item = Item { failed_on, ..Item::new(InstanceId::from_random(1)) };
-    let group = Group { service: web, items: vec![item], spec: &asked };
+    let item = PlacementItem { failed_on, ..PlacementItem::new(InstanceId::from_random(1)) };
+    let group = PlacementGroup { service: web, items: vec![item], spec: &asked };
     let explained = Scheduler::new(&cluster.state).explain(&group, 9);
-    assert_eq!((explained.nodes, explained.priority, explained.strategy), (5, 50, Strategy::Spread));
-    let removed = Removed { reason: "drained".to_owned(), nodes: 1, examples: vec!["n5".to_owned()] };
+    assert_eq!((explained.nodes, explained.priority, explained.strategy), (5, 50, PlacementStrategy::Spread));
+    let removed = FilteredNodes { reason: "drained".to_owned(), nodes: 1, examples: vec!["n5".to_owned()] };
     assert_eq!(explained.removed, [removed]);
     let last = explained.best.last().unwrap();
     assert_eq!((cluster.state.node_name(last.node).as_str(), last.failures), ("n1", 1));
@@ -282,19 +285,19 @@ fn an_explanation_tells_filters_and_terms() {
     assert_eq!(last.behind, "the slot failed there recently");
     // The best node of the explanation is the one that is chosen.
     let decisions = Scheduler::new(&cluster.state).place(&group);
-    let Decision::Placed(placed) = &decisions[0] else { panic!("{decisions:?}") };
+    let PlacementDecision::Placed(placed) = &decisions[0] else { panic!("{decisions:?}") };
     assert_eq!(placed.node, explained.best[0].node);
 }
 
 #[test]
-fn an_explanation_tells_what_decides_among_equals() {
+fn explanation_reports_the_tie_breaker() {
     let mut cluster = Cluster::new(4);
     let nodes: Vec<_> = cluster.state.nodes().map(|node| node.id).collect();
     let busy = BTreeMap::from([(nodes[1], 500), (nodes[0], 0)]);
     cluster.create(spec("other"));
     cluster.settle();
     let web = spec("web");
-    let group = Group { service: ServiceId::from_random(1), items: items(1), spec: &web };
+    let group = PlacementGroup { service: ServiceId::from_random(1), items: items(1), spec: &web };
     let explained = Scheduler::new(&cluster.state).with_measured(&busy).explain(&group, 9);
     let mut told: Vec<_> = explained.best.iter().map(|rated| rated.behind.as_str()).collect();
     told.sort_unstable();
@@ -314,11 +317,11 @@ fn an_explanation_tells_what_decides_among_equals() {
 
 /// The resources that an instance uses itself do not count against it.
 #[test]
-fn an_explanation_leaves_the_instance_out() {
+fn explanation_excludes_the_instance_itself() {
     let mut cluster = Cluster::new(1);
-    let mut web = related(reserving(spec("web"), 3_000, 0), "web", TopologyKey::Node, Direction::Away);
+    let mut web = related(reserving(spec("web"), 3_000, 0), "web", TopologyKey::Node, AffinityKind::Away);
     web.placement.max_replicas_per_node = Some(1);
-    let web = cluster.create(publishing(web, 80, Publish::Host { port: 80 }));
+    let web = cluster.create(publishing(web, 80, PortPublishing::Host { port: 80 }));
     cluster.settle();
     let instance = cluster.live(web).remove(0);
     let explained = explain(&cluster.state, &instance, &BTreeMap::new(), 5).expect("its spec");
@@ -327,19 +330,19 @@ fn an_explanation_leaves_the_instance_out() {
 }
 
 #[test]
-fn a_failure_of_the_service_weighs_like_an_instance_of_it() {
+fn recent_failure_costs_as_much_as_one_instance() {
     let mut cluster = Cluster::new(2);
     let web = cluster.create(spec("web"));
     cluster.settle();
     let first = cluster.live(web).remove(0);
     let bad = first.node.expect("a node");
-    cluster.report(first.id, Phase::Failed);
+    cluster.report(first.id, InstancePhase::Failed);
     cluster.plan_out();
     let spec = spec("web");
     let place = |cluster: &Cluster, count| {
-        let group = Group { service: web, items: items(count), spec: &spec };
+        let group = PlacementGroup { service: web, items: items(count), spec: &spec };
         let told = Scheduler::new(&cluster.state).place(&group);
-        let there = |decision: &&Decision| matches!(decision, Decision::Placed(placed) if placed.node == bad);
+        let there = |decision: &&PlacementDecision| matches!(decision, PlacementDecision::Placed(placed) if placed.node == bad);
         told.iter().filter(there).count()
     };
     assert_eq!(place(&cluster, 1), 0);
@@ -352,7 +355,7 @@ fn a_failure_of_the_service_weighs_like_an_instance_of_it() {
 }
 
 #[test]
-fn giving_way_frees_processes_too() {
+fn preemption_frees_pids() {
     let mut cluster = Cluster::new(0);
     let mut description = node("n1");
     description.pids = 100;
@@ -379,7 +382,9 @@ fn policies() -> impl Strategy2<Value = (ServiceSpec, u64)> {
         .prop_map(|(strategy, gib, skew, per_node, gpus, count, prefers)| {
             let mut spec = with_image(reserving(spec("web"), gib * 300, gib * GIB), "image:1");
             spec.placement.strategy =
-                [Strategy::Spread, Strategy::Binpack, Strategy::Balanced].get(strategy as usize).copied();
+                [PlacementStrategy::Spread, PlacementStrategy::Binpack, PlacementStrategy::Balanced]
+                    .get(strategy as usize)
+                    .copied();
             if let Some(max_skew) = skew {
                 spec = spread(spec, max_skew, 0);
             }
@@ -402,7 +407,7 @@ proptest! {
     /// For any requests in any order: no node exceeds its resources, no device is assigned twice, no skew is ever above
     /// its limit, and equal input gives equal results.
     #[test]
-    fn no_rule_is_ever_broken(
+    fn placements_never_violate_hard_rules(
         asked in prop::collection::vec(policies(), 1..6),
         zones in prop::collection::vec(0..4u8, 1..8),
     ) {
@@ -422,7 +427,7 @@ proptest! {
             for (number, (spec, count)) in (1u64..).zip(&asked) {
                 let items = items(*count);
                 let service = ServiceId::from_random(number);
-                all.push(scheduler.place(&Group { service, items, spec }));
+                all.push(scheduler.place(&PlacementGroup { service, items, spec }));
             }
             all
         };
@@ -438,7 +443,7 @@ proptest! {
                 .collect();
             let mut same: BTreeMap<NodeId, u32> = BTreeMap::new();
             for decision in decisions {
-                let Decision::Placed(placed) = decision else { continue };
+                let PlacementDecision::Placed(placed) = decision else { continue };
                 let node = cluster.state.node(placed.node).unwrap();
                 let sum = used.entry(placed.node).or_default();
                 *sum = sum.saturating_add(spec.resources.reservation);
@@ -464,7 +469,7 @@ proptest! {
 }
 
 #[test]
-fn pids_are_set_aside_where_they_are_known() {
+fn pids_are_reserved_on_nodes_that_report_a_limit() {
     let mut cluster = Cluster::new(0);
     for (name, pids) in [("n1", 100), ("n2", 50)] {
         let mut description = crate::testing::node(name);
@@ -488,19 +493,21 @@ fn pids_are_set_aside_where_they_are_known() {
 }
 
 #[test]
-fn what_is_measured_decides_among_equals_and_more_when_it_weighs() {
-    use skein_common::cluster::{ClusterConfig, Weight};
+fn measured_load_breaks_ties_or_dominates_by_weight() {
+    use skein_common::cluster::{ClusterConfig, ScoreWeight};
     let mut cluster = Cluster::new(3);
     let nodes: Vec<_> = cluster.state.nodes().map(|node| node.id).collect();
     let busy: std::collections::BTreeMap<_, _> = [(nodes[0], 900), (nodes[1], 300), (nodes[2], 600)].into();
     let spec = replicated("web", 3);
     let place = |cluster: &Cluster, spec: &ServiceSpec, count: u64| -> Vec<usize> {
-        let items = (1..=count).map(|n| Item::new(InstanceId::from_random(n))).collect();
-        let group = Group { service: ServiceId::from_random(5), items, spec };
+        let items = (1..=count).map(|n| PlacementItem::new(InstanceId::from_random(n))).collect();
+        let group = PlacementGroup { service: ServiceId::from_random(5), items, spec };
         let decisions = Scheduler::new(&cluster.state).with_measured(&busy).place(&group);
-        let position = |decision: Decision| match decision {
-            Decision::Placed(placed) => nodes.iter().position(|node| *node == placed.node).expect("known"),
-            Decision::Unplaced { explanation } => panic!("{explanation}"),
+        let position = |decision: PlacementDecision| match decision {
+            PlacementDecision::Placed(placed) => {
+                nodes.iter().position(|node| *node == placed.node).expect("known")
+            }
+            PlacementDecision::Unplaced { explanation } => panic!("{explanation}"),
         };
         decisions.into_iter().map(position).collect()
     };
@@ -508,14 +515,14 @@ fn what_is_measured_decides_among_equals_and_more_when_it_weighs() {
     assert_eq!(place(&cluster, &spec, 1), [1]);
     // The spread decides first, unless the measured load weighs more than an instance.
     let mut config = ClusterConfig::default();
-    config.scheduling.weights.utilisation = Some(Weight(10_000));
+    config.scheduling.weights.utilisation = Some(ScoreWeight(10_000));
     let config = CommandKind::ConfigureCluster { expected: None, config: std::sync::Arc::new(config) };
     cluster.accept(config);
     assert_eq!(place(&cluster, &spec, 3), [1, 1, 1]);
 }
 
 #[test]
-fn a_node_that_has_the_image_wins_among_equals() {
+fn cached_image_breaks_ties() {
     let mut cluster = Cluster::new(3);
     let service = cluster.create(replicated("web", 1));
     cluster.settle();
@@ -528,7 +535,7 @@ fn a_node_that_has_the_image_wins_among_equals() {
     cluster.settle();
     let second = cluster.live(service).remove(0);
     assert!(second.is_ready() && second.id != first.id);
-    cluster.report_exit(second.id, Phase::Stopped, Some(0), "");
+    cluster.report_exit(second.id, InstancePhase::Stopped, Some(0), "");
     cluster.settle();
     cluster.pass(Duration::from_secs(3_600));
     cluster.settle();
@@ -543,7 +550,7 @@ fn a_stale_plan_assigns_no_device_twice() {
     let plan = cluster.plan().plan;
     let other = cluster.create(on_gpu(spec("other"), 1, 1_000, &[]));
     let only =
-        crate::orchestrator::Scope::Only { services: [other].into(), freed: [].into(), nodes: [].into() };
+        crate::orchestrator::PlanScope::Only { services: [other].into(), freed: [].into(), nodes: [].into() };
     let first = cluster.plan_for(&only).plan;
     cluster.accept(skein_master_state::CommandKind::Plan(first));
     cluster.accept(skein_master_state::CommandKind::Plan(plan));
@@ -567,7 +574,7 @@ fn preemption_frees_devices() {
 fn preemption_respects_max_unavailable() {
     let mut cluster = Cluster::new(4);
     let mut low = reserving(replicated("low", 4), 3_000, 0);
-    low.disruption = Some(skein_common::service::Disruption::MaxUnavailable(1));
+    low.disruption = Some(skein_common::service::DisruptionBudget::MaxUnavailable(1));
     let low = cluster.create(low);
     cluster.settle();
     let mut high = reserving(replicated("high", 3), 3_000, 0);

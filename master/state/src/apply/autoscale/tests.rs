@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use skein_common::{
     Revision,
-    service::{AutoscaleMode, Publish},
+    service::{AutoscaleMode, PortPublishing},
 };
 
 use super::*;
 use crate::{
     CommandKind,
-    scaling_decision::{DecisionRecord, Reason},
+    scaling_decision::{DecisionRecord, ScalingReason},
     state::{BUCKET, MAX_BUCKETS, NOT_MEASURED},
     testing::{Cluster, EPOCH, publishing, replicated},
 };
-use skein_common::service::Metric;
+use skein_common::service::AutoscaleMetric;
 
 fn policy(min: u32, max: u32) -> AutoscalePolicy {
-    AutoscalePolicy { min, ..AutoscalePolicy::new(max).with(Metric::Requests, 10) }
+    AutoscalePolicy { min, ..AutoscalePolicy::new(max).with(AutoscaleMetric::Requests, 10) }
 }
 
 fn scaled(replicas: u32, policy: Option<AutoscalePolicy>) -> ServiceSpec {
-    let web = publishing(replicated("web", replicas), 80, Publish::Ingress { port: None });
+    let web = publishing(replicated("web", replicas), 80, PortPublishing::Ingress { port: None });
     ServiceSpec { autoscale: policy.map(Box::new), ..web }
 }
 
@@ -32,7 +32,7 @@ fn record(from: u32, replicas: u32) -> DecisionRecord {
         replicas,
         ready: from,
         wish: Some(replicas),
-        reason: Reason::Within,
+        reason: ScalingReason::Within,
         proposals: Vec::new(),
         limits: Vec::new(),
         broken: false,
@@ -66,7 +66,7 @@ fn reasons(cluster: &Cluster) -> Vec<&str> {
 }
 
 #[test]
-fn the_first_number_is_within_the_bounds_and_then_the_policy_decides() {
+fn initial_replicas_are_clamped_and_then_autoscaled() {
     for (given, policy, first) in [
         (1, policy(3, 9), 3),
         (20, policy(3, 9), 9),
@@ -93,7 +93,7 @@ fn the_first_number_is_within_the_bounds_and_then_the_policy_decides() {
 }
 
 #[test]
-fn a_policy_that_goes_leaves_its_number_until_a_spec_says_another() {
+fn removing_a_policy_keeps_the_count_until_the_spec_changes_it() {
     let off = AutoscalePolicy { mode: AutoscaleMode::Off, ..policy(1, 9) };
     for gone in [None, Some(off)] {
         let mut cluster = Cluster::new(1);
@@ -114,7 +114,7 @@ fn a_policy_that_goes_leaves_its_number_until_a_spec_says_another() {
 }
 
 #[test]
-fn a_conclusion_counts_once_and_for_what_it_was_drawn_from() {
+fn duplicate_and_stale_decisions_are_skipped() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(scaled(2, Some(policy(1, 9))));
     let early = step_of(&cluster, id, record(2, 5));
@@ -143,7 +143,7 @@ fn a_conclusion_counts_once_and_for_what_it_was_drawn_from() {
 }
 
 #[test]
-fn a_scale_by_hand_is_a_floor_within_the_bounds_and_refused_outside() {
+fn manual_scale_sets_a_floor_and_is_rejected_outside_the_bounds() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(scaled(2, Some(policy(2, 9))));
     for outside in [1, 10] {
@@ -162,7 +162,7 @@ fn a_scale_by_hand_is_a_floor_within_the_bounds_and_refused_outside() {
 }
 
 #[test]
-fn a_user_stops_a_service_that_may_sleep_and_a_file_lets_it_sleep_again() {
+fn manual_stop_disables_scale_from_zero_until_the_next_update() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(scaled(0, Some(policy(0, 9))));
     let is_stopped = |cluster: &Cluster| cluster.state.service(id).unwrap().is_stopped_by_hand();
@@ -178,33 +178,34 @@ fn a_user_stops_a_service_that_may_sleep_and_a_file_lets_it_sleep_again() {
 }
 
 #[test]
-fn five_minutes_are_kept_once_and_fifteen_days_of_them() {
+fn demand_buckets_are_recorded_once_and_kept_for_fifteen_days() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(scaled(2, Some(policy(1, 9))));
     let start = DemandHistory::bucket(EPOCH);
-    let record = |cluster: &mut Cluster, after: u64, metric: Metric, target_milli: u64, need_milli: u32| {
-        let demand = DemandBucket { service: id, metric: metric.clone(), target_milli, need_milli };
-        cluster.accept(CommandKind::RecordDemand { bucket: start + after, demands: vec![demand] });
-        cluster.state.demand(id, &metric).unwrap().clone()
-    };
+    let record =
+        |cluster: &mut Cluster, after: u64, metric: AutoscaleMetric, target_milli: u64, need_milli: u32| {
+            let demand = DemandBucket { service: id, metric: metric.clone(), target_milli, need_milli };
+            cluster.accept(CommandKind::RecordDemand { bucket: start + after, demands: vec![demand] });
+            cluster.state.demand(id, &metric).unwrap().clone()
+        };
     let needs = |history: &DemandHistory| history.needs.iter().copied().collect::<Vec<_>>();
-    record(&mut cluster, 0, Metric::Requests, 10_000, 1_500);
-    record(&mut cluster, 0, Metric::Requests, 10_000, 9);
-    let gap = record(&mut cluster, 2, Metric::Requests, 10_000, 2_000);
+    record(&mut cluster, 0, AutoscaleMetric::Requests, 10_000, 1_500);
+    record(&mut cluster, 0, AutoscaleMetric::Requests, 10_000, 9);
+    let gap = record(&mut cluster, 2, AutoscaleMetric::Requests, 10_000, 2_000);
     assert_eq!(needs(&gap), [1_500, NOT_MEASURED, 2_000]);
-    let halved = record(&mut cluster, 3, Metric::Requests, 20_000, 1_000);
+    let halved = record(&mut cluster, 3, AutoscaleMetric::Requests, 20_000, 1_000);
     assert_eq!(needs(&halved), [750, NOT_MEASURED, 1_000, 1_000], "the same demand against twice the target");
-    let other = record(&mut cluster, 4, Metric::Cpu, 70_000, 4_000);
+    let other = record(&mut cluster, 4, AutoscaleMetric::Cpu, 70_000, 4_000);
     assert_eq!(needs(&other), [4_000]);
-    assert!(cluster.state.demand(id, &Metric::Requests).is_some(), "a policy may go by either");
+    assert!(cluster.state.demand(id, &AutoscaleMetric::Requests).is_some(), "a policy may go by either");
     for after in 5..(MAX_BUCKETS as u64 + 100) {
-        record(&mut cluster, after, Metric::Cpu, 70_000, 4_000);
+        record(&mut cluster, after, AutoscaleMetric::Cpu, 70_000, 4_000);
     }
-    let full = record(&mut cluster, MAX_BUCKETS as u64 + 102, Metric::Cpu, 70_000, 1);
+    let full = record(&mut cluster, MAX_BUCKETS as u64 + 102, AutoscaleMetric::Cpu, 70_000, 1);
     assert_eq!((full.needs.len(), full.needs.last().copied()), (MAX_BUCKETS, Some(1)));
     assert_eq!(DemandHistory::bucket(EPOCH + BUCKET), start + 1);
-    assert!(cluster.state.demand(id, &Metric::Requests).is_none(), "nobody goes by it any more");
+    assert!(cluster.state.demand(id, &AutoscaleMetric::Requests).is_none(), "nobody goes by it any more");
     cluster.accept(CommandKind::DeleteService { id, expected: None });
     cluster.settle();
-    assert!(cluster.state.demand(id, &Metric::Cpu).is_none(), "it goes with its service");
+    assert!(cluster.state.demand(id, &AutoscaleMetric::Cpu).is_none(), "it goes with its service");
 }

@@ -1,0 +1,57 @@
+//! A group's requirements for a node, preprocessed for checking many nodes.
+
+use skein_common::{
+    Resources,
+    constraint::Constraint,
+    placement::{EXCLUSIVE_LABEL, PlacementPolicy, PlacementStrategy},
+    service::{PortSpec, ServiceSpec},
+};
+
+use super::{
+    device::{DeviceDemand, NameInterner},
+    fleet::NodeCapacity,
+};
+
+pub(super) struct NodeRequirements<'a> {
+    pub(super) reservation: Resources,
+    pub(super) constraints: &'a [Constraint],
+    pub(super) ports: &'a [PortSpec],
+    pub(super) policy: &'a PlacementPolicy,
+    pub(super) asks: Vec<DeviceDemand>,
+    pub(super) strategy: PlacementStrategy,
+    /// 0 = not set.
+    pub(super) pids: u64,
+}
+
+impl<'a> NodeRequirements<'a> {
+    pub(super) fn of(spec: &'a ServiceSpec, default: PlacementStrategy, names: &mut NameInterner) -> Self {
+        Self {
+            reservation: spec.resources.reservation,
+            constraints: &spec.placement.constraints,
+            ports: &spec.ports,
+            policy: &spec.placement,
+            asks: spec.placement.generic.iter().map(|request| names.ask(request)).collect(),
+            strategy: spec.placement.strategy.unwrap_or(default),
+            pids: spec.resources.pids.map_or(0, u64::from),
+        }
+    }
+
+    /// Equal for requirements that pass the static filters on the same nodes.
+    pub(super) fn static_filter_key(&self) -> String {
+        let mut key = String::new();
+        for constraint in self.constraints {
+            key.push_str(&constraint.to_string());
+            key.push('\n');
+        }
+        for toleration in &self.policy.tolerations {
+            key.push('~');
+            key.push_str(toleration);
+        }
+        key
+    }
+
+    /// The value of the node's exclusive label, when it is not tolerated.
+    pub(super) fn excluded_by<'n>(&self, room: &NodeCapacity<'n>) -> Option<&'n str> {
+        room.node.label(EXCLUSIVE_LABEL).filter(|value| !self.policy.tolerates(value))
+    }
+}
