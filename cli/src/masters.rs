@@ -144,7 +144,7 @@ impl FailoverClient {
         }
     }
 
-    pub fn parses_master_addresses(&self) -> &[String] {
+    pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 

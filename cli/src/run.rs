@@ -107,7 +107,7 @@ fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> 
             arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
         match docker_compat::hint(&words) {
             Some(hint) => {
-                terminal.print_stderr(&format!("{}\n{hint}", text.lines().next().unwrap_or_default()))
+                terminal.print_stderr(&format!("{}\n{hint}", text.lines().next().unwrap_or_default()));
             }
             None => terminal.print_stderr(text.trim_end()),
         }

@@ -66,7 +66,7 @@ mod tests {
     /// Run by the next test, without the capability.
     #[test]
     #[ignore = "only without CAP_NET_ADMIN"]
-    fn without_the_right_it_is_said_once_and_nothing_is_offered() {
+    fn a_missing_capability_is_logged_once_and_disables_service_names() {
         let said = logged(|| assert!(ServiceNames::open(skein_common::NodeId::from_random(1)).is_none()));
         assert_eq!(said.lines().count(), 1, "{said}");
         assert!(said.contains("CAP_NET_ADMIN") && said.contains("published ports only"), "{said}");
@@ -80,7 +80,7 @@ mod tests {
         inner.args([
             "--ignored",
             "--exact",
-            "service_names::tests::without_the_right_it_is_said_once_and_nothing_is_offered",
+            "service_names::tests::a_missing_capability_is_logged_once_and_disables_service_names",
         ]);
         let Ok(output) = inner.output() else {
             // This machine has no util-linux.

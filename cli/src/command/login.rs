@@ -139,7 +139,7 @@ pub fn follow_cluster_key(app: &App) {
         Ok(true) => {}
         Ok(false) => app.terminal.note(&format!("the cluster key was rotated: set {PIN}={new}")),
         Err(failure) => {
-            app.terminal.print_stderr(&format!("the new cluster pin could not be saved: {failure}"))
+            app.terminal.print_stderr(&format!("the new cluster pin could not be saved: {failure}"));
         }
     }
 }

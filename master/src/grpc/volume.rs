@@ -50,10 +50,10 @@ const QUEUE: usize = 4;
 type VolumeResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Forwards the call to the leader, unless this master is the leader.
-macro_rules! ask {
-    ($api:expr, $ask:ident, $request:expr, $method:ident) => {
+macro_rules! forward {
+    ($api:expr, $forward:ident, $request:expr, $method:ident) => {
         $api.forwarder
-            .$forward_unless_leader(&$request, |leader, request| async move {
+            .$forward(&$request, |leader, request| async move {
                 let client = VolumeServiceClient::new(leader);
                 client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await
             })
@@ -71,7 +71,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
-        let leader = match ask!(self, forward_unless_leader, request, list_volumes) {
+        let leader = match forward!(self, forward_unless_leader, request, list_volumes) {
             ServedBy::There(answer) => return Ok(answer),
             ServedBy::Here(leader) => leader,
         };
@@ -95,7 +95,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::RemoveVolumeRequest>,
     ) -> RpcResult<v1::RemoveVolumeResponse> {
-        let leader = match ask!(self, forward_unless_leader, request, remove_volume) {
+        let leader = match forward!(self, forward_unless_leader, request, remove_volume) {
             ServedBy::There(answer) => return Ok(answer),
             ServedBy::Here(leader) => leader,
         };
@@ -113,7 +113,7 @@ impl VolumeService for Api {
         request: Request<v1::CopyVolumeRequest>,
     ) -> RpcResult<Self::CopyVolumeStream> {
         let answers: Self::CopyVolumeStream =
-            match ask!(self, forward_on_new_connection, request, copy_volume) {
+            match forward!(self, forward_on_new_connection, request, copy_volume) {
                 ServedBy::There(answer) => {
                     Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
                 }
@@ -130,7 +130,7 @@ impl VolumeService for Api {
         request: Request<v1::CreateVolumeBackupRequest>,
     ) -> RpcResult<Self::CreateVolumeBackupStream> {
         let answers: Self::CreateVolumeBackupStream =
-            match ask!(self, forward_on_new_connection, request, create_volume_backup) {
+            match forward!(self, forward_on_new_connection, request, create_volume_backup) {
                 ServedBy::There(answer) => {
                     Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
                 }
@@ -148,7 +148,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ListVolumeBackupsRequest>,
     ) -> RpcResult<v1::ListVolumeBackupsResponse> {
-        let leader = match ask!(self, forward_unless_leader, request, list_volume_backups) {
+        let leader = match forward!(self, forward_unless_leader, request, list_volume_backups) {
             ServedBy::There(answer) => return Ok(answer),
             ServedBy::Here(leader) => leader,
         };
@@ -173,7 +173,7 @@ impl VolumeService for Api {
         request: Request<v1::RestoreVolumeBackupRequest>,
     ) -> RpcResult<Self::RestoreVolumeBackupStream> {
         let answers: Self::RestoreVolumeBackupStream =
-            match ask!(self, forward_on_new_connection, request, restore_volume_backup) {
+            match forward!(self, forward_on_new_connection, request, restore_volume_backup) {
                 ServedBy::There(answer) => {
                     Box::pin(answer.into_inner().map(|one| one.map_err(forwarded_stream_error)))
                 }
@@ -191,7 +191,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ReleaseVolumesRequest>,
     ) -> RpcResult<v1::ReleaseVolumesResponse> {
-        let leader = match ask!(self, forward_unless_leader, request, release_volumes) {
+        let leader = match forward!(self, forward_unless_leader, request, release_volumes) {
             ServedBy::There(answer) => return Ok(answer),
             ServedBy::Here(leader) => leader,
         };

@@ -118,7 +118,7 @@ impl ExternalGrpc {
         if groups.iter().any(|group| group.id == self.group) {
             return Ok(());
         }
-        let known: Vec<String> = groups.iter().delete_machines(10).map(|group| cut(&group.id)).collect();
+        let known: Vec<String> = groups.iter().take(10).map(|group| cut(&group.id)).collect();
         Err(ProviderError::Refused(format!(
             "{} has no node group {:?}; it has {}",
             self.address,

@@ -89,7 +89,7 @@ impl Dispatcher {
         for change in changes() {
             match change {
                 StateChange::Instance { instance, deleted: true } => {
-                    self.shared.drains.lock().forget(instance.id)
+                    self.shared.drains.lock().forget(instance.id);
                 }
                 StateChange::Instance { instance, .. } => self.track_drain(&state, instance.id, number),
                 // The node's labels may have changed, and they determine which instances are near it.

@@ -472,10 +472,7 @@ mod tests {
             target: "/host".to_owned(),
             read_only: false,
             options: MountOptions {
-                driver_options: driver_options
-                    .iter()
-                    .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
-                    .collect(),
+                driver_options: driver_options.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
                 ..MountOptions::default()
             },
         };

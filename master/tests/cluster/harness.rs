@@ -23,7 +23,7 @@ use tonic::{
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::ports::Port;
+use crate::ports::ReservedPort;
 
 /// Timeout for every wait; long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ fn calm() -> RaftTiming {
 
 /// The configuration of a master that will be restarted. Its ports stay reserved, so no other test can take them.
 pub fn restartable(name: &str, data_dir: &Path) -> MasterConfig {
-    let reserved = || SocketAddr::from((Ipv4Addr::LOCALHOST, Port::reserve().unwrap().keep()));
+    let reserved = || SocketAddr::from((Ipv4Addr::LOCALHOST, ReservedPort::reserve().unwrap().keep()));
     MasterConfig { api_address: reserved(), cluster_address: reserved(), ..MasterConfig::new(name, data_dir) }
 }
 

@@ -158,7 +158,7 @@ impl SimCluster {
             ProposalOrigin::Reports => leader.reporting = false,
             ProposalOrigin::Judge => leader.judging = false,
             ProposalOrigin::Registration { stream } => {
-                self.registered(master, term, stream, applied.outcome.is_ok())
+                self.registered(master, term, stream, applied.outcome.is_ok());
             }
             ProposalOrigin::User { sequence } => self.user_answered(sequence, applied.outcome),
         }

@@ -53,9 +53,9 @@ const PLACES_OF_KEYS: [(&str, &str, &str); 3] = [
         "cap_add cap_drop command dns dns_opt dns_search endpoint_mode entrypoint expose extra_hosts \
          group_add hostname image labels logging pull_policy stop_grace_period stop_signal sysctls user \
          working_dir x-skein"),
-    ("cli/src/swarm/", "import it from Swarm",
+    ("cli/src/swarm", "import it from Swarm",
         // Swarm does not store these.
-        "depends_on deploy env_file expose pids_limit ports pull_policy restart x-skein"),
+        "depends_on env_file expose pids_limit pull_policy restart x-skein"),
 ];
 
 #[rustfmt::skip]

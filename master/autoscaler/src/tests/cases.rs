@@ -259,7 +259,7 @@ type PanicStep = (u64, u32, Option<(u64, u64)>, Option<u32>);
 
 /// Simulates Knative's panic mode. It is based on the number of ready instances, allows a tenfold change per step, and
 /// remembers no periods.
-struct PanicModeCase {
+struct PanicCase {
     target: u64,
     activation: u32,
     down_percent: u32,
@@ -269,7 +269,7 @@ struct PanicModeCase {
     steps: &'static [PanicStep],
 }
 
-impl PanicModeCase {
+impl PanicCase {
     const fn of(target: u64, steps: &'static [PanicStep]) -> Self {
         let (activation, down_percent, threshold_percent, delay) = (1, 90, 200, 0);
         Self { target, activation, down_percent, threshold_percent, delay, begins_with: None, steps }
@@ -294,14 +294,14 @@ fn bursts_match_knative_panic_mode() {
     let table = [
         (
             "ActivationScale",
-            PanicModeCase {
+            PanicCase {
                 activation: 2,
-                ..PanicModeCase::of(10, &[(0, 1, Some((0, 0)), Some(0)), (0, 1, Some((1, 0)), Some(2))])
+                ..PanicCase::of(10, &[(0, 1, Some((0, 0)), Some(0)), (0, 1, Some((1, 0)), Some(2))])
             },
         ),
         (
             "UnpanicAfterSlowIncrease",
-            PanicModeCase::of(
+            PanicCase::of(
                 1,
                 &[
                     (0, 10, Some((11, 25)), Some(25)),
@@ -312,28 +312,25 @@ fn bursts_match_knative_panic_mode() {
         ),
         (
             "AutoscalerScale/PanicStableLessThanPanic",
-            PanicModeCase {
-                begins_with: Some(5),
-                ..PanicModeCase::of(1, &[(5, 5, Some((20, 30)), Some(30))])
-            },
+            PanicCase { begins_with: Some(5), ..PanicCase::of(1, &[(5, 5, Some((20, 30)), Some(30))]) },
         ),
         (
             "AutoscalerScale/DecreaseNonReachable",
-            PanicModeCase { down_percent: 100, ..PanicModeCase::of(10, &[(0, 100, Some((1, 1)), Some(1))]) },
+            PanicCase { down_percent: 100, ..PanicCase::of(10, &[(0, 100, Some((1, 1)), Some(1))]) },
         ),
         (
             "RateLimitScaleUp",
-            PanicModeCase::of(
+            PanicCase::of(
                 10,
                 &[(0, 1, Some((1000, 1001)), Some(10)), (0, 10, Some((1000, 1001)), Some(100))],
             ),
         ),
         (
             "ScaleDownDelay/gradual",
-            PanicModeCase {
+            PanicCase {
                 delay: 300,
                 threshold_percent: 10_000,
-                ..PanicModeCase::of(
+                ..PanicCase::of(
                     10,
                     &[
                         (540, 4, Some((40, 40)), Some(4)),
@@ -345,7 +342,7 @@ fn bursts_match_knative_panic_mode() {
                 )
             },
         ),
-        ("NoDataNoAutoscale", PanicModeCase::of(10, &[(0, 1, None, None)])),
+        ("NoDataNoAutoscale", PanicCase::of(10, &[(0, 1, None, None)])),
     ];
     for (name, panic) in table {
         let policy = panic.policy();

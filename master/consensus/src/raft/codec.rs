@@ -405,7 +405,7 @@ pub struct VoteReply {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_part: Option<bool>,
     /// Set only in responses to [`VoteMessage::status_probe`].
-    #[serde(default, skip_serializing_if = "MasterVersion::is_untold")]
+    #[serde(default, skip_serializing_if = "MasterVersion::is_unreported")]
     pub version: MasterVersion,
 }
 

@@ -82,7 +82,7 @@ pub(super) fn desire(step: &mut ApplyContext<'_>, change: &DesiredChange) {
     match progress::next(instance.observed.progress, instance.desired, ProgressEvent::Unwanted) {
         ProgressOutcome::Forgotten if is_unwanted => step.drop_instance(instance.id),
         ProgressOutcome::Forgotten | ProgressOutcome::Stays | ProgressOutcome::Becomes(_) => {
-            step.put_instance(instance)
+            step.put_instance(instance);
         }
     }
 }

@@ -11,7 +11,7 @@ use skein_common::{
     node::{Availability, Liveness},
     service::{Generation, PortPublishing, ServiceSpec},
 };
-use skein_master_planner::Scope;
+use skein_master_planner::PlanScope;
 
 use super::{MAX_EVENTS, idempotent_requests};
 use crate::{
@@ -597,7 +597,7 @@ fn stale_plan_is_skipped() {
         }),
         ("node full", |cluster, _| {
             let other = cluster.create(reserving(spec("other"), 0, 5 * GIB));
-            let only = Scope::Only { services: [other].into(), freed: [].into(), nodes: [].into() };
+            let only = PlanScope::Only { services: [other].into(), freed: [].into(), nodes: [].into() };
             let plan = cluster.plan_for(&only);
             cluster.accept(CommandKind::Plan(plan));
         }),

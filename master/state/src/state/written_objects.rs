@@ -99,13 +99,15 @@ impl WrittenObjects {
 
 impl ClusterState {
     /// The part of the state that is identical on all masters, whichever versions applied its commands. An upgraded
-    /// master lacks the objects of earlier requests, and the wording of events may change between versions.
+    /// master lacks the objects of earlier requests, and the wording of events and rejections may change between versions.
     #[must_use]
     pub fn comparable(&self) -> Self {
         let without_message = |event: &Event| Arc::new(Event { message: String::new(), ..event.clone() });
         let events =
             self.events.iter().map(|(sequence, event)| (*sequence, without_message(event))).collect();
-        Self { written: WrittenObjects::default(), events, ..self.clone() }
+        let accepted = self.requests.iter().filter(|(_, request)| request.outcome.is_ok());
+        let requests = accepted.map(|(id, request)| (id.clone(), request.clone())).collect();
+        Self { written: WrittenObjects::default(), events, requests, ..self.clone() }
     }
 
     /// This state with the object of a recorded request as that request wrote it. The result is for display only,

@@ -5,7 +5,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 use skein_common::InstanceId;
-use skein_master_planner::Scope;
+use skein_master_planner::PlanScope;
 
 use super::{Cluster, mix};
 use crate::command::Plan;
@@ -13,10 +13,10 @@ use crate::command::Plan;
 impl Cluster {
     /// The plan that the planner makes now.
     pub fn plan(&mut self) -> Plan {
-        self.plan_for(&Scope::All)
+        self.plan_for(&PlanScope::All)
     }
 
-    pub fn plan_for(&mut self, scope: &Scope) -> Plan {
+    pub fn plan_for(&mut self, scope: &PlanScope) -> Plan {
         let mut counter = self.counter;
         let mut ids = || {
             counter += 1;
