@@ -268,7 +268,7 @@ impl FailureDetector {
                 (Liveness::Down, down_after)
             };
             let reason = if self.silent_engines.contains(&node.id) {
-                "the container engine does not answer".to_owned()
+                "the container engine is not responding".to_owned()
             } else {
                 format!("no heartbeat for {} s", silence.as_secs())
             };

@@ -231,7 +231,7 @@ async fn node_with_a_hung_engine_is_marked_down_despite_heartbeats() {
     let delta = crate::harness::within_timeout("a replacement", beating).await;
     assert_eq!(delta.upserts.len(), 1);
     let node = || cluster.master(0).store().snapshot().node(hung.hello.node_id).unwrap().clone();
-    assert_eq!(node().liveness_reason, "the container engine does not answer");
+    assert_eq!(node().liveness_reason, "the container engine is not responding");
     until("it is back", async || {
         hung.beat().await;
         (node().liveness == Liveness::Ready).then_some(())

@@ -553,7 +553,8 @@ async fn lose_a_node(method: BackupMethod) {
     })
     .await;
     let told = state().events().any(|event| {
-        event.message == format!("db.1 goes on with its last backup on {other}, because {home} is lost")
+        event.message
+            == format!("db.1 is failing over to {other} from its latest backup, because {home} is lost")
     });
     assert!(told, "no event says so");
     master.halt().await;

@@ -50,9 +50,7 @@ fn replacements(state: &ClusterState) -> Vec<String> {
 }
 
 fn message(master: &str) -> String {
-    format!(
-        "the state of master {master} differed from that of the other masters, and was replaced by theirs"
-    )
+    format!("the state of master {master} diverged from the other masters and was replaced with their state")
 }
 
 fn assert_equal(cluster: &StoreTestCluster, comparison: Option<StateComparison>) -> Revision {

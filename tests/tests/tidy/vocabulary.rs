@@ -26,15 +26,18 @@ const WORDS: &[(&str, &str)] = &[
 ];
 
 /// Released names, and text that the planner reads back from stored instances.
-const ALLOWED: &[&str] = &["--folder", "string folder =", "audit-strangers", "gives way to"];
+const ALLOWED: &[&str] = &[
+    "--folder",
+    "string folder =",
+    "audit-strangers",
+    "gives way to",
+    // Rejections are stored in `RecordedRequest::outcome`, which is part of the state digest.
+    "has no rollout under way",
+    "another rebalancing is under way",
+];
 
 /// Paths that users do not read, or that still have to be reworded.
-const EXEMPT: &[&str] = &[
-    "proto/external/",
-    "agent/src/runtime/fake",
-    // These strings become part of the replicated state, in which masters of all versions must agree.
-    "master/state/src/apply/",
-];
+const EXEMPT: &[&str] = &["proto/external/", "agent/src/runtime/fake"];
 
 /// Returns the lines of the manual, the API and `--help`, or the string literals of the product's code.
 fn user_text(file: &SourceFile) -> Vec<&str> {

@@ -318,7 +318,7 @@ fn node_with_a_hung_engine_is_marked_down() {
         assert_eq!(leader.picture(), then, "at {until} s");
     }
     let reason = &leader.cluster.state.node(node).unwrap().liveness_reason;
-    assert_eq!(reason, "the container engine does not answer");
+    assert_eq!(reason, "the container engine is not responding");
     leader.liveness.set_unresponsive_engines(BTreeSet::new());
     leader.run(&["n1", "n2", "n3"], 12, 12);
     assert_eq!(leader.picture(), "RRR");

@@ -185,7 +185,7 @@ fn node_removal_reports_the_lost_volumes() {
     let name = cluster.state.node_name(home);
     cluster.accept(CommandKind::DeleteNode { id: home, expected: None, force: true });
     let told = cluster.state.events().next_back().map(|event| event.message.clone());
-    assert_eq!(told, Some(format!("node {name} removed from the cluster; given up: data of db.1")));
+    assert_eq!(told, Some(format!("node {name} removed from the cluster; abandoned volumes: data of db.1")));
     assert_eq!(tied(&cluster), []);
 }
 

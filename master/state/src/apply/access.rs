@@ -81,7 +81,7 @@ fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
         access.users.remove(name);
         access.keep_tokens(|token| token.user() != Some(name));
     });
-    announce(step, "UserDeleted", format!("user {name} deleted, with all tokens"))
+    announce(step, "UserDeleted", format!("user {name} deleted and their tokens revoked"))
 }
 
 fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommandResult {
@@ -94,10 +94,10 @@ fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommand
         access.tokens.insert(token.digest, token.clone());
     });
     let purpose = match &token.kind {
-        TokenKind::Login { user } => format!("for a login of {user}"),
-        TokenKind::Api { user } => format!("for calls of {user}"),
-        TokenKind::Node { .. } => "for nodes that join".to_owned(),
-        TokenKind::Master => "for masters that join".to_owned(),
+        TokenKind::Login { user } => format!("for login as {user}"),
+        TokenKind::Api { user } => format!("for API access as {user}"),
+        TokenKind::Node { .. } => "for joining nodes".to_owned(),
+        TokenKind::Master => "for joining masters".to_owned(),
     };
     announce(step, "TokenCreated", format!("token {} created {purpose}", token.digest.short()))
 }
@@ -320,13 +320,13 @@ fn replace_cluster_key(
     if !is_new {
         return Ok(CommandOutcome::Done);
     }
-    announce(step, "ClusterKeyReplaced", format!("the cluster has a new key, {}", new.short()))
+    announce(step, "ClusterKeyReplaced", format!("cluster key rotated to {}", new.short()))
 }
 
 fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>) -> ApplyCommandResult {
     let message = match unlock_key {
-        Some(_) => "masters that start wait for skein cluster unlock",
-        None => "masters start without skein cluster unlock",
+        Some(_) => "locking enabled: masters require skein cluster unlock at startup",
+        None => "locking disabled: masters start without an unlock key",
     };
     change(step, |access| access.unlock_key = unlock_key.cloned());
     announce(step, "MastersLocked", message.to_owned())

@@ -36,7 +36,7 @@ pub(super) fn configure(
         modified_revision,
         ..AlertingState::clone(&before)
     });
-    let message = "rules, routes or receivers of alerts have changed".to_owned();
+    let message = "alert rules, routes or receivers updated".to_owned();
     step.event(EventSeverity::Info, "AlertsConfigured", EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }

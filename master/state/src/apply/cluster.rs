@@ -22,12 +22,7 @@ pub(super) fn form(step: &mut ApplyContext<'_>, id: ClusterId, level: FeatureLev
     }
     step.state.cluster_id = Some(id);
     step.state.level = step.state.level.max(level);
-    step.event(
-        EventSeverity::Info,
-        "ClusterFormed",
-        EventSubject::Cluster,
-        format!("cluster {id} has been formed"),
-    );
+    step.event(EventSeverity::Info, "ClusterFormed", EventSubject::Cluster, format!("cluster {id} created"));
     Ok(CommandOutcome::Cluster(id))
 }
 
@@ -36,7 +31,7 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
     if level > step.state.level {
         step.state.level = level;
         let message =
-            format!("all masters run version {} or newer: its functions can be used", level.version());
+            format!("all masters run version {} or later: its features are enabled", level.version());
         step.event(EventSeverity::Info, "UpgradeCompleted", EventSubject::Cluster, message);
     }
     Ok(CommandOutcome::Done)
@@ -46,7 +41,7 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
 pub(super) fn compare_states(step: &mut ApplyContext<'_>, replaced: &[String]) -> ApplyCommandResult {
     for master in replaced {
         let message = format!(
-            "the state of master {master} differed from that of the other masters, and was replaced by theirs"
+            "the state of master {master} diverged from the other masters and was replaced with their state"
         );
         step.event(EventSeverity::Warning, "MasterStateReplaced", EventSubject::Cluster, message);
     }
@@ -79,7 +74,7 @@ pub(super) fn configure(
         ..ClusterSettings::clone(&before)
     });
     readdress(step);
-    let message = "the settings of the cluster have changed".to_owned();
+    let message = "cluster settings updated".to_owned();
     step.event(EventSeverity::Info, "ClusterConfigured", EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }

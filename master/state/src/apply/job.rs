@@ -70,7 +70,8 @@ pub(super) fn expire(step: &mut ApplyContext<'_>, id: ServiceId) {
         return;
     }
     let service = Service { deleting: true, ..Service::clone(&service) };
-    let message = format!("job {} is deleted: it has ended and is no longer kept", service.spec.name);
+    let message =
+        format!("job {} is being deleted: it has finished and is no longer retained", service.spec.name);
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
 }

@@ -32,7 +32,7 @@ pub(super) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) ->
 fn emit_liveness_event(step: &mut ApplyContext<'_>, node: &Node) {
     let name = &node.description.name;
     let (severity, reason, message) = match node.liveness {
-        Liveness::Ready => (EventSeverity::Info, "NodeReady", format!("node {name} is back")),
+        Liveness::Ready => (EventSeverity::Info, "NodeReady", format!("node {name} is ready again")),
         Liveness::Unknown => (
             EventSeverity::Warning,
             "NodeUnknown",

@@ -46,7 +46,7 @@ pub(super) fn register(
             return Err(precondition(
                 Precondition::NodeConflict,
                 format!(
-                    "node {} has registered with incarnation {}, later than {incarnation}: two agents share one data folder, or one was restored from a copy",
+                    "node {} is already registered with incarnation {}, which is later than {incarnation}: two agents share a data directory, or it was restored from a copy",
                     node.description.name, node.incarnation
                 ),
             ));
@@ -55,7 +55,7 @@ pub(super) fn register(
             return Err(precondition(
                 Precondition::NodeConflict,
                 format!(
-                    "node {} at {} has registered with incarnation {incarnation} already: two agents have copies of one data folder; remove it on one of them",
+                    "node {} at {} is already registered with incarnation {incarnation}: two agents have copies of the same data directory; delete one of the copies",
                     node.description.name, node.description.address
                 ),
             ));
@@ -118,7 +118,7 @@ fn replace_node(
     };
     step.put_node(node.clone());
     let message = format!(
-        "node {} joined again at {} as a new node: its agent had lost its data folder",
+        "node {} rejoined at {} as a new node: its agent lost its data directory",
         description.name, description.address
     );
     step.node_event(EventSeverity::Warning, "NodeJoined", &node, message);
@@ -137,7 +137,7 @@ fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescript
     }
     step.put_node(node.clone());
     if before.liveness != Liveness::Ready {
-        let message = format!("node {} is back", node.description.name);
+        let message = format!("node {} is ready again", node.description.name);
         step.node_event(EventSeverity::Info, "NodeReady", &node, message);
         if before.liveness == Liveness::Down {
             rebalance::on_node_available(step, node.id, "is back");
@@ -168,9 +168,11 @@ pub(super) fn update(
     step.put_node(node.clone());
     if node.availability != before.availability {
         let (reason, does) = match node.availability {
-            Availability::Active => ("NodeActivated", "takes instances again"),
-            Availability::Paused => ("NodePaused", "keeps its instances and takes no new ones"),
-            Availability::Drained => ("NodeDrained", "is drained: its instances move away"),
+            Availability::Active => ("NodeActivated", "is active: it accepts new instances"),
+            Availability::Paused => {
+                ("NodePaused", "is paused: it keeps its instances but accepts no new ones")
+            }
+            Availability::Drained => ("NodeDrained", "is draining: its instances are being rescheduled"),
         };
         let message = format!("node {} {does}", node.description.name);
         step.node_event(EventSeverity::Info, reason, &node, message);
@@ -179,7 +181,7 @@ pub(super) fn update(
         }
     }
     if node.labels != before.labels {
-        let message = format!("node {} has new labels", node.description.name);
+        let message = format!("labels of node {} updated", node.description.name);
         step.node_event(EventSeverity::Info, "NodeLabelled", &node, message);
     }
     Ok(CommandOutcome::Node(id))
@@ -198,8 +200,11 @@ pub(super) fn delete(
     }
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);
-    let given_up =
-        if volumes.is_empty() { String::new() } else { format!("; given up: {}", volume::list(&volumes)) };
+    let given_up = if volumes.is_empty() {
+        String::new()
+    } else {
+        format!("; abandoned volumes: {}", volume::list(&volumes))
+    };
     let message = format!("node {} removed from the cluster{given_up}", node.description.name);
     step.drop_node(id);
     access::forget_node(step, id);

@@ -129,11 +129,11 @@ fn emit_progress_event(step: &mut ApplyContext<'_>, before: &ObservedState, inst
     let has_failed = instance.observed.failed_attempts() > before.failed_attempts();
     let (severity, reason, what) = match now.phase {
         InstancePhase::Failed => (EventSeverity::Warning, "InstanceFailed", "failed".to_owned()),
-        InstancePhase::Rejected => (EventSeverity::Warning, "InstanceRejected", "could not start".to_owned()),
-        InstancePhase::Stopped => (EventSeverity::Info, "InstanceCompleted", "ended".to_owned()),
+        InstancePhase::Rejected => (EventSeverity::Warning, "InstanceRejected", "failed to start".to_owned()),
+        InstancePhase::Stopped => (EventSeverity::Info, "InstanceCompleted", "exited".to_owned()),
         _ if now.attempt > before.progress.attempt => {
             let severity = if has_failed { EventSeverity::Warning } else { EventSeverity::Info };
-            (severity, "InstanceRestarted", format!("is restarted, attempt {}", now.attempt))
+            (severity, "InstanceRestarted", format!("is restarting, attempt {}", now.attempt))
         }
         _ => return,
     };

@@ -96,7 +96,7 @@ fn emit_desired_event(step: &mut ApplyContext<'_>, before: &Instance, change: &D
         let message = format!("{name} is lost: {}", change.reason);
         step.instance_event(EventSeverity::Warning, "InstanceLost", before, message);
     } else if change.desired == DesiredState::Stop {
-        let message = format!("{name} is replaced: {}", change.reason);
+        let message = format!("{name} is being replaced: {}", change.reason);
         step.instance_event(EventSeverity::Info, "InstanceReplaced", before, message);
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn update(
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
     put(step, pool);
-    emit_pool_event(step, EventSeverity::Info, "PoolChanged", format!("pool {} changed", spec.name));
+    emit_pool_event(step, EventSeverity::Info, "PoolChanged", format!("pool {} updated", spec.name));
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -190,7 +190,7 @@ fn request_machine(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep)
     pool.nodes.insert(one.node.clone(), node);
     pool.last_grown_at = Some(now);
     note(step, pool, Kind::Asked, &one.node, &one.reason);
-    let message = format!("pool {}: node {} is asked for: {}", pool.spec.name, one.node, one.reason);
+    let message = format!("pool {}: requested node {}: {}", pool.spec.name, one.node, one.reason);
     emit_pool_event(step, EventSeverity::Info, "PoolGrows", message);
     Some(())
 }
@@ -289,7 +289,7 @@ fn cordon(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Optio
     node::update(step, id, None, Some(Availability::Paused), None, None).ok()?;
     pool.last_shrunk_at = Some(now);
     note(step, pool, Kind::Cordoned, &one.node, &one.reason);
-    let message = format!("pool {}: node {} goes: {}", pool.spec.name, one.node, one.reason);
+    let message = format!("pool {}: removing node {}: {}", pool.spec.name, one.node, one.reason);
     emit_pool_event(step, EventSeverity::Info, "PoolShrinks", message);
     Some(())
 }
@@ -303,7 +303,7 @@ fn keep(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
     record.reason.clone_from(&one.reason);
     node::update(step, id, None, Some(Availability::Active), None, None).ok()?;
     note(step, pool, Kind::Kept, &one.node, &one.reason);
-    let message = format!("pool {}: node {} stays: {}", pool.spec.name, one.node, one.reason);
+    let message = format!("pool {}: keeping node {}: {}", pool.spec.name, one.node, one.reason);
     emit_pool_event(step, EventSeverity::Info, "PoolKeeps", message);
     Some(())
 }
@@ -373,7 +373,7 @@ fn fail(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option<()
     if pool.trouble != reason {
         reason.clone_into(&mut pool.trouble);
         note(step, pool, Kind::Failed, "", reason);
-        let message = format!("pool {} is held: {reason}", pool.spec.name);
+        let message = format!("scaling of pool {} suspended: {reason}", pool.spec.name);
         emit_pool_event(step, EventSeverity::Warning, "PoolProviderFailed", message);
     }
     Some(())
@@ -385,7 +385,7 @@ fn recover(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option
     }
     clear_failures(pool);
     note(step, pool, Kind::Recovered, "", reason);
-    let message = format!("pool {} is held no longer: {reason}", pool.spec.name);
+    let message = format!("scaling of pool {} resumed: {reason}", pool.spec.name);
     emit_pool_event(step, EventSeverity::Info, "PoolProviderRecovered", message);
     Some(())
 }

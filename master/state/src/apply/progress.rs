@@ -88,16 +88,16 @@ pub fn rules() -> Vec<(AttemptProgress, Option<AttemptProgress>, &'static str)> 
     INPUTS.into_iter().chain(reports).flat_map(becomes).collect()
 }
 
-const REPORTED: &str = "its agent reported it; phases in between may be skipped";
+const REPORTED: &str = "its agent reported it; intermediate phases may be skipped";
 const INPUTS: [(DesiredState, ProgressEvent, &str); 7] = [
     (DesiredState::Run, ProgressEvent::Placed, "the planner chose a node"),
-    (DesiredState::Stop, ProgressEvent::Unwanted, "it is no longer wanted, and never had a node"),
-    (DesiredState::Run, ProgressEvent::Gone, "it should run, but its agent does not know it"),
-    (DesiredState::Stop, ProgressEvent::Gone, "it should stop, and its agent does not know it"),
+    (DesiredState::Stop, ProgressEvent::Unwanted, "it is no longer desired and was never scheduled"),
+    (DesiredState::Run, ProgressEvent::Gone, "it should be running, but its agent has no record of it"),
+    (DesiredState::Stop, ProgressEvent::Gone, "it should stop, and its agent has no record of it"),
     (
         DesiredState::Remove,
         ProgressEvent::Gone,
-        "it should be removed, or its service is gone, and nothing of it is left on the node",
+        "it should be removed, or its service was deleted, and the node has cleaned it up",
     ),
     (DesiredState::Run, ProgressEvent::NodeRemoved, "its node was removed from the cluster"),
     (

@@ -62,7 +62,7 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RebalanceStep) 
         RebalanceStep::Begin { cause } if under_way.is_none() => {
             start(step, RebalanceGoal::Even, None, cause.clone());
         }
-        RebalanceStep::End { began } if *began == under_way => end(step, "RebalanceComplete", "complete"),
+        RebalanceStep::End { began } if *began == under_way => end(step, "RebalanceComplete", "completed"),
         RebalanceStep::Begin { .. } | RebalanceStep::End { .. } => {}
     }
 }
@@ -89,7 +89,7 @@ fn end(step: &mut ApplyContext<'_>, reason: &'static str, how: &str) {
     step.put_settings(settings);
     // A rebalancing without any move causes no event.
     if let Some(run) = run.filter(|run| run.moves > 0) {
-        let message = format!("rebalancing is {how} after {} moves ({})", run.moves, run.cause);
+        let message = format!("rebalancing {how} after {} moves ({})", run.moves, run.cause);
         step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
             step.put_settings(ClusterSettings { recovery: None, ..settings });
-            let message = format!("the recovery is finished; instances adopted: {count}");
+            let message = format!("recovery finished; instances adopted: {count}");
             step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);
         }
     }

@@ -143,9 +143,9 @@ fn roll_back_to(
     if let Some(rollout) = &mut back.rollout {
         rollout.rolled_back_because = failure.map(str::to_owned);
     }
-    let reason = failure.unwrap_or("a user asked for it");
+    let reason = failure.unwrap_or("requested by a user");
     let message =
-        format!("service {name} goes back from generation {} to {to}: {reason}", service.generation);
+        format!("service {name} is rolling back from generation {} to {to}: {reason}", service.generation);
     step.put_service(back.clone());
     step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
     Ok(CommandOutcome::Service(service.id))
@@ -171,7 +171,7 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RolloutStep) {
     let (severity, event, rollout) = decide(conclusion, rollout, refused.as_ref());
     let what = match (&rollout.phase, rollout.promoted) {
         (RolloutPhase::Running, true) => "is promoted".to_owned(),
-        (RolloutPhase::Running, false) => "goes on".to_owned(),
+        (RolloutPhase::Running, false) => "continues".to_owned(),
         (phase, _) => format!("is {phase}"),
     };
     let because = if rollout.reason.is_empty() { String::new() } else { format!(": {}", rollout.reason) };

@@ -65,13 +65,14 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
         step.state.active_runs(owner.id).map(|run| (run.id, run.spec.name.clone())).collect();
     match (schedule.concurrency, active.first()) {
         (ConcurrencyPolicy::Forbid, Some((_, name))) => {
-            let message = format!("run of {} due at {} skipped: {name} still runs", owner.spec.name, due.due);
+            let message =
+                format!("run of {} due at {} skipped: {name} is still running", owner.spec.name, due.due);
             step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
             return;
         }
         (ConcurrencyPolicy::Replace, Some(_)) => {
             for (run, name) in &active {
-                let message = format!("run {name} of {} is replaced by the next one", owner.spec.name);
+                let message = format!("run {name} of {} replaced by the next run", owner.spec.name);
                 step.service_event(EventSeverity::Warning, "RunReplaced", &owner, message);
                 // The run cannot be missing, because it was found just before.
                 let _ = delete(step, *run, None);
@@ -79,15 +80,17 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
         }
         // The runs apparently never finish. Starting more would only consume more resources.
         (ConcurrencyPolicy::Allow, Some(_)) if active.len() >= MOST_RUNS => {
-            let message =
-                format!("run of {} due at {} skipped: {MOST_RUNS} still run", owner.spec.name, due.due);
+            let message = format!(
+                "run of {} due at {} skipped: {MOST_RUNS} runs are still active",
+                owner.spec.name, due.due
+            );
             step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
             return;
         }
         (ConcurrencyPolicy::Allow | ConcurrencyPolicy::Forbid | ConcurrencyPolicy::Replace, _) => {}
     }
     let run = begin(step, &owner, due.run, due.due);
-    let message = format!("run {} of {} begins, due at {}", run.spec.name, owner.spec.name, due.due);
+    let message = format!("run {} of {} started, due at {}", run.spec.name, owner.spec.name, due.due);
     step.service_event(EventSeverity::Info, "RunStarted", &owner, message);
 }
 
@@ -95,12 +98,12 @@ fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &Schedul
     let missed = due.passed.saturating_add(u32::from(due.late));
     if missed > 0 {
         let times = match missed {
-            1 => "1 time was".to_owned(),
-            MOST_PASSED.. => format!("{MOST_PASSED} times or more were"),
-            _ => format!("{missed} times were"),
+            1 => "1 scheduled run".to_owned(),
+            MOST_PASSED.. => format!("{MOST_PASSED} or more scheduled runs"),
+            _ => format!("{missed} scheduled runs"),
         };
         let until = if due.late { "up to" } else { "before" };
-        let message = format!("{times} missed by {} {until} {}", owner.spec.name, due.due);
+        let message = format!("{} missed {times} {until} {}", owner.spec.name, due.due);
         step.service_event(EventSeverity::Warning, "RunMissed", owner, message);
     }
 }
@@ -171,7 +174,7 @@ pub(super) fn run_now(
     }
     let at = step.state.time;
     let run = begin(step, &service, run, at);
-    let message = format!("run {} of {name} begins, because a user asked for it", run.spec.name);
+    let message = format!("run {} of {name} started by a user", run.spec.name);
     step.service_event(EventSeverity::Info, "RunStarted", &service, message);
     Ok(CommandOutcome::Service(run.id))
 }
@@ -185,7 +188,7 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
         ));
     }
     let again = rollout::begin(step, service, service.spec.clone(), false);
-    let message = format!("job {name} was started again by a user");
+    let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());
     step.service_event(EventSeverity::Info, "RunStarted", &again, message);
     Ok(CommandOutcome::Service(service.id))

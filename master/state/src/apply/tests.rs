@@ -300,7 +300,7 @@ fn node_registration_checks_incarnation_and_name() {
     assert_eq!(cluster.accept(register(id, "n1", 1)).changes, [], "a reconnect");
     assert_eq!(reasons(&cluster.accept(register(id, "n1", 2))), [""; 0], "a restart");
     assert!(refused(&cluster.apply(register(id, "n1", 1))).contains("incarnation 2"));
-    assert!(refused(&cluster.apply(register(id, "copy", 2))).contains("copies of one data folder"));
+    assert!(refused(&cluster.apply(register(id, "copy", 2))).contains("copies of the same data directory"));
     let other = NodeId::from_random(5);
     assert!(refused(&cluster.apply(register(other, "n1", 1))).contains("in use"));
     cluster.judge(id, Liveness::Down);
@@ -578,7 +578,7 @@ fn instance_reports_emit_events() {
     let told: Vec<_> =
         cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
     let expected = [
-        ("InstanceRestarted", "web.1 on n1 is restarted, attempt 2: exit code 1"),
+        ("InstanceRestarted", "web.1 on n1 is restarting, attempt 2: exit code 1"),
         ("InstanceFailed", "web.1 on n1 failed: exit code 3"),
     ];
     assert_eq!(told, expected.map(|(reason, message)| (reason.to_owned(), message.to_owned())));

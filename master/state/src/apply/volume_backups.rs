@@ -52,7 +52,7 @@ fn follow(
             ReplicaBackups { last, failure: None, failed_restore: None, ..known }
         }
         VolumeChange::BackupFailed { reason } => {
-            let message = format!("the volumes of {name} were not backed up: {reason}");
+            let message = format!("failed to back up the volumes of {name}: {reason}");
             step.service_event(EventSeverity::Warning, "VolumeBackupFailed", service, message);
             ReplicaBackups { failure: Some(failure(step, known.failure.as_ref(), reason)), ..known }
         }
@@ -71,7 +71,7 @@ fn follow(
             restore_failed(step, service, &name, known, reason, *unchanged)
         }
         VolumeChange::NotMoved { reason } => {
-            let message = format!("{name} waits for its lost node, and does not go on elsewhere: {reason}");
+            let message = format!("{name} cannot fail over and is waiting for its lost node: {reason}");
             step.service_event(EventSeverity::Warning, "NodeLossRestoreFailed", service, message);
             let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
             ReplicaBackups { failed_restore, ..known }
@@ -110,8 +110,8 @@ fn restore_failed(
         return known;
     };
     let is_whole = unchanged && !known.incomplete;
-    let then = if is_whole { "; it goes on with them as they were" } else { "" };
-    let message = format!("the volumes of {name} were not restored: {reason}{then}");
+    let then = if is_whole { "; it resumes with its volumes unchanged" } else { "" };
+    let message = format!("failed to restore the volumes of {name}: {reason}{then}");
     step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
     let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
     let cause = StopCause::Restore { backup, volumes, node, lost, problem: reason.to_owned() };
@@ -135,7 +135,7 @@ fn settle(
     let unread = known.stopped_for.as_ref().and_then(unread);
     let (name, node) = (step.state.slot_name(service, slot), step.state.node_name(node));
     let message = match unread {
-        Some(_) => format!("{name} goes on with {node}, and reads its backup there"),
+        Some(_) => format!("{name} resumes on {node} and loads its backup there"),
         None => format!("the volumes of {name} were restored on {node}"),
     };
     step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
@@ -152,11 +152,11 @@ fn unread(cause: &StopCause) -> Option<String> {
 
 fn loaded(step: &mut ApplyContext<'_>, service: &Service, name: &str, problem: &str) {
     if problem.is_empty() {
-        let message = format!("{name} has read its backup");
+        let message = format!("{name} has loaded its backup");
         return step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
     }
     let message = format!(
-        "{name} runs without the data of its backup: {problem}; clients do not reach it, and no backups are made, until skein volume restore {name} succeeds; with --cancel it goes on as it is"
+        "{name} failed to load its backup: {problem}; it receives no traffic and is not backed up until skein volume restore {name} succeeds; add --cancel to continue with its current data"
     );
     step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
 }
@@ -187,7 +187,8 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     if let StopCause::Restore { node, lost: Some(lost), .. } = cause {
         let name = step.state.slot_name(service, slot);
         let (node, lost) = (step.state.node_name(*node), step.state.node_name(*lost));
-        let message = format!("{name} goes on with its last backup on {node}, because {lost} is lost");
+        let message =
+            format!("{name} is failing over to {node} from its latest backup, because {lost} is lost");
         step.service_event(EventSeverity::Warning, "NodeLossRestore", service, message);
     }
     let running =

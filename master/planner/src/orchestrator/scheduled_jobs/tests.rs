@@ -122,13 +122,13 @@ fn missed_due_times_start_at_most_one_run() {
             scheduled("* * * * *"),
             3 * 86_400,
             1,
-            "1000 times or more were missed by backup before 2023-11-17T22:13",
+            "backup missed 1000 or more scheduled runs before 2023-11-17T22:13",
         ),
-        (skip(), 600, 1, "9 times were missed by backup before 2023-11-14T22:23"),
-        (scheduled("@hourly"), 100 * 3_600, 1, "99 times were missed by backup before 2023-11-19T02:00"),
+        (skip(), 600, 1, "backup missed 9 scheduled runs before 2023-11-14T22:23"),
+        (scheduled("@hourly"), 100 * 3_600, 1, "backup missed 99 scheduled runs before 2023-11-19T02:00"),
         (skip(), 45, 1, ""),
         (within_10_s(), 49, 1, ""),
-        (within_10_s(), 51, 0, "1 time was missed by backup up to 2023-11-14T22:14"),
+        (within_10_s(), 51, 0, "backup missed 1 scheduled run up to 2023-11-14T22:14"),
     ] {
         let mut cluster = Cluster::new(1);
         let owner = cluster.create(spec.clone());
