@@ -129,9 +129,9 @@ pub async fn expects_encryption(address: &str) -> bool {
 /// Translates a message from the TLS library into an explanation for the user.
 fn explained(reason: String) -> String {
     if reason.contains(OTHER_CLUSTER) {
-        "it belongs to a different cluster from the one you logged in to".to_owned()
+        "this master belongs to a different cluster from the one you logged in to".to_owned()
     } else if reason.contains("corrupt message") {
-        "it does not encrypt connections, but you logged in to a cluster that does".to_owned()
+        "this master does not use TLS, but you logged in to a cluster that does".to_owned()
     } else {
         reason
     }

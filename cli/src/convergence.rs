@@ -125,7 +125,7 @@ fn deferred_nodes_note(down: &[String], closed: &[String]) -> String {
         nodes => format!("; {} {several} and will catch up later", nodes.join(", ")),
     };
     describe(down, "is down", "are down")
-        + &describe(closed, "accepts no new instances", "accept no new instances")
+        + &describe(closed, "is not accepting new instances", "are not accepting new instances")
 }
 
 /// Whether the rollout of the latest spec has finished.
@@ -241,7 +241,7 @@ pub fn of_removed(name: &str, service: Option<&Service>, instances: &[&Instance]
     let left = instances.iter().filter(|instance| !has_terminated(instance) && !instance.lost).count();
     match (service, left) {
         (None, _) => GoalStatus::new(format!("{name} removed"), true),
-        (Some(_), 0) => GoalStatus::new(format!("{name} stopped, its record is being removed"), false),
+        (Some(_), 0) => GoalStatus::new(format!("{name} stopped; removing its record"), false),
         (Some(_), left) => GoalStatus::new(format!("{name} stopping ({left} left)"), false),
     }
 }
@@ -262,7 +262,7 @@ pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) 
         }
         // The instance waits for its data, which exists only on this node.
         let text =
-            format!("{name} drained, but these stay down until it is active again: {}", waiting.join(", "));
+            format!("{name} drained; instances down until the node is reactivated: {}", waiting.join(", "));
         return GoalStatus::new(text, false);
     }
     let shown = left.iter().take(5).copied().collect::<Vec<_>>().join(", ");
@@ -390,7 +390,7 @@ mod tests {
             (
                 RolloutPhase::Completed,
                 2,
-                "web 1/2 ready; n3 accepts no new instances and will catch up later",
+                "web 1/2 ready; n3 is not accepting new instances and will catch up later",
                 true,
             ),
             (RolloutPhase::Running, 2, "web 2 serving, 1 of 2 updated (rollout in progress)", false),
@@ -463,7 +463,7 @@ mod tests {
         let status = of_drained("n1", &[&stopped], &[volume]);
         assert_eq!(
             status.text,
-            "n1 drained, but these stay down until it is active again: db.1 (volume pgdata)"
+            "n1 drained; instances down until the node is reactivated: db.1 (volume pgdata)"
         );
         assert!(!status.reached);
     }

@@ -26,7 +26,7 @@ const ONE_NETWORK: &str = "all services share one network and find each other by
 const NO_SINGLE: &str = "services are created from a Compose file";
 const WHOLE: &str = "change this in the Compose file";
 const REGISTRY: &str = "nodes pull images with the credentials in the secret registry.HOST \
-    (skein secret set), or with their own";
+    (skein secret set), or with their own docker login";
 const MASTERS: &str = "masters are separate processes that do not run services";
 
 /// The first match is used.
@@ -36,7 +36,7 @@ const SPELLINGS: &[DockerEquivalent] = &[
     same("node update --availability pause", "skein node pause *"),
     same("node update --label-add _", "skein node label * KEY=VALUE"),
     same("node update --label-rm _", "skein node label * KEY-"),
-    because("node update", "a node has labels and an availability", "skein node --help"),
+    because("node update", "only labels and availability can be changed", "skein node --help"),
     because("node promote", MASTERS, "skein cluster add-master --help"),
     because("node demote", MASTERS, "skein cluster remove-master --help"),
     same("service logs", "skein logs *"),

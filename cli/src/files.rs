@@ -20,7 +20,7 @@ pub fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let known = file.metadata()?;
     if known.is_file() && known.len() > limit {
-        return Err(too_large(&format!("has {}", size(known.len())), limit));
+        return Err(too_large(&format!("is {}", size(known.len())), limit));
     }
     read_from(file, limit)
 }
@@ -61,7 +61,7 @@ pub fn read_from(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     source.take(limit.saturating_add(1)).read_to_end(&mut content)?;
     if u64::try_from(content.len()).is_ok_and(|length| length > limit) {
-        return Err(too_large("is larger", limit));
+        return Err(too_large("is too large", limit));
     }
     Ok(content)
 }
@@ -102,16 +102,16 @@ mod tests {
         File::create(&path).unwrap().set_len(3 << 30).unwrap();
         let error = read(&path, 500 << 10).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        assert_eq!(error.to_string(), "the file has 3 GiB; the limit is 500 KiB");
+        assert_eq!(error.to_string(), "the file is 3 GiB; the limit is 500 KiB");
         std::fs::write(&path, "text").unwrap();
         assert_eq!(read_text(&path, 4).unwrap(), "text");
-        assert_eq!(read(&path, 3).unwrap_err().to_string(), "the file has 4 bytes; the limit is 3 bytes");
+        assert_eq!(read(&path, 3).unwrap_err().to_string(), "the file is 4 bytes; the limit is 3 bytes");
     }
 
     #[test]
     fn unsized_input_is_read_only_up_to_the_limit() {
         let error = read(Path::new("/dev/zero"), 1 << 20).unwrap_err();
-        assert_eq!(error.to_string(), "the file is larger; the limit is 1 MiB");
+        assert_eq!(error.to_string(), "the file is too large; the limit is 1 MiB");
         assert_eq!(read_from(&b"1234"[..], 4).unwrap(), b"1234");
         assert!(read_from(io::repeat(1), 4).is_err());
     }

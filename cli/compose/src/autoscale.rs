@@ -210,7 +210,7 @@ fn external(
     match found.len() {
         1 => policy.sources.extend(found.pop().map(|source| (name, source))),
         0 => {}
-        _ => item.error(report, "expected one of prometheus, json and grpc"),
+        _ => item.error(report, "expected one of prometheus, json or grpc"),
     }
 }
 

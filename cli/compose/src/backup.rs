@@ -123,7 +123,7 @@ fn method(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticRepor
     ];
     let mut chosen: Vec<_> = dump.into_iter().chain(others.into_iter().flatten()).collect();
     if chosen.len() > 1 {
-        field.error(report, "expected at most one of dump with load, hold, pause and stop");
+        field.error(report, "expected at most one of dump (with load), hold, pause or stop");
         return None;
     }
     Some(chosen.pop().unwrap_or_default())

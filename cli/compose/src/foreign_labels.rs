@@ -94,7 +94,7 @@ pub fn translate(labels: &mut Labels) -> LabelTranslation {
             labels.retain(|label, _| !(tool.is_its)(label));
         } else {
             done.notes.push(format!(
-                "Skein does not read the labels of {}: use {}",
+                "Skein does not read {} labels: use {}",
                 tool.name,
                 meaning.describe_replacement()
             ));
@@ -278,7 +278,7 @@ mod tests {
                 json!({ "routes": [{ "host": "a.example", "port": 80 }] }),
                 "a.example used TLS",
             ),
-            (&[host, team], 2, json!({}), "does not read the labels of Traefik: use x-skein"),
+            (&[host, team], 2, json!({}), "does not read Traefik labels: use x-skein"),
             (&[host, ("traefik.enable", "false")], 0, json!({}), ""),
             (&[("swarm.cronjob.schedule", "@daily")], 0, json!({ "schedule": "@daily" }), ""),
             (

@@ -74,8 +74,8 @@ fn message(wants_manager: bool, data: Option<&str>) -> String {
     let command = format!("skein node label NODE {ROLE_LABEL}={role}");
     match data {
         Some(path) => format!(
-            "no node is a {role}, so the service waits for one: on any other node it would start without its \
-             data at {path}. Label the node that has the data: {command}"
+            "no node is a {role}, so the service will stay pending: on any other node it would start without \
+             its data at {path}. Label the node that has the data: {command}"
         ),
         None => format!("ignored, because no node is a {role}. To choose nodes: {command}"),
     }

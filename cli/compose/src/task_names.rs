@@ -55,7 +55,7 @@ fn warning(TaskName { name, port }: TaskName<'_>) -> String {
     let port = port.map_or_else(|| "a port".to_owned(), |port| format!("port {port}"));
     format!(
         "tasks.{name} resolves to nodes, not to containers: {port} is open there only if {name} publishes it \
-         with mode: host. The ports of its instances are in the SRV records of _tcp.tasks.{name}"
+         with mode: host. The instance ports are listed in the SRV records for _tcp.tasks.{name}"
     )
 }
 

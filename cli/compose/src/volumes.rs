@@ -142,12 +142,12 @@ fn short(
         [source, target] => (*source, *target, ""),
         [source, target, words] => (*source, *target, *words),
         _ => {
-            item.error(report, format!("{text:?} has too many colons: SOURCE:TARGET[:ro]"));
+            item.error(report, format!("{text:?} has too many colons: use SOURCE:TARGET[:ro]"));
             return None;
         }
     };
     if target.is_empty() || (parts.len() > 1 && source.is_empty()) {
-        item.error(report, format!("{text:?} has an empty part: SOURCE:TARGET[:ro]"));
+        item.error(report, format!("{text:?} has an empty part: use SOURCE:TARGET[:ro]"));
         return None;
     }
     let mut mount = if source.starts_with(['.', '/', '~']) {

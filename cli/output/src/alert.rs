@@ -137,9 +137,9 @@ impl TableRow for Silence {
         let ends = text::instant(self.ends_at.as_ref()).unwrap_or_default();
         let starts = text::instant(self.starts_at.as_ref()).unwrap_or_default();
         let (state, when) = if ends <= now {
-            ("over", format!("{} ago", text::duration(now.since(ends))))
+            ("expired", format!("{} ago", text::duration(now.since(ends))))
         } else if starts > now {
-            ("to come", format!("in {}", text::duration(ends.since(now))))
+            ("pending", format!("in {}", text::duration(ends.since(now))))
         } else {
             ("active", format!("in {}", text::duration(ends.since(now))))
         };

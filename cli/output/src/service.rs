@@ -178,7 +178,7 @@ pub fn rollout(service: &Service) -> Option<String> {
     let state = match rollout.phase() {
         RolloutPhase::Completed | RolloutPhase::Unspecified => return None,
         RolloutPhase::Running => format!("{what} in progress"),
-        RolloutPhase::AwaitingPromotion => format!("{what} waits for promotion"),
+        RolloutPhase::AwaitingPromotion => format!("{what} waiting for promotion"),
         RolloutPhase::Paused => format!("{what} paused"),
     };
     Some(text::with_reason(&state, &rollout.reason))

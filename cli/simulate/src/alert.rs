@@ -196,7 +196,7 @@ pub fn table(reports: &[RuleFirings], windows: Option<&[TimeSpan]>) -> String {
             let mark = match right {
                 None => "",
                 Some(true) => "  in a window",
-                Some(false) => "  outside",
+                Some(false) => "  outside all windows",
             };
             text.push_str(&format!("  {} to {}{mark}\n", firing.0, firing.1));
         }

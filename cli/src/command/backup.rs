@@ -169,7 +169,7 @@ async fn key(app: &App, args: &VerifyArgs, header: &Header) -> Result<Option<Fil
     }
     app.api.backup_key(&encryption.cluster_key, &encryption.salt).await.map(Some).inspect_err(|_| {
         app.terminal.print_stderr(&format!(
-            "{} is complete. To inspect it without a master: --cluster-key-file FILE",
+            "{} is complete. To inspect it without a master, add --cluster-key-file FILE",
             args.file.display()
         ));
     })

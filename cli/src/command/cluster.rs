@@ -176,7 +176,7 @@ fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
     } else if there > all / 2 {
         format!("{there} of {all} voters available; the cluster tolerates the failure of {spare} more")
     } else {
-        format!("{there} of {all} voters available: no quorum, so nothing can be changed")
+        format!("{there} of {all} voters available: no quorum, so no changes can be made")
     };
     let recovery = if status.recovery_open {
         "A recovery is in progress: the masters do not start, stop or move instances until you run skein \
@@ -206,7 +206,7 @@ fn differing_states(members: &[MemberView]) -> String {
     let differing = known.iter().filter(|member| member.state_differs);
     let line = |member: &Member| {
         format!(
-            "{}: its state has diverged from the other masters, which will replace it; see skein events\n\n",
+            "{}: state has diverged from the other masters and will be overwritten; see skein events\n\n",
             member.name
         )
     };
@@ -240,7 +240,7 @@ fn maybe_locked(reason: String) -> String {
     if reason == NEEDS_LOGIN {
         reason
     } else {
-        format!("{reason}; if it has restarted, it is waiting for skein cluster unlock")
+        format!("{reason}; if the master has restarted, it is waiting for skein cluster unlock")
     }
 }
 
@@ -248,7 +248,7 @@ fn maybe_locked(reason: String) -> String {
 async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusResponse, String> {
     // Initial masters know only each other's cluster addresses until all of them have started.
     if address.is_empty() {
-        return Err("it has not started yet: its API address is unknown".to_owned());
+        return Err("the master has not started yet: its API address is unknown".to_owned());
     }
     let access = app.api.masters.access();
     let channel = access.connect(address).await?;
@@ -323,7 +323,7 @@ impl TableRow for MemberView {
         };
         let state = match &self.answer {
             Ok(status) if status.leader == self.member.name => "leader",
-            Ok(status) if status.leader.is_empty() => "no leader known",
+            Ok(status) if status.leader.is_empty() => "no known leader",
             Ok(_) => "follower",
             Err(_) if self.needs_login() => "unknown",
             Err(_) => "unreachable",
@@ -410,7 +410,7 @@ mod tests {
         let known = Member { name: "m2".to_owned(), state_differs: true, ..Default::default() };
         members[0].answer.as_mut().unwrap().members = vec![known];
         let text =
-            "m2: its state has diverged from the other masters, which will replace it; see skein events\n\n";
+            "m2: state has diverged from the other masters and will be overwritten; see skein events\n\n";
         assert_eq!(differing_states(&members), text);
     }
 

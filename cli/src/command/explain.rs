@@ -49,7 +49,7 @@ pub async fn run(app: &App, command: ExplainCommand) -> Result<(), Failure> {
 fn format_explanation(explained: &ExplainResponse) -> String {
     let mut told = String::new();
     let place = match explained.node_name.as_str() {
-        "" => format!("has no node: {}", explained.explanation),
+        "" => format!("is not scheduled: {}", explained.explanation),
         node => format!("is on {node}"),
     };
     let strategy = text::enum_word(
@@ -96,7 +96,10 @@ mod tests {
         };
         let best = NodeScore { node_name: "n1".to_owned(), ..Default::default() };
         let told = format_explanation(&explained);
-        assert_eq!(told, "web.1 has no node: there are no nodes\nstrategy spread, priority 50, 0 nodes\n");
+        assert_eq!(
+            told,
+            "web.1 is not scheduled: there are no nodes\nstrategy spread, priority 50, 0 nodes\n"
+        );
         let told = format_explanation(&ExplainResponse { nodes: 1, best: vec![best], ..explained });
         assert!(told.contains("priority 50, 1 node\n\nNODE  SCORE"), "{told}");
     }

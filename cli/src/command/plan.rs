@@ -95,7 +95,7 @@ impl PlanAction {
         match self {
             Self::Create => "created",
             Self::Replace => "updated, and its instances replaced",
-            Self::Change => "updated, and its instances keep running",
+            Self::Change => "updated without replacing its instances",
             Self::Keep => "unchanged",
             Self::Remove => "removed",
         }
@@ -279,7 +279,7 @@ fn instance(one: &PlannedInstance) -> String {
     let (mark, what) = match one.change() {
         PlannedChange::Created => ('+', "would be created"),
         PlannedChange::Replaced => ('~', "would be replaced"),
-        PlannedChange::Preempted => ('!', "would be displaced"),
+        PlannedChange::Preempted => ('!', "would be preempted"),
         PlannedChange::Removed => ('-', "would be removed"),
         PlannedChange::Pending | PlannedChange::Unspecified => ('?', "would stay pending"),
     };

@@ -166,7 +166,7 @@ pub async fn run(app: &App, command: PoolCommand) -> Result<(), Failure> {
                 Some(nodes) => {
                     format!("{} is held at {nodes} nodes for {}", args.pool, text::exact_duration(hold))
                 }
-                None => format!("{} scales with demand again", args.pool),
+                None => format!("{} has resumed scaling with demand", args.pool),
             };
             app.print_done(&pool, &said)
         }

@@ -79,7 +79,7 @@ async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
     }
     let count = |action| findings.iter().filter(|one: &&RecoveryFinding| one.action() == action).count();
     app.report(&format!(
-        "Recovery finished: {} adopted, {} removed, {} started again.\n",
+        "Recovery finished: {} adopted, {} removed, {} restarted.\n",
         text::count(count(RecoveryAction::Adopt), "instance"),
         count(RecoveryAction::Remove),
         count(RecoveryAction::Start),

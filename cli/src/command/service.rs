@@ -130,7 +130,7 @@ pub struct RmArgs {
 
 fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let (name, replicas) = text.rsplit_once('=').ok_or("expected SERVICE=REPLICAS, such as web=5")?;
-    let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of replicas"))?;
+    let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a valid replica count"))?;
     if name.is_empty() {
         Err("the service name is missing".to_owned())
     } else {

@@ -125,7 +125,7 @@ impl Daemon<'_> {
     /// Returns the last line of the daemon's log, which explains why it exited.
     fn last_log_line(&self) -> String {
         let log = fs::read_to_string(self.log_file()).unwrap_or_default();
-        log.lines().last().unwrap_or("it exited without a message").to_owned()
+        log.lines().last().unwrap_or("the process exited without logging a message").to_owned()
     }
 
     async fn stop(&self) -> Result<bool, Failure> {

@@ -158,7 +158,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         VolumeSubcommand::Backups(args) => app.print_list(&app.api.volume_backups(&args.target).await?),
         VolumeSubcommand::Restore(args) if args.cancel => {
             app.api.release_volumes(&args.replica).await?;
-            app.report(&format!("{} runs with its volumes as they are\n", args.replica))
+            app.report(&format!("{} will use its volumes as they are\n", args.replica))
         }
         VolumeSubcommand::Restore(args) => restore(app, &args).await,
     }
@@ -170,7 +170,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     app.print_list(&listed.volumes)?;
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
         app.terminal.print_stderr(&format!(
-            "The volumes of {} are not listed: it {}.",
+            "Volumes on {} are not listed: the node {}.",
             unreached.node, unreached.reason
         ));
     }

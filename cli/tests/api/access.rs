@@ -92,7 +92,7 @@ async fn tls_mismatches_are_explained() {
     }
     // The login belongs to another cluster, or the master does not use TLS. Neither master receives the token.
     let token = TokenText::generate(TokenPurpose::Login, Digest([7; 32]));
-    for (master, said) in [(&a, "belongs to a different cluster"), (&plain, "does not encrypt")] {
+    for (master, said) in [(&a, "belongs to a different cluster"), (&plain, "does not use TLS")] {
         let ended =
             skein_at_home(folder.path(), master, &format!("login {token}@{master} --timeout 1s")).await;
         assert_eq!(ended.code, 69, "{}", ended.err);

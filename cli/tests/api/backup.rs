@@ -248,6 +248,6 @@ async fn a_recovery_is_shown_and_finished() {
     assert_eq!(rows[2][..4], ["(all)", "n2", "give", "up"]);
     assert!(ended.err.contains("Containers would be lost"), "{ended:?}");
     let ended = run(Path::new("/"), &a, "recovery finish --discard").await;
-    assert_eq!(ended.out, "Recovery finished: 1 instance adopted, 0 removed, 0 started again.\n");
+    assert_eq!(ended.out, "Recovery finished: 1 instance adopted, 0 removed, 0 restarted.\n");
     assert_eq!(world.lock().unwrap().keys("finish_recovery"), ["false", "true"]);
 }

@@ -101,7 +101,7 @@ async fn a_file_that_is_too_large_is_not_read() {
         ("alert apply -f big", "16 MiB"),
     ] {
         let ended = skein_in(folder.path(), &["127.0.0.1:1"], line, std::future::pending()).await;
-        let said = format!("skein: big: the file has 3 GiB; the limit is {limit}\n");
+        let said = format!("skein: big: the file is 3 GiB; the limit is {limit}\n");
         assert_eq!((ended.code, ended.err), (64, said), "{line}");
     }
 }

@@ -109,7 +109,7 @@ async fn cluster_status_queries_each_member() {
     let ended = skein(&[&a], "cluster status").await;
     assert_eq!(
         ended.out.replace(&a, "ADDRESS-OF-M1"),
-        "cluster 0123456789abc   leader m1   term 4   1 of 2 voters available: no quorum, so nothing can be changed\n\n\
+        "cluster 0123456789abc   leader m1   term 4   1 of 2 voters available: no quorum, so no changes can be made\n\n\
          NAME  ROLE   STATE        TERM  APPLIED  API              VERSION  MESSAGE\n\
          m1    voter  leader       4     17       ADDRESS-OF-M1  0.1.0\n\
          m2    voter  unreachable                 127.0.0.1:1               Connection refused (os error 111)\n"
@@ -151,7 +151,7 @@ async fn logs_resume_after_a_disconnect() {
     ]);
     let ended = skein(&[&a], "logs web --tail 5").await;
     assert_eq!(ended.out, "web.1 | one\nweb.10 | two\nweb.1  | three\n");
-    assert_eq!(ended.err, "web.3: its node is away\nskein: the output of web.3 could not be read\n");
+    assert_eq!(ended.err, "web.3: its node is away\nskein: the logs for web.3 could not be read\n");
     assert_eq!(ended.code, 1);
     assert_eq!(
         world.lock().unwrap().keys("stream_logs"),

@@ -26,7 +26,7 @@ async fn plan_lists_every_change() {
     let ended = plan(&a, FILE, "--prune").await;
     let lines: Vec<&str> = ended.out.lines().collect();
     assert_eq!(ended.code, 1, "{}", ended.err);
-    assert_eq!(lines.first(), Some(&"~ shop_web would be updated, and its instances keep running"));
+    assert_eq!(lines.first(), Some(&"~ shop_web would be updated without replacing its instances"));
     for line in [
         "    ~ container.image: nginx:1.27 -> nginx:1.28",
         "    ~ replicated.replicas: 2 -> 3",
@@ -136,7 +136,7 @@ async fn plan_shows_instance_placement() {
         "    + shop_web.1 would be created on n2",
         "    ? shop_web.2 would stay pending: 2 nodes: 2 insufficient memory",
         "= other would be unchanged",
-        "    ! other.1 would be displaced on n2: gives way to shop_web of priority 90",
+        "    ! other.1 would be preempted on n2: gives way to shop_web of priority 90",
         "  skein apply -f compose.yaml --name shop --plan-etag 00ff",
     ] {
         assert!(ended.out.lines().any(|each| each == line), "{line}\n{}", ended.out);

@@ -154,7 +154,7 @@ async fn volumes_are_listed_and_found_by_name_and_node() {
         rows,
         [vec!["data", "n1", "2K", "db.1", "none"], vec!["data", "n2", "2K"], vec!["logs", "n2", "2K"]]
     );
-    assert_eq!(ended.err, "The volumes of n3 are not listed: it is not connected.\n");
+    assert_eq!(ended.err, "Volumes on n3 are not listed: the node is not connected.\n");
     let ended = skein(&[&a], "volume rm data").await;
     assert_eq!((ended.code, ended.err.contains("choose one with --node: n1, n2")), (64, true), "{ended:?}");
     let ended = skein(&[&a], "volume rm log").await;
@@ -216,7 +216,7 @@ async fn a_restore_takes_a_time_or_an_id() {
     let ended = skein(&[&a], "volume restore db.1 --backup 4f1c").await;
     assert_eq!((ended.code, ended.err.contains("next: skein events --subject db.1")), (1, true), "{ended:?}");
     let ended = skein(&[&a], "volume restore db.1 --cancel").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 runs with its volumes as they are\n"));
+    assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 will use its volumes as they are\n"));
     let keys: Vec<String> = world.lock().unwrap().calls.iter().map(|call| call.key.clone()).collect();
     assert_eq!(keys, ["db.1 n3 Some(1769860800) ", "db.1  None 4f1c", "db.1"]);
 }

@@ -116,7 +116,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "volumes: ['a:b:c:d']",
-        "4:15: services.web.volumes[0]: \"a:b:c:d\" has too many colons: SOURCE:TARGET[:ro]",
+        "4:15: services.web.volumes[0]: \"a:b:c:d\" has too many colons: use SOURCE:TARGET[:ro]",
     ),
     (
         "healthcheck: { test: [curl, localhost] }",

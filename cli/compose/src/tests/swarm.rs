@@ -63,7 +63,7 @@ fn unmatched_role_constraint_is_dropped_unless_data_is_local() {
         let found = lines(&stack.drop_unmatched_roles(roles));
         let left = stack.services[0].spec.placement.constraints.len();
         let (said, expected_left) = match expected {
-            "waits" => ("no node is a manager, so the service waits for one", 2),
+            "waits" => ("no node is a manager, so the service will stay pending", 2),
             "ignored" => ("ignored, because no node is a ", 1),
             _ => ("", 2),
         };

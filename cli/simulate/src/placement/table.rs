@@ -10,7 +10,7 @@ pub fn table(trace: &Trace, report: &PlacementReport) -> String {
         let _ = writeln!(text, "{name:<24}{value}");
     };
     row("nodes", trace.nodes.len().to_string());
-    row("instances asked for", report.asked.to_string());
+    row("instances requested", report.asked.to_string());
     row("placed", (report.asked - report.rejected).to_string());
     row("rejected", report.rejected.to_string());
     row("cpu allocated", format!("{:.2} %", report.usage.cpu_millis.percent()));
@@ -32,7 +32,7 @@ pub fn table(trace: &Trace, report: &PlacementReport) -> String {
     row("decision p50", format!("{:.1} µs", report.p50_us));
     row("decision p99", format!("{:.1} µs", report.p99_us));
     for ignored in &trace.ignored {
-        row("left out", ignored.clone());
+        row("ignored", ignored.clone());
     }
     text
 }

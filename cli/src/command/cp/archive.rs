@@ -104,7 +104,7 @@ fn names(path: &Path) -> io::Result<Vec<PathBuf>> {
         Component::Normal(name) => Some(Ok(name.into())),
         Component::RootDir | Component::CurDir => None,
         Component::ParentDir | Component::Prefix(_) => {
-            Some(Err(io::Error::other(format!("the archive from the container contains {}", path.display()))))
+            Some(Err(io::Error::other(format!("unsafe path in the container's archive: {}", path.display()))))
         }
     });
     names.collect()

@@ -251,7 +251,7 @@ impl<'a> LogStreamReader<'a> {
             return Ok(());
         }
         let names: Vec<&str> = self.failed.keys().map(String::as_str).collect();
-        Err(Failure::Failed(format!("the output of {} could not be read", names.join(", "))))
+        Err(Failure::Failed(format!("the logs for {} could not be read", names.join(", "))))
     }
 }
 
