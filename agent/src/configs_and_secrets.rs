@@ -103,7 +103,7 @@ impl MountedFiles {
     async fn file(&self, instance: InstanceId, mount: &ConfigMount) -> Result<PathBuf, FileError> {
         let name = || format!("{} {}", if mount.secret { "secret" } else { "config" }, mount.config);
         let folder = self.folder(mount).await?;
-        let refused = || FileError::Fetch { name: name(), reason: "it has no id".to_owned() };
+        let refused = || FileError::Fetch { name: name(), reason: "the mount has no id".to_owned() };
         let id = mount.id.ok_or_else(refused)?;
         let folder = folder.join(mount_directory_name(instance, id, mount));
         let path = folder.join(mount_file_name(id, mount));

@@ -259,7 +259,7 @@ impl Credentials {
     fn trust(&self) -> Result<ConnectionTrust, CredentialsError> {
         let pin = self.saved.membership.as_ref().map(|membership| membership.pin);
         let (Some(pin), Some(key)) = (pin, self.key()) else {
-            return Err(CredentialsError::Key("it is missing".to_owned()));
+            return Err(CredentialsError::Key("the key is missing".to_owned()));
         };
         trust(pin, key)
     }

@@ -79,7 +79,7 @@ impl Prober {
         }
         let Some(target) = run.target else {
             let port = probe.test.port().unwrap_or_default();
-            return ProbeOutcome::Failed(format!("no route to port {port} of the container"));
+            return ProbeOutcome::Failed(format!("no route to container port {port}"));
         };
         let _turn = self.shared.connections.acquire().await;
         match time::timeout(probe.timeout, run_network_probe(&probe.test, target)).await {

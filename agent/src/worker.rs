@@ -58,7 +58,7 @@ pub enum JoinError {
         "the leader's term {offered} is lower than {obeyed}, the highest term that this agent has followed"
     )]
     LowerTerm { obeyed: u64, offered: u64 },
-    #[error("the master belongs to cluster {offered}, and this node to {own}")]
+    #[error("the master belongs to cluster {offered}, but this node belongs to {own}")]
     OtherCluster { own: ClusterId, offered: ClusterId },
     #[error("saving the cluster's id failed")]
     Identity(#[source] io::Error),

@@ -15,7 +15,7 @@ const LENGTH: usize = 13;
 
 /// The string is not a valid id: 13 characters of `0-9a-z` without `i`, `l`, `o`, `u`, and not zero.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not an id: expected 13 characters of 0-9 a-z without i, l, o, u")]
+#[error("{0:?} is not an id: expected 13 characters from 0-9 a-z, excluding i, l, o and u")]
 pub struct ParseIdError(pub String);
 
 fn encode(value: u64) -> [u8; LENGTH] {

@@ -73,7 +73,7 @@ impl FileDescriptors {
         if !self.is_exhausted.swap(true, Relaxed) {
             tracing::warn!(
                 limit = self.most,
-                "new client connections are refused: the balancer is out of file descriptors; raise \
+                "refusing new client connections: the balancer is out of file descriptors; raise \
                  the agent's limit (LimitNOFILE in systemd, ulimit -n in a shell)"
             );
         }

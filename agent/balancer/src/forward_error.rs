@@ -85,7 +85,7 @@ pub(crate) enum ConnectError {
 /// Why the client's request body was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UploadError {
-    #[error("the request body is larger than {0} bytes, the limit of this service")]
+    #[error("the request body exceeds this service's limit of {0} bytes")]
     TooLarge(u64),
     #[error("the client sent the request body too slowly")]
     TooSlow,

@@ -399,10 +399,10 @@ impl ServicePort {
         };
         let ResolvedEndpoint { instance, address, .. } = turned;
         if is_well {
-            tracing::info!(service = self.name, %instance, %address, "instance passes its health checks again and receives requests");
+            tracing::info!(service = self.name, %instance, %address, "instance is passing its health checks again; resuming traffic to it");
             self.freed.notify_waiters();
         } else {
-            tracing::warn!(service = self.name, %instance, %address, "instance fails its health checks and receives no requests");
+            tracing::warn!(service = self.name, %instance, %address, "instance is failing its health checks; no longer sending traffic to it");
         }
     }
 
@@ -464,7 +464,7 @@ impl LeasedEndpoint {
         let (took, now, rule) = (self.taken.elapsed(), self.port.0.now(), self.state.policy.ejection);
         if self.state.set.record_result(&self.lease, ending, took, now, rule) {
             let ResolvedEndpoint { instance, address, .. } = self.lease.endpoint;
-            tracing::warn!(service = self.port.0.name, %instance, %address, "instance ejected after repeated failures; it temporarily receives no requests");
+            tracing::warn!(service = self.port.0.name, %instance, %address, "instance temporarily ejected from load balancing after repeated failures");
         }
     }
 }

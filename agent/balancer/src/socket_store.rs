@@ -88,7 +88,7 @@ impl SocketStore {
             }
         }
         if !sockets.is_empty() {
-            tracing::info!(addresses = sockets.len(), "took over the listening sockets of the previous run");
+            tracing::info!(addresses = sockets.len(), "took over the listening sockets from the last run");
         }
         Self(Some(Arc::new(SocketStoreState { manager, sockets: Mutex::new(sockets) })))
     }
@@ -163,7 +163,7 @@ impl SocketStoreState {
         let sockets: Vec<_> = new.iter().map(|socket| socket.as_fd()).collect();
         if let Err(error) = self.manager.store(&key.to_string(), &sockets) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(%key, error, "systemd does not keep this port open when the agent restarts");
+            tracing::warn!(%key, error, "systemd will not keep this port open when the agent restarts");
         }
     }
 
@@ -174,7 +174,7 @@ impl SocketStoreState {
         }
         if let Err(error) = self.manager.remove(&key.to_string()) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(%key, error, "systemd still has the sockets of a closed port");
+            tracing::warn!(%key, error, "systemd still holds the sockets for a closed port");
         }
     }
 }

@@ -22,11 +22,11 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else 
 /// Why a certificate cannot be used.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub(crate) enum CertificateError {
-    #[error("it contains no certificate in PEM format")]
+    #[error("no PEM certificate found")]
     NoCertificate,
-    #[error("it contains no private key in PEM format")]
+    #[error("no PEM private key found")]
     NoKey,
-    #[error("it is not valid PEM")]
+    #[error("invalid PEM data")]
     Pem,
     #[error("invalid certificate or key: {0}")]
     Unusable(rustls::Error),

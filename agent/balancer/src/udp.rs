@@ -208,7 +208,7 @@ impl UdpSessionTable {
     ) -> Result<UdpSession, &'static str> {
         let source = ends.source;
         if self.open.len() + self.leaving.len() >= MAX_SESSIONS {
-            return Err("too many sources");
+            return Err("too many UDP sessions");
         }
         let Some(_taken) = self.descriptors.take(1, 0) else { return Err("too many open files") };
         let (state, mut record) = (self.port.state(), self.port.record("udp", source));
@@ -243,7 +243,7 @@ impl UdpSessionTable {
             record.upstream = Some((held.endpoint().instance, held.endpoint().address));
             record.retries = failed.iter().count();
         }
-        let endpoint = connect(held.endpoint().address).map_err(|_| "no socket")?;
+        let endpoint = connect(held.endpoint().address).map_err(|_| "cannot open a socket")?;
         let endpoint = Rc::new(endpoint);
         let talk = Rc::new(UdpSessionState::begin(now));
         let (instance, load) = (held.endpoint().instance, Arc::clone(held.load()));
@@ -272,7 +272,7 @@ impl Drop for UdpSession {
         if let Some(record) = &mut self.record {
             record.sent.set(self.talk.sent.get());
             if self.talk.is_refused.get() {
-                record.error = Some("the instance does not listen on this port".to_owned());
+                record.error = Some("the instance is not listening on this port".to_owned());
             }
         }
     }

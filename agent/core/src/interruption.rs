@@ -55,7 +55,7 @@ impl fmt::Display for Interruption {
         f.write_str(match self {
             Self::Shutdown => "the machine or its container engine was restarted",
             Self::Stopped => "the container was stopped from outside Skein",
-            Self::Moved => "the address of the node changed",
+            Self::Moved => "the node's address changed",
         })
     }
 }

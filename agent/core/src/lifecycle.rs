@@ -418,7 +418,7 @@ fn reason_to_stop(
         // An instance that may not run twice continues, although other nodes cannot reach it.
         ContainerHealth::Unreachable { address } if restart != RestartCondition::None => {
             let interruption = Interruption::Moved;
-            let cause = format!("{interruption}: its ports are open at {address}");
+            let cause = format!("{interruption}: the container's ports are bound to {address}");
             return Some(AttemptTermination {
                 failure: false,
                 interruption: Some(interruption),

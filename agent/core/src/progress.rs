@@ -71,33 +71,33 @@ pub fn rules() -> Vec<(AttemptProgress, AttemptProgress, &'static str)> {
 
 const CAUSES: [(TransitionCause, &str); 13] = [
     (TransitionCause::Pull, "its image is missing and has to be pulled"),
-    (TransitionCause::Create, "its image is on the node, and its container is created"),
-    (TransitionCause::Start, "its container exists and is started"),
-    (TransitionCause::Run, "its process runs"),
+    (TransitionCause::Create, "its image is on the node, and its container is being created"),
+    (TransitionCause::Start, "its container exists and is being started"),
+    (TransitionCause::Run, "its process is running"),
     (
         TransitionCause::Serve,
-        "its process runs; health check and startup probe pass, and the readiness probe passed once",
+        "its process is running; the health check and startup probe pass, and the readiness probe has passed once",
     ),
     (
         TransitionCause::Ill,
-        "its health check, startup probe or liveness probe failed, and its container is stopped",
+        "its health check, startup probe or liveness probe failed, and its container is being stopped",
     ),
-    (TransitionCause::Unwanted, "it should stop, and a container of it runs or could still start"),
-    (TransitionCause::EndedAsWished, "it should stop, and no container of it runs"),
+    (TransitionCause::Unwanted, "it should stop, and its container is running or may still start"),
+    (TransitionCause::EndedAsWished, "it should stop, and it has no running container"),
     (
         TransitionCause::Completed,
-        "its container succeeded, and its restart policy asks for no further attempt",
+        "its container succeeded, and its restart policy does not require another attempt",
     ),
     (TransitionCause::GivenUp, "it failed, and its restart policy allows no further attempt"),
     (
         TransitionCause::Refused,
-        "Docker refuses to start it, or its image cannot be had, so it cannot run on this node",
+        "Docker refuses to start it, or its image is unavailable, so it cannot run on this node",
     ),
     (
         TransitionCause::Restart,
-        "its container ended or disappeared, and its restart policy asks for another attempt",
+        "its container exited or disappeared, and its restart policy requires another attempt",
     ),
-    (TransitionCause::Later(3), "a later attempt exists: its container was found, or the masters know it"),
+    (TransitionCause::Later(3), "a later attempt exists: its container was found, or the masters report it"),
 ];
 
 #[cfg(test)]

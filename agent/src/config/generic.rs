@@ -38,9 +38,7 @@ pub(super) fn check_devices(
         let of_name = resources.iter().filter(|resource| resource.name == name);
         let count: u32 = of_name.map(|resource| u32::from(resource.count)).sum();
         if u32::from(number) >= count {
-            wrong.push(format!(
-                "device: {text:?}: the node has {count} of {name:?}, numbered from 0 (--resource)"
-            ));
+            wrong.push(format!("device: {text:?}: --resource declares {count} of {name:?}, numbered from 0"));
             continue;
         }
         paths.entry((name.to_owned(), number)).or_default().push(path.to_owned());

@@ -79,7 +79,7 @@ async fn ask(socket: &Path, node: &str) -> Result<JoinTarget, String> {
     let answer = answer.map_err(|status| status.message().to_owned())?.into_inner();
     // A master that has just started does not know its own address yet.
     if answer.api_addresses.is_empty() {
-        return Err("it is starting".to_owned());
+        return Err("the master is still starting".to_owned());
     }
     let token =
         answer.token.parse().map_err(|error: skein_security::token::InvalidToken| error.to_string())?;

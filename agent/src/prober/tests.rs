@@ -144,7 +144,7 @@ async fn probe_of_a_closed_port_fails() {
         assert_eq!(failed(ask_at(test, Some(address)).await), format!("{address} refused the connection"));
     }
     let cause = failed(ask_at(ProbeTest::Tcp { port: 80 }, None).await);
-    assert_eq!(cause, "no route to port 80 of the container");
+    assert_eq!(cause, "no route to container port 80");
 }
 
 #[tokio::test]

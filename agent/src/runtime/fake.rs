@@ -532,7 +532,7 @@ impl ContainerRuntime for FakeRuntime {
     /// Port 1 refuses connections. Every other port and path echoes its input.
     async fn connect(&self, id: &str, to: &StreamTarget) -> Result<ContainerStream, RuntimeError> {
         if *to == StreamTarget::Port(1) {
-            return Err(RuntimeError::Failed("port 1 of the container: connection refused".to_owned()));
+            return Err(RuntimeError::Failed("container port 1: connection refused".to_owned()));
         }
         let command = ExecCommand { command: vec!["cat".to_owned()], ..ExecCommand::default() };
         let RunningExec { output, input, .. } = self.exec(id, &command).await?;

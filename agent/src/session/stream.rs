@@ -67,7 +67,7 @@ pub(crate) enum DisconnectReason {
     Refused(Status),
     #[error("the agent rejected the master")]
     NotObeyed(#[source] JoinError),
-    #[error("the master sent a message of term {sent} in a session of term {term}")]
+    #[error("the master sent a message for term {sent} in a session for term {term}")]
     OtherTerm { term: u64, sent: u64 },
     #[error("the master sent a malformed message")]
     Malformed(#[from] InvalidMessage),
@@ -434,7 +434,7 @@ impl SessionLoop<'_> {
             Message::Redirect(v1::Redirect { leader, masters }) => {
                 Err(DisconnectReason::Redirected { leader, masters })
             }
-            Message::Welcome(_) => Err(invalid("message", "a second Welcome").into()),
+            Message::Welcome(_) => Err(invalid("message", "duplicate Welcome").into()),
         }
     }
 

@@ -147,11 +147,11 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     let NewVolume { name, content, unfinished } = volume;
     let removed = match blocking(move || Ok(fs::read_dir(content)?.next().is_none())).await {
         Ok(true) => runtime.remove_volume(&name).await.map_err(|error| error.to_string()),
-        Ok(false) => Err("a container has written to it".to_owned()),
+        Ok(false) => Err("a container has written to the volume".to_owned()),
         Err(error) => Err(error.to_string()),
     };
     let Err(reason) = removed else { return };
-    tracing::warn!(volume = name, reason, "the volume of an incomplete copy was left behind");
+    tracing::warn!(volume = name, reason, "an incomplete copy left its target volume behind");
     if let Err(error) = blocking(move || remove(&unfinished)).await {
         let error = &error as &dyn std::error::Error;
         tracing::warn!(volume = name, error, "an incomplete copy was left next to the volume");

@@ -113,7 +113,7 @@ async fn check_all(node: &VolumeTaskContext, names: &[String]) -> Result<(), Str
         }
         if let Some(device) = &volume.mounts {
             return Err(format!(
-                "volume {name} is a mount of {device}: restore its content there with restic"
+                "volume {name} is a mount of {device}: use restic to restore its contents there"
             ));
         }
     }
@@ -198,7 +198,7 @@ async fn exchange(
 }
 
 fn cannot_replace(volume: &str, error: &io::Error) -> String {
-    format!("the content of volume {volume} cannot be replaced: {error}")
+    format!("the contents of volume {volume} cannot be replaced: {error}")
 }
 
 fn is_missing(error: &io::Error) -> bool {

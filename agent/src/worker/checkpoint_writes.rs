@@ -111,7 +111,7 @@ impl CheckpointWriter {
         match outcome {
             Ok(()) => {
                 if std::mem::take(&mut self.failing) {
-                    tracing::info!("saving the checkpoint works again");
+                    tracing::info!("checkpoint saved after earlier failures");
                 }
                 self.durable = version;
                 self.not_before = Instant::now() + PAUSE;

@@ -116,7 +116,7 @@ impl EngineWatch {
 
     fn mark_unavailable(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.is_away, true) {
-            tracing::warn!(reason, "container engine unavailable; containers are left as they are");
+            tracing::warn!(reason, "container engine unavailable; leaving containers unchanged");
         }
     }
 

@@ -217,8 +217,8 @@ fn explain_certificate_error(refused: io::Error) -> io::Error {
     }
     match issue_certificates::differing_clocks(error) {
         Some((here, there)) => io::Error::other(format!(
-            "the clocks differ too much: the local clock reads {here}, and the master's clock read \
-             {there} less than a day ago. Correct the one that is wrong"
+            "clock skew is too large: the local clock reads {here}, and the master's clock read \
+             {there} less than a day ago. Correct whichever clock is wrong"
         )),
         None => refused,
     }

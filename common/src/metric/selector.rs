@@ -68,11 +68,11 @@ impl LabelMatcher {
         let pattern = match op {
             MatchOp::Equal | MatchOp::NotEqual => None,
             MatchOp::Matches | MatchOp::NotMatches if value.len() > MAX_PATTERN => {
-                return Err(format!("a pattern has at most {MAX_PATTERN} characters"));
+                return Err(format!("a pattern can have at most {MAX_PATTERN} characters"));
             }
             MatchOp::Matches | MatchOp::NotMatches => {
                 let whole = regex_lite::Regex::new(&format!("^(?:{value})$"));
-                Some(Arc::new(whole.map_err(|error| format!("{value:?} is no pattern: {error}"))?))
+                Some(Arc::new(whole.map_err(|error| format!("{value:?} is not a valid regex: {error}"))?))
             }
         };
         Ok(Self { label, op, value, pattern })
@@ -308,7 +308,7 @@ mod tests {
             ("up{a}", 5, "one of = != =~ !~"),
             ("up{a=b}", 6, "a quoted value"),
             ("up{a=\"b", 6, "unterminated string"),
-            ("up{a=~\"(\"}", 7, "no pattern"),
+            ("up{a=~\"(\"}", 7, "not a valid regex"),
             ("up{a=\"b\" c=\"d\"}", 10, "`,` or `}`"),
             ("up + 1", 4, "unexpected '+'"),
             ("9up", 1, "a name"),

@@ -93,7 +93,7 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
                 );
             }
             ServiceMode::Job { completions, .. } if completions > MAX_GANG => {
-                found.add("spec.mode.job.completions", format!("a gang has at most {MAX_GANG} slots"));
+                found.add("spec.mode.job.completions", format!("a gang can have at most {MAX_GANG} slots"));
             }
             ServiceMode::Job { .. } => {}
             _ => found.add("spec.job_policy.gang", "only a replicated job can be placed as a gang"),
@@ -271,7 +271,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
         if line.split_once(':').is_none_or(|(name, address)| name.is_empty() || address.is_empty()) {
             found.add(
                 format!("spec.container.extra_hosts[{position}]"),
-                format!("{line:?} is not name:address"),
+                format!("{line:?} must have the form name:address"),
             );
         }
     }

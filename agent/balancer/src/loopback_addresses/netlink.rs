@@ -98,7 +98,7 @@ impl NetlinkDeserializable for AddressMessage {
         let Some(([_, prefix_length, _, scope, interface @ ..], attributes)) =
             payload.split_first_chunk::<HEAD>()
         else {
-            return Err(DecodeError::from(format!("{} bytes are too few for an address", payload.len())));
+            return Err(DecodeError::from(format!("address message is too short: {} bytes", payload.len())));
         };
         let mut message = Self {
             kind: header.message_type,

@@ -24,7 +24,7 @@ async fn oversized_request_is_rejected() {
     assert_eq!(rig.send_raw_request(&post("content-length: 5", "hello")).await, (200, "hello".to_owned()));
     let (status, said) = rig.send_raw_request(&post("content-length: 6", "hello!")).await;
     assert_eq!(status, 413);
-    assert_eq!(said, "skein: web: the request body is larger than 5 bytes, the limit of this service\n");
+    assert_eq!(said, "skein: web: the request body exceeds this service's limit of 5 bytes\n");
     assert_eq!(one.served(), 1, "nobody was asked");
     // Without `Content-Length`.
     let pieces = "3\r\nabc\r\n3\r\ndef\r\n0\r\n\r\n";

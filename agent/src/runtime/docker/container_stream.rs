@@ -44,7 +44,7 @@ const MAX_LINKS: usize = 8;
 
 /// Connects to a port at the container's own address.
 pub(super) async fn to_port(address: Option<IpAddr>, port: u16) -> Result<ContainerStream, RuntimeError> {
-    let failed = |why: &str| RuntimeError::Failed(format!("port {port} of the container: {why}"));
+    let failed = |why: &str| RuntimeError::Failed(format!("container port {port}: {why}"));
     let address = address.ok_or_else(|| failed("the container has no address"))?;
     let connection = match timeout(CONNECTED_WITHIN, TcpStream::connect(SocketAddr::new(address, port))).await
     {
@@ -165,7 +165,7 @@ async fn look_up(
         let folder = if is_folder { path } else { folder };
         return Ok((ContainerPath { exists: true, is_folder, name }, folder));
     }
-    Err(RuntimeError::Failed(format!("{path}: too many links")))
+    Err(RuntimeError::Failed(format!("{path}: too many symbolic links")))
 }
 
 /// Splits a path into its parent directory and base name.

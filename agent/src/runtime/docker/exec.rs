@@ -226,7 +226,7 @@ pub(super) async fn exit(connection: &EngineConnection, exec: &str) -> Result<i3
             return Ok(code);
         }
         if Instant::now() >= deadline {
-            return Err(RuntimeError::Failed("it closed its output but is still running".to_owned()));
+            return Err(RuntimeError::Failed("the command closed its output but has not exited".to_owned()));
         }
         time::sleep(EXIT_POLL).await;
     }
@@ -253,7 +253,7 @@ pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(),
 /// existed.
 fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
     let refused =
-        |error: io::Error| RuntimeError::Failed(format!("its process cannot be terminated: {error}"));
+        |error: io::Error| RuntimeError::Failed(format!("the command cannot be terminated: {error}"));
     let Some(pid) = Pid::from_raw(seen.pid) else { return Ok(false) };
     let groups = match fs::read_to_string(format!("/proc/{}/cgroup", seen.pid)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

@@ -123,7 +123,7 @@ impl DockerCredentialStore {
             tracing::warn!(
                 file = file.map(tracing::field::display),
                 error,
-                "Docker's configuration cannot be read: images are pulled without credentials"
+                "Docker's configuration cannot be read; pulling images without credentials"
             );
         }
         *known = now;

@@ -30,7 +30,7 @@ pub(super) fn unmet(spec: &ContainerSpec, version: &ClientVersion) -> Option<Str
     let unmet = REQUIREMENTS.iter().find(|needed| (needed.is_used)(spec) && has < (1, needed.minor))?;
     let Requirement { option, engine, minor, .. } = unmet;
     Some(format!(
-        "{option} needs Docker {engine} or newer (API 1.{minor}), and this node has API {}.{}",
+        "{option} needs Docker {engine} or newer (API 1.{minor}), but this node has API {}.{}",
         has.0, has.1
     ))
 }

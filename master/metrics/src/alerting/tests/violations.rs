@@ -36,7 +36,7 @@ fn invalid_alert_config_reports_the_field_path() {
                 c.route.routes = vec![AlertRouteSpec { matchers, ..AlertRouteSpec::default() }];
             },
             "route.routes[0].matchers[0]",
-            "no pattern",
+            "not a valid regex",
         ),
         (
             |c| {
