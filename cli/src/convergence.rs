@@ -168,7 +168,7 @@ fn failed_dependency(name: &str, service: &Service, instances: &[&Instance]) -> 
     Some(UnmetGoal {
         name: name.to_owned(),
         obstacle: UnmetGoalReason::DependencyFailed,
-        message: format!("{name} {reason}"),
+        message: format!("{name} is {reason}"),
         next: "skein job ls, then skein logs JOB".to_owned(),
     })
 }

@@ -425,7 +425,10 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
                     Ok(()) => {}
                     // This may be permanent: the list of initial masters may be older than the membership.
                     Err(error @ MembershipError::Refused(_)) => {
-                        tracing::debug!(error = &error as &dyn Error, "the addresses were not announced");
+                        tracing::debug!(
+                            error = &error as &dyn Error,
+                            "cannot announce this master's addresses"
+                        );
                         pause = (pause * 2).min(ANNOUNCE_EVERY);
                     }
                     // Another change is in progress, or there is no leader.

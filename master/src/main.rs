@@ -89,7 +89,7 @@ async fn run(config: MasterRunConfig) -> Result<(), (u8, Box<dyn Error>)> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    tracing::info!("received a signal to stop");
+    tracing::info!("received a shutdown signal");
     master.stop().await;
     Ok(())
 }

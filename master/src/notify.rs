@@ -29,9 +29,9 @@ const MAX_ANSWER: usize = 64 * 1024;
 pub enum NotifyError {
     #[error("{url}")]
     Http { url: String, source: HttpError },
-    #[error("the message cannot be written")]
+    #[error("the message cannot be built")]
     Encode(#[from] serde_json::Error),
-    #[error("not completed within {within:?}")]
+    #[error("timed out after {within:?}")]
     Late { within: std::time::Duration },
     #[error(transparent)]
     Program(#[from] program::ProgramError),

@@ -236,7 +236,7 @@ impl Security {
         keys.clients.store(Arc::new(new.clients()));
         keys.ring.store(Arc::new(new.clone()));
         ring.present.replaced.cancel();
-        tracing::info!(key = pin.short(), "this master uses the new cluster key");
+        tracing::info!(key = pin.short(), "this master is now using the new cluster key");
         Ok(files.write(&new, unlock.as_ref())?)
     }
 

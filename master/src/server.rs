@@ -568,10 +568,10 @@ impl MasterHandle {
                     Ok(Err(error)) => {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
-                            "cannot hand over leadership"
+                            "cannot transfer leadership"
                         );
                     }
-                    Err(_) => tracing::warn!("cannot hand over leadership in time"),
+                    Err(_) => tracing::warn!("cannot transfer leadership: timed out"),
                 }
             }
             self.halt().await;

@@ -94,7 +94,7 @@ pub enum CallError {
     )]
     MastersWithoutKey { names: String },
     #[error(
-        "the leader does not know yet what these nodes run: {names}. They have a few seconds to connect \
+        "the leader does not yet know what these nodes are running: {names}. They have a few seconds to connect \
          before they are marked as down"
     )]
     NodesNotReported { names: String },
@@ -106,7 +106,7 @@ pub enum CallError {
     UnreadableSecret { name: String },
     #[error("this master is locked: run skein cluster unlock on its machine, as root")]
     MasterLocked,
-    #[error("this is not the unlock key of this master: use the key that skein cluster lock printed")]
+    #[error("this is not this master's unlock key: use the key that skein cluster lock printed")]
     WrongUnlockKey,
     #[error("this master is not locked")]
     NotLocked,
@@ -137,7 +137,7 @@ pub enum AccessError {
         "the masters do not recognize this node's key: join with a token from skein cluster join-token node"
     )]
     UnknownNode,
-    #[error("the key of this node has expired: its agent has to renew it")]
+    #[error("this node's key has expired: the agent must renew it")]
     KeyExpired,
     #[error("this connection belongs to node {node}, which cannot act on behalf of another node")]
     OtherNode { node: String },
@@ -195,10 +195,10 @@ pub enum SessionError {
     NoHello { within: Duration },
     #[error("a Hello is only allowed as the first message of a session")]
     SecondHello,
-    #[error("message without content")]
+    #[error("empty message")]
     Empty,
     #[error(
-        "the agent of version {agent} speaks protocol {theirs}, and this master of version {master} speaks {ours}: upgrade \
+        "the agent (version {agent}) speaks protocol {theirs}, but this master (version {master}) speaks {ours}: upgrade \
          {upgrade}"
     )]
     OtherProtocol {
@@ -215,9 +215,9 @@ pub enum SessionError {
     OtherCluster { ours: String, theirs: String },
     #[error("incarnation {theirs} is older than {known}: another agent with this node id has started since")]
     OldIncarnation { theirs: u64, known: u64 },
-    #[error("the agent has seen a leader of term {theirs}, which is later than {ours}")]
+    #[error("the agent has seen a leader in term {theirs}, which is later than {ours}")]
     OldTerm { theirs: u64, ours: u64 },
-    #[error("a newer session of this node took over")]
+    #[error("a newer session for this node took over")]
     Replaced,
     #[error("the node was removed from the cluster")]
     NodeRemoved,

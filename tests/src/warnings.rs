@@ -4,7 +4,7 @@
 //! only on a slow machine, so the tests that expect them would rarely show that a message was reworded.
 
 /// From masters whose peers are killed, or stopped one by one as at the end of every test.
-pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "cannot hand over leadership"];
+pub const STOPPED_MASTERS: &[&str] = &["master unreachable", "cannot transfer leadership"];
 /// From a master that starts before its peers.
 pub const FORMING: &[&str] = &["waiting for all initial masters to respond"];
 /// From masters that run longer than their agents.
@@ -21,4 +21,4 @@ pub const REFUSED_AGENT: &[&str] = &["the master rejected this node or is incomp
 pub const KILLED_INSTANCE: &[&str] = &["instance ejected after repeated failures"];
 /// From masters and agents whose clocks jump.
 pub const WRONG_CLOCKS: &[&str] =
-    &["the clock was set forward", "the clock was changed", "the key of this node has expired"];
+    &["the clock was set forward", "the clock was changed", "this node's key has expired"];

@@ -26,7 +26,7 @@ fn port() -> v1::PortBalance {
         ..endpoint("web.1", 300, 0.75)
     };
     let out = v1::EndpointBalance {
-        out: vec!["too many connection failures: ejected on 1 of 3 nodes (n2), 21 s more".to_owned()],
+        out: vec!["too many connection failures: ejected on 1 of 3 nodes (n2), 21 s remaining".to_owned()],
         ..endpoint("web.2", 100, 0.25)
     };
     v1::PortBalance {

@@ -77,7 +77,7 @@ impl fmt::Display for Decision {
         match self.reason {
             ScalingReason::Stopped => return f.write_str(": stopped by a user"),
             ScalingReason::Off => return f.write_str(": autoscaling is off"),
-            ScalingReason::Woken => f.write_str(": requests are waiting for it")?,
+            ScalingReason::Woken => f.write_str(": requests are waiting for an instance")?,
             ScalingReason::MetricsBroken => {
                 f.write_str(": scale-down is suspended while a metric is unavailable")?;
             }
@@ -110,8 +110,10 @@ impl Decision {
                 Milli(proposal.value_milli)
             )
         });
-        let limit =
-            self.limits.last().map(|limit| format!("Without {} it would be {}.", limit.kind, limit.from));
+        let limit = self
+            .limits
+            .last()
+            .map(|limit| format!("Without {}, the count would be {}.", limit.kind, limit.from));
         edges.chain(limit).collect()
     }
 }

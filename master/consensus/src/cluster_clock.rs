@@ -78,7 +78,7 @@ impl ClockState {
                 let seconds = time.since(expected).as_secs();
                 tracing::warn!(
                     seconds,
-                    "the clock was set forward; the cluster adopts the new time if it persists for a minute"
+                    "the clock was set forward; the cluster will adopt the new time if it persists for a minute"
                 );
                 instant
             });

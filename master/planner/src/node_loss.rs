@@ -98,7 +98,7 @@ fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &RestoreCandidate<'a>) -> 
     let RestoreCandidate { service, policy, instance, home, known } = waiting;
     let last = known.last.ok_or("it has no backup")?;
     if !policy.allows_restore_from(home.liveness_at, last) {
-        return Err(format!("its last backup, of {last}, is older than x-skein.backup.on_node_loss allows"));
+        return Err(format!("its latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty = matches!(policy.method, BackupMethod::Dump { .. });

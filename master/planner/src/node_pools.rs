@@ -219,7 +219,7 @@ impl PoolController {
         }
         if let Some(why) = unsure {
             for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-                self.notes.entry(pool.id).or_insert_with(|| format!("no node is removed: {why}"));
+                self.notes.entry(pool.id).or_insert_with(|| format!("scale-down is suspended: {why}"));
             }
         }
         steps

@@ -54,7 +54,7 @@ fn usable<'n>(nodes: Vec<&'n Node>, spec: &ServiceSpec, words: &mut Vec<String>)
     if !values.is_empty() {
         let values: Vec<_> = values.into_iter().collect();
         let values = values.join(", ");
-        words.push(format!("spec.placement.tolerations: every node it could use is exclusive to {values}"));
+        words.push(format!("spec.placement.tolerations: every eligible node is exclusive to {values}"));
     }
     nodes
 }
@@ -99,7 +99,9 @@ fn dependencies(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String
         let field = format!("spec.depends_on[{position}]");
         let known = state.service_by_name(name).filter(|service| !service.deleting);
         match known.map(|service| service.spec.mode.is_job()) {
-            None => words.push(format!("{field}.service: {name} does not exist: its dependents wait for it")),
+            None => {
+                words.push(format!("{field}.service: {name} does not exist: its dependents will wait for it"))
+            }
             Some(false) if dependency.condition == DependencyCondition::CompletedSuccessfully => {
                 words.push(format!("{field}.condition: {name} is not a job and never completes"));
             }
@@ -204,7 +206,7 @@ mod tests {
             on("db", DependencyCondition::CompletedSuccessfully),
         ];
         let words = [
-            "spec.depends_on[1].service: cache does not exist: its dependents wait for it",
+            "spec.depends_on[1].service: cache does not exist: its dependents will wait for it",
             "spec.depends_on[2].condition: db is not a job and never completes",
         ];
         assert_eq!(spec_warnings(&cluster.state, &web), words);
@@ -251,7 +253,7 @@ mod tests {
             (busy, vec!["spec.resources.pids: 2000 requested, largest node has 1000"]),
             (
                 with(&["node.name == n1"]),
-                vec!["spec.placement.tolerations: every node it could use is exclusive to gpu"],
+                vec!["spec.placement.tolerations: every eligible node is exclusive to gpu"],
             ),
         ] {
             assert_eq!(spec_warnings(&cluster.state, &given), then);

@@ -102,7 +102,7 @@ impl fmt::Display for RestoreSummary {
         let minutes = clock::now().since(*created_at).as_secs() / 60;
         let age = humantime::format_duration(Duration::from_secs(minutes * 60));
         writeln!(f, "{} is now the only master of its cluster.", me.name)?;
-        writeln!(f, "It has everything up to revision {revision} of {created_at}, {age} ago.")?;
+        writeln!(f, "It has everything up to revision {revision} ({created_at}, {age} ago).")?;
         if let Some(kept) = &self.kept {
             writeln!(f, "The old data is in {}; delete it once the cluster is healthy.", kept.display())?;
         }
@@ -112,7 +112,7 @@ impl fmt::Display for RestoreSummary {
         if self.accepts_plain {
             writeln!(
                 f,
-                "\nwarning: it also accepts plaintext connections, as it did when the backup was taken, \
+                "\nwarning: this master also accepts plaintext connections, as it did when the backup was taken, \
                  until you run"
             )?;
             writeln!(f, "skein cluster secure --finish")?;
@@ -120,7 +120,7 @@ impl fmt::Display for RestoreSummary {
         writeln!(f, "\nnext: start {} with this data directory and its usual settings", me.name)?;
         writeln!(
             f,
-            "It does not change any container until you review what is running and finish the recovery:"
+            "It will not change any containers until you review what is running and finish the recovery:"
         )?;
         writeln!(f, "  skein recovery ls")?;
         writeln!(f, "  skein recovery finish")?;

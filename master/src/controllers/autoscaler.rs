@@ -132,7 +132,7 @@ async fn watch(store: Store, usage: Arc<UsageStore>, autoscaling: Arc<LeaderAuto
         let began = Instant::now();
         // The `ClockSet` alert reports this.
         if beginning.clock_set().is_some() {
-            tracing::warn!("the clock was changed; the autoscaler resets its windows");
+            tracing::warn!("the clock was changed; resetting the autoscaler's windows");
             beginning = ClockAnchor::now();
             autoscaling.keeper().reset_windows();
         }

@@ -106,7 +106,7 @@ async fn detect_failures(store: Store, heard: &NodeContacts, config: LivenessCon
             heard.hold(&judgement.held);
             tracing::warn!(
                 nodes = held,
-                "too many nodes are unresponsive at the same time; their instances are not replaced"
+                "too many nodes are unresponsive at the same time; their instances will not be replaced"
             );
         }
         if judgement.verdicts.is_empty() {

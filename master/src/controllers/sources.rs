@@ -176,17 +176,17 @@ fn prometheus(body: &[u8]) -> Result<u64, MetricSourceError> {
         (Some("scalar"), Some(_)) => result,
         (Some("vector"), Some(series)) => match series.as_slice() {
             [one] => &one["value"],
-            [] => return Err(MetricSourceError("the query returns no data".to_owned())),
+            [] => return Err(MetricSourceError("the query returned no data".to_owned())),
             many => {
                 return Err(MetricSourceError(format!(
-                    "the query returns {} series instead of one: aggregate them with sum()",
+                    "the query returned {} series instead of one: aggregate them with sum()",
                     many.len()
                 )));
             }
         },
         (kind, _) => {
             return Err(MetricSourceError(format!(
-                "the query returns a {}, not a single number",
+                "the query returned a {}, not a single number",
                 kind.unwrap_or("nothing")
             )));
         }

@@ -236,7 +236,7 @@ pub(super) fn token(text: &str, purpose: TokenPurpose) -> Result<TokenText, Viol
     match text.parse::<TokenText>() {
         Ok(token) if token.purpose == purpose => return Ok(token),
         Ok(_) => {
-            found.add("token", "wrong type of token: its prefix shows what it is for");
+            found.add("token", "wrong token type: the prefix indicates a token's purpose");
         }
         Err(error) => found.add("token", error.to_string()),
     }
@@ -328,7 +328,7 @@ fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
     match (matching.next(), matching.next()) {
         (Some(one), None) => return Ok(*one),
         (Some(_), Some(_)) => {
-            found.add("token", format!("several tokens begin with {text}: specify a longer prefix"));
+            found.add("token", format!("multiple tokens start with {text}: specify a longer prefix"));
         }
         (None, _) => found.add("token", format!("there is no token {text:?}: skein token ls lists them")),
     }

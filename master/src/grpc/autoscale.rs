@@ -97,9 +97,9 @@ impl AutoscaleService for Api {
                 let mut explained = explained.map_err(CallError::from)?;
                 let failures = leader.autoscaler.failures(service.id);
                 explained.sentences.extend(
-                    failures
-                        .iter()
-                        .map(|(name, failure)| format!("The source of {name} returns no value: {failure}.")),
+                    failures.iter().map(|(name, failure)| {
+                        format!("The source for {name} returned no value: {failure}.")
+                    }),
                 );
                 Ok(Response::new(explained))
             }

@@ -185,7 +185,7 @@ impl BalanceView<'_> {
             let until = if longest.is_zero() {
                 String::new()
             } else {
-                format!(", {} s more", longest.as_secs().max(1))
+                format!(", {} s remaining", longest.as_secs().max(1))
             };
             let names: Vec<&str> =
                 nodes_out.iter().take(NAMED_NODES).map(|(node, _)| self.node_name(*node)).collect();
@@ -225,7 +225,7 @@ fn by_cause(out: &BTreeMap<NodeId, EjectionStatus>) -> Vec<(&'static str, Vec<(N
         (EjectionCause::Unreachable, "too many connection failures"),
         (EjectionCause::Late, "too many timeouts"),
         (EjectionCause::Broken, "too many connections closed before a response"),
-        (EjectionCause::Check, "checks fail"),
+        (EjectionCause::Check, "failing health checks"),
     ];
     let of = |cause| out.iter().filter(move |(_, out)| out.cause == cause).map(|(node, out)| (*node, *out));
     let found = causes.into_iter().map(|(cause, words)| (words, of(cause).collect::<Vec<_>>()));

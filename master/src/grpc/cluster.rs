@@ -173,7 +173,7 @@ fn check_master(request: &v1::AddMasterRequest) -> Result<(), Violations> {
 fn check_name(name: &str) -> Result<(), Violations> {
     let mut found = Violations::default();
     if name.is_empty() {
-        found.add("name", "the name of a master is required");
+        found.add("name", "a master name is required");
     }
     found.into_result(())
 }

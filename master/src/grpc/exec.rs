@@ -273,7 +273,7 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
         found.add("start.command", limits);
     }
     if start.environment.keys().any(|name| name.is_empty() || name.contains(['=', '\0'])) {
-        found.add("start.environment", "a name must not be empty or contain `=`");
+        found.add("start.environment", "a variable name must not be empty or contain `=`");
     }
     if found.0.is_empty() { Ok(start) } else { Err(found.into()) }
 }
@@ -328,11 +328,12 @@ async fn start_command(
     authorization::authorize_exec(&current_call::caller(), state, instance.service)?;
     let node = instance.node.map(|node| state.node_name(node)).unwrap_or_default();
     let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
-    tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "a command");
+    tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "exec requested");
     let mut agent = open(agents, &instance, &name, &node).await?;
     if start.connect_to.is_some() && !agent.can_connect {
-        let why =
-            format!("the agent of {node} can only run commands: upgrade it to the version of the masters");
+        let why = format!(
+            "the agent on {node} does not support port forwarding: upgrade it to the masters' version"
+        );
         return Err(ExecError::Refused(why).into());
     }
     let message = Some(exec_request::Message::Start(start));

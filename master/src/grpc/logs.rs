@@ -276,7 +276,7 @@ fn request_agent_logs(
     instance: &Instance,
     request: &v1::StreamLogsRequest,
 ) -> Result<AwaitedStream<AgentLogs>, String> {
-    let node = instance.node.ok_or("it has no node yet")?;
+    let node = instance.node.ok_or("the instance has not been scheduled yet")?;
     let ask = |session: &Mailbox, stream_id| {
         session.ask_logs(v1::StartLogs {
             stream_id,

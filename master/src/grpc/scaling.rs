@@ -187,8 +187,8 @@ pub fn explain(
     let record = if last_change { changed() } else { present(service, latest) };
     let Some(record) = record else {
         let name = &service.spec.name;
-        let what = if last_change { "nothing has changed" } else { "nothing has been decided" };
-        let message = format!("{what} for service {name} yet: it is evaluated every few seconds");
+        let what = if last_change { "nothing has changed" } else { "no decision has been made" };
+        let message = format!("{what} for service {name} yet: the autoscaler runs every few seconds");
         return Err(Rejection::FailedPrecondition { message, precondition: Precondition::NotAutoscaled });
     };
     let sentences = sentences(service, &record, latest.filter(|_| !last_change));
@@ -220,7 +220,7 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&LatestD
         ));
     }
     let limit = |limit: &ScalingLimitRecord| {
-        format!("Because of {} it is {} instead of {}.", limit.kind, limit.to, limit.from)
+        format!("Because of {}, the count is {} instead of {}.", limit.kind, limit.to, limit.from)
     };
     lines.extend(record.limits.iter().map(limit));
     if latest.is_some_and(|latest| !latest.complete) && policy.is_some_and(by_balancers) {
@@ -241,7 +241,7 @@ fn by_balancers(policy: &AutoscalePolicy) -> bool {
 }
 
 fn sentence(proposal: &ProposalRecord) -> String {
-    let what = if proposal.source == ProposalSource::Forecast { "The forecast of " } else { "" };
+    let what = if proposal.source == ProposalSource::Forecast { "The forecast for " } else { "" };
     let metric = &proposal.metric;
     match proposal.replicas {
         Err(broken) => format!("{metric} cannot be read: {broken}."),

@@ -397,11 +397,11 @@ async fn restore(
 /// Rejects a node on which the replica could not run afterwards.
 fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
     let why = match (node.liveness, node.availability) {
-        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => "has a replica of its own",
+        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => "has its own replica",
         (Liveness::Unknown | Liveness::Down, _) => "is unreachable: choose another node with --to NODE",
         (Liveness::Ready, Availability::Active) => return Ok(()),
         (Liveness::Ready, _) => {
-            "does not accept instances: run skein node activate, or choose another node with --to NODE"
+            "is not accepting instances: run skein node activate, or choose another node with --to NODE"
         }
     };
     Err(VolumeError::Unreachable { node: node.description.name.clone(), why: why.to_owned() })

@@ -36,7 +36,7 @@ const MAX_PASSWORD: usize = 1_024;
 pub enum EmailError {
     #[error("{address:?} is not a valid email address")]
     Address { address: String, source: lettre::address::AddressError },
-    #[error("the message cannot be written")]
+    #[error("the message cannot be built")]
     Message(#[from] lettre::error::Error),
     #[error("the password in {path} cannot be read")]
     Password { path: PathBuf, source: io::Error },

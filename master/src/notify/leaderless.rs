@@ -56,7 +56,7 @@ async fn watch(store: Store, notifier: Notifier) {
                 Ok(()) => outage.note(notice, now),
                 Err(error) => {
                     let (error, receiver) = (&error as &dyn Error, &notice.receiver.name);
-                    tracing::warn!(error, receiver, "notification of the missing leader failed; retrying");
+                    tracing::warn!(error, receiver, "no-leader notification failed; retrying");
                 }
             }
         }

@@ -207,7 +207,7 @@ impl ExternalGrpc {
             answer.node_info
         } else {
             let read = wire::KubernetesNode::decode(answer.node_bytes.as_slice());
-            Some(read.map_err(|error| self.invalid_response(format!("its template: {error}")))?)
+            Some(read.map_err(|error| self.invalid_response(format!("node template: {error}")))?)
         };
         node.map(|node| template(&node)).transpose().map_err(|reason| self.invalid_response(reason))
     }
@@ -310,7 +310,7 @@ fn template(node: &wire::KubernetesNode) -> Result<NodeTemplate, String> {
     let free = |name: &str| status.allocatable.get(name).or_else(|| status.capacity.get(name));
     let amount = |name: &str, quantity: Option<&wire::KubernetesQuantity>| match quantity {
         Some(quantity) => quantity::thousandths(&quantity.string)
-            .ok_or_else(|| format!("its template: {name} of {:?}", quantity.string)),
+            .ok_or_else(|| format!("node template: invalid {name} quantity {:?}", quantity.string)),
         None => Ok(0),
     };
     let capacity = Resources {

@@ -167,7 +167,7 @@ async fn request_cluster_key(
     let pin = join
         .token
         .pin
-        .ok_or_else(|| JoinError::Refused { reason: "it is not a join token for masters".to_owned() })?;
+        .ok_or_else(|| JoinError::Refused { reason: "it is not a master join token".to_owned() })?;
     let trust = ConnectionTrust::cluster(pin)?;
     let until = Instant::now() + ANSWER_WITHIN;
     loop {
@@ -191,7 +191,7 @@ async fn request_cluster_key(
         if Instant::now() >= until {
             return Err(JoinError::NoAnswer { addresses: join.addresses.clone(), reason }.into());
         }
-        tracing::info!(reason, "waiting for a master of the cluster");
+        tracing::info!(reason, "waiting for an existing master");
         sleep(RETRY_AFTER).await;
     }
 }

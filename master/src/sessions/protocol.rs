@@ -30,7 +30,7 @@ mod tests {
                 1,
                 1,
                 Err(format!(
-                    "the agent of version 0.9.1 speaks protocol 1, and this master of version {master} speaks 3 to 5: \
+                    "the agent (version 0.9.1) speaks protocol 1, but this master (version {master}) speaks 3 to 5: \
                      upgrade the agent"
                 )),
             ),
@@ -38,7 +38,7 @@ mod tests {
                 6,
                 8,
                 Err(format!(
-                    "the agent of version 0.9.1 speaks protocol 6 to 8, and this master of version {master} speaks 3 to \
+                    "the agent (version 0.9.1) speaks protocol 6 to 8, but this master (version {master}) speaks 3 to \
                      5: upgrade the masters"
                 )),
             ),

@@ -267,7 +267,7 @@ impl<'a> Session<'a> {
         let removed = succession::removed(&self.context.store.snapshot(), self.context.cluster_id, hello);
         for removed in &removed {
             let node = &hello.description.name;
-            tracing::warn!(%removed, node, "containers of a removed node found; the agent removes them");
+            tracing::warn!(%removed, node, "found containers from a removed node; the agent will remove them");
         }
         removed.iter().map(ToString::to_string).collect()
     }

@@ -11,7 +11,7 @@ pub enum ExecError {
     NotRunning { name: String, phase: String },
     #[error("{name} has no running instance")]
     NoneRunning { name: String },
-    #[error("{node}, the node of {name}, {why}")]
+    #[error("{node}, which runs {name}, {why}")]
     Unreachable { name: String, node: String, why: String },
     #[error("{0}")]
     Refused(String),

@@ -64,13 +64,13 @@ pub enum VolumeError {
     FormerCopy { name: String, node: String },
     #[error("the latest backup of {name} is older than x-skein.backup.on_node_loss allows")]
     TooOld { name: String },
-    #[error("{node} is back")]
+    #[error("{node} is back online")]
     CameBack { node: String },
     #[error("{name} did not stop in time: skein service ps {service}")]
     NotStopped { name: String, service: String },
     #[error("{name} cannot be restored while a recovery is in progress: {why}")]
     RecoveryOpen { name: String, why: String },
-    #[error("volume {volume} on {node} has the data of {replica}: remove the service first")]
+    #[error("volume {volume} on {node} holds data for {replica}: remove the service first")]
     InUse { volume: String, node: String, replica: String },
     #[error(
         "{node} already has a volume {volume}: choose another name, or delete it first: skein volume rm {volume} --node {node}"

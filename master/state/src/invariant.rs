@@ -29,17 +29,17 @@ pub enum InvariantViolation {
     TwoLive { service: ServiceId, slot: Slot, first: InstanceId, second: InstanceId },
     #[error("instance {instance} is on node {node}, which does not exist")]
     UnknownNode { instance: InstanceId, node: NodeId },
-    #[error("instance {instance} runs a spec that is not kept")]
+    #[error("instance {instance} runs a spec that is not stored")]
     UnknownSpec { instance: InstanceId },
     #[error("instance {instance} outlives its service without having been lost")]
     Orphan { instance: InstanceId },
     #[error("instance {instance} is {phase} and its node is {node:?}")]
     PhaseWithoutNode { instance: InstanceId, phase: InstancePhase, node: Option<NodeId> },
-    #[error("instance {instance} was never placed, is not wanted, and is still kept")]
+    #[error("instance {instance} was never placed and is no longer desired, but is still stored")]
     Useless { instance: InstanceId },
-    #[error("specs are kept that nothing uses: {count}")]
+    #[error("unused specs are still stored: {count}")]
     UnusedSpecs { count: usize },
-    #[error("events {first}..={last} are not {count} without gaps")]
+    #[error("events {first}..={last} are not a contiguous sequence of {count}")]
     Events { first: u64, last: u64, count: usize },
     #[error("node {node}: {reserved:?} reserved of {allocatable:?}")]
     Overcommitted { node: NodeId, reserved: Resources, allocatable: Resources },
@@ -47,13 +47,13 @@ pub enum InvariantViolation {
     PortShared { address: String, protocol: Protocol, port: u16, first: InstanceId, second: InstanceId },
     #[error("node {node}: {millis} thousandths of {name} {device} are allocated")]
     DeviceShared { node: NodeId, name: String, device: u16, millis: u32 },
-    #[error("instance {placed} was placed while {before} of its slot may still run")]
+    #[error("instance {placed} was placed while {before} in the same slot may still be running")]
     PlacedTooEarly { placed: InstanceId, before: InstanceId },
-    #[error("run {run} outlives the service it is a run of")]
+    #[error("run {run} outlives its parent service")]
     RunWithoutOwner { run: ServiceId },
-    #[error("service {service} has a schedule and a run of its own, or neither")]
+    #[error("service {service} must have either a schedule or its own run, but not both")]
     ScheduleAndRun { service: ServiceId },
-    #[error("{what} of {object} went back")]
+    #[error("{what} of {object} went backward")]
     WentBack { what: &'static str, object: String },
 }
 

@@ -218,7 +218,7 @@ async fn recovery_finishes_only_after_nodes_have_reported() {
         until("the leader", async || finish().await.err().filter(|status| reason(status).1 != "NO_LEADER"))
             .await;
     assert_eq!(reason(&refused), (Code::Unavailable, "NODES_NOT_REPORTED".to_owned()));
-    assert!(refused.message().contains("what these nodes run: n1."), "{refused}");
+    assert!(refused.message().contains("what these nodes are running: n1."), "{refused}");
 
     let agent = ScriptedAgent::connect(master.api_address(), hello(1)).await;
     assert!(finish().await.is_err(), "it has not told its assignments");

@@ -170,7 +170,10 @@ async fn cluster_is_restored_from_a_scheduled_backup_in_s3() {
         options
     };
     let refused = restore(&options("other")).await.unwrap_err().to_string();
-    assert_eq!(refused, format!("s3://shop/masters: there is no file \"other\"; it contains {}", names[0]));
+    assert_eq!(
+        refused,
+        format!("s3://shop/masters: there is no file \"other\"; the location contains {}", names[0])
+    );
     let restored = restore(&options(&names[0])).await.unwrap();
     assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
 }
@@ -290,7 +293,7 @@ async fn s3_errors_report_the_cause_and_the_remedy() {
     for (answer, advice) in [
         (
             "HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n<Error><Code>AccessDenied</Code><Message>Request has expired</Message></Error>",
-            "correct the one that is wrong",
+            "synchronize their clocks",
         ),
         ("HTTP/1.1 301 Moved\r\nContent-Length: 0\r\n\r\n", "set backup-region"),
         (

@@ -184,7 +184,7 @@ async fn balancer_load_is_available_from_every_master() {
     let (one, two) = (of(ready.instance), of(starting));
     assert_eq!((one.in_flight, one.weight, one.node_name.as_str()), (4, 100, "n1"));
     assert!((one.share - 1.0).abs() < 1e-9 && (one.measured_share - 1.0).abs() < 1e-9);
-    assert_eq!(one.out, ["too many timeouts: ejected on 1 of 1 nodes (n1), 9 s more"]);
+    assert_eq!(one.out, ["too many timeouts: ejected on 1 of 1 nodes (n1), 9 s remaining"]);
     let p50 = one.p50.unwrap().nanos;
     assert!((93_000_000..107_000_000).contains(&p50), "{p50}");
     assert_eq!((two.weight, two.address.as_str()), (0, ""));

@@ -313,7 +313,7 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     assert!(listed.contains(&(&home, true)) && listed.contains(&(&other, false)), "{listed:?}");
     let remove = v1::RemoveVolumeRequest { node: home.clone(), name: "data".to_owned() };
     let refused = volumes.remove_volume(remove.clone()).await.unwrap_err();
-    assert!(refused.message().contains("has the data of db.1"), "{refused}");
+    assert!(refused.message().contains("holds data for db.1"), "{refused}");
 
     let moved_aside = vec!["data.before".to_owned()];
     let restored = RestoreNews::Restored(v1::VolumesRestored { node: other.clone(), moved_aside });

@@ -274,7 +274,7 @@ impl SimCluster {
         }
         // An instance that waits for its backoff also mentions the previous error, such as a port.
         let mut placeable =
-            state.pending().filter(|instance| !instance.explanation.starts_with("waits until"));
+            state.pending().filter(|instance| !instance.explanation.starts_with("backing off until"));
         let crowded =
             placeable.any(|instance| NO_ROOM.iter().any(|reason| instance.explanation.contains(reason)));
         let mut held = 0;

@@ -148,7 +148,7 @@ async fn services_start_in_dependency_order() -> Result<()> {
     let waiting = wait::until("it waits", LIMIT, async || {
         let service = client.service("web").await.map_err(|status| status.to_string())?;
         let said = service.status.clone().unwrap_or_default().message;
-        wait::expect(said.contains("waits for migrate, which does not exist"), || format!("{service:?}"))?;
+        wait::expect(said.contains("waiting for migrate, which does not exist"), || format!("{service:?}"))?;
         Ok(service)
     })
     .await?;

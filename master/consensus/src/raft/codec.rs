@@ -54,7 +54,7 @@ pub enum FrameKind {
 /// Why bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("{length} bytes are too short for a header")]
+    #[error("the data is too short for a header: {length} bytes")]
     Short { length: usize },
     #[error("the data is not in Skein's format: it starts with {found:02x?}")]
     Magic { found: [u8; 2] },

@@ -46,7 +46,7 @@ pub enum FeedEnd {
         resume: Revision,
     },
     /// The state was replaced, so the changes that the reader has received may be wrong. It must read the state again.
-    #[error("the state of this master was replaced")]
+    #[error("this master's state was replaced")]
     Replaced,
     #[error("this master is stopping")]
     Closed,

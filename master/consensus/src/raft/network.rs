@@ -219,7 +219,7 @@ impl AppendResponseStream {
                 Ok(message) => break message,
                 // The latest request may have been sent late in this wait, so wait once more.
                 Err(_) if overdue => {
-                    break Err(Status::deadline_exceeded("the peer does not respond to requests"));
+                    break Err(Status::deadline_exceeded("the peer is not responding to requests"));
                 }
                 Err(_) => overdue = self.sent.load(Ordering::Relaxed) > self.received,
             }

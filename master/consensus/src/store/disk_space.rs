@@ -95,7 +95,7 @@ impl DiskSpace {
             // A few system calls; the reserve is allocated without writing it.
             if let Err(error) = self.check() {
                 let error = &error as &dyn std::error::Error;
-                tracing::debug!(folder = %self.folder.display(), error, "the free space is unknown");
+                tracing::debug!(folder = %self.folder.display(), error, "cannot determine free disk space");
             }
         }
     }
@@ -122,7 +122,7 @@ impl DiskSpace {
                 "the disk is full: new work is rejected until space is freed; deletions are still accepted"
             ),
             (DiskSpaceLevel::Full, _) => {
-                tracing::info!(%folder, free_bytes = free, "space was freed: new work is accepted");
+                tracing::info!(%folder, free_bytes = free, "space was freed: accepting new work again");
             }
             _ => {}
         }

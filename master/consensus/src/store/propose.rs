@@ -165,7 +165,7 @@ impl StoreInner {
             return Ok(());
         }
         let message = format!(
-            "the disk of the leader {} is full. Only deletions are accepted until space is freed",
+            "the disk on the leader {} is full. Only deletions are accepted until space is freed",
             self.identity.name()
         );
         Err(Rejection::FailedPrecondition { message, precondition: Precondition::LimitReached })

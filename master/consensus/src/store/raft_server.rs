@@ -155,7 +155,7 @@ fn decode<T: DeserializeOwned>(kind: FrameKind, bytes: &[u8]) -> Result<T, Statu
 /// The error returned by a master that has no data and cannot participate yet.
 fn no_data_error() -> Status {
     let mut status = Status::failed_precondition(
-        "this master has no data; it participates once the other masters have made it a learner",
+        "this master has no data; it will participate once the other masters have made it a learner",
     );
     status.metadata_mut().insert(EMPTY_KEY, MetadataValue::from_static("1"));
     status

@@ -85,15 +85,15 @@ fn compare_digests(leader: &str, revision: Revision, answers: &[MemberDigest]) -
 /// Why the state of a master was not replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceStateError {
-    #[error("it is no longer a member")]
+    #[error("the diverged master is no longer a member")]
     NoMember,
     #[error("this master did not write a snapshot in time")]
     NoSnapshot,
-    #[error("it has not applied the log up to the snapshot in time")]
+    #[error("the diverged master did not apply the log up to the snapshot in time")]
     Behind,
     #[error("the log could not be applied to the received state")]
     Log(#[from] io::Error),
-    #[error("it did not accept the snapshot")]
+    #[error("the diverged master rejected the snapshot")]
     NotTaken(#[from] Unreachable<TypeConfig>),
     #[error("consensus has stopped")]
     Ended,

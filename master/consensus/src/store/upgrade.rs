@@ -34,7 +34,7 @@ pub enum UpgradeBlocker {
     #[error("{master} is unreachable: start it, or remove it with skein cluster remove-master {master}")]
     Silent { master: String },
     #[error(
-        "the masters have run it for less than {} and can still be downgraded to the previous version",
+        "the masters were upgraded less than {} ago and can still be downgraded to the previous version",
         humantime::format_duration(*.delay)
     )]
     Recent { delay: Duration },
@@ -147,7 +147,7 @@ mod tests {
             ),
             (
                 [newest(), newest(), newest()],
-                "the masters have run it for less than 10m and can still be downgraded to the \
+                "the masters were upgraded less than 10m ago and can still be downgraded to the \
              previous version",
             ),
         ];

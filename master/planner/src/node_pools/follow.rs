@@ -94,7 +94,7 @@ fn match_machines(
             add(&record.name, PoolChange::Seen { provider_id }, String::new());
         } else if machine.state != MachineState::Deleting {
             let name = if machine.name.is_empty() { &machine.provider_id } else { &machine.name };
-            add(name, PoolChange::Adopt { provider_id }, "the provider lists it".to_owned());
+            add(name, PoolChange::Adopt { provider_id }, "listed by the provider".to_owned());
         }
     }
 }
@@ -123,7 +123,7 @@ fn next(
         PoolPhase::Asked | PoolPhase::Arriving => arrival(state, pool, record, listing, unlisted, now),
         PoolPhase::Joined if node.is_none() => {
             if unlisted {
-                return Some((PoolChange::Gone, "the provider no longer lists it".to_owned()));
+                return Some((PoolChange::Gone, "no longer listed by the provider".to_owned()));
             }
             arrival(
                 state,
@@ -139,14 +139,14 @@ fn next(
             lost.then(|| {
                 (
                     PoolChange::Gone,
-                    "the provider no longer lists it, and its agent is not responding".to_owned(),
+                    "no longer listed by the provider, and its agent is not responding".to_owned(),
                 )
             })
         }
         PoolPhase::Cordoned | PoolPhase::Draining => {
             let is_wanted = node.is_some_and(|node| node.availability == Availability::Active);
             if is_wanted {
-                return Some((PoolChange::Keep, "a user reactivated it".to_owned()));
+                return Some((PoolChange::Keep, "reactivated by a user".to_owned()));
             }
             let empty = record.node.is_none_or(|id| state.occupancy(id).instances == 0);
             match record.phase {

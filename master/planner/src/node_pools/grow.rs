@@ -184,24 +184,24 @@ fn refusal(pool: &Pool, listings: &ProviderListings, now: Timestamp, room: u32) 
     if room == 0 {
         let machines = pool.machines();
         return Some(if machines >= spec.max {
-            format!("it cannot scale up: it has {machines} of at most {} nodes", spec.max)
+            format!("cannot scale up: the pool has {machines} of at most {} nodes", spec.max)
         } else {
-            "it cannot scale up: its limits or its hourly budget are exhausted".to_owned()
+            "cannot scale up: the pool's limits or hourly budget are exhausted".to_owned()
         });
     }
     if let Some(size) = pool.manual_size_at(now) {
-        return Some(format!("it cannot scale up: it is manually set to {size} nodes"));
+        return Some(format!("cannot scale up: the pool is manually set to {size} nodes"));
     }
     if is_held(pool, NodeOperation::Create, now) {
-        return Some(format!("it cannot scale up: its provider failed: {}", pool.trouble));
+        return Some(format!("cannot scale up: the provider failed: {}", pool.trouble));
     }
     let cooled = pool.last_shrunk_at.is_none_or(|at| now.since(at) >= spec.pace.cooldown());
     if !cooled {
-        return Some("it cannot scale up: it is in the cooldown after a scale-down".to_owned());
+        return Some("cannot scale up: the pool is in cooldown after a scale-down".to_owned());
     }
     fresh(listings, pool, now)
         .is_none()
-        .then(|| "it cannot scale up: its provider has not responded yet".to_owned())
+        .then(|| "cannot scale up: the provider has not responded yet".to_owned())
 }
 
 /// Lower is better.

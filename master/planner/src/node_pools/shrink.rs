@@ -97,7 +97,7 @@ fn to_idle_node(one: &RemovalCandidate<'_>, quiet: Duration, now: Timestamp) -> 
     let reason = match (one.pool.manual_size_at(now), one.instances) {
         (Some(size), _) if one.at_once => format!("manually set to {size} nodes"),
         (None, _) if one.at_once => format!("at most {} nodes", one.pool.spec.max),
-        (_, 0) => format!("it was empty for {} s", quiet.as_secs()),
+        (_, 0) => format!("empty for {} s", quiet.as_secs()),
         (_, count) => {
             format!("for {} s, its {count} instances would have fit on other nodes", quiet.as_secs())
         }

@@ -16,7 +16,7 @@ use skein_master_state::state::{ClusterState, Service};
 /// The dependencies that the service is still waiting for; `None` = all are satisfied.
 pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String> {
     let missing: Vec<_> = service.spec.depends_on.iter().filter_map(|each| unmet(state, each)).collect();
-    (!missing.is_empty()).then(|| format!("waits for {}", missing.join(" and ")))
+    (!missing.is_empty()).then(|| format!("waiting for {}", missing.join(" and ")))
 }
 
 fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
@@ -89,9 +89,9 @@ fn incomplete(state: &ClusterState, service: &Service) -> Option<String> {
     match latest_run(state, service) {
         Some(JobPhase::Completed) => None,
         Some(JobPhase::Running) => Some(format!("{name} to complete")),
-        Some(JobPhase::Failed) => Some(format!("{name} to complete, which has failed")),
+        Some(JobPhase::Failed) => Some(format!("{name}, which has failed")),
         None if service.spec.schedule.is_some() => Some(format!("a run of {name} to complete")),
-        None => Some(format!("{name} to complete, which is not a job")),
+        None => Some(format!("{name}, which is not a job and never completes")),
     }
 }
 

@@ -18,9 +18,9 @@ pub(super) fn delete(draft: &mut PlanDraft<'_>, service: &Service) {
     for instance in state.instances_of(service.id).filter(|instance| !instance.lost) {
         let down = draft.node_of(instance).is_some_and(|node| node.liveness == Liveness::Down);
         if down {
-            draft.mark_lost(instance, "the service is deleted".to_owned());
+            draft.mark_lost(instance, "the service was deleted".to_owned());
         } else {
-            draft.set_desired(instance, DesiredState::Remove, "the service is deleted");
+            draft.set_desired(instance, DesiredState::Remove, "the service was deleted");
         }
         let goes_with_wish = instance.node.is_none() && draft.stops_instance(instance.id);
         left |= !draft.is_instance_lost(instance) && !goes_with_wish;

@@ -183,7 +183,7 @@ fn verdict(
     }
     let left = wanted.iter().filter(|slot| !done(slot)).count();
     let limit = policy.active_deadline.unwrap_or_default().as_secs();
-    Some((JobVerdict::Fail, format!("not completed within {limit} s: {left} of {} left", wanted.len())))
+    Some((JobVerdict::Fail, format!("did not complete within {limit} s: {left} of {} left", wanted.len())))
 }
 
 /// Whether the slot's instance exited with code 0. Its record may have been removed with its node.

@@ -139,7 +139,7 @@ const fn obstacle(cause: ObstacleCause, message: String) -> Option<ReadinessObst
 fn of_job(run: &JobRun) -> Option<ReadinessObstacle> {
     match run.phase {
         JobPhase::Completed => None,
-        JobPhase::Running => obstacle(ObstacleCause::JobRunning, "the job runs".to_owned()),
+        JobPhase::Running => obstacle(ObstacleCause::JobRunning, "the job is running".to_owned()),
         JobPhase::Failed => obstacle(ObstacleCause::JobFailed, format!("the job has failed: {}", run.reason)),
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn retry(failed: &Instance, now: Timestamp) -> SlotRetry {
         ("", Some(code)) => format!("exit code {code}"),
         (message, _) => message.to_owned(),
     };
-    let explanation = format!("waits until {not_before}: failed {times}, last: {last}");
+    let explanation = format!("backing off until {not_before}: failed {times}, last: {last}");
     SlotRetry { not_before, failures, explanation, moves_to: None }
 }
 

@@ -198,7 +198,7 @@ fn failing_slot_backs_off_exponentially_and_avoids_the_node() {
         cluster.plan_out();
         let waiting = in_slot(&cluster, service, 1);
         assert_eq!(waiting.node, None);
-        assert!(waiting.explanation.starts_with("waits until 2023-"), "{}", waiting.explanation);
+        assert!(waiting.explanation.starts_with("backing off until 2023-"), "{}", waiting.explanation);
         assert!(waiting.explanation.ends_with("last: exit code 1"), "{}", waiting.explanation);
         cluster.pass(Duration::from_secs(seconds - 1));
         assert!(!cluster.step(), "not before its time");
@@ -397,7 +397,7 @@ fn a_successor_waits_until_its_predecessor_has_stopped() {
     cluster.update(service, with_image(spec("web"), "skein-sample:2"));
     cluster.plan_out();
     let new = in_slot(&cluster, service, 1);
-    assert_eq!((new.node, new.explanation.as_str()), (None, "waits until its predecessor has stopped"));
+    assert_eq!((new.node, new.explanation.as_str()), (None, "waiting for its predecessor to stop"));
     cluster.report(old.id, InstancePhase::Stopping);
     assert!(!cluster.step());
     cluster.report(old.id, InstancePhase::Stopped);

@@ -9,7 +9,7 @@ use super::BucketPrefix;
 use crate::http_client::{HttpError, HttpReply};
 
 const OTHER_REGION: &str = "the bucket is in another region: set backup-region";
-const CLOCK: &str = "the clocks of the server and this master differ: correct the one that is wrong";
+const CLOCK: &str = "clock skew between the server and this master is too large: synchronize their clocks";
 const SERVER: &str = "check the S3 server's log";
 const ENDPOINT: &str = "check backup-endpoint, and the network between this master and the server";
 /// Number of existing files that the error for a missing file lists.
@@ -85,8 +85,8 @@ impl BucketError {
     ) -> Self {
         let newest: Vec<String> = files.rev().take(NAMED_FILES).collect();
         let advice = match newest.as_slice() {
-            [] => "it is empty".to_owned(),
-            newest => format!("it contains {}", newest.join(", ")),
+            [] => "the location is empty".to_owned(),
+            newest => format!("the location contains {}", newest.join(", ")),
         };
         Self { advice, ..Self::new(folder, format!("there is no file {file:?}")) }
     }

@@ -18,7 +18,7 @@ fn a_response_must_contain_exactly_one_non_negative_number() {
     let table = [
         (vector(&["42.5"]), Ok(42_500)),
         (r#"{"status":"success","data":{"resultType":"scalar","result":[1,"7"]}}"#.to_owned(), Ok(7_000)),
-        (vector(&[]), Err("returns no data")),
+        (vector(&[]), Err("returned no data")),
         (vector(&["1", "2"]), Err("2 series")),
         (vector(&["NaN"]), Err("NaN")),
         (vector(&["+Inf"]), Err("inf")),

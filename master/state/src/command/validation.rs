@@ -106,16 +106,16 @@ pub(crate) fn node_description(description: &NodeDescription) -> Violations {
     let name = &description.name;
     let is_odd = |c: char| c.is_whitespace() || c.is_control();
     if name.is_empty() || name.len() > MAX_NODE_NAME || name.chars().any(is_odd) {
-        found.add("description.name", format!("1 to {MAX_NODE_NAME} characters without blanks are required"));
+        found.add("description.name", format!("must be 1 to {MAX_NODE_NAME} characters without whitespace"));
     }
     if description.address.is_empty() || description.address.chars().any(char::is_whitespace) {
-        found.add("description.address", "the address that leads to this node's ports is required");
+        found.add("description.address", "an address at which this node is reachable is required");
     }
     if description.capacity.memory_bytes > MAX_MEMORY_BYTES {
-        found.add("description.capacity.memory_bytes", format!("more than {MAX_MEMORY_BYTES}"));
+        found.add("description.capacity.memory_bytes", format!("must be at most {MAX_MEMORY_BYTES}"));
     }
     if description.capacity.cpu_millis > MAX_CPU_MILLIS {
-        found.add("description.capacity.cpu_millis", format!("more than {MAX_CPU_MILLIS}"));
+        found.add("description.capacity.cpu_millis", format!("must be at most {MAX_CPU_MILLIS}"));
     }
     found
 }
@@ -138,7 +138,7 @@ pub(crate) fn silence(silence: &Silence) -> Violations {
 }
 
 /// The rejection message for a silence that ends before it starts, or in the past.
-pub(crate) const SILENCE_IS_OVER: &str = "it would be over before it begins";
+pub(crate) const SILENCE_IS_OVER: &str = "the silence would expire before it starts";
 
 /// Validates a user's change of a node.
 #[must_use]
@@ -267,12 +267,12 @@ mod tests {
                     incarnation: 1,
                     replaces: None,
                 },
-                "invalid: description.name: 1 to 253 characters without blanks are required; \
-                 description.capacity.memory_bytes: more than 1152921504606846976",
+                "invalid: description.name: must be 1 to 253 characters without whitespace; \
+                 description.capacity.memory_bytes: must be at most 1152921504606846976",
             ),
             (silence(&[], 60), "invalid: silence.matchers: at least one is required"),
-            (silence(&["a=b"], 5), "invalid: silence.ends_at: it would be over before it begins"),
-            (silence(&["a=b"], 0), "invalid: silence.ends_at: it would be over before it begins"),
+            (silence(&["a=b"], 5), "invalid: silence.ends_at: the silence would expire before it starts"),
+            (silence(&["a=b"], 0), "invalid: silence.ends_at: the silence would expire before it starts"),
         ] {
             let revision = skein_common::Revision(cluster.state.revision().0 + 1);
             let command = Command { request: None, at: EPOCH, actor: Actor::User, kind };

@@ -52,19 +52,19 @@ fn first_instances_wait_for_dependencies() {
         cluster.create(after(replicated("web", 2), &[("db", Healthy), ("migrate", CompletedSuccessfully)]));
     let app = cluster.create(after(replicated("app", 1), &[("db", Started)]));
     cluster.plan_out();
-    let both = "waits for db, which does not exist and migrate, which does not exist";
+    let both = "waiting for db, which does not exist and migrate, which does not exist";
     assert_eq!(reasons(&cluster, web), [both, both]);
     let db = cluster.create(replicated("db", 1));
     let migrate = cluster.create(after(job("migrate"), &[("db", Healthy)]));
     cluster.plan_out();
-    assert_eq!(reasons(&cluster, app), ["waits for db to start"]);
-    assert_eq!(reasons(&cluster, migrate), ["waits for db to be healthy"]);
+    assert_eq!(reasons(&cluster, app), ["waiting for db to start"]);
+    assert_eq!(reasons(&cluster, migrate), ["waiting for db to be healthy"]);
     report(&mut cluster, db, InstancePhase::Running, None);
     assert!(is_placed(&cluster, app), "{:?}", reasons(&cluster, app));
     assert!(!is_placed(&cluster, migrate));
     report(&mut cluster, db, InstancePhase::Ready, None);
     assert!(is_placed(&cluster, migrate));
-    let one = "waits for migrate to complete";
+    let one = "waiting for migrate to complete";
     assert_eq!(reasons(&cluster, web), [one, one]);
     report(&mut cluster, migrate, InstancePhase::Stopped, Some(0));
     assert!(is_placed(&cluster, web));
@@ -131,7 +131,7 @@ fn dependency_cycles_are_rejected() {
         let outcome = cluster.apply(kind).outcome;
         let Err(Rejection::Invalid { violations }) = outcome else { panic!("{outcome:?}") };
         assert_eq!(violations[0].field, "spec.depends_on[0].service");
-        assert!(violations[0].description.contains("each would wait for the other"));
+        assert!(violations[0].description.contains("dependency cycle"));
     }
     let kind = CommandKind::CreateService { id, spec: Arc::new(after(spec("c"), &[("c", Started)])) };
     assert!(matches!(cluster.apply(kind).outcome, Err(Rejection::Invalid { .. })));
@@ -148,7 +148,7 @@ fn job_deadline_starts_when_dependencies_are_met() {
     cluster.plan_out();
     cluster.pass(std::time::Duration::from_secs(60));
     cluster.plan_out();
-    assert_eq!(reasons(&cluster, sum), ["waits for db to be healthy"]);
+    assert_eq!(reasons(&cluster, sum), ["waiting for db to be healthy"]);
     report(&mut cluster, db, InstancePhase::Ready, None);
     let started = cluster.state.service(sum).and_then(|s| s.job.clone()).map(|run| run.started_at);
     assert_eq!(started, Some(cluster.now));

@@ -33,7 +33,7 @@ use crate::scheduler::{
     PlacementItem, Preemption, Scheduler,
 };
 
-const WAITS_FOR_PREDECESSOR: &str = "waits until its predecessor has stopped";
+const WAITS_FOR_PREDECESSOR: &str = "waiting for its predecessor to stop";
 
 /// An instance that needs a node, from the state or created by this plan.
 #[derive(Clone, Copy)]
@@ -203,7 +203,7 @@ impl<'a> PlanDraft<'a> {
         }
         let run = self.state.service(waiting.service);
         if let Some(earlier) = run.and_then(|run| scheduled_jobs::replaced_run(self.state, run)) {
-            self.explain(waiting, &format!("waits until {earlier} has stopped"));
+            self.explain(waiting, &format!("waiting for {earlier} to stop"));
             return false;
         }
         if let Some(cause) = self.state.stopped_for(waiting.service, waiting.slot) {
@@ -258,7 +258,7 @@ impl<'a> PlanDraft<'a> {
     ) {
         let missing = self.missing_of_gang(group, items.spec);
         if missing > 0 {
-            let text = format!("waits for {missing} more instances of its gang");
+            let text = format!("waiting for {missing} more instances in its gang");
             return group.iter().for_each(|waiting| self.explain(waiting, &text));
         }
         if self.is_full(self.plan.place.len() + group.len() - 1) {

@@ -134,7 +134,7 @@ fn job_fails_when_its_deadline_is_exceeded() {
     cluster.now = due;
     cluster.settle();
     assert_eq!(run(&cluster, service).phase, JobPhase::Failed);
-    assert_eq!(run(&cluster, service).reason, "not completed within 60 s: 1 of 2 left");
+    assert_eq!(run(&cluster, service).reason, "did not complete within 60 s: 1 of 2 left");
     assert!(live(&cluster, service).is_empty());
 }
 

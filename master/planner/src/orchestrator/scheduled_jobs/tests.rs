@@ -195,7 +195,7 @@ fn replacing_run_waits_for_the_previous_run_to_stop() {
     wake(&mut cluster);
     let next = runs(&cluster, owner)[0].id;
     let waits = |cluster: &Cluster| cluster.live(next)[0].explanation.clone();
-    assert_eq!(waits(&cluster), "waits until backup-20231114t2214 has stopped");
+    assert_eq!(waits(&cluster), "waiting for backup-20231114t2214 to stop");
     // The termination of the old run triggers planning for the new one.
     let old =
         cluster.state.instances().find(|instance| instance.service != next).expect("the old run's").clone();
@@ -424,10 +424,10 @@ fn depends_on_a_schedule_waits_for_its_latest_run() {
     let depends_on = vec![Dependency { service: "backup".to_owned(), condition }];
     let web = cluster.create(ServiceSpec { depends_on, ..spec("web") });
     cluster.plan_out();
-    assert_eq!(cluster.live(web)[0].explanation, "waits for a run of backup to complete");
+    assert_eq!(cluster.live(web)[0].explanation, "waiting for a run of backup to complete");
     wake(&mut cluster);
     cluster.plan_out();
-    assert_eq!(cluster.live(web)[0].explanation, "waits for backup to complete");
+    assert_eq!(cluster.live(web)[0].explanation, "waiting for backup to complete");
     finish(&mut cluster, 0);
     assert!(cluster.live(web).iter().all(|i| i.node.is_some()), "{:?}", cluster.live(web)[0].explanation);
 }

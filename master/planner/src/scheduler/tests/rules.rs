@@ -62,7 +62,7 @@ fn hard_spread_leaves_violating_instances_pending() {
     assert_eq!(per_zone(&cluster, &told), BTreeMap::from([("a".to_owned(), 2), ("b".to_owned(), 1)]));
     assert_eq!(
         told[3],
-        "5 nodes: 3 insufficient memory, 1 too many of the service in the same node.labels.zone, 1 without \
+        "5 nodes: 3 insufficient memory, 1 with too many replicas in the same node.labels.zone, 1 without \
          node.labels.zone"
     );
     // There are two zones where three are required, so none may have more instances than the skew.
@@ -89,7 +89,7 @@ fn max_replicas_per_node_is_enforced() {
     let mut asked = spec("web");
     asked.placement.max_replicas_per_node = Some(2);
     let told = chosen(&cluster, &place(&cluster, &asked, items(5)));
-    assert_eq!(told[4], "2 nodes: 2 already 2 of the service");
+    assert_eq!(told[4], "2 nodes: 2 already at the limit of 2 per node");
 }
 
 #[test]
