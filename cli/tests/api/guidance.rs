@@ -58,7 +58,7 @@ async fn node_removal_lists_lost_volumes() {
 async fn failed_node_removal_suggests_force() {
     let world = world();
     world.lock().unwrap().nodes = vec![node("n1")];
-    let said = "node n1 is Unknown: stop its agent and wait until it is Down, or use force";
+    let said = "node n1 is Unknown: stop its agent and wait until the node is Down, or use force";
     let refusal = status(Code::FailedPrecondition, "FAILED_PRECONDITION", said);
     world.lock().unwrap().refusals.insert("delete_node", [refusal].into());
     let a = serve("a", &world).await;

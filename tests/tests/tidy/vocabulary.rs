@@ -26,15 +26,7 @@ const WORDS: &[(&str, &str)] = &[
 ];
 
 /// Released names, and text that the planner reads back from stored instances.
-const ALLOWED: &[&str] = &[
-    "--folder",
-    "string folder =",
-    "audit-strangers",
-    "gives way to",
-    // Rejections are stored in `RecordedRequest::outcome`, which is part of the state digest.
-    "has no rollout under way",
-    "another rebalancing is under way",
-];
+const ALLOWED: &[&str] = &["--folder", "string folder =", "audit-strangers", "gives way to"];
 
 /// Paths that users do not read, or that still have to be reworded.
 const EXEMPT: &[&str] = &["proto/external/", "agent/src/runtime/fake"];

@@ -123,7 +123,7 @@ fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejectio
 
 fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> ApplyCommandResult {
     let TokenKind::Login { user } = valid(step, digest)?.kind.clone() else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not for logins"));
+        return Err(precondition(Precondition::InvalidToken, "this token is not a login token"));
     };
     let kind = TokenKind::Api { user: user.clone() };
     let api = Arc::new(Token { kind, created_at: step.state.time, ..Token::clone(api) });
@@ -147,7 +147,7 @@ fn join_node(
     }
     let token = valid(step, digest)?;
     let TokenKind::Node { uses_left, name: only } = &token.kind else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not for nodes"));
+        return Err(precondition(Precondition::InvalidToken, "this token is not a node join token"));
     };
     if !only.is_empty() && only != name {
         let message = format!("this token is for node {only}, not for {name}");
@@ -157,8 +157,8 @@ fn join_node(
     let owner = step.state.node(node).map(|known| known.description.name.clone());
     if step.state.access.node_keys.contains_key(&node) && owner.is_some_and(|owner| owner != *only) {
         let message = format!(
-            "this node has a key already: to replace it, use a token for this node alone, from skein cluster join-token \
-             node --node {name}"
+            "this node already has a key: to replace the key, create a token for this node with skein cluster \
+             join-token node --node {name}"
         );
         return Err(precondition(Precondition::InvalidToken, message));
     }
@@ -281,7 +281,7 @@ fn require_tls(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
 fn stale_key() -> Rejection {
     precondition(
         Precondition::StaleKey,
-        "the cluster key or a secret was changed at the same time: try again",
+        "the cluster key or a secret was modified concurrently: retry the request",
     )
 }
 

@@ -55,7 +55,7 @@ pub(super) fn create_silence(step: &mut ApplyContext<'_>, silence: &Arc<Silence>
     if alerts.silences.len() >= MAX_SILENCES {
         return Err(precondition(
             Precondition::LimitReached,
-            format!("there are {MAX_SILENCES} silences; the oldest go some days after their end"),
+            format!("limit of {MAX_SILENCES} silences reached; expired silences are deleted after 5 days"),
         ));
     }
     Arc::make_mut(&mut step.state.alerts).silences.insert(silence.id, silence.clone());

@@ -99,8 +99,8 @@ pub(super) fn scale_manually(
         return Err(precondition(
             Precondition::OutOfBounds,
             format!(
-                "{replicas} is outside of {} to {}, within which the autoscale policy of service {} keeps it: change min or \
-             max of the policy, or set its mode to off, and apply; 0 stops the service",
+                "cannot scale to {replicas}, outside the autoscaling range of {} to {} for service {}: change the \
+                 policy's min or max, or set its mode to off, then apply; to stop the service, scale it to 0",
                 policy.min, policy.max, service.spec.name
             ),
         ));

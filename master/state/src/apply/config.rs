@@ -29,7 +29,7 @@ pub(super) fn create(
     }
     let kept: usize = step.state.configs().map(|config| config.spec.content.len()).sum();
     if kept + spec.content.len() > MAX_ALL_CONFIG_BYTES {
-        let message = format!("all configs together may have {MAX_ALL_CONFIG_BYTES} bytes, and have {kept}");
+        let message = format!("total config size would exceed {MAX_ALL_CONFIG_BYTES} bytes ({kept} in use)");
         return Err(precondition(Precondition::LimitReached, message));
     }
     let (created_at, created_revision) = (step.state.time, step.state.revision);
@@ -66,7 +66,7 @@ pub(super) fn resolve(state: &ClusterState, spec: &Arc<ServiceSpec>) -> Result<A
     let config = |name: &str| state.config_by_name(name).map(|config| config.id);
     let mut found = |name: &str, kind: &str, id: Option<ConfigId>, field: String| {
         if id.is_none() {
-            let description = format!("there is no {kind} {name:?}: create it first");
+            let description = format!("{kind} {name:?} does not exist: create it first");
             violations.push(FieldViolation { field, description });
         }
         id
@@ -142,7 +142,7 @@ mod tests {
             cluster.apply(CommandKind::CreateService { id, spec: Arc::new(spec) })
         };
         let refused = create(&mut cluster, naming(spec("web"), "a"));
-        assert!(said(&refused).contains("spec.container.configs[0].config: there is no config \"a\""));
+        assert!(said(&refused).contains("spec.container.configs[0].config: config \"a\" does not exist"));
         assert_eq!(
             made(&mut cluster, 1, "a", "x").outcome,
             Ok(CommandOutcome::Config(ConfigId::from_random(1)))
@@ -187,6 +187,6 @@ mod tests {
         for number in 0..fit {
             assert!(made(&mut cluster, number as u64 + 1, &format!("c{number}"), &large).outcome.is_ok());
         }
-        assert!(said(&made(&mut cluster, 9_999, "more", &large)).contains("all configs together"));
+        assert!(said(&made(&mut cluster, 9_999, "more", &large)).contains("total config size"));
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn register(
             return Err(precondition(
                 Precondition::NodeConflict,
                 format!(
-                    "node {} is already registered with incarnation {}, which is later than {incarnation}: two agents share a data directory, or it was restored from a copy",
+                    "node {} is already registered with incarnation {}, which is newer than {incarnation}: two agents share a data directory, or the directory was restored from a copy",
                     node.description.name, node.incarnation
                 ),
             ));
@@ -242,7 +242,7 @@ fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
         return Err(precondition(
             Precondition::InUse,
             format!(
-                "node {name} is {:?}: stop its agent and wait until it is Down, or use force",
+                "node {name} is {:?}: stop its agent and wait until the node is Down, or use force",
                 node.liveness
             ),
         ));
@@ -256,7 +256,7 @@ fn check_idle(state: &ClusterState, node: &Node) -> Result<(), Rejection> {
         return Err(precondition(
             Precondition::InUse,
             format!(
-                "node {name} still holds {live} instances that have not been replaced: wait, or use force"
+                "node {name} still has {live} instances: wait until they have been replaced, or use force"
             ),
         ));
     }
@@ -270,12 +270,12 @@ fn check_name_is_free(state: &ClusterState, id: NodeId, name: &str) -> Result<()
         Precondition::NodeConflict,
         if idle {
             format!(
-                "the name {name} belongs to node {}, which is down and runs nothing: remove it first (skein node rm {name})",
+                "the name {name} belongs to node {}, which is down and has no active instances: remove that node first (skein node rm {name})",
                 owner.id
             )
         } else {
             format!(
-                "the name {name} belongs to node {}, which is in use: start this agent with another name",
+                "the name {name} belongs to node {}, which is in use: start this agent with a different name",
                 owner.id
             )
         },

@@ -67,7 +67,7 @@ pub(super) fn update(
         return Err(precondition(
             Precondition::InUse,
             format!(
-                "pool {} has {} nodes: its name and the kind of its provider stay until they are gone",
+                "pool {} has {} nodes: its name and provider type cannot be changed until the pool is empty",
                 pool.spec.name,
                 pool.nodes.len()
             ),
@@ -93,14 +93,14 @@ pub(super) fn scale(
         if spec.provider.is_static() {
             return Err(precondition(
                 Precondition::WrongMode,
-                format!("pool {name} is static: nobody can make or take its nodes"),
+                format!("pool {name} is static and cannot be scaled: add or remove nodes manually"),
             ));
         }
         if size.nodes < spec.min || size.nodes > spec.max {
             return Err(precondition(
                 Precondition::OutOfBounds,
                 format!(
-                    "pool {name} has from {} to {} nodes: change min or max for {}",
+                    "pool {name} is limited to between {} and {} nodes: change min or max to scale it to {}",
                     spec.min, spec.max, size.nodes
                 ),
             ));
@@ -133,7 +133,7 @@ pub(super) fn delete(
         return Err(precondition(
             Precondition::InUse,
             format!(
-                "pool {name} has {} nodes: set min to 0 and wait until they are gone, or use force to leave them as they are",
+                "pool {name} has {} nodes: set min to 0 and wait until the pool is empty, or use force to delete the pool and keep its nodes",
                 pool.nodes.len()
             ),
         ));

@@ -30,7 +30,7 @@ pub(super) fn begin(
         Some(run) => {
             return Err(precondition(
                 Precondition::Busy,
-                format!("another rebalancing is under way ({}): wait, or stop it first", run.cause),
+                format!("another rebalance is in progress ({}): wait for it, or stop it first", run.cause),
             ));
         }
         None => {}

@@ -72,7 +72,7 @@ pub(super) fn control(
         let to = to.or_else(|| before(&service)).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
-                format!("service {name} has no earlier generation to go back to"),
+                format!("service {name} has no earlier generation to roll back to"),
             )
         })?;
         return roll_back_to(step, &service, to, None);
@@ -80,7 +80,7 @@ pub(super) fn control(
     let Some(rollout) = service.rollout.clone().filter(Rollout::is_in_progress) else {
         return Err(precondition(
             Precondition::NoRollout,
-            format!("service {name} has no rollout under way"),
+            format!("service {name} has no rollout in progress"),
         ));
     };
     let (at, since) = (step.state.time, step.state.revision);

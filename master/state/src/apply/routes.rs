@@ -131,7 +131,7 @@ mod tests {
         let mut cluster = Cluster::new(1);
         let missing = create(&mut cluster, 1, routed("shop", None, &[("shop.example", 443, true)]));
         assert!(
-            missing.contains("spec.routes[0].tls.certificate: there is no config or secret \"cert\""),
+            missing.contains("spec.routes[0].tls.certificate: config or secret \"cert\" does not exist"),
             "{missing}"
         );
         let empty =

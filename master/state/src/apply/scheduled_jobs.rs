@@ -163,7 +163,7 @@ pub(super) fn run_now(
         let mode = service.spec.mode.name();
         return Err(precondition(
             Precondition::WrongMode,
-            format!("service {name} is {mode}: only a job is run"),
+            format!("service {name} is a {mode} service: only jobs can be run"),
         ));
     }
     if service.spec.schedule.is_none() {
@@ -184,7 +184,7 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
     if service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Running) {
         return Err(precondition(
             Precondition::Busy,
-            format!("job {name} still runs: wait for its end, or remove it"),
+            format!("job {name} is still running: wait for it to finish, or remove it"),
         ));
     }
     let again = rollout::begin(step, service, service.spec.clone(), false);

@@ -106,7 +106,7 @@ pub(super) fn scale(
         return Err(precondition(
             Precondition::WrongMode,
             format!(
-                "service {} is {}: it has no replicas to scale",
+                "service {} is a {} service and cannot be scaled",
                 service.spec.name,
                 service.spec.mode.name()
             ),
@@ -173,7 +173,7 @@ pub(super) fn check_no_run(state: &ClusterState, service: &Service) -> Result<()
     Err(precondition(
         Precondition::Immutable,
         format!(
-            "{} is a run of {owner} and cannot be changed: change {owner}, and its later runs follow",
+            "{} is a run of {owner} and cannot be changed: update {owner} instead, which affects future runs",
             service.spec.name
         ),
     ))
@@ -188,7 +188,7 @@ fn check_no_cycle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Reject
             if name == spec.name {
                 let field = format!("spec.depends_on[{position}].service");
                 let description = format!(
-                    "{} waits, directly or not, for {}: each would wait for the other",
+                    "dependency cycle: {} depends on {}, directly or indirectly",
                     dependency.service, spec.name
                 );
                 return Err(Rejection::Invalid { violations: vec![FieldViolation { field, description }] });
@@ -221,7 +221,7 @@ fn check_same_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), 
         return Err(precondition(
             Precondition::Immutable,
             format!(
-                "spec.name cannot change from {:?} to {:?}: create a new service",
+                "spec.name cannot be changed from {:?} to {:?}: create a new service",
                 before.name, after.name
             ),
         ));
@@ -232,7 +232,7 @@ fn check_same_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), 
     Err(precondition(
         Precondition::Immutable,
         format!(
-            "spec.mode cannot change from {} to {}: create a new service",
+            "spec.mode cannot be changed from {} to {}: create a new service",
             before.mode.name(),
             after.mode.name()
         ),

@@ -213,7 +213,7 @@ fn scaling_changes_replicas_only() {
     let everywhere = cluster.create(global("agent"));
     let applied =
         cluster.apply(CommandKind::ScaleService { id: everywhere, expected: None, replicas: 3, stops: true });
-    assert!(refused(&applied).contains("is global"));
+    assert!(refused(&applied).contains("is a global service"));
     let applied =
         cluster.apply(CommandKind::ScaleService { id, expected: None, replicas: u32::MAX, stops: true });
     assert!(matches!(applied.outcome, Err(Rejection::Invalid { .. })));
@@ -350,7 +350,7 @@ fn node_deletion_requires_a_down_node_without_live_instances() {
     let id = cluster.node("n1");
     assert!(refused(&cluster.apply(delete(id, false))).contains("is Ready"));
     cluster.judge(id, Liveness::Down);
-    assert!(refused(&cluster.apply(delete(id, false))).contains("still holds 1"));
+    assert!(refused(&cluster.apply(delete(id, false))).contains("still has 1"));
     cluster.plan_out();
     assert_eq!(reasons(&cluster.accept(delete(id, false))), ["NodeRemoved"], "its instance is lost");
     assert_invariants(&cluster);

@@ -60,8 +60,7 @@ fn follow(
             // A failed restore can only be retried, because the volumes may be incomplete.
             let is_in_the_way = |present: &StopCause| present.is_under_way() || *cause == StopCause::Backup;
             if known.stopped_for.as_ref().is_some_and(is_in_the_way) {
-                let message =
-                    format!("{name} is stopped for a backup or a restore, which has not succeeded yet");
+                let message = format!("{name} is stopped for a backup or restore that has not succeeded yet");
                 return Err(precondition(Precondition::Busy, message));
             }
             stop(step, service, slot, cause);

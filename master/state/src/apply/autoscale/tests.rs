@@ -149,7 +149,7 @@ fn manual_scale_sets_a_floor_and_is_rejected_outside_the_bounds() {
     for outside in [1, 10] {
         let refused =
             cluster.apply(CommandKind::ScaleService { id, expected: None, replicas: outside, stops: true });
-        assert!(refused.outcome.unwrap_err().to_string().contains("max of the policy"));
+        assert!(refused.outcome.unwrap_err().to_string().contains("policy's min or max"));
     }
     cluster.scale(id, 6);
     let state = cluster.state.service(id).unwrap().autoscale.clone().unwrap();
