@@ -58,7 +58,7 @@ async fn node_removal_lists_lost_volumes() {
 async fn failed_node_removal_suggests_force() {
     let world = world();
     world.lock().unwrap().nodes = vec![node("n1")];
-    let said = "node n1 is Unknown: stop its agent and wait until it is Down, or use force";
+    let said = "node n1 is Unknown: stop its agent and wait until the node is Down, or use force";
     let refusal = status(Code::FailedPrecondition, "FAILED_PRECONDITION", said);
     world.lock().unwrap().refusals.insert("delete_node", [refusal].into());
     let a = serve("a", &world).await;
@@ -101,7 +101,7 @@ async fn a_file_that_is_too_large_is_not_read() {
         ("alert apply -f big", "16 MiB"),
     ] {
         let ended = skein_in(folder.path(), &["127.0.0.1:1"], line, std::future::pending()).await;
-        let said = format!("skein: big: the file has 3 GiB; the limit is {limit}\n");
+        let said = format!("skein: big: the file is 3 GiB; the limit is {limit}\n");
         assert_eq!((ended.code, ended.err), (64, said), "{line}");
     }
 }

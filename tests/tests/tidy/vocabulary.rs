@@ -29,12 +29,7 @@ const WORDS: &[(&str, &str)] = &[
 const ALLOWED: &[&str] = &["--folder", "string folder =", "audit-strangers", "gives way to"];
 
 /// Paths that users do not read, or that still have to be reworded.
-const EXEMPT: &[&str] = &[
-    "proto/external/",
-    "agent/src/runtime/fake",
-    // These strings become part of the replicated state, in which masters of all versions must agree.
-    "master/state/src/apply/",
-];
+const EXEMPT: &[&str] = &["proto/external/", "agent/src/runtime/fake"];
 
 /// Returns the lines of the manual, the API and `--help`, or the string literals of the product's code.
 fn user_text(file: &SourceFile) -> Vec<&str> {

@@ -81,7 +81,7 @@ fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
         access.users.remove(name);
         access.keep_tokens(|token| token.user() != Some(name));
     });
-    announce(step, "UserDeleted", format!("user {name} deleted, with all tokens"))
+    announce(step, "UserDeleted", format!("user {name} deleted and their tokens revoked"))
 }
 
 fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommandResult {
@@ -94,10 +94,10 @@ fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommand
         access.tokens.insert(token.digest, token.clone());
     });
     let purpose = match &token.kind {
-        TokenKind::Login { user } => format!("for a login of {user}"),
-        TokenKind::Api { user } => format!("for calls of {user}"),
-        TokenKind::Node { .. } => "for nodes that join".to_owned(),
-        TokenKind::Master => "for masters that join".to_owned(),
+        TokenKind::Login { user } => format!("for login as {user}"),
+        TokenKind::Api { user } => format!("for API access as {user}"),
+        TokenKind::Node { .. } => "for joining nodes".to_owned(),
+        TokenKind::Master => "for joining masters".to_owned(),
     };
     announce(step, "TokenCreated", format!("token {} created {purpose}", token.digest.short()))
 }
@@ -123,7 +123,7 @@ fn valid(step: &ApplyContext<'_>, digest: Digest) -> Result<Arc<Token>, Rejectio
 
 fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> ApplyCommandResult {
     let TokenKind::Login { user } = valid(step, digest)?.kind.clone() else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not for logins"));
+        return Err(precondition(Precondition::InvalidToken, "this token is not a login token"));
     };
     let kind = TokenKind::Api { user: user.clone() };
     let api = Arc::new(Token { kind, created_at: step.state.time, ..Token::clone(api) });
@@ -147,7 +147,7 @@ fn join_node(
     }
     let token = valid(step, digest)?;
     let TokenKind::Node { uses_left, name: only } = &token.kind else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not for nodes"));
+        return Err(precondition(Precondition::InvalidToken, "this token is not a node join token"));
     };
     if !only.is_empty() && only != name {
         let message = format!("this token is for node {only}, not for {name}");
@@ -157,8 +157,8 @@ fn join_node(
     let owner = step.state.node(node).map(|known| known.description.name.clone());
     if step.state.access.node_keys.contains_key(&node) && owner.is_some_and(|owner| owner != *only) {
         let message = format!(
-            "this node has a key already: to replace it, use a token for this node alone, from skein cluster join-token \
-             node --node {name}"
+            "this node already has a key: to replace the key, create a token for this node with skein cluster \
+             join-token node --node {name}"
         );
         return Err(precondition(Precondition::InvalidToken, message));
     }
@@ -281,7 +281,7 @@ fn require_tls(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
 fn stale_key() -> Rejection {
     precondition(
         Precondition::StaleKey,
-        "the cluster key or a secret was changed at the same time: try again",
+        "the cluster key or a secret was modified concurrently: retry the request",
     )
 }
 
@@ -320,13 +320,13 @@ fn replace_cluster_key(
     if !is_new {
         return Ok(CommandOutcome::Done);
     }
-    announce(step, "ClusterKeyReplaced", format!("the cluster has a new key, {}", new.short()))
+    announce(step, "ClusterKeyReplaced", format!("cluster key rotated to {}", new.short()))
 }
 
 fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>) -> ApplyCommandResult {
     let message = match unlock_key {
-        Some(_) => "masters that start wait for skein cluster unlock",
-        None => "masters start without skein cluster unlock",
+        Some(_) => "locking enabled: masters require skein cluster unlock at startup",
+        None => "locking disabled: masters start without an unlock key",
     };
     change(step, |access| access.unlock_key = unlock_key.cloned());
     announce(step, "MastersLocked", message.to_owned())

@@ -213,7 +213,7 @@ fn scaling_changes_replicas_only() {
     let everywhere = cluster.create(global("agent"));
     let applied =
         cluster.apply(CommandKind::ScaleService { id: everywhere, expected: None, replicas: 3, stops: true });
-    assert!(refused(&applied).contains("is global"));
+    assert!(refused(&applied).contains("is a global service"));
     let applied =
         cluster.apply(CommandKind::ScaleService { id, expected: None, replicas: u32::MAX, stops: true });
     assert!(matches!(applied.outcome, Err(Rejection::Invalid { .. })));
@@ -300,7 +300,7 @@ fn node_registration_checks_incarnation_and_name() {
     assert_eq!(cluster.accept(register(id, "n1", 1)).changes, [], "a reconnect");
     assert_eq!(reasons(&cluster.accept(register(id, "n1", 2))), [""; 0], "a restart");
     assert!(refused(&cluster.apply(register(id, "n1", 1))).contains("incarnation 2"));
-    assert!(refused(&cluster.apply(register(id, "copy", 2))).contains("copies of one data folder"));
+    assert!(refused(&cluster.apply(register(id, "copy", 2))).contains("copies of the same data directory"));
     let other = NodeId::from_random(5);
     assert!(refused(&cluster.apply(register(other, "n1", 1))).contains("in use"));
     cluster.judge(id, Liveness::Down);
@@ -350,7 +350,7 @@ fn node_deletion_requires_a_down_node_without_live_instances() {
     let id = cluster.node("n1");
     assert!(refused(&cluster.apply(delete(id, false))).contains("is Ready"));
     cluster.judge(id, Liveness::Down);
-    assert!(refused(&cluster.apply(delete(id, false))).contains("still holds 1"));
+    assert!(refused(&cluster.apply(delete(id, false))).contains("still has 1"));
     cluster.plan_out();
     assert_eq!(reasons(&cluster.accept(delete(id, false))), ["NodeRemoved"], "its instance is lost");
     assert_invariants(&cluster);
@@ -578,7 +578,7 @@ fn instance_reports_emit_events() {
     let told: Vec<_> =
         cluster.state.events_after(2).map(|e| (e.reason.to_string(), e.message.clone())).collect();
     let expected = [
-        ("InstanceRestarted", "web.1 on n1 is restarted, attempt 2: exit code 1"),
+        ("InstanceRestarted", "web.1 on n1 is restarting, attempt 2: exit code 1"),
         ("InstanceFailed", "web.1 on n1 failed: exit code 3"),
     ];
     assert_eq!(told, expected.map(|(reason, message)| (reason.to_owned(), message.to_owned())));

@@ -122,13 +122,13 @@ fn missed_due_times_start_at_most_one_run() {
             scheduled("* * * * *"),
             3 * 86_400,
             1,
-            "1000 times or more were missed by backup before 2023-11-17T22:13",
+            "backup missed 1000 or more scheduled runs before 2023-11-17T22:13",
         ),
-        (skip(), 600, 1, "9 times were missed by backup before 2023-11-14T22:23"),
-        (scheduled("@hourly"), 100 * 3_600, 1, "99 times were missed by backup before 2023-11-19T02:00"),
+        (skip(), 600, 1, "backup missed 9 scheduled runs before 2023-11-14T22:23"),
+        (scheduled("@hourly"), 100 * 3_600, 1, "backup missed 99 scheduled runs before 2023-11-19T02:00"),
         (skip(), 45, 1, ""),
         (within_10_s(), 49, 1, ""),
-        (within_10_s(), 51, 0, "1 time was missed by backup up to 2023-11-14T22:14"),
+        (within_10_s(), 51, 0, "backup missed 1 scheduled run up to 2023-11-14T22:14"),
     ] {
         let mut cluster = Cluster::new(1);
         let owner = cluster.create(spec.clone());
@@ -195,7 +195,7 @@ fn replacing_run_waits_for_the_previous_run_to_stop() {
     wake(&mut cluster);
     let next = runs(&cluster, owner)[0].id;
     let waits = |cluster: &Cluster| cluster.live(next)[0].explanation.clone();
-    assert_eq!(waits(&cluster), "waits until backup-20231114t2214 has stopped");
+    assert_eq!(waits(&cluster), "waiting for backup-20231114t2214 to stop");
     // The termination of the old run triggers planning for the new one.
     let old =
         cluster.state.instances().find(|instance| instance.service != next).expect("the old run's").clone();
@@ -424,10 +424,10 @@ fn depends_on_a_schedule_waits_for_its_latest_run() {
     let depends_on = vec![Dependency { service: "backup".to_owned(), condition }];
     let web = cluster.create(ServiceSpec { depends_on, ..spec("web") });
     cluster.plan_out();
-    assert_eq!(cluster.live(web)[0].explanation, "waits for a run of backup to complete");
+    assert_eq!(cluster.live(web)[0].explanation, "waiting for a run of backup to complete");
     wake(&mut cluster);
     cluster.plan_out();
-    assert_eq!(cluster.live(web)[0].explanation, "waits for backup to complete");
+    assert_eq!(cluster.live(web)[0].explanation, "waiting for backup to complete");
     finish(&mut cluster, 0);
     assert!(cluster.live(web).iter().all(|i| i.node.is_some()), "{:?}", cluster.live(web)[0].explanation);
 }
