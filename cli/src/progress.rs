@@ -170,7 +170,7 @@ async fn unplaced(app: &App, on_node: &[&Instance]) -> Result<Option<String>, Fa
     }
     let instances = app.api.instances(&left.service_id, "").await?;
     let waits = |one: &&Instance| one.node_id.is_empty() && is_wanted(one) && !one.explanation.is_empty();
-    Ok(instances.iter().find(waits).map(|one| format!("{} is waiting: {}", one.name, one.explanation)))
+    Ok(instances.iter().find(waits).map(|one| format!("{} is pending: {}", one.name, one.explanation)))
 }
 
 /// What the watches have reported so far.

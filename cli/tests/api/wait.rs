@@ -346,7 +346,7 @@ async fn drain_explains_why_instances_remain() {
     }
     let ended = skein(&[&a], "node drain n1 --wait-timeout 1s").await;
     assert_eq!(ended.code, 2);
-    let said = "n1 draining (1 left: web.1); web.2 is waiting: 1 node: 1 drained\n";
+    let said = "n1 draining (1 left: web.1); web.2 is pending: 1 node: 1 drained\n";
     assert!(ended.err.starts_with(said), "{}", ended.err);
     let said =
         format!("skein: timed out: {said}next: skein node drain n1 --force stops the remaining instances");
