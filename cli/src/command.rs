@@ -196,7 +196,7 @@ pub async fn not_found(app: &App, kind: NameKind, name: &str) -> Failure {
     let suggestion = suggestion(app, kind, name).await;
     let suggestion = suggestion.map(|question| format!("\n{question}")).unwrap_or_default();
     let what = kind.word();
-    Failure::Failed(format!("there is no {what} {name}{suggestion}\nnext: skein {what} ls"))
+    Failure::Failed(format!("{what} {name} does not exist{suggestion}\nnext: skein {what} ls"))
 }
 
 /// Runs an action on each object. A failure is reported immediately and does not stop the remaining actions.

@@ -39,7 +39,7 @@ pub fn read(app: &App, files: &[PathBuf], stack: Option<&str>) -> Result<Stack, 
         let names: Vec<&str> = stack.from_dotenv.iter().map(String::as_str).collect();
         let path = folder.join(".env");
         app.terminal.note(&format!(
-            "{} read from {}, which docker stack deploy does not read",
+            "using {} from {}, which docker stack deploy does not read",
             names.join(", "),
             path.display()
         ));

@@ -148,7 +148,7 @@ impl ContextsFile {
     /// # Errors
     /// When there is no such context.
     pub fn log_out(&mut self, name: Option<&str>) -> Result<(String, bool), Failure> {
-        let none = || Failure::Usage("there is no current context\nnext: skein context ls".to_owned());
+        let none = || Failure::Usage("no current context is set\nnext: skein context ls".to_owned());
         let name = name.map(str::to_owned).or_else(|| self.current.clone()).ok_or_else(none)?;
         match self.contexts.get_mut(&name) {
             Some(context) => Ok((name, context.token.take().is_some())),
@@ -159,13 +159,13 @@ impl ContextsFile {
     fn unknown(&self, name: &str) -> Failure {
         let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
         let existing = if known.is_empty() {
-            "; none has been added yet".to_owned()
+            "; no contexts have been added yet".to_owned()
         } else {
             format!("; available contexts are {}", known.join(", "))
         };
         let meant = suggest::did_you_mean(name, known).map(|question| format!("\n{question}"));
         Failure::Usage(format!(
-            "there is no context {name}{existing}{}\nnext: skein context add {name} HOST:PORT,...",
+            "context {name} does not exist{existing}{}\nnext: skein context add {name} HOST:PORT,...",
             meant.unwrap_or_default()
         ))
     }

@@ -261,8 +261,10 @@ pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) 
             return GoalStatus::new(format!("{name} drained"), true);
         }
         // The instance waits for its data, which exists only on this node.
-        let text =
-            format!("{name} drained; instances down until the node is reactivated: {}", waiting.join(", "));
+        let text = format!(
+            "{name} drained; these instances stay down until the node is reactivated: {}",
+            waiting.join(", ")
+        );
         return GoalStatus::new(text, false);
     }
     let shown = left.iter().take(5).copied().collect::<Vec<_>>().join(", ");
@@ -463,7 +465,7 @@ mod tests {
         let status = of_drained("n1", &[&stopped], &[volume]);
         assert_eq!(
             status.text,
-            "n1 drained; instances down until the node is reactivated: db.1 (volume pgdata)"
+            "n1 drained; these instances stay down until the node is reactivated: db.1 (volume pgdata)"
         );
         assert!(!status.reached);
     }

@@ -24,7 +24,7 @@ const fn because(typed: &'static str, why: &'static str, next: &'static str) -> 
 
 const ONE_NETWORK: &str = "all services share one network and find each other by name";
 const NO_SINGLE: &str = "services are created from a Compose file";
-const WHOLE: &str = "change this in the Compose file";
+const WHOLE: &str = "change this setting in the Compose file";
 const REGISTRY: &str = "nodes pull images with the credentials in the secret registry.HOST \
     (skein secret set), or with their own docker login";
 const MASTERS: &str = "masters are separate processes that do not run services";
@@ -51,7 +51,7 @@ const SPELLINGS: &[DockerEquivalent] = &[
     same("service ls --filter _", "skein service ls --label KEY=VALUE"),
     same("service ls -f _", "skein service ls --label KEY=VALUE"),
     same("secret create", "skein secret set *"),
-    because("secret inspect", "no command shows the content of a secret", "skein secret ls -o yaml"),
+    because("secret inspect", "secret values cannot be displayed", "skein secret ls -o yaml"),
     because("network", ONE_NETWORK, "skein service ls"),
     because("volume create", "nodes create volumes when an instance needs them", "skein volume ls"),
     because("swarm init", MASTERS, "skein-master run --help"),

@@ -177,12 +177,12 @@ impl ApiRejection {
                 Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
             }
             (Code::PermissionDenied, _) => Some(
-                "skein whoami shows your permissions; ask an admin to change them with skein user add, or log \
-                 in as another user with skein login",
+                "run skein whoami to see your permissions; ask an admin to change them with skein user add, \
+                 or log in as another user with skein login",
             ),
             (Code::FailedPrecondition, _) if about(&["is Unknown: stop its agent"]) => Some(
-                "skein node ls shows why the node is not marked as down; if it is permanently gone, retry the \
-                 command with --force",
+                "run skein node ls to see why the node is not marked as down; if the node is permanently \
+                 gone, retry the command with --force",
             ),
             (Code::NotFound, _) if is("secret") => Some("skein secret ls"),
             (Code::NotFound, _) if is("user") => Some("skein user ls"),
@@ -194,7 +194,7 @@ impl ApiRejection {
             (Code::NotFound, _) if about(&["pool"]) => Some("skein pool ls"),
             (Code::NotFound, _) if about(&["master", "member"]) => Some("skein cluster status"),
             (Code::Unimplemented, _) => {
-                Some("skein version shows whether the masters are older than this client")
+                Some("run skein version to check whether the masters are older than this client")
             }
             _ => None,
         }
@@ -257,8 +257,8 @@ impl fmt::Display for Failure {
                 f,
                 "master {name} ({address}) does not belong to a cluster yet: it was started without \
                  --initial-masters\n\
-                 next, to bootstrap a cluster: restart it with --initial-masters {name}=HOST:PORT, its cluster \
-                 address\n\
+                 next, to bootstrap a cluster: restart it with --initial-masters {name}=HOST:PORT (its cluster \
+                  address)\n\
                  next, to add it to a cluster: skein --master MEMBER cluster add-master {name} --api-address \
                  {address} --cluster-address HOST:PORT"
             ),
@@ -269,11 +269,13 @@ impl fmt::Display for Failure {
                     exact_duration(*after)
                 )?;
                 if *outcome_unknown {
-                    f.write_str("\nthe change may have been applied: check before you retry the command")?;
+                    f.write_str(
+                        "\nthe change may have been applied: check the current state before retrying",
+                    )?;
                 }
                 f.write_str("\nnext: skein cluster status")?;
                 if *is_read {
-                    f.write_str(", or add --stale to read from a master that has no leader")?;
+                    f.write_str(", or add --stale to read without a leader")?;
                 }
                 Ok(())
             }

@@ -81,7 +81,7 @@ fn stack(name: &str, mut services: Vec<&Json>, configs: &SwarmConfigs<'_>) -> Sw
     let commands = shared.secrets.iter().map(|secret| format!("skein secret set {secret} FILE"));
     shared
         .notes
-        .extend(commands.map(|command| format!("Swarm does not return the content of secrets: {command}")));
+        .extend(commands.map(|command| format!("Swarm does not expose secret values; run {command}")));
     SwarmStack { name: name.to_owned(), document: document.into(), notes: shared.notes }
 }
 
@@ -129,7 +129,7 @@ fn config<'a>(
     let content = known.and_then(|spec| String::from_utf8(STANDARD.decode(text(&spec["Data"])).ok()?).ok());
     let Some(content) = content else {
         shared.notes.push(format!(
-            "config {name} is not in the input, or is not text: skein config create {name} FILE"
+            "config {name} is missing from the input or is not text; run skein config create {name} FILE"
         ));
         shared.configs.put(name, json!({ "external": true }));
         return name;

@@ -110,7 +110,7 @@ fn access(
         return match token {
             None => Ok(ClientCredentials::default()),
             Some(_) => Err(Failure::Usage(format!(
-                "a token is set without a cluster pin, so it would be sent unencrypted\n\
+                "a token is set without a cluster pin, so the token would be sent unencrypted\n\
                  next: also set {PIN}; skein context ls -o json shows the pin on a machine where you are logged \
                  in"
             ))),

@@ -6,7 +6,7 @@ use skein_proto::v1::{CreateTokenResponse, GetCallerResponse, Role, Secret, Toke
 
 use super::{Column, TableRow, column, json, text, wide};
 
-/// Describes what a user may do: `deployer of shop, blog*; may use bind-mounts`.
+/// Describes what a user may do: `deployer for shop, blog*; may use bind-mounts`.
 pub fn rights(user: &User) -> String {
     let role = text::enum_word(user.role().as_str_name(), "ROLE_");
     if user.role() != Role::Deployer {
@@ -15,7 +15,7 @@ pub fn rights(user: &User) -> String {
     let privileges = privileges(user);
     let privileges =
         if privileges.is_empty() { String::new() } else { format!("; may use {}", privileges.join(", ")) };
-    format!("{role} of {}{privileges}", user.stacks.join(", "))
+    format!("{role} for {}{privileges}", user.stacks.join(", "))
 }
 
 fn privileges(user: &User) -> Vec<String> {
@@ -152,8 +152,8 @@ mod tests {
         assert_eq!(rights(&user), "admin");
         user.role = Role::Deployer.into();
         user.stacks = vec!["shop".to_owned(), "blog*".to_owned()];
-        assert_eq!(rights(&user), "deployer of shop, blog*");
+        assert_eq!(rights(&user), "deployer for shop, blog*");
         user.privileges = vec![Privilege::BindMounts.into(), Privilege::HostNetwork.into()];
-        assert_eq!(rights(&user), "deployer of shop, blog*; may use bind-mounts, host-network");
+        assert_eq!(rights(&user), "deployer for shop, blog*; may use bind-mounts, host-network");
     }
 }

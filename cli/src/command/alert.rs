@@ -173,7 +173,7 @@ pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
         AlertCommand::Test(args) => each(app, &args.receivers, |receiver| async move {
             match app.api.test_receiver(&receiver).await? {
                 problem if problem.is_empty() => app.report(&format!("{receiver} received the test alert\n")),
-                problem => Err(Failure::Failed(format!("the test alert was not delivered: {problem}"))),
+                problem => Err(Failure::Failed(format!("failed to deliver the test alert: {problem}"))),
             }
         })
         .await
@@ -217,7 +217,9 @@ async fn rules(app: &App, wanted: &[String]) -> Result<(), Failure> {
         let names: Vec<String> = rules.iter().map(name).collect();
         let meant = suggest::did_you_mean(missing, names.iter().map(String::as_str));
         let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
-        return Err(Failure::Failed(format!("there is no rule {missing}{meant}\nnext: skein alert rules")));
+        return Err(Failure::Failed(format!(
+            "rule {missing} does not exist{meant}\nnext: skein alert rules"
+        )));
     }
     let rules: Vec<v1::RuleStatus> = rules.into_iter().filter(is_wanted).collect();
     app.print_list(&rules)?;

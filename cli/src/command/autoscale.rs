@@ -194,7 +194,7 @@ impl TableRow for AutoscaledService {
 impl AutoscaledService {
     fn why(&self, decision: &AutoscaleDecision) -> String {
         if self.0.stopped {
-            return "scaled to 0 manually: start it again with skein service scale".to_owned();
+            return "manually scaled to 0; run skein service scale to start the service again".to_owned();
         }
         let mut why = decision.explanation.clone();
         if let Some(floor) = &self.0.manual_floor {

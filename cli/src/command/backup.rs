@@ -102,14 +102,14 @@ async fn save(app: &App, file: &Path) -> Result<(), Failure> {
     if let Some(encryption) = &header.encryption {
         let key = &encryption.cluster_key;
         app.terminal.note(&format!(
-            "It can be restored only with cluster key {key}: also keep a copy of the key file."
+            "Restoring this backup requires cluster key {key}, so keep a copy of the key file."
         ));
     }
     Ok(())
 }
 
 fn unwritable(file: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!("{} cannot be written: {error}", file.display()))
+    Failure::Failed(format!("failed to write {}: {error}", file.display()))
 }
 
 /// Creates a temporary file next to the target.
@@ -145,7 +145,7 @@ async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
     for rule in broken.iter().take(SHOWN_RULES) {
         app.terminal.print_stderr(&rule.to_string());
     }
-    let count = text::count(broken.len(), "rule");
+    let count = text::count(broken.len(), "invariant");
     Err(Failure::Failed(format!(
         "{} is complete, but its state violates {count}. It can still be restored.",
         args.file.display()
@@ -154,7 +154,7 @@ async fn verify(app: &App, args: &VerifyArgs) -> Result<(), Failure> {
 
 fn explained(file: &Path, error: &BackupError) -> String {
     match error {
-        BackupError::Io(error) => format!("{} cannot be read: {error}", file.display()),
+        BackupError::Io(error) => format!("failed to read {}: {error}", file.display()),
         error => format!("{}: {error}", file.display()),
     }
 }

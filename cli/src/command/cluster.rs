@@ -174,7 +174,7 @@ fn headline(status: &GetStatusResponse, members: &[MemberView]) -> String {
     } else if unknown > 0 {
         format!("{there} of {all} voters queried; log in with skein login to query the others")
     } else if there > all / 2 {
-        format!("{there} of {all} voters available; the cluster tolerates the failure of {spare} more")
+        format!("{there} of {all} voters available; failure tolerance: {spare}")
     } else {
         format!("{there} of {all} voters available: no quorum, so no changes can be made")
     };
@@ -195,7 +195,9 @@ fn unfinished_upgrade(members: &[MemberView]) -> String {
     newest.sort_by_key(|status| std::cmp::Reverse(status.supported_level));
     let told = newest.first().map(|status| {
         let GetStatusResponse { version, upgrade_waits_for, .. } = status;
-        format!("new features of {version} are disabled until all masters run it; {upgrade_waits_for}\n\n")
+        format!(
+            "new features in {version} are disabled until all masters are upgraded; {upgrade_waits_for}\n\n"
+        )
     });
     told.unwrap_or_default()
 }
@@ -398,7 +400,7 @@ mod tests {
         let mixed = [earlier.clone(), status("0.2.0", 2, "m1 runs an earlier version: upgrade it")];
         assert_eq!(
             unfinished_upgrade(&mixed.map(view)),
-            "new features of 0.2.0 are disabled until all masters run it; m1 runs an earlier version: upgrade it\n\n"
+            "new features in 0.2.0 are disabled until all masters are upgraded; m1 runs an earlier version: upgrade it\n\n"
         );
         assert_eq!(unfinished_upgrade(&[view(earlier), view(status("0.2.0", 2, ""))]), "");
     }
@@ -418,19 +420,10 @@ mod tests {
     fn only_masters_that_follow_the_leader_count_towards_quorum() {
         let asked = GetStatusResponse { cluster_id: "c".to_owned(), ..Default::default() };
         let cases = [
-            (
-                [Some("m1"), Some("m1"), Some("m1")],
-                "3 of 3 voters available; the cluster tolerates the failure of 1",
-            ),
-            (
-                [Some("m1"), Some("m1"), None],
-                "2 of 3 voters available; the cluster tolerates the failure of 0",
-            ),
+            ([Some("m1"), Some("m1"), Some("m1")], "3 of 3 voters available; failure tolerance: 1"),
+            ([Some("m1"), Some("m1"), None], "2 of 3 voters available; failure tolerance: 0"),
             // m3 responds to API calls, but the other masters cannot reach it.
-            (
-                [Some("m1"), Some("m1"), Some("")],
-                "2 of 3 voters available; the cluster tolerates the failure of 0",
-            ),
+            ([Some("m1"), Some("m1"), Some("")], "2 of 3 voters available; failure tolerance: 0"),
             ([Some(""), Some(""), Some("")], "0 of 3 voters available: no quorum"),
         ];
         for (leaders, expected) in cases {

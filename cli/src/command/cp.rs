@@ -195,7 +195,7 @@ fn destination_name(
         return Ok(PathBuf::from(real.file_name().unwrap_or_default()));
     }
     if found.exists && is_folder {
-        return Err(Failure::Failed(format!("a directory cannot be copied to the file {path}")));
+        return Err(Failure::Failed(format!("cannot copy a directory to the file {path}")));
     }
     if !is_folder && path.ends_with('/') {
         return Err(Failure::Failed(format!("the destination directory {path} does not exist")));

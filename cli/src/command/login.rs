@@ -139,7 +139,7 @@ pub fn follow_cluster_key(app: &App) {
         Ok(true) => {}
         Ok(false) => app.terminal.note(&format!("the cluster key was rotated: set {PIN}={new}")),
         Err(failure) => {
-            app.terminal.print_stderr(&format!("the new cluster pin could not be saved: {failure}"));
+            app.terminal.print_stderr(&format!("failed to save the new cluster pin: {failure}"));
         }
     }
 }
@@ -167,7 +167,7 @@ pub fn log_out(terminal: &Terminal, path: &Path, context: Option<&str>) -> Resul
     }
     contexts::save(path, &contexts)?;
     terminal.print_line(&format!("logged out of {name}"))?;
-    terminal.note("the token itself stays valid until an admin revokes it: skein token rm ID");
+    terminal.note("the token remains valid until an admin revokes it with skein token rm ID");
     Ok(())
 }
 

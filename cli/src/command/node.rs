@@ -160,11 +160,11 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
 /// Describes the data that existed only on a node that has been removed.
 fn lost_volumes(volumes: &[LocalVolume]) -> String {
     let volumes: Vec<String> =
-        volumes.iter().map(|volume| format!("{} of {}", volume.name, volume.instance_name)).collect();
+        volumes.iter().map(|volume| format!("{} (volume {})", volume.instance_name, volume.name)).collect();
     if volumes.is_empty() {
         return String::new();
     }
-    format!("; these instances start without the data of their local volumes: {}", volumes.join(", "))
+    format!("; these instances will start without their local volume data: {}", volumes.join(", "))
 }
 
 /// # Errors

@@ -229,8 +229,10 @@ async fn surplus(
     }
     if !surplus.is_empty() {
         let names: Vec<&str> = surplus.iter().map(name).collect();
-        app.terminal
-            .note(&format!("not in the files, but kept because --prune is not set: {}", names.join(", ")));
+        app.terminal.note(&format!(
+            "keeping services that are not in the Compose files (use --prune to remove them): {}",
+            names.join(", ")
+        ));
     }
     Ok(Vec::new())
 }
@@ -311,7 +313,7 @@ fn lines(plan: &StackPlan, args: &PlanArgs) -> String {
     ));
     if steps.iter().any(|step| step.action != PlanAction::Keep) {
         text.push_str(&format!(
-            "To apply it only if these services have not changed in the meantime:\n  {}\n",
+            "To apply this plan only if these services have not changed in the meantime, run:\n  {}\n",
             command(args, &plan.etag)
         ));
     }

@@ -145,7 +145,7 @@ pub struct RmArgs {
 
 fn scale(text: &str) -> Result<(String, u32), String> {
     let read = text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
-    read.ok_or_else(|| format!("{text:?} is not SERVICE=REPLICAS"))
+    read.ok_or_else(|| format!("expected SERVICE=REPLICAS, got {text:?}"))
 }
 
 /// # Errors

@@ -61,8 +61,11 @@ pub struct RebalanceArgs {
 pub async fn run(app: &App, args: RebalanceArgs) -> Result<(), Failure> {
     if args.stop {
         let stopped = app.api.stop_rebalance().await?;
-        let said =
-            if stopped { "stopped; moves in progress will finish" } else { "no rebalancing is in progress" };
+        let said = if stopped {
+            "rebalancing stopped; moves in progress will finish"
+        } else {
+            "no rebalancing is in progress"
+        };
         return app.report(&format!("{said}\n"));
     }
     let goal = if args.consolidate { RebalanceGoal::Consolidate } else { RebalanceGoal::Even };

@@ -75,7 +75,7 @@ pub async fn run(app: &App, command: SecretCommand) -> Result<(), Failure> {
 }
 
 async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
-    let what = format!("content of {}", args.name);
+    let what = format!("value for {}", args.name);
     let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
     if content.is_empty() {
         return Err(Failure::Usage(format!("{}: the content is empty, so nothing was changed", args.name)));
@@ -90,7 +90,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     let sentence = match (changed, secret.version) {
         (false, _) => "unchanged".to_owned(),
         (true, 1) => "created".to_owned(),
-        (true, version) => format!("changed to version {version}"),
+        (true, version) => format!("updated to version {version}"),
     };
     app.print_done(&secret, &format!("{} {sentence}", secret.name))
 }

@@ -58,7 +58,8 @@ pub struct UpArgs {
     /// Address at which other machines can reach this one [default: the last one used, or 127.0.0.1]
     #[arg(long)]
     pub address: Option<IpAddr>,
-    /// API port; the next port is used between masters [default: the last one used, or 7070]
+    /// API port; masters use the next port to communicate with each other [default: the last one used, or
+    /// 7070]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65535))]
     pub port: Option<u16>,
     /// Directory for data and logs [default: ~/.local/state/skein]
@@ -362,8 +363,11 @@ pub async fn down(
     for program in [AGENT, MASTER] {
         stopped |= Daemon { program, folder: &folder }.stop().await?;
     }
-    let said =
-        if stopped { "stopped; containers keep running" } else { "nothing started by skein up is running" };
+    let said = if stopped {
+        "Skein stopped; containers keep running"
+    } else {
+        "nothing started by skein up is running"
+    };
     Ok(terminal.print_line(said)?)
 }
 

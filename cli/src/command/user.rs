@@ -144,7 +144,7 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
     };
     let user = app.api.set_user(user).await?;
     if is_known || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
-        return app.print_done(&user, &format!("{} is now {}", user.name, rights(&user)));
+        return app.print_done(&user, &format!("{} updated: {}", user.name, rights(&user)));
     }
     app.terminal.note(&format!("{} added: {}", user.name, rights(&user)));
     print_login(app, &user.name, None).await

@@ -170,7 +170,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     app.print_list(&listed.volumes)?;
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
         app.terminal.print_stderr(&format!(
-            "Volumes on {} are not listed: the node {}.",
+            "Could not list volumes on {}: the node {}.",
             unreached.node, unreached.reason
         ));
     }
@@ -186,13 +186,16 @@ async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
         (Some(last), others) => {
             let nodes: Vec<_> = others.iter().copied().chain([last]).map(|one| one.node.as_str()).collect();
             let nodes = nodes.join(", ");
-            Err(Failure::Usage(format!("{} is on several nodes: choose one with --node: {nodes}", args.name)))
+            Err(Failure::Usage(format!(
+                "{} exists on multiple nodes ({nodes}); choose one with --node",
+                args.name
+            )))
         }
         (None, _) => {
             let meant = suggest::did_you_mean(&args.name, listed.iter().map(|volume| volume.name.as_str()));
             let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
             Err(Failure::Failed(format!(
-                "there is no volume {} on a connected node{meant}\nnext: skein volume ls",
+                "volume {} not found on any connected node{meant}\nnext: skein volume ls",
                 args.name
             )))
         }
@@ -217,8 +220,8 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
                 meter.clear();
                 if !not_deleted.is_empty() {
                     app.terminal.print_stderr(&format!(
-                        "The data saved for the copy remains in the repository until old backups are deleted: \
-                         {not_deleted}"
+                        "Could not delete the copy's temporary data ({not_deleted}); it remains in the \
+                         repository until old backups are pruned"
                     ));
                 }
                 let volume = volume.unwrap_or_default();
@@ -249,7 +252,7 @@ async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
             Some(BackupNews::Error(error)) => {
                 count += 1;
                 meter.clear();
-                failures.push(format!("{} was not backed up: {error}", answer.replica));
+                failures.push(format!("failed to back up {}: {error}", answer.replica));
             }
             None => {}
         }

@@ -119,7 +119,7 @@ fn imported_service_omits_docker_defaults() {
     let stack = only(&[web(), config]);
     let text = skein_output::yaml::render(&stack.document);
     assert_eq!(specs(&text, "shop"), specs(AS_WRITTEN, "shop"), "{text}");
-    assert_eq!(stack.notes, ["Swarm does not return the content of secrets: skein secret set shop_key FILE"]);
+    assert_eq!(stack.notes, ["Swarm does not expose secret values; run skein secret set shop_key FILE"]);
     for filled_in in ["restart_policy", "rollback_config", "monitor", "sha256", "com.docker", "traefik"] {
         assert!(!text.contains(filled_in), "{filled_in}: {text}");
     }

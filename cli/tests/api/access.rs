@@ -147,7 +147,7 @@ async fn new_tokens_are_printed_with_the_command_that_uses_them() {
             "skein login skl_1@m1:7070,m2:7070\n",
             "anna added: admin\nanna can log in with this single-use command, valid until 1970-01-02T00:00:00Z:\n",
         ),
-        ("user add anna --role deployer --stack shop", "anna is now deployer of shop\n", ""),
+        ("user add anna --role deployer --stack shop", "anna updated: deployer for shop\n", ""),
         ("user login anna -q", "skein login skl_1@m1:7070,m2:7070\n", ""),
         (
             "token create anna --valid-for 30d",

@@ -149,7 +149,7 @@ async fn unwritable_target_fails_before_any_request() {
     let folder = tempfile::tempdir().expect("a folder");
     for (target, reason) in [("missing/b", "No such file or directory"), (".", "is a directory")] {
         let ended = run(folder.path(), &a, &format!("backup save {target}")).await;
-        let begin = format!("skein: {target} cannot be written: {reason}");
+        let begin = format!("skein: failed to write {target}: {reason}");
         assert!(ended.code == 1 && ended.err.starts_with(&begin), "{ended:?}");
     }
     assert_eq!(world.lock().unwrap().calls, []);

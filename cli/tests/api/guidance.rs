@@ -48,8 +48,7 @@ async fn node_removal_lists_lost_volumes() {
     world.lock().unwrap().nodes = vec![broken];
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "node rm n3 --force").await;
-    let said =
-        "n3 removed; these instances start without the data of their local volumes: shop_data of shop_db.1\n";
+    let said = "n3 removed; these instances will start without their local volume data: shop_db.1 (volume shop_data)\n";
     assert_eq!((ended.code, ended.out.as_str()), (0, said), "{}", ended.err);
     assert_eq!(world.lock().unwrap().keys("delete_node"), ["n3 force true"]);
 }
@@ -64,7 +63,7 @@ async fn failed_node_removal_suggests_force() {
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "node rm n1").await;
     assert_eq!(ended.code, 1);
-    assert!(ended.err.contains("next: skein node ls shows why"), "{}", ended.err);
+    assert!(ended.err.contains("next: run skein node ls to see why"), "{}", ended.err);
     assert!(ended.err.contains("retry the command with --force"), "{}", ended.err);
 }
 

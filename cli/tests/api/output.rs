@@ -151,7 +151,7 @@ async fn logs_resume_after_a_disconnect() {
     ]);
     let ended = skein(&[&a], "logs web --tail 5").await;
     assert_eq!(ended.out, "web.1 | one\nweb.10 | two\nweb.1  | three\n");
-    assert_eq!(ended.err, "web.3: its node is away\nskein: the logs for web.3 could not be read\n");
+    assert_eq!(ended.err, "web.3: its node is away\nskein: failed to read the logs for web.3\n");
     assert_eq!(ended.code, 1);
     assert_eq!(
         world.lock().unwrap().keys("stream_logs"),
@@ -294,5 +294,5 @@ async fn instance_events_show_its_history() {
     assert_eq!(words[2], ["2", "assigned", "node", "n1", "exit", "code", "1"]);
     let missing = skein(&[&a], "instance events web.9").await;
     assert_eq!(missing.code, 1);
-    assert!(missing.err.contains("there is no instance web.9"), "{}", missing.err);
+    assert!(missing.err.contains("instance web.9 does not exist"), "{}", missing.err);
 }

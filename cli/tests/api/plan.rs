@@ -39,7 +39,10 @@ async fn plan_lists_every_change() {
     assert!(world.lock().unwrap().keys("apply_service").is_empty());
 
     let ended = plan(&a, FILE, "").await;
-    assert_eq!(ended.err, "not in the files, but kept because --prune is not set: shop_old\n");
+    assert_eq!(
+        ended.err,
+        "keeping services that are not in the Compose files (use --prune to remove them): shop_old\n"
+    );
     let ended = plan(&a, FILE, "-o name").await;
     assert_eq!(ended.out, "shop_web\nshop_db\n");
     let ended = plan(&a, FILE, "-o json").await;

@@ -40,7 +40,7 @@ async fn moves_are_shown_and_waited_for() {
     let ended = skein(&[&a], "rebalance --wait-timeout 1ms").await;
     assert_eq!(ended.code, 2, "{}", ended.err);
     let ended = skein(&[&a], "rebalance --stop").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "stopped; moves in progress will finish\n"));
+    assert_eq!((ended.code, ended.out.as_str()), (0, "rebalancing stopped; moves in progress will finish\n"));
 }
 
 #[tokio::test]

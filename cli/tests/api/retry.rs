@@ -74,7 +74,7 @@ async fn times_out_without_a_leader() {
     let ended = skein(&[&a], "node ls --timeout 2s").await;
     assert_eq!(ended.code, 1);
     let expected = format!(
-        "; the last error was {a}: no leader\nnext: skein cluster status, or add --stale to read from a master that has no leader\n"
+        "; the last error was {a}: no leader\nnext: skein cluster status, or add --stale to read without a leader\n"
     );
     assert!(
         ended.err.contains("no master could handle the request within ") && ended.err.ends_with(&expected),

@@ -111,7 +111,7 @@ async fn stack_deploy_manages_its_secrets() {
     let last = "\nsecret shop_password would get a new version if its content has changed\n";
     assert!(ended.out.ends_with(last), "{ended:?}");
     let ended = run(folder.path(), &a, deploy).await;
-    assert!(ended.out.starts_with("secret shop_password changed to version 2\n"), "{ended:?}");
+    assert!(ended.out.starts_with("secret shop_password updated to version 2\n"), "{ended:?}");
 
     write(folder.path(), "services: { db: { image: postgres } }", "");
     let ended = run(folder.path(), &a, deploy).await;
@@ -151,7 +151,7 @@ async fn unsupported_secrets_are_reported_before_any_change() {
     write(folder.path(), &WITH_SECRET.replace(", secrets: [password]", ""), "hunter1");
     let ended = run(folder.path(), &a, apply).await;
     let warning =
-        "warning: secret shop_password was not created: secrets need a cluster key: skein cluster secure";
+        "warning: failed to create secret shop_password: secrets need a cluster key: skein cluster secure";
     assert!(ended.code == 0 && ended.err.contains(warning), "no service uses it: {ended:?}");
     assert_eq!(world.lock().unwrap().keys("apply_service").len(), 2);
 }

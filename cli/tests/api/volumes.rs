@@ -154,9 +154,9 @@ async fn volumes_are_listed_and_found_by_name_and_node() {
         rows,
         [vec!["data", "n1", "2K", "db.1", "none"], vec!["data", "n2", "2K"], vec!["logs", "n2", "2K"]]
     );
-    assert_eq!(ended.err, "Volumes on n3 are not listed: the node is not connected.\n");
+    assert_eq!(ended.err, "Could not list volumes on n3: the node is not connected.\n");
     let ended = skein(&[&a], "volume rm data").await;
-    assert_eq!((ended.code, ended.err.contains("choose one with --node: n1, n2")), (64, true), "{ended:?}");
+    assert_eq!((ended.code, ended.err.contains("(n1, n2); choose one with --node")), (64, true), "{ended:?}");
     let ended = skein(&[&a], "volume rm log").await;
     assert_eq!((ended.code, ended.err.contains("did you mean logs?")), (1, true), "{ended:?}");
     let ended = skein(&[&a], "volume rm data --node n2").await;
@@ -174,11 +174,11 @@ async fn volume_copy_shows_both_phases_and_a_summary() {
         "reading logs on n2: 512M of 2G, 128M/s, 12s left\nwriting new on n3: 1G of 2G, 256M/s, 4s left\n";
     assert_eq!(ended.err, expected);
     let ended = skein(&[&a], "volume copy data new").await;
-    assert_eq!((ended.code, ended.err.contains("choose one with --node: n1, n2")), (64, true), "{ended:?}");
+    assert_eq!((ended.code, ended.err.contains("(n1, n2); choose one with --node")), (64, true), "{ended:?}");
     let ended = skein(&[&a], "volume copy data new --node n1 --while-used -o json").await;
     let copied: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
     assert_eq!((copied["name"].as_str(), copied["node"].as_str()), (Some("new"), Some("n1")), "{copied}");
-    assert!(ended.err.contains("remains in the repository until old backups are deleted: n1: disk full"));
+    assert!(ended.err.contains("temporary data (n1: disk full); it remains in the repository"));
     let ended = skein(&[&a], "volume copy logs lost").await;
     assert_eq!((ended.code, ended.err.contains("next: skein volume ls --node n2;")), (1, true), "{ended:?}");
     let calls = world.lock().unwrap();
@@ -197,7 +197,7 @@ async fn a_backup_shows_its_progress_and_every_failure() {
     assert_eq!(ended.out, "db.1 on n1 backed up: 2G (5M new) as 4f1c2a9b\n");
     assert_eq!((ended.code, ended.err.as_str()), (0, "db.1 on n1: 512M of 2G, 128M/s, 12s left\n"));
     let ended = skein(&[&a], "volume backup db -q").await;
-    let expected = "db.2 was not backed up: n1: disk full\nskein: 1 of 2 backups failed\n";
+    let expected = "failed to back up db.2: n1: disk full\nskein: 1 of 2 backups failed\n";
     assert_eq!((ended.code, ended.err.as_str()), (1, expected));
     let ended = skein(&[&a], "volume backups db").await;
     let rows: Vec<&str> = ended.out.lines().skip(1).map(|row| &row[..24]).collect();

@@ -166,7 +166,7 @@ async fn removal_waits_until_the_services_are_gone() {
     let ended = skein(&[&a], "stack rm shop").await;
     assert_eq!(
         (ended.code, ended.err.as_str()),
-        (1, "skein: there is no stack shop\nnext: skein stack ls\n")
+        (1, "skein: stack shop does not exist\nnext: skein stack ls\n")
     );
 }
 

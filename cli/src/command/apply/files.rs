@@ -111,7 +111,7 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
             // No service uses this secret, so the stack works without it.
             Err(failure) if !is_used && is_unsupported(&failure) => {
                 app.terminal
-                    .print_stderr(&format!("warning: secret {} was not created: {failure}", spec.name));
+                    .print_stderr(&format!("warning: failed to create secret {}: {failure}", spec.name));
                 continue;
             }
             answer => answer?,
@@ -121,7 +121,7 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
         }
         let sentence = match secret.version {
             0 | 1 => format!("secret {} created", spec.name),
-            version => format!("secret {} changed to version {version}", spec.name),
+            version => format!("secret {} updated to version {version}", spec.name),
         };
         app.print_done(&secret, &sentence)?;
         changed.push(spec.name.clone());

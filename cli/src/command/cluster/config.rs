@@ -188,7 +188,7 @@ fn write_strategy(config: &mut ClusterConfig, text: Option<&str>) -> Result<(), 
         Some("spread") => Strategy::Spread,
         Some("binpack") => Strategy::Binpack,
         Some("balanced") => Strategy::Balanced,
-        Some(other) => return Err(format!("{other:?}: use spread, binpack or balanced")),
+        Some(other) => return Err(format!("unknown strategy {other:?}: use spread, binpack or balanced")),
     };
     scheduling(config).set_strategy(strategy);
     Ok(())
@@ -263,7 +263,7 @@ fn key(name: &str) -> Result<&'static SettingKey, Failure> {
         let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
         let meant = suggest::did_you_mean(name, known.iter().copied());
         let meant = meant.unwrap_or_else(|| format!("valid settings are {}", known.join(", ")));
-        Failure::Usage(format!("there is no setting {name}\n{meant}"))
+        Failure::Usage(format!("unknown setting {name}\n{meant}"))
     })
 }
 

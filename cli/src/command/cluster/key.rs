@@ -50,7 +50,7 @@ pub struct UnlockArgs {}
 /// # Errors
 /// When the command fails.
 pub async fn rotate(app: &App) -> Result<(), Failure> {
-    app.on_interrupt("the key may still be rotated: check skein events".to_owned());
+    app.on_interrupt("the key rotation may still complete; check skein events".to_owned());
     let replaced = app.api.replace_cluster_key().await?;
     app.report(&rotation_summary(&replaced))?;
     app.terminal.note(
@@ -64,7 +64,7 @@ fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
     let mut text = format!("the cluster has a new key, {id}; the old key is no longer accepted\n");
     for file in &replaced.outdated_files {
         text.push_str(&format!(
-            "{}: {} has the old key: replace it with {}\n",
+            "{}: {} still contains the old key; replace the file with {}\n",
             file.master, file.path, file.new_path
         ));
     }
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(
             rotation_summary(&replaced),
             "the cluster has a new key, 0123456789ab; the old key is no longer accepted\n\
-             m2: /etc/skein/cluster.key has the old key: replace it with /var/lib/skein/master/cluster.key\n"
+             m2: /etc/skein/cluster.key still contains the old key; replace the file with /var/lib/skein/master/cluster.key\n"
         );
     }
 }

@@ -124,7 +124,7 @@ impl ExtractionRoot {
         let path_there = match fs::metadata(to) {
             Ok(found) if found.is_dir() && is_folder && is_content => to.to_owned(),
             Ok(found) if found.is_dir() => path.last().map_or_else(|| to.to_owned(), |name| to.join(name)),
-            Ok(_) if is_folder => return refused("a directory cannot be copied to a file"),
+            Ok(_) if is_folder => return refused("cannot copy a directory to a file"),
             Err(_) if !is_folder && to.as_os_str().as_encoded_bytes().ends_with(b"/") => {
                 return refused("the directory does not exist");
             }

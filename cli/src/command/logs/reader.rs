@@ -246,12 +246,12 @@ impl<'a> LogStreamReader<'a> {
     fn end(&self) -> Result<(), Failure> {
         if self.failed.is_empty() {
             if self.previous && self.printer.shown().is_empty() {
-                self.app.terminal.note("no previous container has any logs");
+                self.app.terminal.note("no logs found for previous containers");
             }
             return Ok(());
         }
         let names: Vec<&str> = self.failed.keys().map(String::as_str).collect();
-        Err(Failure::Failed(format!("the logs for {} could not be read", names.join(", "))))
+        Err(Failure::Failed(format!("failed to read the logs for {}", names.join(", "))))
     }
 }
 

@@ -62,7 +62,7 @@ pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
     let stacks = swarm::stacks(&objects).map_err(Failure::Usage)?;
     if stacks.is_empty() {
         return Err(Failure::Usage(format!(
-            "the input has no services\nnext, on a manager: {PRINT_SERVICES}"
+            "the input does not contain any services\nnext, on a manager: {PRINT_SERVICES}"
         )));
     }
     for stack in &stacks {
@@ -79,7 +79,7 @@ fn shown(file: &Path) -> String {
 fn objects_in(text: &str) -> Result<Vec<Json>, String> {
     let mut objects = Vec::new();
     for value in serde_json::Deserializer::from_str(text).into_iter::<Json>() {
-        match value.map_err(|error| format!("this is not valid Docker JSON output: {error}"))? {
+        match value.map_err(|error| format!("not valid JSON output from Docker: {error}"))? {
             Json::Array(items) => objects.extend(items),
             other => objects.push(other),
         }
@@ -98,7 +98,7 @@ fn write(app: &App, folder: &Path, stack: &SwarmStack) -> Result<(), Failure> {
             io::ErrorKind::AlreadyExists => "\nnext: choose another directory with --folder",
             _ => "",
         };
-        Failure::Failed(format!("{} cannot be written: {error}{next}", file.display()))
+        Failure::Failed(format!("failed to write {}: {error}{next}", file.display()))
     })?;
     let count = stack.document["services"].as_object().map_or(0, serde_json::Map::len);
     let services = if count == 1 { "service" } else { "services" };

@@ -86,7 +86,7 @@ pub async fn a_cluster_is_rebuilt_from_backups_alone() -> Result<()> {
         .run(&new)
         .await?;
     let told = page.follow(STEPS, &new).await?;
-    ensure!(told.contains("shop_data of shop_db.1"), "{told}");
+    ensure!(told.contains("shop_db.1 (volume shop_data)"), "{told}");
     join(&node, &new).await?;
     volumes.follow("When a node is lost", &new).await?;
     page.follow(STEPS, &new).await?;
