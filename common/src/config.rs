@@ -135,11 +135,17 @@ impl ConfigSpec {
         }
         let size = self.content.len();
         if size > MAX_CONFIG_BYTES {
-            found.add("spec.content", format!("{size} bytes exceed the limit of {MAX_CONFIG_BYTES}"));
+            found.add(
+                "spec.content",
+                format!("the config is too large: {size} bytes (the limit is {MAX_CONFIG_BYTES})"),
+            );
         }
         let labels: usize = self.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
         if labels > MAX_CONFIG_BYTES {
-            found.add("spec.labels", format!("{labels} bytes exceed the limit of {MAX_CONFIG_BYTES}"));
+            found.add(
+                "spec.labels",
+                format!("the labels are too large: {labels} bytes (the limit is {MAX_CONFIG_BYTES})"),
+            );
         }
         found
     }

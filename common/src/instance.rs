@@ -87,7 +87,7 @@ pub struct ReportedRestarts {
 
 /// A transition to an earlier state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{from} cannot become {to}")]
+#[error("invalid state transition from {from} to {to}")]
 pub struct InvalidTransition {
     pub from: AttemptProgress,
     pub to: AttemptProgress,

@@ -64,7 +64,7 @@ impl fmt::Display for SamplingMode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?}: use periodic or random")]
+#[error("{0:?} is not a sampling mode: use periodic or random")]
 pub struct ParseSamplingError(String);
 
 impl FromStr for SamplingMode {

@@ -36,7 +36,10 @@ const TOP: KeyTable = &[
         "groups",
         Refused("rule groups are not supported: list the rules of all Prometheus groups under rules:"),
     ),
-    ("inhibit_rules", Refused("use inhibit: with source, target and equal")),
+    (
+        "inhibit_rules",
+        Refused("inhibit_rules is not supported: use inhibit, with the keys source, target and equal"),
+    ),
     ("global", Refused("global settings are not supported: configure each receiver separately")),
 ];
 const RULE: KeyTable = &[
@@ -435,7 +438,7 @@ mod tests {
             ("rules:\n  - alert: A\n    expr: up\n    for: soon\n", "f:4:10: rules[0].for: "),
             ("receivers:\n  - name: a\n", "f:2:5: receivers[0]: exactly one of webhook"),
             ("receivers:\n  - name: a\n    webhook: {url: x}\n", "f:3:20: receivers[0].webhook.url: "),
-            ("route: {receiver: b}\n", "f:1:19: route.receiver: there is no receiver \"b\""),
+            ("route: {receiver: b}\n", "f:1:19: route.receiver: the receiver \"b\" is not defined"),
             (
                 "route: {routes: [{matchers: [a]}]}\n",
                 "f:1:30: route.routes[0].matchers[0]: \"a\" is not a matcher",

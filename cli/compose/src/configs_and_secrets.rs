@@ -186,8 +186,8 @@ fn declaration(
             .and_then(|text| placeholder::unsupported_placeholders(text).next())
     {
         let message = format!(
-            "{{{{{name}}}}} is not supported: use names such as {{{{.Node.Hostname}}}}; functions and secrets cannot be \
-             used"
+            "{{{{{name}}}}} is not supported: use placeholders such as {{{{.Node.Hostname}}}}; \
+             functions and secrets cannot be used"
         );
         driver.error(report, message);
     }
@@ -244,7 +244,7 @@ fn is_valid(
     let found: Vec<String> = match kind {
         ConfigOrSecret::Secret if size == 0 => vec!["a secret cannot be empty".to_owned()],
         ConfigOrSecret::Secret if size > MAX_SECRET_BYTES => {
-            vec![format!("{size} bytes exceed the limit of {MAX_SECRET_BYTES} for a secret")]
+            vec![format!("the secret is too large: {size} bytes (the limit is {MAX_SECRET_BYTES})")]
         }
         _ => spec.violations().0.into_iter().map(|violation| violation.description).collect(),
     };
@@ -287,7 +287,7 @@ fn content(
         _ => {
             let path = files.resolve(&text);
             (files.read)(&path)
-                .map_err(|error| from.error(report, format!("{} cannot be read: {error}", path.display())))
+                .map_err(|error| from.error(report, format!("failed to read {}: {error}", path.display())))
                 .ok()
         }
     }

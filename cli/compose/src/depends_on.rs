@@ -78,7 +78,10 @@ fn is_known(
         return true;
     }
     let hint = report.suggest(name, services.iter().map(String::as_str));
-    field.warn(report, format!("ignored: there is no service {name} in the files{hint}"));
+    field.warn(
+        report,
+        format!("ignored: the service {name} is not defined in any of the Compose files{hint}"),
+    );
     false
 }
 

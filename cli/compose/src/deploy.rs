@@ -42,7 +42,7 @@ pub fn read(
         origins.add("spec.labels", &field.path, field.node.at);
         for (name, value) in field.labels(report) {
             if name == STACK_LABEL {
-                field.error(report, format!("Skein sets the label {STACK_LABEL} itself: remove it"));
+                field.error(report, format!("the label {STACK_LABEL} is reserved for Skein: remove it"));
             } else {
                 spec.labels.insert(name, value);
             }

@@ -89,7 +89,7 @@ fn statement<'t>(
         return Ok(DotenvStatement { name, value: Some(substitute(line.trim_end())?), rest });
     };
     let (body, rest) =
-        quoted(&value[1..], quote).ok_or_else(|| format!("the quote {quote} is not closed"))?;
+        quoted(&value[1..], quote).ok_or_else(|| format!("the closing quote ({quote}) is missing"))?;
     let value = if quote == '"' { substitute(&unescape(&body))? } else { body };
     Ok(DotenvStatement { name, value: Some(value), rest })
 }

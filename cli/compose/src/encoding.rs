@@ -8,7 +8,7 @@
 pub enum TextDecodeError {
     #[error("line {line} is not UTF-8 (it looks like {looks_like}): save the file as UTF-8")]
     OtherEncoding { line: usize, looks_like: &'static str },
-    #[error("the file is UTF-16 and corrupt on line {line}: save it as UTF-8")]
+    #[error("line {line} is not valid UTF-16: save the file as UTF-8")]
     BrokenUtf16 { line: usize },
     #[error("line {line} contains a NUL byte: this is not a text file")]
     Binary { line: usize },
@@ -106,8 +106,8 @@ mod tests {
             (b"\x81", "line 1 is not UTF-8 (it looks like a single-byte encoding): save the file as UTF-8"),
             (b"abc\n\n\0", "line 3 contains a NUL byte: this is not a text file"),
             (b"\0\0\0\0", "line 1 contains a NUL byte: this is not a text file"),
-            (b"\xff\xfea\0\n\0b", "the file is UTF-16 and corrupt on line 2: save it as UTF-8"),
-            (b"\xff\xfe\x00\xd8a\0", "the file is UTF-16 and corrupt on line 1: save it as UTF-8"),
+            (b"\xff\xfea\0\n\0b", "line 2 is not valid UTF-16: save the file as UTF-8"),
+            (b"\xff\xfe\x00\xd8a\0", "line 1 is not valid UTF-16: save the file as UTF-8"),
         ] {
             assert_eq!(decode(bytes.to_vec()).unwrap_err().to_string(), message, "{bytes:?}");
         }

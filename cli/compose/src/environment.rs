@@ -159,7 +159,7 @@ fn read_file(
     };
     let text = match text {
         Ok(text) => text,
-        Err(reason) => return field.error(report, format!("{} cannot be read: {reason}", full.display())),
+        Err(reason) => return field.error(report, format!("failed to read {}: {reason}", full.display())),
     };
     let pairs = match dotenv::parse_env_file(&text) {
         Ok(pairs) => pairs,
@@ -174,7 +174,10 @@ fn read_file(
             value => files.variables.lookup_and_record(&name).cloned().or(value),
         };
         if value.as_ref().is_some_and(|value| is_quoted(value)) {
-            field.warn(report, format!("in {path} the quotes around {name} are part of its value"));
+            field.warn(
+                report,
+                format!("the quotes around the value of {name} in {path} are kept as part of the value"),
+            );
         }
         if let Some(value) = value {
             found.insert(name, Some(value));

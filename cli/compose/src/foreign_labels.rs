@@ -137,8 +137,10 @@ impl LabelIntent {
                 if found.has_tls {
                     let hosts: Vec<&str> = found.hosts.iter().map(String::as_str).collect();
                     let hosts = hosts.join(", ");
-                    done.notes
-                        .push(format!("{hosts} used TLS: add tls: CONFIG with a certificate to its routes"));
+                    done.notes.push(format!(
+                        "{hosts} used TLS: add tls: CONFIG to each route, \
+                         where CONFIG holds the certificate"
+                    ));
                 }
             }
             Self::Schedule { cron, skips_running } => {

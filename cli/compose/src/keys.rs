@@ -33,9 +33,9 @@ pub const FLAT: &str = "ignored: all services share one flat network";
 const NO_FIXED_ADDRESS: &str =
     "ignored, as in docker stack deploy: other services reach this service by its name";
 const EVERY_ADDRESS: &str = "ignored, as in docker stack deploy: the port is open on all addresses of a node, \
-    or on its agent's --ingress-address";
+    or only on the agent's --ingress-address if set";
 const AS_SERVICE: &str =
-    "not supported: run it as a service, and pass its name to its clients in environment";
+    "not supported: run it as a service, and pass the service name to clients in an environment variable";
 const DEVICES: &str = "request node devices instead: x-skein: { devices: { gpu: 1 } }";
 const SECRET_STORE: &str =
     "not supported: the masters store secrets themselves, so set file or environment instead";
@@ -419,7 +419,7 @@ pub const MOUNT: KeyTable = &[
 pub const MOUNT_BIND: KeyTable = &[
     ("create_host_path", Ignored("ignored, as in docker stack deploy: the path must exist on the node")),
     ("propagation", Read),
-    ("recursive", Refused("not supported: remove it; mounts below the path are always visible")),
+    ("recursive", Refused("not supported: remove it; submounts are always included")),
     ("selinux", Ignored("ignored: label the path on the node with chcon")),
 ];
 pub const MOUNT_VOLUME: KeyTable = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
@@ -495,7 +495,7 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
             Some(Ignored(reason)) => report.warn(at, &path, reason),
             Some(Refused(reason)) => report.error(at, &path, reason),
             None if entry.key == "x-skein" => {
-                report.error(at, &path, "x-skein is not read here: move it into a service");
+                report.error(at, &path, "x-skein is not allowed here: move it into a service");
             }
             None if entry.key.starts_with("x-") => {}
             None => report.error(at, &path, unknown(&entry.key, keys)),

@@ -47,8 +47,9 @@ impl EngineNetwork {
             Self::None => field.error(
                 report,
                 format!(
-                    "{name} disables networking, but every service has a network: remove it if other services \
-                     may reach this one, or run the container outside Skein with docker run --network none"
+                    "{name} disables networking, but every service has a network: remove it if access from other \
+                     services is acceptable, or run the container outside Skein with docker run \
+                     --network none"
                 ),
             ),
         }

@@ -35,7 +35,7 @@ pub fn read(
     for item in preferences {
         let Some(part) = item.section(keys::PREFERENCE, report) else { continue };
         let Some(spread) = part.get("spread") else {
-            item.error(report, "a preference has the form spread: node.labels.NAME");
+            item.error(report, "a preference must have the form spread: node.labels.NAME");
             continue;
         };
         let Some(text) = spread.text(report) else { continue };

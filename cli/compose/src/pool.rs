@@ -178,7 +178,7 @@ fn template(
         let text = field.text(report)?;
         let Some((os, arch)) = text.split_once('/').filter(|(os, arch)| !os.is_empty() && !arch.is_empty())
         else {
-            field.error(report, format!("{text:?} is not a platform such as linux/arm64"));
+            field.error(report, format!("{text:?} is not a valid platform: use a value such as linux/arm64"));
             return None;
         };
         template.platform = Platform { os: os.to_owned(), arch: arch.to_owned() };
@@ -202,7 +202,10 @@ fn resource(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericRe
         Some(GenericResource { name: name.to_owned(), model: model.to_owned(), count })
     });
     if read.is_none() {
-        item.error(report, format!("{text:?} is not NAME=COUNT[:MODEL], such as gpu=2 or gpu=4:A100"));
+        item.error(
+            report,
+            format!("{text:?} must have the form NAME=COUNT[:MODEL], such as gpu=2 or gpu=4:A100"),
+        );
     }
     read
 }
@@ -238,7 +241,13 @@ fn cost(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u64> {
         .then(|| format!("{whole}{part:0<3}").parse().ok())
         .flatten();
     if read.is_none() {
-        field.error(report, format!("{:?} is not a cost such as 0.25: at most three decimals", scalar.text));
+        field.error(
+            report,
+            format!(
+                "{:?} is not a valid cost: use a number such as 0.25, with at most three decimal places",
+                scalar.text
+            ),
+        );
     }
     read
 }
@@ -316,9 +325,13 @@ pools:
                 "4:22: pools.burst.provider.exec.create: \"/bin/sh\" must be a file name",
             ),
             ("create: p create, ", "", "pools.burst.provider.exec: an executable is required"),
-            ("cost: 0.25", "cost: cheap", "15:11: pools.burst.cost: \"cheap\" is not a cost"),
-            ("gpu=2", "gpu", "pools.burst.template.resources[0]: \"gpu\" is not NAME=COUNT"),
-            ("cloud:8086", "cloud", "pools.cloud.provider.external_grpc.address: \"cloud\" is not host:port"),
+            ("cost: 0.25", "cost: cheap", "15:11: pools.burst.cost: \"cheap\" is not a valid cost"),
+            ("gpu=2", "gpu", "pools.burst.template.resources[0]: \"gpu\" must have the form NAME=COUNT"),
+            (
+                "cloud:8086",
+                "cloud",
+                "pools.cloud.provider.external_grpc.address: \"cloud\" must have the form HOST:PORT",
+            ),
             (
                 "provider: static",
                 "provider: magic",

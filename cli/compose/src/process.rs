@@ -113,7 +113,7 @@ fn extra_hosts(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<String> 
             Some((name, address)) if !name.is_empty() && !address.is_empty() => {
                 found.push(line(name, address));
             }
-            _ => item.error(report, format!("{text:?} is not NAME:ADDRESS")),
+            _ => item.error(report, format!("{text:?} must have the form NAME:ADDRESS")),
         }
     }
     found

@@ -75,8 +75,8 @@ fn message(wants_manager: bool, data: Option<&str>) -> String {
     match data {
         Some(path) => format!(
             "no node is a {role}, so the service will stay pending: on any other node it would start without \
-             its data at {path}. Label the node that has the data: {command}"
+             its data at {path}. To label the node that has the data, run {command}"
         ),
-        None => format!("ignored, because no node is a {role}. To choose nodes: {command}"),
+        None => format!("ignored, because no node is a {role}. To assign the role to a node, run {command}"),
     }
 }

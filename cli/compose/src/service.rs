@@ -181,7 +181,7 @@ fn container(
     ] {
         let Some(field) = section.get(key) else { continue };
         for name in texts.into_iter().filter_map(|text| placeholder::unknown(text)) {
-            field.warn(report, format!("{{{{{name}}}}} is not supported and is passed on unchanged"));
+            field.warn(report, format!("{{{{{name}}}}} is not supported and is passed through unchanged"));
         }
     }
     container

@@ -54,7 +54,7 @@ fn is_reachable(asked: TaskName<'_>, services: &HashMap<&str, &StackService>) ->
 fn warning(TaskName { name, port }: TaskName<'_>) -> String {
     let port = port.map_or_else(|| "a port".to_owned(), |port| format!("port {port}"));
     format!(
-        "tasks.{name} resolves to nodes, not to containers: {port} is open there only if {name} publishes it \
+        "tasks.{name} resolves to nodes, not to containers: {port} is open on those nodes only if {name} publishes it \
          with mode: host. The instance ports are listed in the SRV records for _tcp.tasks.{name}"
     )
 }

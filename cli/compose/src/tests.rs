@@ -214,7 +214,7 @@ fn parses_a_complete_file() {
     assert_eq!((every.spec.name.as_str(), every.spec.mode), ("shop_every", ServiceMode::Global));
     assert_eq!(
         lines(&stack.warnings),
-        "compose.yaml:13:15: warning: services.web.env_file: in web.env the quotes around B are part of its value"
+        "compose.yaml:13:15: warning: services.web.env_file: the quotes around the value of B in web.env are kept as part of the value"
     );
 }
 

@@ -85,11 +85,11 @@ impl VariableResolver {
                 Severity::Warning,
                 &path,
                 None,
-                format!("no variables are read from this file: {problem}"),
+                format!("failed to read variables from this file: {problem}"),
             );
         }
         for BadLine { line, message } in &self.bad_lines {
-            report.add_in(Severity::Warning, &path, Some(*line), format!("the line is skipped: {message}"));
+            report.add_in(Severity::Warning, &path, Some(*line), format!("skipping this line: {message}"));
         }
     }
 

@@ -189,7 +189,9 @@ impl Sheet {
             let there = row.record.len();
             let is_wider = row.record.iter().skip(width).any(|cell| !cell.trim().is_empty());
             if there < width || is_wider {
-                return Err(row.row_error(&format!("{there} columns, but the first row has {width}")));
+                return Err(
+                    row.row_error(&format!("this row has {there} columns, but the first row has {width}"))
+                );
             }
         }
         Ok(())

@@ -24,11 +24,11 @@ pub struct FileFormat {
 /// Why a file cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidFile {
-    #[error("it does not start with the expected magic bytes")]
+    #[error("the file does not start with the expected magic bytes")]
     Foreign,
-    #[error("it has version {found}; this agent supports {known}")]
+    #[error("unsupported file format version {found}; this agent supports version {known}")]
     Version { found: u32, known: u32 },
-    #[error("its checksum is {found:08x}, expected {expected:08x}")]
+    #[error("checksum mismatch: found {found:08x}, expected {expected:08x}")]
     Checksum { expected: u32, found: u32 },
 }
 

@@ -12,7 +12,7 @@ use rustix::{
 pub fn raise_limit() {
     let limits = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limits.maximum, ..limits }) {
-        tracing::warn!(error = &error as &dyn Error, "raising the open file limit failed");
+        tracing::warn!(error = &error as &dyn Error, "failed to raise the open file limit");
     }
 }
 

@@ -49,7 +49,7 @@ async fn listen(address: SocketAddr) -> TcpListener {
             Err(error) => {
                 if !std::mem::replace(&mut is_said, true) {
                     let error = &error as &dyn Error;
-                    tracing::warn!(%address, error, "serving metrics failed; retrying");
+                    tracing::warn!(%address, error, "failed to serve metrics; retrying");
                 }
                 time::sleep(TRY_AGAIN).await;
             }
@@ -100,7 +100,7 @@ async fn metrics_response(request: &Request<Incoming>, render: RenderMetrics) ->
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => match spawn_blocking(move || render()).await {
             Ok(text) => (StatusCode::OK, text),
-            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "cannot render the metrics\n".to_owned()),
+            Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "failed to render metrics\n".to_owned()),
         },
         (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".to_owned()),
         _ => (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n".to_owned()),

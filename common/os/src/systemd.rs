@@ -34,7 +34,7 @@ pub fn ready() {
         tracing::warn!(
             socket = ?manager.socket,
             error = &error as &dyn Error,
-            "cannot notify systemd that this process has started"
+            "failed to notify systemd that this process has started"
         );
     }
 }

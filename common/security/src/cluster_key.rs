@@ -57,13 +57,13 @@ pub struct ClusterKey {
 /// Why a file is not a cluster key.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterKeyError {
-    #[error("the cluster key {} cannot be read", .path.display())]
+    #[error("failed to read the cluster key {}", .path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("the cluster key {} cannot be saved", .path.display())]
+    #[error("failed to save the cluster key {}", .path.display())]
     Save { path: PathBuf, source: io::Error },
     #[error("{} is not a cluster key: create one with skein-master new-key FILE, and use the same key on every master", .path.display())]
     Malformed { path: PathBuf },
-    #[error("{} can be read by other users of this machine: chmod 600 {}", .path.display(), .path.display())]
+    #[error("{} is readable by other users on this machine; run chmod 600 {}", .path.display(), .path.display())]
     Exposed { path: PathBuf },
     #[error("the cluster key {} is locked: unlock it with the unlock key that skein cluster lock printed", .path.display())]
     Locked { path: PathBuf },

@@ -180,8 +180,9 @@ impl Service<Uri> for MasterConnector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let Self { clients, falls_back } = self.clone();
         Box::pin(async move {
-            let invalid =
-                || io::Error::new(io::ErrorKind::InvalidInput, format!("{uri} has no host and port"));
+            let invalid = || {
+                io::Error::new(io::ErrorKind::InvalidInput, format!("{uri} must include a host and a port"))
+            };
             let (host, port) = uri.host().zip(uri.port_u16()).ok_or_else(invalid)?;
             let host = host.trim_start_matches('[').trim_end_matches(']');
             let connect = async || {
@@ -189,7 +190,7 @@ impl Service<Uri> for MasterConnector {
                 stream.set_nodelay(true)?;
                 io::Result::Ok(stream)
             };
-            let mut refused = io::Error::other("there is no key for this connection");
+            let mut refused = io::Error::other("no TLS credentials are available for this connection");
             for TlsClient { config, name } in clients.load_full().iter() {
                 match TlsConnector::from(config.clone()).connect(name.clone(), connect().await?).await {
                     Ok(stream) => return Ok(TokioIo::new(MasterStream::Tls(Box::new(stream)))),
@@ -211,8 +212,8 @@ fn explain_certificate_error(refused: io::Error) -> io::Error {
     // Only masters require one specific key.
     if *error == CertificateError::ApplicationVerificationFailure {
         return io::Error::other(
-            "the other master has a different cluster key: if the key was rotated while one of the two \
-             was down, copy cluster.key to that master from the other",
+            "the other master has a different cluster key: if the key was rotated while one master was \
+             down, copy cluster.key to it from an up-to-date master",
         );
     }
     match issue_certificates::differing_clocks(error) {

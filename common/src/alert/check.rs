@@ -34,7 +34,7 @@ impl AlertConfig {
         let mut found = Violations::default();
         check_labels("labels", &self.labels, &mut found);
         if self.rules.len() > MAX_RULES {
-            found.add("rules", format!("{} rules exceed the limit of {MAX_RULES}", self.rules.len()));
+            found.add("rules", format!("too many rules: {} (the limit is {MAX_RULES})", self.rules.len()));
         }
         let mut names = BTreeSet::new();
         for (at, rule) in self.rules.iter().enumerate() {
@@ -55,7 +55,7 @@ impl AlertConfig {
         if self.receivers.len() > MAX_RECEIVERS {
             found.add(
                 "receivers",
-                format!("{} entries exceed the limit of {MAX_RECEIVERS}", self.receivers.len()),
+                format!("too many entries: {} (the limit is {MAX_RECEIVERS})", self.receivers.len()),
             );
         }
         let mut names = BTreeSet::new();
@@ -72,7 +72,7 @@ impl AlertConfig {
         let mut count = 0;
         check_route(&self.route, "route", &names, 0, &mut count, found);
         if count > MAX_ROUTES {
-            found.add("route", format!("{count} routes exceed the limit of {MAX_ROUTES}"));
+            found.add("route", format!("too many routes: {count} (the limit is {MAX_ROUTES})"));
         }
         if !self.route.matchers.is_empty() {
             found
@@ -94,15 +94,15 @@ fn check_route(
 ) {
     *count += 1;
     if depth > MAX_DEPTH {
-        found.add(field, format!("routes are nested more than {MAX_DEPTH} deep"));
+        found.add(field, format!("routes are nested more than {MAX_DEPTH} levels deep"));
         return;
     }
     check_matchers(&format!("{field}.matchers"), &route.matchers, found);
     if depth > 0 && route.matchers.is_empty() {
-        found.add(format!("{field}.matchers"), "at least one is required");
+        found.add(format!("{field}.matchers"), "at least one matcher is required");
     }
     if !route.receiver.is_empty() && !receivers.contains(route.receiver.as_str()) {
-        found.add(format!("{field}.receiver"), format!("there is no receiver {:?}", route.receiver));
+        found.add(format!("{field}.receiver"), format!("the receiver {:?} is not defined", route.receiver));
     }
     for (at, label) in route.group_by.iter().flatten().enumerate() {
         if label != "..." && wrong_label(label) {
@@ -232,7 +232,7 @@ impl InhibitionRule {
 
 fn check_labels(field: &str, labels: &LabelSet, found: &mut Violations) {
     if labels.len() > MAX_LABELS {
-        found.add(field, format!("{} entries exceed the limit of {MAX_LABELS}", labels.len()));
+        found.add(field, format!("too many entries: {} (the limit is {MAX_LABELS})", labels.len()));
     }
     for (name, value) in labels {
         if wrong_label(name) || name.starts_with("__") {
@@ -249,7 +249,7 @@ fn check_labels(field: &str, labels: &LabelSet, found: &mut Violations) {
 
 pub(super) fn check_matchers(field: &str, matchers: &[String], found: &mut Violations) {
     if matchers.len() > MAX_LABELS {
-        found.add(field, format!("{} entries exceed the limit of {MAX_LABELS}", matchers.len()));
+        found.add(field, format!("too many entries: {} (the limit is {MAX_LABELS})", matchers.len()));
     }
     for (at, text) in matchers.iter().enumerate() {
         if let Err(why) = matcher(text) {

@@ -92,7 +92,7 @@ pub struct RebalanceConfig {
 pub struct ScoreWeight(pub u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a valid weight: use a number from 0 to 10^15 with at most three decimals")]
+#[error("{0:?} is not a valid weight: use a number from 0 to 10^15 with at most three decimal places")]
 pub struct ParseWeightError(String);
 
 impl ScoreWeight {

@@ -31,7 +31,7 @@ impl PlacementPolicy {
             if count > MAX_RULES {
                 found.add(
                     format!("spec.placement.{name}"),
-                    format!("{count} entries exceed the limit of {MAX_RULES}"),
+                    format!("too many entries: {count} (the limit is {MAX_RULES})"),
                 );
             }
         }
@@ -82,7 +82,10 @@ impl PlacementPolicy {
                 found.add(field("count"), "must be at least 1");
             }
             if request.millis == 0 || request.millis > WHOLE_MILLIS {
-                found.add(field("millis"), format!("must be 1 to {WHOLE_MILLIS} thousandths of a device"));
+                found.add(
+                    field("millis"),
+                    format!("must be between 1 and {WHOLE_MILLIS} thousandths of a device"),
+                );
             }
         }
     }

@@ -86,7 +86,7 @@ impl ProviderSpec {
                     port.parse::<u16>().ok().filter(|port| is_host && *port != 0)
                 });
                 if port.is_none() {
-                    let text = format!("{:?} is not host:port", provider.address);
+                    let text = format!("{:?} must have the form HOST:PORT", provider.address);
                     found.add("spec.provider.external_grpc.address", text);
                 }
             }
@@ -126,11 +126,11 @@ impl NodeTemplate {
         }
         let told = capacity.cpu_millis > 0 || capacity.memory_bytes > 0;
         if told && capacity.lacking(self.reserved).is_some() {
-            found.add("spec.template.reserved", "exceeds the capacity");
+            found.add("spec.template.reserved", "exceeds the node's capacity");
         }
         for name in self.labels.keys() {
             if name.is_empty() {
-                found.add("spec.template.labels", "a label needs a name");
+                found.add("spec.template.labels", "a label name is required");
             } else if name == POOL_LABEL {
                 found.add("spec.template.labels", format!("{POOL_LABEL} is reserved for the pool"));
             }

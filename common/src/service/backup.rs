@@ -164,7 +164,10 @@ fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violatio
     }
     match policy.method {
         BackupMethod::Dump { .. } if !policy.volumes.is_empty() => {
-            found.add("spec.backup.volumes", "the output of dump is the backup: omit volumes");
+            found.add(
+                "spec.backup.volumes",
+                "cannot be combined with dump, which backs up the command's output instead of volumes",
+            );
         }
         BackupMethod::Dump { .. } => {}
         _ if !mounts.iter().any(Mount::is_local_volume) => {

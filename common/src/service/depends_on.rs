@@ -36,7 +36,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if spec.depends_on.len() > MAX_DEPENDENCIES {
         found.add(
             "spec.depends_on",
-            format!("{} entries exceed the limit of {MAX_DEPENDENCIES}", spec.depends_on.len()),
+            format!("too many entries: {} (the limit is {MAX_DEPENDENCIES})", spec.depends_on.len()),
         );
     }
     let mut seen = BTreeSet::new();

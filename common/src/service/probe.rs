@@ -190,13 +190,13 @@ impl ProbeTest {
                 check_headers(headers, &field("http.headers"), found);
             }
             Self::Grpc { service, .. } if service.len() > MAX_TEXT => {
-                found.add(field("grpc.service"), format!("longer than {MAX_TEXT} bytes"));
+                found.add(field("grpc.service"), format!("is longer than {MAX_TEXT} bytes"));
             }
             Self::Exec(words) if words.first().is_none_or(String::is_empty) => {
                 found.add(field("exec"), "a command is required");
             }
             Self::Exec(words) if words.iter().map(String::len).sum::<usize>() > MAX_TEXT => {
-                found.add(field("exec"), format!("longer than {MAX_TEXT} bytes"));
+                found.add(field("exec"), format!("is longer than {MAX_TEXT} bytes"));
             }
             Self::Tcp { .. } | Self::Grpc { .. } | Self::Exec(_) => {}
         }
@@ -206,7 +206,7 @@ impl ProbeTest {
 /// Header names are tokens of RFC 9110. A line break in a value would inject another header.
 fn check_headers(headers: &BTreeMap<String, String>, field: &str, found: &mut Violations) {
     if headers.len() > MAX_HEADERS {
-        found.add(field, format!("{} headers exceed the limit of {MAX_HEADERS}", headers.len()));
+        found.add(field, format!("too many headers: {} (the limit is {MAX_HEADERS})", headers.len()));
     }
     for (name, value) in headers {
         let token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);

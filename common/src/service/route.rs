@@ -100,7 +100,10 @@ impl ServiceSpec {
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if spec.routes.len() > MAX_ROUTES {
-        found.add("spec.routes", format!("{} routes exceed the limit of {MAX_ROUTES}", spec.routes.len()));
+        found.add(
+            "spec.routes",
+            format!("too many routes: {} (the limit is {MAX_ROUTES})", spec.routes.len()),
+        );
     }
     if spec.schedule.is_some() && !spec.routes.is_empty() {
         found.add("spec.routes", "runs of a scheduled job cannot share a route: remove it");
@@ -132,7 +135,10 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
         && route.path.len() <= MAX_PATH
         && route.path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
     if !is_path {
-        found.add(format!("{field}.path"), format!("{:?} is not a path that begins with /", route.path));
+        found.add(
+            format!("{field}.path"),
+            format!("{:?} is not a valid path: it must start with /", route.path),
+        );
     }
     let is_served = |port: &super::PortSpec| {
         (port.container_port, port.protocol) == (route.port, Protocol::Tcp)
@@ -141,7 +147,7 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
     if !spec.ports.iter().any(is_served) {
         found.add(
             format!("{field}.port"),
-            format!("{} is not one of spec.ports (tcp, in ingress mode)", route.port),
+            format!("{} is not a TCP port with ingress mode in spec.ports", route.port),
         );
     }
     for listen in route.claimed_keys().map(|(key, _)| key.listen).collect::<BTreeSet<_>>() {
@@ -225,7 +231,7 @@ mod tests {
                 Some(80),
                 "spec.routes[0].listen: 80 is already a published port of this service",
             ),
-            (vec![Route { port: 81, ..route("", "/") }], None, "spec.routes[0].port: 81 is not one of"),
+            (vec![Route { port: 81, ..route("", "/") }], None, "spec.routes[0].port: 81 is not a TCP port"),
             (vec![Route { listen: 0, ..route("", "/") }], None, "spec.routes[0].listen"),
             (
                 vec![with_tls(route("", "/"), Some(HTTPS_PORT))],

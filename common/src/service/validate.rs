@@ -89,7 +89,7 @@ fn check_job(spec: &ServiceSpec, found: &mut Violations) {
             ServiceMode::Job { completions, parallelism } if (1..completions).contains(&parallelism) => {
                 found.add(
                     "spec.mode.job.parallelism",
-                    "a gang runs all its slots concurrently: must be 0 or equal to completions",
+                    "must be 0 or equal to completions, because a gang runs all its slots concurrently",
                 );
             }
             ServiceMode::Job { completions, .. } if completions > MAX_GANG => {
@@ -175,7 +175,7 @@ fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
     }
     for (field, ranges) in [("proxy_from", &policy.proxy_from), ("forwarded_from", &policy.forwarded_from)] {
         if ranges.len() > MAX_TRUSTED {
-            let reason = format!("{} ranges exceed the limit of {MAX_TRUSTED}", ranges.len());
+            let reason = format!("too many ranges: {} (the limit is {MAX_TRUSTED})", ranges.len());
             found.add(format!("spec.balance.{field}"), reason);
         }
     }
@@ -188,7 +188,7 @@ fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
         && (name.is_empty()
             || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&byte)))
     {
-        found.add("spec.balance.hash_by", format!("{name:?} is not a valid name"));
+        found.add("spec.balance.hash_by", format!("{name:?} is not a valid header or cookie name"));
     }
 }
 
@@ -196,7 +196,7 @@ fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
     if policy.weights.len() > MAX_WEIGHTS {
         found.add(
             "spec.balance.weights",
-            format!("{} entries exceed the limit of {MAX_WEIGHTS}", policy.weights.len()),
+            format!("too many entries: {} (the limit is {MAX_WEIGHTS})", policy.weights.len()),
         );
     }
     for (position, rule) in policy.weights.iter().enumerate() {
@@ -231,7 +231,7 @@ fn check_shares(policy: &BalancePolicy, found: &mut Violations) {
     }
     if policy.prefer.is_some() && matches!(policy.algorithm, BalancingAlgorithm::ConsistentHash { .. }) {
         let reason =
-            "cannot be combined with consistent_hash, which selects by key alone, identically on every node";
+            "cannot be combined with consistent_hash, which maps each key to the same instance on every node";
         found.add("spec.balance.prefer", reason);
     }
     if policy.prefer == Some(LocalityPreference::SameZone { label: String::new() }) {
@@ -291,7 +291,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
             found.add(
                 format!("spec.container.ulimits[{position}]"),
                 format!(
-                    "{:?} {}:{}: a name is required, and soft must not be above hard",
+                    "{:?} {}:{}: a name is required, and the soft limit must not exceed the hard limit",
                     limit.name, limit.soft, limit.hard
                 ),
             );
@@ -316,7 +316,8 @@ fn check_name(name: &str, found: &mut Violations) {
 
 fn check_aliases(aliases: &[String], found: &mut Violations) {
     if aliases.len() > MAX_ALIASES {
-        found.add("spec.aliases", format!("{} names exceed the limit of {MAX_ALIASES}", aliases.len()));
+        found
+            .add("spec.aliases", format!("too many aliases: {} (the limit is {MAX_ALIASES})", aliases.len()));
     }
     let is_part = |part: &str| {
         (1..=MAX_DOMAIN_PART).contains(&part.len())
@@ -434,16 +435,16 @@ fn check_resources(resources: ResourceRequirements, found: &mut Violations) {
         );
     }
     if limit.memory_bytes != 0 && reservation.memory_bytes > limit.memory_bytes {
-        found.add("spec.resources.reservation.memory_bytes", "exceeds the limit");
+        found.add("spec.resources.reservation.memory_bytes", "the reservation must not exceed the limit");
     }
     if limit.cpu_millis != 0 && reservation.cpu_millis > limit.cpu_millis {
-        found.add("spec.resources.reservation.cpu_millis", "exceeds the limit");
+        found.add("spec.resources.reservation.cpu_millis", "the reservation must not exceed the limit");
     }
 }
 
 fn check_ports(ports: &[PortSpec], found: &mut Violations) {
     if ports.len() > MAX_PORTS {
-        found.add("spec.ports", format!("{} ports exceed the limit of {MAX_PORTS}", ports.len()));
+        found.add("spec.ports", format!("too many ports: {} (the limit is {MAX_PORTS})", ports.len()));
     }
     let mut published = BTreeSet::new();
     for (position, port) in ports.iter().enumerate() {

@@ -25,7 +25,7 @@ fn questionable_values_are_accepted_with_a_warning() {
         ),
         (
             "depends_on: [wbe]",
-            "4:18: warning: services.web.depends_on[0]: ignored: there is no service wbe in the files; did you mean web?",
+            "4:18: warning: services.web.depends_on[0]: ignored: the service wbe is not defined in any of the Compose files; did you mean web?",
         ),
         (
             "depends_on: [web]",
@@ -115,15 +115,15 @@ fn dotenv_errors_are_reported_only_if_the_file_is_used() {
     assert_eq!(read_dotenv(bad(), "command: $TAG"), "");
     assert_eq!(
         read_dotenv(bad(), "command: $COLOUR"),
-        "/srv/shop/.env:2:1: warning: the line is skipped: \"(bad line)\" is not a valid variable name: use NAME=VALUE"
+        "/srv/shop/.env:2:1: warning: skipping this line: \"(bad line)\" is not a valid variable name: use NAME=VALUE"
     );
     for (bytes, expected) in [
         (Err(io::ErrorKind::IsADirectory.into()), ""),
         (
             Err(io::ErrorKind::PermissionDenied.into()),
-            "no variables are read from this file: permission denied",
+            "failed to read variables from this file: permission denied",
         ),
-        (Ok(b"A=caf\xe9".to_vec()), "no variables are read from this file: line 1 is not UTF-8"),
+        (Ok(b"A=caf\xe9".to_vec()), "failed to read variables from this file: line 1 is not UTF-8"),
     ] {
         let found = read_dotenv(bytes, "command: ${A:-x}");
         assert_eq!(found.is_empty(), expected.is_empty(), "{found}");
@@ -151,7 +151,11 @@ fn config_content_may_be_binary() {
     let stack = stack(&text);
     assert_eq!(&stack.configs[0].spec.content[..], b"\x89PNG\0\xff");
     let found = findings(&web("env_file: latin.env"));
-    assert!(found.ends_with("latin.env cannot be read: line 2 is not UTF-8 (it looks like Windows-1252): save the file as UTF-8"), "{found}");
+    assert!(
+        found
+            .ends_with("latin.env: line 2 is not UTF-8 (it looks like Windows-1252): save the file as UTF-8"),
+        "{found}"
+    );
 }
 
 #[test]

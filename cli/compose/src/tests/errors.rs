@@ -48,7 +48,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
              \"node.labels.zone\"",
     ),
     ("ulimits: { nofile: { soft: 1 } }", "4:24: services.web.ulimits.nofile: soft and hard are required"),
-    ("extra_hosts: [db]", "4:19: services.web.extra_hosts[0]: \"db\" is not NAME:ADDRESS"),
+    ("extra_hosts: [db]", "4:19: services.web.extra_hosts[0]: \"db\" must have the form NAME:ADDRESS"),
     ("dns: resolver", "4:10: services.web.dns: \"resolver\" is not a valid address"),
     (
         "restart: sometimes",
@@ -90,7 +90,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "deploy: { labels: { skein.stack: x } }",
-        "4:23: services.web.deploy.labels: Skein sets the label skein.stack itself: remove it",
+        "4:23: services.web.deploy.labels: the label skein.stack is reserved for Skein: remove it",
     ),
     ("ports: [{ published: 80 }]", "4:13: services.web.ports[0]: target is required: the container port"),
     (
@@ -135,7 +135,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     ),
     (
         "env_file: none.env",
-        "4:15: services.web.env_file: /srv/shop/none.env cannot be read: entity not found",
+        "4:15: services.web.env_file: failed to read /srv/shop/none.env: entity not found",
     ),
     (
         "env_file: [bad.env]",

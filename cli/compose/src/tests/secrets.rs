@@ -90,10 +90,13 @@ fn invalid_declarations_are_reported() {
             "3:6: secrets.a: exactly one of file, environment or external is required",
         ),
         ("{ fil: ./x }", "3:8: secrets.a.fil: unknown key; did you mean file?"),
-        ("{ file: ./x }", "3:14: secrets.a.file: /srv/shop/x cannot be read: entity not found"),
+        ("{ file: ./x }", "3:14: secrets.a.file: failed to read /srv/shop/x: entity not found"),
         ("{ environment: NOT_SET }", "3:21: secrets.a.environment: the variable NOT_SET is not set"),
         ("{ environment: EMPTY }", "3:6: secrets.a: shop_a: a secret cannot be empty"),
-        ("{ file: large }", "3:6: secrets.a: shop_a: 512001 bytes exceed the limit of 512000 for a secret"),
+        (
+            "{ file: large }",
+            "3:6: secrets.a: shop_a: the secret is too large: 512001 bytes (the limit is 512000)",
+        ),
         (
             "{ content: change-me }",
             "3:8: secrets.a.content: not supported, as in Docker: keep passwords out of the Compose file, and set file or \

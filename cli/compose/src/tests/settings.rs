@@ -165,7 +165,7 @@ fn placeholders_are_kept_and_unknown_ones_cause_a_warning() {
     assert_eq!(container.mounts[0].source, "/srv/{{.Service.Name}}");
     assert_eq!(
         findings(&web(body)),
-        "4:18: warning: services.web.environment: {{.Node.Memory}} is not supported and is passed on unchanged"
+        "4:18: warning: services.web.environment: {{.Node.Memory}} is not supported and is passed through unchanged"
     );
 }
 

@@ -97,7 +97,7 @@ fn warns_about_tasks_dns_names() {
         (
             "command: -H tcp://tasks.agent:90",
             published,
-            Some("port 90 is open there only if agent publishes it with mode: host"),
+            Some("port 90 is open on those nodes only if agent publishes it with mode: host"),
         ),
         ("command: celery -A tasks.app worker", "", None),
         ("command: ask agent:9001", "", None),

@@ -119,7 +119,7 @@ fn invalid_inputs_are_reported() {
         (POLICY, bad("2024-01-01 00:03:00,-1"), 1.0, "series.csv:5: -1 is negative"),
         (POLICY, bad("2024-01-01 00:03:00,many"), 1.0, "series.csv:5: \"many\" is not a number"),
         (POLICY, bad("yesterday,1"), 1.0, "series.csv:5: \"yesterday\" is not a time"),
-        (POLICY, bad("1,2,3"), 1.0, "series.csv:5: 3 columns, but the first row has 2"),
+        (POLICY, bad("1,2,3"), 1.0, "series.csv:5: this row has 3 columns, but the first row has 2"),
         (POLICY, "t,v\n".to_owned(), 1.0, "series.csv:1: no row has a time and a number"),
         (POLICY, good.clone(), 0.0, "--capacity-per-instance: 0 must be greater than 0"),
         (POLICY, good.clone(), f64::NAN, "--capacity-per-instance: NaN must be greater than 0"),

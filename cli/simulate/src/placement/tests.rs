@@ -40,7 +40,7 @@ fn invalid_traces_are_reported() {
     let short = format!("{INSTANCES}i5,1\n");
     for (nodes, instances, expected) in [
         (bad_number.as_str(), INSTANCES, "nodes.csv:3: cpu_milli: \"eight\" is not a whole number"),
-        (NODES, short.as_str(), "instances.csv:6: 2 columns, but the first row has 6"),
+        (NODES, short.as_str(), "instances.csv:6: this row has 2 columns, but the first row has 6"),
         ("x,y\n1,2\n", INSTANCES, "nodes.csv:1: the columns x,y are not recognized"),
     ] {
         let error = trace(nodes, instances).err().unwrap();

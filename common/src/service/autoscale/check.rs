@@ -118,7 +118,8 @@ impl AutoscalePolicy {
             {
                 found.add(
                     format!("{at}.targets"),
-                    "alpha or beta is 0, and the other one has no target to apply to",
+                    "every target has a weight of 0: add a target for the nonzero weight, \
+                     or change alpha or beta",
                 );
             }
         }

@@ -38,13 +38,13 @@ impl MetricSource {
                 Some((".url", format!("{url:?} is not an http:// or https:// URL")))
             }
             Self::Prometheus { query, .. } if query.trim().is_empty() => {
-                Some((".query", "is required, such as sum(rate(jobs_total[1m]))".to_owned()))
+                Some((".query", "a query is required, such as sum(rate(jobs_total[1m]))".to_owned()))
             }
             Self::Json { pointer, .. } if !pointer.is_empty() && !pointer.starts_with('/') => {
                 Some((".pointer", format!("{pointer:?} is not a JSON pointer such as /queue/length")))
             }
             Self::Grpc { address, .. } if !is_address(address) => {
-                Some((".address", format!("{address:?} is not HOST:PORT")))
+                Some((".address", format!("{address:?} must have the form HOST:PORT")))
             }
             _ => None,
         }

@@ -24,7 +24,7 @@ fn invalid_alert_config_reports_the_field_path() {
         ),
         (|c| c.rules[0].labels = set(&[("a-b", "")]), "rules[0].labels.a-b", "is not a valid name"),
         (|c| c.disabled = vec!["Nope".to_owned()], "disabled[0]", "is not a default rule"),
-        (|c| c.route.receiver = "x".to_owned(), "route.receiver", "there is no receiver \"x\""),
+        (|c| c.route.receiver = "x".to_owned(), "route.receiver", "the receiver \"x\" is not defined"),
         (|c| c.route.receiver.clear(), "route.receiver", "is required"),
         (|c| c.route.matchers = vec!["a=b".to_owned()], "route.matchers", "root route"),
         (|c| c.route.routes = vec![AlertRouteSpec::default()], "route.routes[0].matchers", "at least one"),
