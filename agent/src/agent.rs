@@ -106,9 +106,9 @@ pub enum StartAgentError {
     Identity(#[from] OpenIdentityError),
     #[error(transparent)]
     Credentials(#[from] OpenCredentialsError),
-    #[error("the checkpoint cannot be read")]
+    #[error("failed to read the checkpoint")]
     Checkpoint(#[source] io::Error),
-    #[error("the access log cannot be opened")]
+    #[error("failed to open the access log")]
     AccessLog(#[source] io::Error),
 }
 
@@ -247,7 +247,7 @@ fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsDirectory) -> SavedEndp
         let error = error as &dyn Error;
         tracing::warn!(
             error,
-            "route certificates are not saved; the agent fetches them from a master after a restart"
+            "route certificates will not be saved; the agent will fetch them from a master after a restart"
         );
     });
     saved.with_certificates_in(folder.ok())

@@ -21,7 +21,7 @@ const FORMAT: FileFormat = FileFormat { mark: *b"SKEINAGT", version: 1 };
 pub enum InvalidCheckpoint {
     #[error(transparent)]
     File(#[from] InvalidFile),
-    #[error("its content is malformed")]
+    #[error("the checkpoint is malformed")]
     Content(#[from] rmp_serde::decode::Error),
 }
 

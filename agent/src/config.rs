@@ -279,7 +279,7 @@ impl RawAgentSettings {
         let is_known = || self.join.is_some() || knows_masters(&data_dir);
         if masters.is_empty() && !is_known() {
             wrong.push(
-                "masters: the API address HOST:PORT of at least one master is required, or join with a token"
+                "masters: at least one master API address (HOST:PORT) is required unless you join with a token"
                     .to_owned(),
             );
         }
@@ -415,7 +415,7 @@ fn check_masters(key: &str, text: &str, wrong: &mut Vec<String>) -> Vec<String> 
     let masters: Vec<String> =
         text.split(',').map(str::trim).filter(|master| !master.is_empty()).map(ToOwned::to_owned).collect();
     for master in masters.iter().filter(|master| !is_host_port(master)) {
-        wrong.push(format!("{key}: {master:?} is not HOST:PORT, e.g. 10.0.0.1:7070"));
+        wrong.push(format!("{key}: {master:?} must be HOST:PORT, e.g. 10.0.0.1:7070"));
     }
     masters
 }
@@ -434,7 +434,10 @@ fn is_host(text: &str) -> bool {
 
 fn check_address(text: &str, wrong: &mut Vec<String>) -> String {
     if text.is_empty() {
-        wrong.push("advertise-address: the address where other nodes reach this one is required".to_owned());
+        wrong.push(
+            "advertise-address: an address that other nodes can use to reach this node is required"
+                .to_owned(),
+        );
     } else if !is_host(text) {
         wrong.push(format!(
             "advertise-address: {text:?} is neither an IP address nor a host name (no port), e.g. 10.0.0.11"
@@ -468,7 +471,7 @@ fn check_labels(labels: &[String], wrong: &mut Vec<String>) -> BTreeMap<String, 
                     wrong.push(format!("label: {key} is specified twice"));
                 }
             }
-            _ => wrong.push(format!("label: {label:?} is not KEY=VALUE, e.g. zone=a")),
+            _ => wrong.push(format!("label: {label:?} must be KEY=VALUE, e.g. zone=a")),
         }
     }
     checked

@@ -58,15 +58,15 @@ struct MountedFilesInner {
 /// Why a container's files cannot be provided.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
-    #[error("{name} must be fetched from a master, and none is connected")]
+    #[error("{name} must be fetched from a master, but the agent is not connected to one")]
     NoLeader { name: String },
     #[error(
-        "{name} must be fetched from a master, and none is connected; nodes keep secrets only in memory, so a reboot loses them"
+        "{name} must be fetched from a master, but the agent is not connected to one; nodes keep secrets only in memory, so a reboot loses them"
     )]
     NoLeaderForSecret { name: String },
-    #[error("{name} cannot be fetched: {reason}")]
+    #[error("failed to fetch {name}: {reason}")]
     Fetch { name: String, reason: String },
-    #[error("{name} cannot be saved")]
+    #[error("failed to save {name}")]
     Disk { name: String, source: io::Error },
     #[error("secret {name}: {source}")]
     Memory { name: String, source: SecretsDirectoryError },
@@ -203,7 +203,7 @@ impl MountedFiles {
             if let Err(error) = shared.remove_others(&homes) {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
-                    "removing unneeded configs and secrets failed"
+                    "failed to remove unused configs and secrets"
                 );
             }
         }));

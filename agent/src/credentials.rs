@@ -53,7 +53,7 @@ const INVALID_TOKEN: &str = "INVALID_TOKEN";
 /// Why this node cannot authenticate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CredentialsError {
-    #[error("the master cannot be reached")]
+    #[error("the master is unreachable")]
     Unreachable(#[source] tonic::transport::Error),
     #[error("no response from the master within {CALL_LIMIT:?}")]
     Late,
@@ -64,7 +64,7 @@ pub(crate) enum CredentialsError {
          node`, and start the agent with it"
     )]
     Token(String),
-    #[error("cannot save the node key")]
+    #[error("failed to save the node key")]
     Save(#[source] io::Error),
     #[error("cannot use the node key: {0}")]
     Key(String),
@@ -213,7 +213,7 @@ impl Credentials {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(
                 error,
-                "saving the node's key or the masters' addresses failed; continuing with both keys"
+                "failed to save the node key or the masters' addresses; continuing with both keys"
             );
         }
     }
@@ -233,7 +233,7 @@ impl Credentials {
                 Ok(()) => return,
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, "renewing the node key failed; retrying");
+                    tracing::warn!(error, "failed to renew the node key; retrying");
                 }
             }
             sleep(RETRY_AFTER.mul_f64(1.0 + random_fraction())).await;
@@ -269,7 +269,7 @@ impl Credentials {
         let Some((target, pin)) =
             self.target.as_ref().and_then(|target| Some((target.clone(), target.token.pin?)))
         else {
-            return Err(CredentialsError::Key("there is no join token".to_owned()));
+            return Err(CredentialsError::Key("no join token was provided".to_owned()));
         };
         // The key is saved first. If the response is lost, the masters recognize the retry by its key, and it does not
         // consume another use of the token.

@@ -234,7 +234,7 @@ async fn resize(runtime: &dyn ContainerRuntime, terminal: Terminal<'_>, size: Te
         Terminal::OfContainer(container) => runtime.resize(container, size).await,
     };
     if let Err(error) = resized {
-        tracing::debug!(?terminal, %error, "resizing a terminal failed");
+        tracing::debug!(?terminal, %error, "failed to resize a terminal");
     }
 }
 

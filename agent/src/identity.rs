@@ -25,7 +25,7 @@ pub enum OpenIdentityError {
     InUse(PathBuf),
     #[error("{}: line {line}: cannot parse {text:?}; restore the file, or remove it to join as a new node", .path.display())]
     Malformed { path: PathBuf, line: usize, text: String },
-    #[error("the data directory {} cannot be used", .path.display())]
+    #[error("cannot use the data directory {}", .path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 

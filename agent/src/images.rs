@@ -128,7 +128,11 @@ impl ImageCleaner {
             match self.runtime.delete_image(&image).await {
                 Ok(()) => tracing::info!(image, disk_used_percent = used, "removed an unused image"),
                 // A container started using the image after it was listed.
-                Err(error) => tracing::debug!(image, error = &error as &dyn std::error::Error, "image kept"),
+                Err(error) => tracing::debug!(
+                    image,
+                    error = &error as &dyn std::error::Error,
+                    "failed to remove an image"
+                ),
             }
         }
         Ok(())
@@ -148,7 +152,7 @@ impl ImageCleaner {
             Ok(()) => self.written = pulled,
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::debug!(error, "saving the list of pulled images failed; retrying");
+                tracing::debug!(error, "failed to save the list of pulled images; retrying");
             }
         }
     }

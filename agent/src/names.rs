@@ -80,7 +80,7 @@ impl NameServer {
                     let text = error.to_string();
                     if text != trouble {
                         let error = &error as &dyn std::error::Error;
-                        tracing::warn!(error, "starting the name server failed; retrying");
+                        tracing::warn!(error, "failed to start the name server; retrying");
                         trouble = text;
                     }
                 }
@@ -100,7 +100,7 @@ impl NameServer {
                 address
             }
             None => loopback.address_of(BRIDGE)?.ok_or_else(|| {
-                std::io::Error::new(std::io::ErrorKind::NotFound, format!("{BRIDGE} has no address (yet)"))
+                std::io::Error::new(std::io::ErrorKind::NotFound, format!("{BRIDGE} has no address yet"))
             })?,
         };
         let server =

@@ -25,11 +25,11 @@ const OWNER_ONLY: u32 = 0o700;
 /// Why the directory cannot hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsDirectoryError {
-    #[error("the secrets directory {} is on a disk: set the agent's --secrets-dir to a directory on tmpfs", .0.display())]
+    #[error("the secrets directory {} is on a disk-backed filesystem: set the agent's --secrets-dir to a directory on tmpfs", .0.display())]
     OnDisk(PathBuf),
     #[error("the secrets directory {} belongs to another user: set the agent's --secrets-dir to a different directory", .0.display())]
     Foreign(PathBuf),
-    #[error("the secrets directory {} (the agent's --secrets-dir) cannot be used: {source}", path.display())]
+    #[error("cannot use the secrets directory {} (the agent's --secrets-dir): {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 

@@ -234,7 +234,7 @@ impl UsageSampler {
             Ok(Err(error)) => {
                 tracing::error!(
                     error = &error as &dyn std::error::Error,
-                    "measuring the machine's usage failed; no longer reporting usage"
+                    "failed to measure the machine's resource usage; no longer reporting usage"
                 );
             }
             Err(_) => self.host = HostSamplerState::Sampling(sampling),

@@ -60,7 +60,7 @@ pub enum JoinError {
     LowerTerm { obeyed: u64, offered: u64 },
     #[error("the master belongs to cluster {offered}, but this node belongs to {own}")]
     OtherCluster { own: ClusterId, offered: ClusterId },
-    #[error("saving the cluster's id failed")]
+    #[error("failed to save the cluster id")]
     Identity(#[source] io::Error),
     #[error("the agent is shutting down")]
     Ending,

@@ -191,7 +191,7 @@ impl ServedPort {
                 let trouble = error.to_string();
                 if self.trouble != trouble {
                     let error = &error as &dyn Error;
-                    tracing::warn!(service = name, port = number, %protocol, address = %at, error, "listening on a published port failed; retrying");
+                    tracing::warn!(service = name, port = number, %protocol, address = %at, error, "failed to listen on a published port; retrying");
                     self.trouble = trouble;
                 }
                 false
@@ -425,7 +425,7 @@ impl Balancer {
             if let Err(error) = &listened {
                 self.retry_at = Some(Instant::now() + TRY_AGAIN);
                 if !matches!(self.shared.get(&port), Some(Err(known)) if known == error) {
-                    tracing::warn!(port, address = %self.config.ingress, error, "listening on a route port failed; retrying");
+                    tracing::warn!(port, address = %self.config.ingress, error, "failed to listen on a route port; retrying");
                 }
             }
             self.shared.insert(port, listened);

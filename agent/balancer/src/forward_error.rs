@@ -74,7 +74,7 @@ impl ForwardError {
 /// Why no connection to an instance could be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
-    #[error("no connection to the instance within {0:?}")]
+    #[error("timed out after {0:?} connecting to the instance")]
     Late(Duration),
     #[error("the connection to the instance failed")]
     Failed(#[source] io::Error),

@@ -244,7 +244,7 @@ async fn accept(
         Ok(listener) => listener,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(name, error, "published port not served");
+            tracing::error!(name, error, "failed to serve a published port");
             return;
         }
     };
@@ -262,7 +262,7 @@ async fn accept(
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(name, error, "accepting connections failed; retrying");
+                    tracing::warn!(name, error, "failed to accept connections; retrying");
                 }
                 time::sleep(ACCEPT_PAUSE).await;
                 continue;

@@ -73,7 +73,10 @@ impl SavedEndpoints {
         match fs::remove_dir_all(self.folder.join(CERTIFICATES)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(error, "cannot remove certificates with private keys from the data directory");
+                tracing::warn!(
+                    error,
+                    "failed to remove certificates with private keys from the data directory"
+                );
             }
             _ => {}
         }
@@ -119,7 +122,7 @@ impl SavedEndpoints {
                 let error = error as &dyn std::error::Error;
                 tracing::warn!(
                     error,
-                    "saving endpoints failed; after a restart without masters this node would serve no ports"
+                    "failed to save endpoints; if the agent restarts, it will serve no ports until a master is reachable"
                 );
             }
             is_failing = failed.is_some();
@@ -156,7 +159,7 @@ impl SavedEndpoints {
         });
         if let Ok(Err(error)) = kept.await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(config = %id, error, "saving a certificate failed; after a restart without masters this node would not have it");
+            tracing::warn!(config = %id, error, "failed to save a certificate; if the agent restarts, the certificate will be unavailable until a master is reachable");
         }
     }
 

@@ -27,7 +27,8 @@ impl ServiceNames {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(
                     error,
-                    "services have no virtual addresses on this node and are reachable through their published ports only: the agent needs the capability CAP_NET_ADMIN"
+                    "services have no virtual addresses on this node and are reachable only \
+                     through their published ports: the agent needs the CAP_NET_ADMIN capability"
                 );
                 None
             }
@@ -69,7 +70,7 @@ mod tests {
     fn a_missing_capability_is_logged_once_and_disables_service_names() {
         let said = logged(|| assert!(ServiceNames::open(skein_common::NodeId::from_random(1)).is_none()));
         assert_eq!(said.lines().count(), 1, "{said}");
-        assert!(said.contains("CAP_NET_ADMIN") && said.contains("published ports only"), "{said}");
+        assert!(said.contains("CAP_NET_ADMIN") && said.contains("their published ports"), "{said}");
     }
 
     #[test]

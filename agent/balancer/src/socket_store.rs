@@ -84,11 +84,14 @@ impl SocketStore {
         for (name, socket) in passed {
             match key(&name, &socket) {
                 Some(key) => sockets.entry(key).or_default().sockets.push(socket),
-                None => tracing::warn!(name, "ignored a socket from systemd: the agent did not store it"),
+                None => tracing::warn!(name, "ignored a socket from systemd that the agent had not stored"),
             }
         }
         if !sockets.is_empty() {
-            tracing::info!(addresses = sockets.len(), "took over the listening sockets from the last run");
+            tracing::info!(
+                addresses = sockets.len(),
+                "took over the listening sockets from the previous agent process"
+            );
         }
         Self(Some(Arc::new(SocketStoreState { manager, sockets: Mutex::new(sockets) })))
     }

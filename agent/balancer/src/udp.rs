@@ -63,7 +63,7 @@ pub(crate) async fn serve(
         Ok(socket) => Rc::new(socket),
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(service = port.name, error, "published port not served");
+            tracing::error!(service = port.name, error, "failed to serve a published port");
             return;
         }
     };
@@ -243,7 +243,7 @@ impl UdpSessionTable {
             record.upstream = Some((held.endpoint().instance, held.endpoint().address));
             record.retries = failed.iter().count();
         }
-        let endpoint = connect(held.endpoint().address).map_err(|_| "cannot open a socket")?;
+        let endpoint = connect(held.endpoint().address).map_err(|_| "failed to open a socket")?;
         let endpoint = Rc::new(endpoint);
         let talk = Rc::new(UdpSessionState::begin(now));
         let (instance, load) = (held.endpoint().instance, Arc::clone(held.load()));

@@ -55,7 +55,7 @@ pub enum RuntimeError {
     MissingFile(String),
     /// The image is neither on the node nor available from the registry. `create` reports a missing image in the same
     /// way. The pull is retried with backoff.
-    #[error("image {image:?} cannot be pulled: {reason}")]
+    #[error("failed to pull image {image:?}: {reason}")]
     Image { image: String, reason: String },
     /// This node cannot run it at the moment: a port is taken, a foreign container has its name, or a mount is invalid.
     #[error("{0}")]

@@ -24,13 +24,13 @@ const V6_BYTES: usize = 36;
 /// Why the bytes are not a valid header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHeader {
-    #[error("it does not start with the PROXY protocol v2 signature")]
+    #[error("the header does not start with the PROXY protocol v2 signature")]
     Signature,
     #[error("unknown version or command {0:#04x}")]
     Command(u8),
-    #[error("its length of {0} bytes exceeds the limit")]
+    #[error("the header length ({0} bytes) exceeds the limit")]
     TooLong(usize),
-    #[error("its addresses are incomplete")]
+    #[error("the header's address block is truncated")]
     Short,
 }
 
@@ -136,14 +136,14 @@ mod tests {
             (OWN.to_vec(), Ok(None)),
             (raw(0x21, 0, &[]), Ok(None)),
             (raw(0x21, 0x31, &[0; 216]), Ok(None)),
-            (raw(0x21, TCP4, &v4[..11]), Err("its addresses are incomplete")),
-            (raw(0x21, TCP6, &v4), Err("its addresses are incomplete")),
+            (raw(0x21, TCP4, &v4[..11]), Err("the header's address block is truncated")),
+            (raw(0x21, TCP6, &v4), Err("the header's address block is truncated")),
             (raw(0x11, TCP4, &v4), Err("unknown version or command 0x11")),
             (raw(0x22, TCP4, &v4), Err("unknown version or command 0x22")),
-            (raw(0x21, TCP4, &[0; 4000]), Err("its length of 4000 bytes exceeds the limit")),
+            (raw(0x21, TCP4, &[0; 4000]), Err("the header length (4000 bytes) exceeds the limit")),
             (
                 b"PROXY TCP4 192.0.2.1 10.0.0.1 1 2\r\n".to_vec(),
-                Err("it does not start with the PROXY protocol v2 signature"),
+                Err("the header does not start with the PROXY protocol v2 signature"),
             ),
             (b"\x16\x03\x01".to_vec(), Err("cut off")),
         ] {

@@ -9,7 +9,7 @@ pub(super) fn check(texts: &[String], wrong: &mut Vec<String>) -> Vec<GenericRes
     let parsed = texts.filter_map(|text| {
         let parsed = parse(text);
         if parsed.is_none() {
-            wrong.push(format!("resource: {text:?} is not NAME=COUNT or NAME=COUNT:MODEL, e.g. gpu=4:A100"));
+            wrong.push(format!("resource: {text:?} must be NAME=COUNT or NAME=COUNT:MODEL, e.g. gpu=4:A100"));
         }
         parsed
     });
@@ -32,13 +32,13 @@ pub(super) fn check_devices(
     let mut paths = DevicePaths::new();
     for text in texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()) {
         let Some((name, number, path)) = parse_device(text) else {
-            wrong.push(format!("device: {text:?} is not RESOURCE:NUMBER=/PATH, e.g. gpu:0=/dev/dri/card0"));
+            wrong.push(format!("device: {text:?} must be RESOURCE:NUMBER=/PATH, e.g. gpu:0=/dev/dri/card0"));
             continue;
         };
         let of_name = resources.iter().filter(|resource| resource.name == name);
         let count: u32 = of_name.map(|resource| u32::from(resource.count)).sum();
         if u32::from(number) >= count {
-            wrong.push(format!("device: {text:?}: --resource declares {count} of {name:?}, numbered from 0"));
+            wrong.push(format!("device: {text:?}: index out of range: --resource declares {count} {name:?} devices (indexes start at 0)"));
             continue;
         }
         paths.entry((name.to_owned(), number)).or_default().push(path.to_owned());

@@ -54,7 +54,7 @@ impl LocalMaster {
             Self::Any => sockets(Path::new(SOCKETS)).map_err(|error| format!("{SOCKETS}: {error}"))?,
             Self::Socket(path) => vec![path.clone()],
         };
-        let mut reason = format!("no master has a socket in {SOCKETS}");
+        let mut reason = format!("no master socket found in {SOCKETS}");
         for socket in sockets {
             match ask(&socket, node).await {
                 Ok(target) => return Ok(target),

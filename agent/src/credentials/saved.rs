@@ -28,7 +28,7 @@ pub enum OpenCredentialsError {
         .0.display()
     )]
     Invalid(PathBuf),
-    #[error("{} cannot be read", path.display())]
+    #[error("failed to read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
 }
 

@@ -17,11 +17,13 @@ pub struct JoinTarget {
 /// The string is not a valid join target.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJoinTarget {
-    #[error("expected TOKEN@HOST:PORT,...; `skein cluster join-token node` prints the complete value")]
+    #[error("expected TOKEN@HOST:PORT,...; run `skein cluster join-token node` to get the complete value")]
     NoMasters,
     #[error(transparent)]
     Token(#[from] skein_security::token::InvalidToken),
-    #[error("this token is for users and API clients; `skein cluster join-token node` creates one for nodes")]
+    #[error(
+        "this token is for users and API clients; run `skein cluster join-token node` to create a node token"
+    )]
     OtherPurpose,
 }
 

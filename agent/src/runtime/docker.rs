@@ -374,7 +374,7 @@ impl ContainerRuntime for DockerRuntime {
             tracing::warn!(
                 container = id,
                 error = &left as &dyn std::error::Error,
-                "removing a container that could not start failed"
+                "failed to remove a container that could not start"
             );
         }
         Err(error)

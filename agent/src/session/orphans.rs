@@ -19,11 +19,11 @@ pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterI
         match remove_of(&*runtime, Owner { cluster, node }).await {
             Ok(0) => {}
             Ok(containers) => {
-                tracing::info!(%node, containers, "removed the containers of a previous node identity");
+                tracing::info!(%node, containers, "removed containers left by a previous node identity");
             }
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
-                tracing::warn!(%node, error, "removing the containers of a previous node identity failed; retrying later");
+                tracing::warn!(%node, error, "failed to remove containers left by a previous node identity; retrying later");
             }
         }
     }

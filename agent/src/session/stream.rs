@@ -57,9 +57,9 @@ const PAST_WITHIN: f64 = 4.0;
 /// Why a stream closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DisconnectReason {
-    #[error("the master cannot be reached")]
+    #[error("the master is unreachable")]
     Unreachable(#[source] tonic::transport::Error),
-    #[error("no welcome within {WELCOME_LIMIT:?}")]
+    #[error("no Welcome message from the master within {WELCOME_LIMIT:?}")]
     NoWelcome,
     #[error("the master is not the leader; the leader is {}", if .leader.is_empty() { "unknown" } else { .leader })]
     Redirected { leader: String, masters: Vec<String> },

@@ -129,7 +129,7 @@ fn check_content(volume: &VolumeView) -> Result<(), String> {
     }
     match mounts {
         Some(device) if !is_mounted(folder) => Err(format!(
-            "volume {name}: {device} is mounted only while a container runs: start the service first"
+            "volume {name}: {device} is mounted only while a container is running: start the service first"
         )),
         _ => Ok(()),
     }

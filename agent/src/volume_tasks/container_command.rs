@@ -44,7 +44,7 @@ impl ConsistencyCommand {
         let command = ExecCommand { command: program.command, stdin: has_input, ..ExecCommand::default() };
         let started = node.runtime.exec(container, &command).await;
         let RunningExec { id, output, input } =
-            started.map_err(|error| format!("`{words}` cannot be run in the container: {error}"))?;
+            started.map_err(|error| format!("failed to run `{words}` in the container: {error}"))?;
         let (runtime, exec) = (Arc::clone(&node.runtime), id.clone());
         let ender = OnDrop::new(&node.tracker, async move {
             if let Err(error) = runtime.end_exec(&exec).await {
@@ -83,7 +83,7 @@ impl ConsistencyCommand {
                 return Ok(());
             }
         }
-        Err(format!("`{}` exited without printing the line that signals that the copy can start", self.words))
+        Err(format!("`{}` exited without printing a line to signal that the copy can start", self.words))
     }
 
     /// Reads its output until EOF.

@@ -94,7 +94,7 @@ pub(super) async fn restore(
             let (name, user) = (&new.name, &user.container);
             return Err(format!(
                 "container {user} started using volume {name} before the copy was complete: choose \
-                 another name, or remove both first"
+                 another name, or remove the container and the volume first"
             ));
         }
         let written = new.clone();
@@ -117,7 +117,7 @@ pub(super) async fn restore(
 async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, OnDrop), String> {
     if list_engine_volumes(node).await?.iter().any(|volume| volume.name == name) {
         return Err(format!(
-            "node {} already has a volume {name}: choose another name, or delete it first",
+            "node {} already has a volume {name}: choose another name, or delete that volume first",
             node.name
         ));
     }
@@ -139,7 +139,7 @@ async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, On
 }
 
 fn cannot_create(volume: &str, error: &dyn std::error::Error) -> String {
-    format!("volume {volume} cannot be created: {error}")
+    format!("failed to create volume {volume}: {error}")
 }
 
 /// Removes an unfinished volume. If a container has written into it, only the unfinished copy is removed.
@@ -154,7 +154,7 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     tracing::warn!(volume = name, reason, "an incomplete copy left its target volume behind");
     if let Err(error) = blocking(move || remove(&unfinished)).await {
         let error = &error as &dyn std::error::Error;
-        tracing::warn!(volume = name, error, "an incomplete copy was left next to the volume");
+        tracing::warn!(volume = name, error, "failed to remove an incomplete copy's temporary directory");
     }
 }
 
@@ -168,10 +168,7 @@ async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
         Ok(ours.filter(|volume| volume.unfinished.is_dir()).collect::<Vec<_>>())
     });
     for volume in unfinished.await.map_err(|error| error.to_string())? {
-        tracing::warn!(
-            volume = volume.name,
-            "an earlier run of the agent did not complete this copy; removing it"
-        );
+        tracing::warn!(volume = volume.name, "removing an incomplete copy left by a previous agent process");
         discard(Arc::clone(&node.runtime), volume).await;
     }
     Ok(())
@@ -180,7 +177,7 @@ async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
 /// Runs `recover` at startup. If it fails, the next copy retries it.
 pub(super) async fn recover_at_start(node: Arc<VolumeTaskContext>) {
     if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
-        tracing::debug!(error, "searching for incomplete volume copies failed");
+        tracing::debug!(error, "failed to search for incomplete volume copies");
     }
 }
 
@@ -210,6 +207,7 @@ fn in_use(volume: &str, user: &VolumeUser, node: &str) -> String {
         None => (format!("the running container {}", user.container), String::new()),
     };
     format!(
-        "volume {volume} is in use by {user}: stop it{how}, or copy the volume as it is with --while-used"
+        "volume {volume} is in use by {user}: stop it{how}, or \
+         pass --while-used to copy the volume while it is in use"
     )
 }

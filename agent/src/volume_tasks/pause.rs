@@ -51,7 +51,7 @@ pub(super) async fn pause(node: &VolumeTaskContext, container: &str) -> Result<P
     let task = node.tracker.spawn(async move {
         let paused = match known.change(|ids| ids.insert(container.clone())).await {
             Ok(()) => runtime.pause(&container).await.map_err(|error| error.to_string()),
-            Err(error) => Err(format!("cannot write to the agent's data directory: {error}")),
+            Err(error) => Err(format!("failed to write to the agent's data directory: {error}")),
         };
         if tell.send(paused.clone()).is_ok() && paused.is_ok() {
             let _is_dropped = released.await;
@@ -60,7 +60,7 @@ pub(super) async fn pause(node: &VolumeTaskContext, container: &str) -> Result<P
         known.resume(&*runtime, &container).await;
     });
     let paused = told.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()));
-    paused.map_err(|error| format!("the container cannot be paused: {error}"))?;
+    paused.map_err(|error| format!("failed to pause the container: {error}"))?;
     Ok(PauseGuard { release, task })
 }
 
@@ -75,7 +75,7 @@ impl PausedContainers {
         let Ok(Ok(left)) = task::spawn_blocking(move || fs::read_to_string(file)).await else { return };
         self.lock().extend(left.lines().map(str::to_owned));
         for container in left.lines() {
-            tracing::warn!(container, "an earlier run of the agent left this container paused; unpausing it");
+            tracing::warn!(container, "a previous agent process left this container paused; unpausing it");
             self.resume(&*runtime, container).await;
         }
     }
@@ -90,13 +90,13 @@ impl PausedContainers {
                 Ok(()) => {
                     if let Err(error) = self.change(|ids| ids.remove(container)).await {
                         let error = &error as &dyn std::error::Error;
-                        tracing::debug!(container, error, "the list of paused containers is not up to date");
+                        tracing::debug!(container, error, "failed to update the list of paused containers");
                     }
                     return;
                 }
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(container, error, "unpausing a container failed; retrying");
+                    tracing::warn!(container, error, "failed to unpause a container; retrying");
                 }
             }
             time::sleep(TRY_AGAIN).await;

@@ -95,7 +95,7 @@ fn not_started(program: &Path, error: &io::Error) -> String {
                 from the same package"
             )
         }
-        _ => format!("{program} cannot be started: {error}"),
+        _ => format!("failed to start {program}: {error}"),
     }
 }
 

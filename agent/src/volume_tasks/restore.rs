@@ -75,7 +75,9 @@ async fn exchange_all(
             Err(mut reason) => {
                 if !moved_aside.is_empty() {
                     let others = moved_aside.join(", ");
-                    reason.push_str(&format!("; the previous content of other volumes is now in {others}"));
+                    reason.push_str(&format!(
+                        "; the previous contents of the volumes already restored are now in {others}"
+                    ));
                 }
                 // The directory is missing if its content could not be moved back.
                 return Err(TaskFailure { reason, has_changed: done > 0 || !target.content.is_dir() });
@@ -135,7 +137,7 @@ async fn prepare(
                 .runtime
                 .create_volume(owner, name, None)
                 .await
-                .map_err(|error| format!("volume {name} cannot be created: {error}"))?,
+                .map_err(|error| format!("failed to create volume {name}: {error}"))?,
         };
         let unfinished = content.with_file_name(UNFINISHED);
         targets.push(VolumeRestoreTarget {
@@ -157,7 +159,11 @@ async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<VolumeRestoreTarg
     for VolumeRestoreTarget { name, unfinished, is_new, .. } in targets {
         if let Err(error) = blocking(move || remove(&unfinished)).await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(volume = name, error, "an incomplete restore was left next to the volume");
+            tracing::warn!(
+                volume = name,
+                error,
+                "failed to remove an incomplete restore's temporary directory"
+            );
         }
         // The new volume is empty, and would be mistaken for a replica's data.
         if is_new && let Err(error) = runtime.remove_volume(&name).await {
@@ -185,7 +191,7 @@ async fn exchange(
     }
     let aside = format!("{name}.before-restore-{}", compact_timestamp(at));
     let made = node.runtime.create_volume(node.owner()?, &aside, Some(&name)).await;
-    let folder = made.map_err(|error| format!("volume {aside} cannot be created: {error}"))?;
+    let folder = made.map_err(|error| format!("failed to create volume {aside}: {error}"))?;
     let swapped = blocking(move || {
         // The target of each rename is either an empty directory or missing.
         fs::rename(&content, &folder)?;
@@ -198,7 +204,7 @@ async fn exchange(
 }
 
 fn cannot_replace(volume: &str, error: &io::Error) -> String {
-    format!("the contents of volume {volume} cannot be replaced: {error}")
+    format!("failed to replace the contents of volume {volume}: {error}")
 }
 
 fn is_missing(error: &io::Error) -> bool {

@@ -82,8 +82,8 @@ pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), S
     }
     if volume.owner != Some(owner) {
         return Err(format!(
-            "volume {name} was not created by this agent: `docker volume rm {name}` removes it on node {on}"
+            "volume {name} was not created by this agent; run `docker volume rm {name}` on node {on} to remove it"
         ));
     }
-    node.runtime.remove_volume(name).await.map_err(|error| format!("volume {name} was not removed: {error}"))
+    node.runtime.remove_volume(name).await.map_err(|error| format!("failed to remove volume {name}: {error}"))
 }

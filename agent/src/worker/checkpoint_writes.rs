@@ -121,8 +121,7 @@ impl CheckpointWriter {
                     let error = &error as &dyn std::error::Error;
                     tracing::error!(
                         error,
-                        "saving the checkpoint failed; after a restart the agent could recover state \
-                         only from the container engine"
+                        "failed to save the checkpoint; if the agent restarts, it can recover state only from the container engine"
                     );
                 }
                 // A full disk must not stop the node's work, so whatever waits for the write continues without it.

@@ -179,7 +179,7 @@ async fn restore_keeps_previous_content_and_rejects_volumes_in_use() {
     assert_eq!(listed, [(&moved[0], true, true)], "not those of others");
     let remove = |name: &str| Task::RemoveVolume(v1::RemoveNodeVolume { name: name.to_owned() });
     let reason = site.run(remove("data")).await.unwrap_err();
-    assert!(reason.contains("`docker volume rm data` removes it on node n1"), "{reason}");
+    assert!(reason.contains("run `docker volume rm data` on node n1 to remove it"), "{reason}");
     site.run(remove(&moved[0])).await.unwrap();
     assert!(!site.folder.path().join("volumes").join(&moved[0]).exists());
     site.agent.stop().await;
@@ -198,8 +198,7 @@ fn restore_copy(backup_id: &str, volume: &str) -> Task {
 async fn volume_copy_is_atomic() {
     let mut site = VolumeTaskFixture::start(None).await;
     let reason = site.run(save_copy(false)).await.unwrap_err();
-    let expected = "volume data is in use by web.1: stop it (skein service scale web=0), or copy the volume as it is with \
-                    --while-used";
+    let expected = "volume data is in use by web.1: stop it (skein service scale web=0), or pass --while-used to copy the volume while it is in use";
     assert_eq!(reason, expected);
     let saved = site.run(save_copy(true)).await.unwrap().backups.remove(0);
     assert_eq!((saved.size_bytes, saved.node.as_str()), (5, "n1"));
@@ -294,7 +293,7 @@ async fn dump_load_and_hold_commands_run_in_the_container() {
     assert_eq!(site.backups().await, 2);
     for (consistency, expected) in [
         (dump(&["false"]), "`false` exited with code 1"),
-        (hold(&["false"]), "`false` exited without printing the line"),
+        (hold(&["false"]), "`false` exited without printing a line"),
     ] {
         let reason = site.back_up(consistency).await.unwrap_err();
         assert!(reason.starts_with(expected), "{reason}");

@@ -94,7 +94,7 @@ impl S3Backend {
             return Err(wrong("expected s3://BUCKET/PREFIX"));
         }
         let access = access.filter(|access| !access.access_key_id.is_empty());
-        let access = access.ok_or_else(|| wrong("a bucket needs an access key"))?;
+        let access = access.ok_or_else(|| wrong("an access key is required for an S3 bucket"))?;
         let region = if access.region.is_empty() { REGION.to_owned() } else { access.region };
         let endpoint = match access.endpoint.trim_end_matches('/') {
             "" => format!("https://s3.{region}.amazonaws.com/"),

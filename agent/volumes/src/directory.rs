@@ -39,7 +39,7 @@ impl DirectoryBackend {
             Ok(found) if found.is_dir() => Ok(Self(folder.to_owned())),
             Ok(_) => Err(format!("repository {location}: not a directory")),
             Err(error) if error.kind() == Kind::NotFound => Err(format!(
-                "repository {location}: no such directory on this node; mount it, or create it if it is new"
+                "repository {location}: no such directory on this node; mount the directory, or create it for a new repository"
             )),
             Err(error) => Err(format!("repository {location}: {error}")),
         }

@@ -29,9 +29,9 @@ pub(crate) fn explain(location: &str, error: &RusticError) -> String {
 fn advice(cause: &io::Error) -> String {
     let next = match cause.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some space, or keep fewer backups",
-        ErrorKind::ReadOnlyFilesystem => "mount it read-write on this node",
+        ErrorKind::ReadOnlyFilesystem => "mount the repository read-write on this node",
         ErrorKind::PermissionDenied => {
-            "give root write access (with NFS, the server must export it with no_root_squash)"
+            "grant write access to root (with NFS, the server must export it with no_root_squash)"
         }
         ErrorKind::NotFound => "a file is missing; run `restic check` to find corrupt data",
         _ => return cause.to_string(),

@@ -20,11 +20,11 @@ const ABANDONED: i32 = 1;
 
 /// Reads the task.
 pub(crate) fn task() -> Result<RepositoryTask, String> {
-    let line = read_line().map_err(|error| format!("no task from the agent: {error}"))?;
+    let line = read_line().map_err(|error| format!("failed to read the task from the agent: {error}"))?;
     serde_json::from_str(&line).map_err(|error| {
         // Report only the position, because the task contains a password.
         format!(
-            "the task cannot be read (column {}): skein-agent and skein-volumes must have the same version",
+            "failed to parse the task (column {}): skein-agent and skein-volumes must have the same version",
             error.column()
         )
     })

@@ -48,10 +48,10 @@ impl BackupErrors {
             (Some(reason), _) => Err(reason.clone()),
             (None, 0) => Ok(()),
             (None, 1) => {
-                Err(format!("no backup was saved, because a file cannot be read: {}", found.example))
+                Err(format!("no backup was saved because a file could not be read: {}", found.example))
             }
             (None, files) => Err(format!(
-                "no backup was saved, because {files} files cannot be read: {}, ...",
+                "no backup was saved because {files} files could not be read: {}, ...",
                 found.example
             )),
         }

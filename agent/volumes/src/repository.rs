@@ -101,7 +101,11 @@ impl RepositoryOpener {
         let RepositoryStorage::Folder(folder) = &self.place else { return Ok(None) };
         let locked = folder.lock().map(Some);
         locked.map_err(|error| {
-            self.explain(&RusticError::with_source(rustic_core::ErrorKind::Backend, "locking failed", error))
+            self.explain(&RusticError::with_source(
+                rustic_core::ErrorKind::Backend,
+                "failed to lock the repository",
+                error,
+            ))
         })
     }
 

@@ -101,7 +101,7 @@ fn find(access: &RepositoryOpener, backup: &str) -> Result<(Indexed, SnapshotFil
 }
 
 fn failed(path: &Path, error: impl Display) -> String {
-    format!("{} cannot be restored: {error}", path.display())
+    format!("failed to restore {}: {error}", path.display())
 }
 
 /// Restores a directory using several threads.

@@ -104,7 +104,7 @@ impl Decision {
             let (above, below) = proposal.edges_milli;
             let metric = &proposal.metric;
             format!(
-                "Above {}, {metric} would recommend more instances, and below {} fewer; it is currently {}.",
+                "The {metric} metric would recommend more instances above {} and fewer below {}; its current value is {}.",
                 Milli(above),
                 Milli(below),
                 Milli(proposal.value_milli)
@@ -113,7 +113,7 @@ impl Decision {
         let limit = self
             .limits
             .last()
-            .map(|limit| format!("Without {}, the count would be {}.", limit.kind, limit.from));
+            .map(|limit| format!("Without {}, the replica count would be {}.", limit.kind, limit.from));
         edges.chain(limit).collect()
     }
 }

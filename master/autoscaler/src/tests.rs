@@ -256,8 +256,11 @@ fn a_decision_explains_itself() {
     );
     let alternatives = decision.alternatives();
     assert_eq!(alternatives.len(), 3, "{alternatives:?}");
-    assert!(alternatives[0].starts_with("Above 1, queue would recommend more instances"), "{alternatives:?}");
-    assert_eq!(alternatives[2], "Without the maximum, the count would be 7.");
+    assert!(
+        alternatives[0].starts_with("The queue metric would recommend more instances above 1 and"),
+        "{alternatives:?}"
+    );
+    assert_eq!(alternatives[2], "Without the maximum, the replica count would be 7.");
     let stopped = decide(&DecisionInput::new(&policy, 0, &signals, &memory, NOW));
     assert_eq!(stopped.to_string(), "stays at 0: stopped by a user");
 }

@@ -258,7 +258,7 @@ impl FailureDetector {
         } else if self.held.contains(&node.id) {
             let seconds = down_after.as_secs();
             let reason = format!(
-                "no heartbeat for {seconds} s; not declared down, because all or too many nodes stopped responding together"
+                "no heartbeat for {seconds} s; not declared down because all or too many nodes stopped responding at the same time"
             );
             (Liveness::Unknown, reason)
         } else {

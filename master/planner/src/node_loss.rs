@@ -96,9 +96,9 @@ fn after_restores(state: &ClusterState) -> Scheduler<'_> {
 
 fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &RestoreCandidate<'a>) -> Result<NodeId, String> {
     let RestoreCandidate { service, policy, instance, home, known } = waiting;
-    let last = known.last.ok_or("it has no backup")?;
+    let last = known.last.ok_or("the instance has no backup")?;
     if !policy.allows_restore_from(home.liveness_at, last) {
-        return Err(format!("its latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
+        return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty = matches!(policy.method, BackupMethod::Dump { .. });
@@ -110,9 +110,9 @@ fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &RestoreCandidate<'a>) -> 
     {
         Some(PlacementDecision::Placed(placed)) => Ok(placed.node),
         Some(PlacementDecision::Unplaced { explanation }) => {
-            Err(format!("it does not fit on any other node: {explanation}"))
+            Err(format!("the instance does not fit on any other node: {explanation}"))
         }
-        None => Err("it does not fit on any other node".to_owned()),
+        None => Err("the instance does not fit on any other node".to_owned()),
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
     fn restore_on_node_loss_requires_opt_in_and_a_recent_backup() {
         let at_once = |max_age| Some(NodeLossRestore { after: Duration::ZERO, max_age });
         assert_eq!(targets(&lose(None, true).0), []);
-        assert_eq!(targets(&lose(at_once(None), false).0), [Err("it has no backup".to_owned())]);
+        assert_eq!(targets(&lose(at_once(None), false).0), [Err("the instance has no backup".to_owned())]);
         let (mut cluster, service) = lose(at_once(Some(MINUTE)), true);
         let home = cluster.state.home(service, Slot::Number(1)).expect("a home");
         cluster.judge(home, Liveness::Ready);
@@ -228,6 +228,6 @@ mod tests {
         let stop = VolumeCommand { service, slot, change: VolumeChange::Stop { cause } };
         cluster.accept(CommandKind::Volumes(stop));
         let reason = why_it_waits(&cluster);
-        assert!(reason.starts_with("it does not fit on any other node: 3 nodes: "), "{reason}");
+        assert!(reason.starts_with("the instance does not fit on any other node: 3 nodes: "), "{reason}");
     }
 }

@@ -289,7 +289,9 @@ impl<'a> Scheduler<'a> {
         // The filters have just found devices and ports free. These branches only avoid a panic.
         let Some(devices) = self.take_devices(work, position) else {
             return (
-                PlacementDecision::Unplaced { explanation: "the node no longer has its devices".to_owned() },
+                PlacementDecision::Unplaced {
+                    explanation: "the requested devices are no longer available on the node".to_owned(),
+                },
                 false,
             );
         };

@@ -118,7 +118,7 @@ fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
     if sleeps && hold < LEAST_HOLD {
         words.push(format!(
             "spec.balance.timeouts.hold: with autoscale.min 0, a request that wakes the service waits at \
-             most {hold:?}; set it to the startup time of an instance, such as 30s"
+             most {hold:?}; set this timeout to an instance's startup time, such as 30s"
         ));
     }
 }

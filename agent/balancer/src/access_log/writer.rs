@@ -84,7 +84,7 @@ impl AccessLogWriter {
         let Err(error) = done else { return self.is_failing = false };
         if !std::mem::replace(&mut self.is_failing, true) {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "writing the access log failed; lines are dropped until it recovers");
+            tracing::warn!(error, "failed to write the access log; dropping lines until it recovers");
         }
     }
 

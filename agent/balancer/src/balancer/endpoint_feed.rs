@@ -106,7 +106,7 @@ impl EndpointFeedState {
                 tracing::warn!(
                     service = name,
                     reason,
-                    "invalid endpoints from the masters; keeping the last valid ones"
+                    "received invalid endpoints from the masters; keeping the last valid ones"
                 );
             }
             self.refused.insert(service, reason);

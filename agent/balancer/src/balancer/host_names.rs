@@ -111,7 +111,7 @@ fn record_lookup(all: &mut BTreeMap<String, HostName>, (name, found): HostLookup
     let Some(known) = all.get_mut(&name) else { return false };
     let is_missed = found.is_empty();
     if is_missed && !known.is_missed {
-        tracing::warn!(host = name, last = ?known.address, "resolving a node's host name failed; retrying");
+        tracing::warn!(host = name, last = ?known.address, "failed to resolve a node's host name; retrying");
     }
     known.is_missed = is_missed;
     known.due = Some(Instant::now() + if is_missed { TRY_AGAIN } else { FRESH_FOR });

@@ -42,7 +42,7 @@ fn warning(port: u16, trouble: &str) -> String {
              -lnptu 'sport = :{port}'"
         )
     } else {
-        format!("this node cannot listen on the published port {port}: {trouble}")
+        format!("this node cannot listen on published port {port}: {trouble}")
     }
 }
 
@@ -55,9 +55,6 @@ mod tests {
         let taken = warning(80, "Address already in use (os error 98)");
         assert!(taken.contains("another process") && taken.contains("ss -lnptu 'sport = :80'"), "{taken}");
         let refused = warning(80, "Permission denied (os error 13)");
-        assert_eq!(
-            refused,
-            "this node cannot listen on the published port 80: Permission denied (os error 13)"
-        );
+        assert_eq!(refused, "this node cannot listen on published port 80: Permission denied (os error 13)");
     }
 }

@@ -133,7 +133,7 @@ impl VirtualAddresses {
             && self.trouble != trouble
         {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(error, "updating the services' virtual addresses failed; retrying");
+            tracing::warn!(error, "failed to update the services' virtual addresses; retrying");
         }
         self.trouble = trouble;
         done.is_ok()
@@ -176,7 +176,7 @@ impl VirtualAddresses {
         if self.troubles.insert(key, trouble.clone()) != Some(trouble) {
             let ((address, service_port), port) = (virtual_port, key.1);
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(service = service_port.name, %address, port, error, "listening on a service's virtual address failed; retrying");
+            tracing::warn!(service = service_port.name, %address, port, error, "failed to listen on a service's virtual address; retrying");
         }
         false
     }

@@ -59,10 +59,10 @@ enum CandidateFilter {
 pub enum NoEndpoint {
     #[error("no instance is ready")]
     None,
-    #[error("every instance is at its limit of concurrent requests")]
+    #[error("every instance is at its concurrent request limit")]
     Busy,
     /// The chosen endpoint was removed: there is a newer set.
-    #[error("the instances have just changed")]
+    #[error("the set of instances has just changed")]
     Superseded,
 }
 

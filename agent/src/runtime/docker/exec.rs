@@ -253,7 +253,7 @@ pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(),
 /// existed.
 fn send(seen: &ExecState, signal: Signal) -> Result<bool, RuntimeError> {
     let refused =
-        |error: io::Error| RuntimeError::Failed(format!("the command cannot be terminated: {error}"));
+        |error: io::Error| RuntimeError::Failed(format!("failed to terminate the command: {error}"));
     let Some(pid) = Pid::from_raw(seen.pid) else { return Ok(false) };
     let groups = match fs::read_to_string(format!("/proc/{}/cgroup", seen.pid)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

@@ -123,7 +123,7 @@ impl DockerCredentialStore {
             tracing::warn!(
                 file = file.map(tracing::field::display),
                 error,
-                "Docker's configuration cannot be read; pulling images without credentials"
+                "failed to read Docker's configuration; pulling images without credentials"
             );
         }
         *known = now;
@@ -153,7 +153,7 @@ impl PullCredentials {
         let secret = login_secret(&self.registry);
         if self.is_of_cluster {
             return format!(
-                "{reason}; the credentials in secret {secret} were rejected. Next: skein secret set {secret}"
+                "{reason}; the credentials in secret {secret} were rejected; run skein secret set {secret} to update them"
             );
         }
         let known = match (&self.credentials, self.has_helpers) {
@@ -165,7 +165,7 @@ impl PullCredentials {
         let command = format!("docker login {registry}");
         format!(
             "{reason}; {known}. If the image is private, run {} on the node as the agent's user, or \
-             for all nodes: skein secret set {secret}",
+             run skein secret set {secret} to provide credentials for all nodes",
             command.trim_end()
         )
     }
@@ -279,6 +279,6 @@ mod tests {
         assert_eq!(credentials.password.as_deref(), Some("s:1"));
         assert_eq!(credentials.serveraddress.as_deref(), Some("a.example:5000"));
         let said = login.explain(denied);
-        assert!(said.ends_with("Next: skein secret set registry.a.example_5000"), "{said}");
+        assert!(said.ends_with("run skein secret set registry.a.example_5000 to update them"), "{said}");
     }
 }

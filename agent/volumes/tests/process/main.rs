@@ -228,7 +228,7 @@ fn files_round_trip_and_backups_are_incremental() {
     let sparse = fs::metadata(site.path("restored/sparse")).unwrap();
     assert!(sparse.blocks() * 512 < MIB as u64, "{} blocks", sparse.blocks());
     let again = site.restore(&second, "restored").unwrap_err();
-    assert!(again.contains("restored cannot be restored: File exists"), "{again}");
+    assert!(again.contains("failed to restore ") && again.contains("restored: File exists"), "{again}");
 }
 
 #[test]
@@ -294,11 +294,13 @@ fn errors_name_the_cause_and_the_next_step() {
     );
     let missing = fail(&site.path("missing"), "secret");
     assert!(
-        missing.ends_with("no such directory on this node; mount it, or create it if it is new"),
+        missing.ends_with(
+            "no such directory on this node; mount the directory, or create it for a new repository"
+        ),
         "{missing}"
     );
     let s3 = fail(Path::new("s3://bucket/folder"), "secret");
-    assert_eq!(s3, "repository s3://bucket/folder: a bucket needs an access key");
+    assert_eq!(s3, "repository s3://bucket/folder: an access key is required for an S3 bucket");
 
     let unknown = Backup { id: "0".repeat(64), ..site.backups().remove(0) };
     let reason = site.restore(&unknown, "restored").unwrap_err();

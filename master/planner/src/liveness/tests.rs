@@ -181,7 +181,7 @@ fn brake_is_released_when_enough_nodes_return() {
     leader.run(&["n1"], 1, 100);
     assert_eq!(leader.picture(), "RUUUUU");
     let reason = &leader.cluster.state.node_by_name("n2").unwrap().liveness_reason;
-    assert!(reason.contains("all or too many nodes stopped responding together"), "{reason}");
+    assert!(reason.contains("all or too many nodes stopped responding at the same time"), "{reason}");
     leader.run(&["n1", "n2"], 101, 110);
     assert_eq!(leader.picture(), "RRUUUU");
     let judgement = leader.run(&["n1", "n2", "n3", "n4"], 111, 115);

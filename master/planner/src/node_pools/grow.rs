@@ -112,7 +112,7 @@ impl GrowthPlan {
             }
             let reason = match pool.manual_size_at(now) {
                 Some(size) if size >= pool.spec.min => format!("manually set to {size} nodes"),
-                _ => format!("at least {} nodes", pool.spec.min),
+                _ => format!("the pool's minimum is {} nodes", pool.spec.min),
             };
             self.ask(pool, missing, reason, given);
         }
@@ -184,7 +184,7 @@ fn refusal(pool: &Pool, listings: &ProviderListings, now: Timestamp, room: u32) 
     if room == 0 {
         let machines = pool.machines();
         return Some(if machines >= spec.max {
-            format!("cannot scale up: the pool has {machines} of at most {} nodes", spec.max)
+            format!("cannot scale up: the pool has {machines} nodes and its maximum is {}", spec.max)
         } else {
             "cannot scale up: the pool's limits or hourly budget are exhausted".to_owned()
         });

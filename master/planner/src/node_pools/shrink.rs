@@ -96,10 +96,10 @@ fn to_idle_node(one: &RemovalCandidate<'_>, quiet: Duration, now: Timestamp) -> 
     let (pool, node) = (one.pool.id, one.record.name.clone());
     let reason = match (one.pool.manual_size_at(now), one.instances) {
         (Some(size), _) if one.at_once => format!("manually set to {size} nodes"),
-        (None, _) if one.at_once => format!("at most {} nodes", one.pool.spec.max),
+        (None, _) if one.at_once => format!("the pool's maximum is {} nodes", one.pool.spec.max),
         (_, 0) => format!("empty for {} s", quiet.as_secs()),
         (_, count) => {
-            format!("for {} s, its {count} instances would have fit on other nodes", quiet.as_secs())
+            format!("underutilized for {} s; its {count} instances fit on other nodes", quiet.as_secs())
         }
     };
     IdleNode { pool, node, quiet, at_once: one.at_once, reason }

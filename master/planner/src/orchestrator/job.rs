@@ -88,7 +88,7 @@ fn retire<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>, wanted: &
         if earlier {
             slots.retire(draft, slot, "a new run of the job has started");
         } else if !wanted.contains(&slot) && !matches!(hold, SlotHolder::Completed(_)) {
-            slots.remove(draft, slot, "the job no longer includes its node");
+            slots.remove(draft, slot, "the job no longer targets this node");
         }
     }
 }
@@ -165,7 +165,8 @@ fn verdict(
     let failures = failures(slots).saturating_add(run.past_failures);
     if failures > u64::from(policy.backoff_limit) {
         let last = slots.latest_message().map(|words| format!(", last: {words}")).unwrap_or_default();
-        let reason = format!("{failures} failures, more than the limit of {}{last}", policy.backoff_limit);
+        let reason =
+            format!("{failures} failures exceeded the backoff limit of {}{last}", policy.backoff_limit);
         return Some((JobVerdict::Fail, reason));
     }
     let done = |slot: &Slot| is_done(slots, run, *slot);

@@ -112,8 +112,7 @@ impl ServiceReadiness {
 #[must_use]
 pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
     let obstacle = if state.recovery().is_some() {
-        let message =
-            "a recovery is in progress: nothing is started or stopped until you run skein recovery finish";
+        let message = "a recovery is in progress: no instances will be started or stopped until you run skein recovery finish";
         obstacle(ObstacleCause::RecoveryOpen, message.to_owned())
     } else if service.deleting {
         obstacle(ObstacleCause::Deleting, "the service is being deleted".to_owned())

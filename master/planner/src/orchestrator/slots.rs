@@ -429,5 +429,5 @@ pub(super) fn misplaced(node: &Node, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let failing = constraints.iter().find(|constraint| !node.satisfies([*constraint]));
-    Some(format!("node {name} is not {}", failing.map(ToString::to_string).unwrap_or_default()))
+    Some(format!("node {name} does not satisfy {}", failing.map(ToString::to_string).unwrap_or_default()))
 }

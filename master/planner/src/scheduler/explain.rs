@@ -66,7 +66,7 @@ impl ScoredNode {
     fn behind(&self, best: &Self) -> String {
         let (wished, room) = (best.constraints - self.constraints, best.resources - self.resources);
         if self.failures != best.failures {
-            "the slot failed there recently".to_owned()
+            "the slot recently failed on this node".to_owned()
         } else if wished + room > 0.0 && wished >= room {
             format!("constraints: {wished:.4} lower")
         } else if wished + room > 0.0 {
@@ -76,7 +76,7 @@ impl ScoredNode {
         } else if self.busy_percent != best.busy_percent {
             "the node is busier".to_owned()
         } else if self.instances != best.instances {
-            "the node runs more instances".to_owned()
+            "the node is running more instances".to_owned()
         } else {
             "tie: the node with the lower id is chosen".to_owned()
         }

@@ -98,7 +98,11 @@ fn fails_when_its_failures_exceed_the_limit() {
     cluster.settle();
     let over = run(&cluster, service);
     assert_eq!(over.phase, JobPhase::Failed);
-    assert!(over.reason.starts_with("3 failures, more than the limit of 2, last: slot"), "{}", over.reason);
+    assert!(
+        over.reason.starts_with("3 failures exceeded the backoff limit of 2, last: slot"),
+        "{}",
+        over.reason
+    );
     assert!(live(&cluster, service).is_empty(), "what still ran is stopped");
 }
 
@@ -117,7 +121,7 @@ fn in_place_restarts_still_count_after_the_instance_is_replaced() {
     }
     cluster.settle();
     let over = run(&cluster, service);
-    assert!(over.reason.starts_with("6 failures, more than the limit of 4"), "{over:?}");
+    assert!(over.reason.starts_with("6 failures exceeded the backoff limit of 4"), "{over:?}");
 }
 
 #[test]

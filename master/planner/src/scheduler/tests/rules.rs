@@ -282,7 +282,7 @@ fn explanation_lists_filters_and_score_terms() {
     assert_eq!((cluster.state.node_name(last.node).as_str(), last.failures), ("n1", 1));
     let of_taken = explained.best.iter().find(|rated| rated.node == taken).unwrap();
     assert!(of_taken.constraints <= 0.0 && of_taken.resources <= -1.0, "{of_taken:?}");
-    assert_eq!(last.behind, "the slot failed there recently");
+    assert_eq!(last.behind, "the slot recently failed on this node");
     // The best node of the explanation is the one that is chosen.
     let decisions = Scheduler::new(&cluster.state).place(&group);
     let PlacementDecision::Placed(placed) = &decisions[0] else { panic!("{decisions:?}") };
@@ -306,7 +306,7 @@ fn explanation_reports_the_tie_breaker() {
         [
             "",
             "the node is busier",
-            "the node runs more instances",
+            "the node is running more instances",
             "tie: the node with the lower id is chosen"
         ]
     );
