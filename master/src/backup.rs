@@ -78,9 +78,9 @@ pub enum SaveError {
     Folder { folder: PathBuf, source: io::Error },
     #[error(transparent)]
     Bucket(#[from] BucketError),
-    #[error("the new file could not be read back")]
+    #[error("failed to read back the new backup file")]
     Verify(#[from] BackupError),
-    #[error("the state could not be written as a backup")]
+    #[error("failed to write the state to the backup")]
     Make(#[source] io::Error),
 }
 
@@ -310,7 +310,10 @@ impl BackupManager {
 fn warn_of_violations(broken: usize) {
     if broken > 0 {
         // The masters are running with this state, so it is still worth backing up.
-        tracing::warn!(broken, "the replicated state violates invariants: skein backup verify lists them");
+        tracing::warn!(
+            broken,
+            "the replicated state violates invariants; run skein backup verify to list them"
+        );
     }
 }
 

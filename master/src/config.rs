@@ -350,7 +350,9 @@ impl Settings {
             let unlock: Option<TokenText> =
                 std::fs::read_to_string(file).ok().and_then(|text| text.parse().ok());
             if unlock.is_none() {
-                wrong.push(format!("the systemd credential {UNLOCK_KEY} is not an unlock key: sku_..."));
+                wrong.push(format!(
+                    "the systemd credential {UNLOCK_KEY} is not a valid unlock key (expected sku_...)"
+                ));
             }
             unlock
         });
@@ -364,7 +366,7 @@ impl Settings {
             });
             if parsed.is_none() {
                 wrong.push(
-                    "join: the complete value is required: skj_...@HOST:PORT, from skein cluster join-token \
+                    "join: expected the full skj_...@HOST:PORT value printed by skein cluster join-token \
                      master"
                         .to_owned(),
                 );
@@ -505,7 +507,7 @@ fn check_listen(key: &str, text: &str, insecure: bool, wrong: &mut Vec<String>) 
     if !insecure && !address.ip().is_loopback() {
         wrong.push(format!(
             "{key}: {address} is not a loopback address and traffic is not encrypted; create a secured \
-             cluster with --new, or allow it with --insecure"
+             cluster with --new, or allow unencrypted traffic with --insecure"
         ));
     }
     Some(address)

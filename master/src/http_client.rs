@@ -124,7 +124,7 @@ pub enum HttpError {
     Connect { authority: String, source: io::Error },
     #[error("no trusted certificates were found on this machine")]
     NoRoots,
-    #[error("TLS with {authority} failed")]
+    #[error("TLS handshake with {authority} failed")]
     Tls { authority: String, source: io::Error },
     #[error("{authority} does not speak HTTP")]
     Exchange { authority: String, source: hyper::Error },
@@ -241,7 +241,7 @@ async fn exchange(call: HttpCall) -> Result<HttpReply, HttpError> {
 }
 
 fn request(call: HttpCall, target: &ParsedUrl) -> Result<Request<Full<Bytes>>, HttpError> {
-    let wrong_path = |_| HttpError::Url { reason: "its path is not valid in a request".to_owned() };
+    let wrong_path = |_| HttpError::Url { reason: "the path is not a valid request path".to_owned() };
     let mut request = Request::new(Full::new(call.body));
     *request.method_mut() = call.method;
     *request.uri_mut() = target.path.parse().map_err(wrong_path)?;

@@ -320,7 +320,8 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
         return start_deciding_controllers(config, services);
     }
     tracing::warn!(
-        "the state was restored from a backup; nothing is started, stopped or moved until skein recovery finish"
+        "the state was restored from a backup; nothing will be started, stopped or moved until you run \
+         skein recovery finish"
     );
     let (config, services) = (config.clone(), services.clone());
     tasks.spawn_vital("recovery", |stop| async move {
@@ -435,7 +436,7 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
                     Err(error) => {
                         tracing::debug!(
                             error = &error as &dyn Error,
-                            "announcing the addresses failed; retrying"
+                            "failed to announce this master's addresses; retrying"
                         );
                     }
                 }

@@ -29,7 +29,7 @@ const MAX_ANSWER: usize = 64 * 1024;
 pub enum NotifyError {
     #[error("{url}")]
     Http { url: String, source: HttpError },
-    #[error("the message cannot be built")]
+    #[error("failed to build the message")]
     Encode(#[from] serde_json::Error),
     #[error("timed out after {within:?}")]
     Late { within: std::time::Duration },

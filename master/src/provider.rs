@@ -27,7 +27,7 @@ const MAX_NAME: usize = 253;
 pub enum ProviderError {
     #[error("this master is not allowed to run provider programs: start the masters with --provider-dir")]
     NoFolder,
-    #[error("{} cannot be run", program.display())]
+    #[error("failed to run {}", program.display())]
     Start { program: PathBuf, source: io::Error },
     #[error("{program} did not exit within {within:?}")]
     Hangs { program: String, within: Duration },

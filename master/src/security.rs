@@ -70,11 +70,11 @@ pub enum KeyChangeError {
     Missing { pin: Digest, data_dir: PathBuf },
     #[error("the new key is not the successor of this master's key")]
     Unrelated,
-    #[error("the unlock key in the state cannot be decrypted")]
+    #[error("failed to decrypt the unlock key in the cluster state")]
     UnlockKey,
     #[error("the cluster key cannot be used")]
     Tls(#[from] rustls::Error),
-    #[error("the cluster key cannot be saved in the data directory")]
+    #[error("failed to save the cluster key in the data directory")]
     Save(#[from] io::Error),
 }
 

@@ -59,7 +59,7 @@ pub enum CallError {
     Compacted(#[from] Compacted),
     #[error("the reader fell too far behind; resume after revision {resume}")]
     SlowConsumer { resume: Revision },
-    #[error("revision {asked} does not exist, the latest is {newest}; start over without after_revision")]
+    #[error("revision {asked} does not exist (the latest is {newest}); start over without after_revision")]
     FutureRevision { asked: Revision, newest: Revision },
     #[error("the write is committed, but this master has not applied revision {revision} yet")]
     NotYetVisible { revision: Revision },
@@ -83,14 +83,13 @@ pub enum CallError {
     )]
     NoClusterKey,
     #[error(
-        "these nodes have no key of their own and would lose their connection: {names}. Update their agents, or join them \
-         with a token from skein cluster join-token node"
+        "these nodes have no key of their own and would lose their connection: {names}. Upgrade their \
+         agents, or join them with a token from skein cluster join-token node"
     )]
     NodesWithoutKey { names: String },
     #[error(
         "these masters do not respond with this cluster key and would be disconnected: {names}. Start them, \
-         and copy this master's cluster.key to them. Remove any that no longer exist: skein cluster \
-         remove-master"
+         and copy this master's cluster.key to them. Remove any that no longer exist with skein cluster remove-master"
     )]
     MastersWithoutKey { names: String },
     #[error(
@@ -100,7 +99,7 @@ pub enum CallError {
     NodesNotReported { names: String },
     #[error("the masters still accept plaintext connections: run skein cluster secure --finish first")]
     AcceptsPlain,
-    #[error("the cluster key was replaced concurrently: skein events -o wide shows who replaced it")]
+    #[error("the cluster key was replaced concurrently; run skein events -o wide to see who replaced it")]
     KeyReplaced,
     #[error("the secret {name} cannot be decrypted: set its content again, or remove it")]
     UnreadableSecret { name: String },
@@ -131,7 +130,7 @@ pub enum AccessError {
     NoToken,
     #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
     InvalidToken,
-    #[error("the token was revoked, or its user deleted")]
+    #[error("the token was revoked, or its user was deleted")]
     Revoked,
     #[error(
         "the masters do not recognize this node's key: join with a token from skein cluster join-token node"
@@ -226,8 +225,7 @@ pub enum SessionError {
     #[error("the agent is not reading its messages")]
     NotReading,
     #[error(
-        "the message for this node has {bytes} bytes, but its agent accepts at most {limit} per message: \
-         update the agent"
+        "the message for this node is {bytes} bytes, but its agent accepts at most {limit} per message: upgrade the agent"
     )]
     Oversized { bytes: usize, limit: usize },
     #[error("no call is waiting for {what} on stream {id:?}")]

@@ -173,16 +173,14 @@ async fn verify_uses_a_key_from_a_file_or_a_master() {
 
     let ended = run(folder.path(), &a, "backup verify b --cluster-key-file other").await;
     let short = cluster_key().pin().short();
-    let expected = format!("skein: b: it was encrypted with cluster key {short}, not with the given key\n");
+    let expected =
+        format!("skein: b: the backup was encrypted with cluster key {short}, not with the given key\n");
     assert_eq!((ended.code, ended.err), (1, expected));
     let mut damaged = content(None);
     damaged[300] ^= 1;
     fs::write(folder.path().join("b"), damaged).expect("a file");
     let ended = run(folder.path(), &a, "backup verify b").await;
-    assert_eq!(
-        (ended.code, ended.err.as_str()),
-        (1, "skein: b: it is corrupt: its checksum does not match\n")
-    );
+    assert_eq!((ended.code, ended.err.as_str()), (1, "skein: b: the backup is corrupt: checksum mismatch\n"));
 }
 
 #[tokio::test]

@@ -77,19 +77,21 @@ pub struct Encryption {
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("it cannot be read")]
+    #[error("failed to read the file")]
     Io(#[from] io::Error),
-    #[error("it is not a Skein backup")]
+    #[error("the file is not a Skein backup")]
     Foreign,
     #[error("this version does not support backup format {0:?}: use a newer version")]
     UnknownFormat(String),
-    #[error("it is corrupt: {0}")]
+    #[error("the backup is corrupt: {0}")]
     Damaged(&'static str),
-    #[error("it is encrypted: pass the file that contains cluster key {cluster_key} with --cluster-key-file")]
+    #[error(
+        "the backup is encrypted: pass the file that contains cluster key {cluster_key} with --cluster-key-file"
+    )]
     NoKey { cluster_key: String },
-    #[error("it was encrypted with cluster key {cluster_key}, not with the given key")]
+    #[error("the backup was encrypted with cluster key {cluster_key}, not with the given key")]
     OtherKey { cluster_key: String },
-    #[error("this version cannot read its state, which was written by version {version}: {reason}")]
+    #[error("this version cannot read the backup, which was written by version {version}: {reason}")]
     Unreadable { version: String, reason: String },
 }
 
@@ -165,7 +167,7 @@ impl<R: Read + Seek> Backup<R> {
         let mut stored = [0; 32];
         input.read_exact(&mut stored).map_err(cut)?;
         if stored != hash.finish().as_ref() {
-            return Err(BackupError::Damaged("its checksum does not match"));
+            return Err(BackupError::Damaged("checksum mismatch"));
         }
         if input.read(&mut [0])? != 0 {
             return Err(BackupError::Damaged("there is unexpected data at the end of the file"));
@@ -283,7 +285,7 @@ fn read_lines<R: Read>(source: &mut Hashed<R>) -> Result<(Header, String), Backu
     }
     let second = source.read_line(LONGEST_HEADER)?;
     let header = second.as_ref().and_then(|line| serde_json::from_str(line).ok());
-    let header = header.ok_or(BackupError::Damaged("its second line is not a valid header"))?;
+    let header = header.ok_or(BackupError::Damaged("the second line is not a valid header"))?;
     Ok((header, first + &second.unwrap_or_default()))
 }
 
@@ -296,7 +298,7 @@ struct BlockWriter<W> {
 impl<W: Write> BlockWriter<W> {
     fn end(&mut self, is_last: bool) -> io::Result<()> {
         if self.cipher.as_mut().is_some_and(|cipher| !cipher.seal(&mut self.block, is_last)) {
-            return Err(io::Error::other("the state cannot be encrypted"));
+            return Err(io::Error::other("failed to encrypt the state"));
         }
         let length = u32::try_from(self.block.len()).map_err(io::Error::other)?;
         let [a, b, c, d] = length.to_le_bytes();

@@ -137,7 +137,7 @@ pub enum OpenError {
     Newer(SnapshotError),
     #[error("the Raft timing is invalid: {0}")]
     Timing(String),
-    #[error("consensus did not start: {0}")]
+    #[error("failed to start consensus: {0}")]
     Raft(String),
 }
 

@@ -68,8 +68,8 @@ pub enum RestoreError {
     Bucket(#[from] BucketError),
     #[error("a master is still running on {}: stop it first", folder.display())]
     Running { folder: PathBuf },
-    #[error("the backup has no master {name}: specify its --cluster-address HOST:PORT, or the --name of one of \
-         {}", known.join(", "))]
+    #[error("the backup has no master {name}: specify its address with --cluster-address HOST:PORT, or set \
+         --name to one of {}", known.join(", "))]
     UnknownMaster { name: String, known: Vec<String> },
     #[error(transparent)]
     ClusterKey(#[from] ClusterKeyError),
@@ -102,12 +102,16 @@ impl fmt::Display for RestoreSummary {
         let minutes = clock::now().since(*created_at).as_secs() / 60;
         let age = humantime::format_duration(Duration::from_secs(minutes * 60));
         writeln!(f, "{} is now the only master of its cluster.", me.name)?;
-        writeln!(f, "It has everything up to revision {revision} ({created_at}, {age} ago).")?;
+        writeln!(f, "It has all changes up to revision {revision} ({created_at}, {age} ago).")?;
         if let Some(kept) = &self.kept {
             writeln!(f, "The old data is in {}; delete it once the cluster is healthy.", kept.display())?;
         }
         if self.broken > 0 {
-            writeln!(f, "The state violates {} invariants; skein backup verify lists them.", self.broken)?;
+            writeln!(
+                f,
+                "The state violates {} invariants; run skein backup verify to list them.",
+                self.broken
+            )?;
         }
         if self.accepts_plain {
             writeln!(

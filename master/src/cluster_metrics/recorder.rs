@@ -29,7 +29,7 @@ pub async fn run(metrics: Arc<ClusterMetrics>, stop: CancellationToken) {
         // This takes several milliseconds with a thousand services, so it runs on a blocking thread.
         let recorded = tokio::task::spawn_blocking(move || metrics.record()).await;
         if recorded.is_err_and(|error| error.is_panic()) {
-            tracing::error!("recording metrics failed");
+            tracing::error!("failed to record metrics");
         }
     }
 }

@@ -195,7 +195,7 @@ impl AlertController {
             problems.into_iter().map(|one| (one.rule, one.problem)).collect();
         let mut facts = self.shared.lock();
         for (rule, problem) in problems.iter().filter(|(rule, _)| !facts.problems.contains_key(*rule)) {
-            tracing::warn!(rule, problem, "alert rule cannot be evaluated; its alerts keep their state");
+            tracing::warn!(rule, problem, "failed to evaluate an alert rule; its alerts keep their state");
         }
         facts.problems = problems;
     }

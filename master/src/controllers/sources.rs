@@ -114,10 +114,10 @@ fn log_source_changes(
     failures: &BTreeMap<ExternalMetricKey, MetricSourceError>,
 ) {
     for ((service, metric), failure) in failures.iter().filter(|(key, _)| !broken.contains(*key)) {
-        tracing::info!(%service, metric, error = failure as &dyn std::error::Error, "external metric cannot be read");
+        tracing::info!(%service, metric, error = failure as &dyn std::error::Error, "failed to read an external metric");
     }
     for (service, metric) in broken.iter().filter(|key| !failures.contains_key(*key)) {
-        tracing::info!(%service, metric, "external metric can be read again");
+        tracing::info!(%service, metric, "external metric is available again");
     }
     *broken = failures.keys().cloned().collect();
 }

@@ -95,7 +95,7 @@ impl StateComparer {
             None => {
                 tracing::error!(
                     masters = differing,
-                    "states have diverged; an unreachable master is needed to determine the correct one"
+                    "states have diverged; cannot determine which is correct while a master is unreachable"
                 );
                 Vec::new()
             }
@@ -108,7 +108,7 @@ impl StateComparer {
             if self.replaced_at.get(master).is_some_and(|at| at.elapsed() < REPLACE_EVERY) {
                 tracing::error!(
                     master,
-                    "the state diverged again soon after it was replaced; check this machine"
+                    "a master's state diverged again soon after it was replaced; check that master's machine"
                 );
                 continue;
             }

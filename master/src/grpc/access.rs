@@ -330,7 +330,9 @@ fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
         (Some(_), Some(_)) => {
             found.add("token", format!("multiple tokens start with {text}: specify a longer prefix"));
         }
-        (None, _) => found.add("token", format!("there is no token {text:?}: skein token ls lists them")),
+        (None, _) => {
+            found.add("token", format!("token {text:?} not found; run skein token ls to list tokens"))
+        }
     }
     Err(found)
 }

@@ -90,7 +90,7 @@ impl AgentService for Api {
             login_of(&state, &self.security, &request)
         };
         let content = content.ok_or_else(|| {
-            Status::permission_denied("no route and no instance on this node refers to this config")
+            Status::permission_denied("this config is not used by any route or by any instance on this node")
         })?;
         Ok(Response::new(v1::FetchConfigResponse { content: content.to_vec().into() }))
     }

@@ -277,7 +277,7 @@ fn silence(
     }
     for (field, text) in [("silence.author", &wire.author), ("silence.comment", &wire.comment)] {
         if text.len() > MAX_TEXT {
-            checks.add(field, format!("is longer than {MAX_TEXT}"));
+            checks.add(field, format!("is longer than {MAX_TEXT} bytes"));
         }
     }
     let v1::Silence { matchers, author, comment, .. } = wire;

@@ -254,7 +254,7 @@ impl EvaluateFieldReader {
             Ok(v1::SampleState::Pending) => SampleState::Pending,
             Ok(v1::SampleState::Ending) => SampleState::Ending,
             Err(_) => {
-                self.found.add(format!("{at}.state"), format!("{} is not a value of this enum", wire.state));
+                self.found.add(format!("{at}.state"), format!("{} is not a valid enum value", wire.state));
                 SampleState::Running
             }
         };

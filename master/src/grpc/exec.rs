@@ -269,7 +269,8 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
     }
     let bytes: usize = start.command.iter().map(String::len).sum();
     if start.command.len() > MAX_ARGUMENTS || bytes > MAX_COMMAND_BYTES {
-        let limits = format!("at most {MAX_ARGUMENTS} arguments with a total of {MAX_COMMAND_BYTES} bytes");
+        let limits =
+            format!("must have at most {MAX_ARGUMENTS} arguments with a total of {MAX_COMMAND_BYTES} bytes");
         found.add("start.command", limits);
     }
     if start.environment.keys().any(|name| name.is_empty() || name.contains(['=', '\0'])) {

@@ -67,7 +67,7 @@ fn decode_query(wire: v1::QueryMetricsRequest) -> Result<(Expression, Evaluation
     let step = read("step", wire.step).unwrap_or(range / USUAL_MOMENTS);
     if range > LONGEST_RANGE {
         let longest = LONGEST_RANGE.as_secs() / 60;
-        found.add("range", format!("is longer than the leader's retention of {longest} minutes"));
+        found.add("range", format!("exceeds the leader's retention period of {longest} minutes"));
     }
     match expression {
         Ok(expression) => found.into_result((expression, EvaluationTimes::within(range, step))),

@@ -102,8 +102,8 @@ fn check_no_local_volumes(state: &ClusterState, node: &Node) -> Result<(), CallE
     }
     let (name, list) = (&node.description.name, volume::list(&volumes));
     let message = format!(
-        "node {name} has the only copy of local volumes: {list}; restart its agent to keep them, or abandon \
-         them with force (skein node rm {name} --force)"
+        "node {name} has the only copy of these local volumes: {list}; restart its agent to keep them, or \
+         run skein node rm {name} --force to abandon them"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }

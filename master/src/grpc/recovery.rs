@@ -103,7 +103,8 @@ fn check_nothing_is_lost(state: &ClusterState, compared: &RecoveryComparison) ->
     let more = if more > 0 { format!("; and {more} more, see skein recovery ls") } else { String::new() };
     Err(Rejection::FailedPrecondition {
         message: format!(
-            "the recovery cannot be finished without loss: {}{more}. To finish it anyway: skein recovery finish --discard",
+            "the recovery cannot be finished without loss: {}{more}. To finish it anyway, run skein \
+             recovery finish --discard",
             shown.join("; ")
         ),
         precondition: Precondition::Other,

@@ -37,7 +37,7 @@ pub fn with_policy(state: &ClusterState, reference: &str) -> Result<Arc<Service>
     if service.spec.autoscale.is_none() {
         let name = &service.spec.name;
         let message = format!(
-            "service {name} has no autoscale policy: add x-skein.autoscale to it in its Compose file"
+            "service {name} has no autoscale policy: add x-skein.autoscale to the service in the Compose file"
         );
         return Err(Rejection::FailedPrecondition { message, precondition: Precondition::NotAutoscaled });
     }

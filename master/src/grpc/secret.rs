@@ -96,7 +96,7 @@ fn check(name: &str, bytes: usize) -> Result<(), Violations> {
         found.add("name", wrong.description);
     }
     if bytes > MAX_SECRET_BYTES {
-        found.add("content", format!("has {bytes} bytes; the limit is {MAX_SECRET_BYTES}"));
+        found.add("content", format!("is {bytes} bytes; the limit is {MAX_SECRET_BYTES}"));
     }
     found.into_result(())
 }

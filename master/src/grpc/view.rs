@@ -37,7 +37,7 @@ pub fn parse_etag(text: &str, found: &mut Violations) -> Option<Revision> {
     }
     let revision = text.parse().ok().map(Revision);
     if revision.is_none() {
-        found.add("etag", format!("{text:?} is not an etag of this cluster"));
+        found.add("etag", format!("{text:?} is not a valid etag for this cluster"));
     }
     revision
 }

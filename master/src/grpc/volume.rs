@@ -397,7 +397,9 @@ async fn restore(
 /// Rejects a node on which the replica could not run afterwards.
 fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
     let why = match (node.liveness, node.availability) {
-        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => "has its own replica",
+        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => {
+            "already has its own replica of this service"
+        }
         (Liveness::Unknown | Liveness::Down, _) => "is unreachable: choose another node with --to NODE",
         (Liveness::Ready, Availability::Active) => return Ok(()),
         (Liveness::Ready, _) => {
@@ -420,14 +422,14 @@ fn check_recovery(
     let holder = holders.filter_map(|one| one.occupies()).next();
     let why = match holder.map(|node| state.node_name(node)) {
         Some(node) => format!(
-            "it ran on {node} when the cluster backup was taken. If that machine is lost: skein node rm \
-             {node} --force. Otherwise finish the recovery first: skein recovery finish"
+            "it ran on {node} when the cluster backup was taken. If that machine is lost, run skein node rm \
+             {node} --force. Otherwise, run skein recovery finish first"
         ),
         None if backup.volumes.is_empty() => {
             let id = backup.id.get(..8).unwrap_or(&backup.id);
             format!(
-                "this backup is loaded by a command in its container. Run skein recovery finish, then retry \
-                 with --backup {id}"
+                "this backup must be loaded by a command in the replica's container. Run skein recovery \
+                 finish, then retry with --backup {id}"
             )
         }
         None => return Ok(()),

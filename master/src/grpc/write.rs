@@ -53,7 +53,7 @@ impl RequestValidator {
         if bytes > MAX_SPEC_BYTES {
             self.found.add(
                 "spec",
-                format!("has {bytes} bytes; the limit is {MAX_SPEC_BYTES}: move long values to configs"),
+                format!("is {bytes} bytes; the limit is {MAX_SPEC_BYTES}: move long values to configs"),
             );
             return None;
         }
@@ -110,7 +110,7 @@ impl RequestValidator {
     ) -> Result<WriteOptions, Violations> {
         if request_id.len() > MAX_REQUEST_ID {
             let length = request_id.len();
-            self.found.add("request_id", format!("has {length} bytes; the limit is {MAX_REQUEST_ID}"));
+            self.found.add("request_id", format!("is {length} bytes; the limit is {MAX_REQUEST_ID}"));
         }
         let request =
             (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });

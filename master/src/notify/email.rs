@@ -36,9 +36,9 @@ const MAX_PASSWORD: usize = 1_024;
 pub enum EmailError {
     #[error("{address:?} is not a valid email address")]
     Address { address: String, source: lettre::address::AddressError },
-    #[error("the message cannot be built")]
+    #[error("failed to build the message")]
     Message(#[from] lettre::error::Error),
-    #[error("the password in {path} cannot be read")]
+    #[error("failed to read the password from {path}")]
     Password { path: PathBuf, source: io::Error },
     #[error("the mail server {host} did not accept the message")]
     Send { host: String, source: lettre::transport::smtp::Error },

@@ -132,7 +132,7 @@ impl Outage {
         );
         let summary = format!("Master {master} has no leader");
         let description = "Without a leader, no changes are accepted and nothing is rescheduled; containers \
-                           keep running. See: skein cluster status --stale";
+                           keep running. Run skein cluster status --stale for details.";
         let annotations = [("summary", summary.as_str()), ("description", description)];
         Alert {
             labels,

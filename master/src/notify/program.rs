@@ -29,7 +29,7 @@ pub enum ProgramError {
         "{program} is not in {folder}: alerts may only run programs in that directory (--alert-programs)"
     )]
     Outside { program: String, folder: PathBuf },
-    #[error("{program} cannot be run")]
+    #[error("failed to run {program}")]
     Start { program: String, source: std::io::Error },
     #[error("{program} did not exit within {within:?} and was killed")]
     Late { program: String, within: Duration },

@@ -122,7 +122,7 @@ async fn exec_receivers_get_the_payload_and_are_restricted() {
     let outside = tell(vec!["/bin/true".to_owned()]).await.unwrap_err();
     assert!(outside.contains("is not in") && outside.contains("--alert-programs"), "{outside}");
     let nowhere = tell(vec![folder.path().join("none").display().to_string()]).await.unwrap_err();
-    assert!(nowhere.contains("cannot be run"), "{nowhere}");
+    assert!(nowhere.contains("failed to run"), "{nowhere}");
     let away = notice(ReceiverKind::Exec { command: vec!["/bin/true".to_owned()] });
     let refused = Notifier::default().send_notification(&away, NOW).await.unwrap_err();
     assert!(refused.to_string().contains("--alert-programs"), "{refused}");

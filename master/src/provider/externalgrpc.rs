@@ -156,7 +156,11 @@ impl ExternalGrpc {
         let request = wire::NodeGroupTargetSizeRequest { id: self.id() };
         let target =
             self.call("NodeGroupTargetSize", client.node_group_target_size(request)).await?.target_size;
-        if target < 0 { Err(self.invalid_response(format!("a target size of {target}"))) } else { Ok(target) }
+        if target < 0 {
+            Err(self.invalid_response(format!("negative target size {target}")))
+        } else {
+            Ok(target)
+        }
     }
 
     /// Sets the group's target size. It is never set below the number of existing machines.

@@ -227,7 +227,7 @@ fn write(path: &Path, mut file: File, waiting: &AuditQueue) {
         if let Err(error) = written.as_ref().map_err(|error| error as &dyn std::error::Error)
             && !is_failing
         {
-            tracing::warn!(error, path = %path.display(), "the audit log cannot be written");
+            tracing::warn!(error, path = %path.display(), "failed to write the audit log");
         }
         is_failing = written.is_err();
     }

@@ -167,7 +167,7 @@ async fn request_cluster_key(
     let pin = join
         .token
         .pin
-        .ok_or_else(|| JoinError::Refused { reason: "it is not a master join token".to_owned() })?;
+        .ok_or_else(|| JoinError::Refused { reason: "the token is not a master join token".to_owned() })?;
     let trust = ConnectionTrust::cluster(pin)?;
     let until = Instant::now() + ANSWER_WITHIN;
     loop {

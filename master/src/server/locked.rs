@@ -51,8 +51,7 @@ pub(super) async fn wait(locked: LockedKey, config: &MasterConfig) -> Result<Tok
     let served = serve(incoming, only_unlock, API_FRAME_BYTES, stop.clone());
     tracing::warn!(
         name = config.name,
-        "this master is locked and is waiting for its unlock key. Run on this machine, as root: skein \
-         cluster unlock"
+        "this master is locked and is waiting for its unlock key. Run skein cluster unlock as root on this machine"
     );
     // Otherwise systemd's startup timeout would stop the waiting master.
     systemd::ready();

@@ -64,7 +64,7 @@ impl Routes {
         let server = LazyLock::new(build);
         let handler = Handler::new(move |request| match &*server {
             Ok(server) => server.clone().call(request),
-            Err(error) => refuse(Status::internal(format!("{} cannot be served: {error}", S::NAME))),
+            Err(error) => refuse(Status::internal(format!("failed to serve {}: {error}", S::NAME))),
         });
         self.0.insert(S::NAME, handler);
         self
@@ -104,7 +104,7 @@ mod tests {
             let status =
                 Status::from_header_map(handler.handle_request(request).await.unwrap().headers()).unwrap();
             assert_eq!(status.code(), Code::Internal);
-            assert_eq!(status.message(), "grpc.health.v1.Health cannot be served: no description");
+            assert_eq!(status.message(), "failed to serve grpc.health.v1.Health: no description");
         }
         assert_eq!(BUILDS.load(Ordering::Relaxed), 1);
     }

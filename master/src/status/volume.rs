@@ -8,20 +8,21 @@ use super::ErrorParts;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     #[error(
-        "no location is configured for volume backups. Choose a directory that all nodes share, or \
-         s3://BUCKET/PREFIX: skein cluster config --set volume_backups.location=LOCATION"
+        "no location is configured for volume backups; run skein cluster config --set \
+         volume_backups.location=LOCATION, where LOCATION is a directory shared by all nodes or \
+         s3://BUCKET/PREFIX"
     )]
     NoRepository,
     #[error(
-        "volume backups require a secret for their password, but this cluster has no cluster key: see \
+        "the volume backup password must be stored in a secret, but this cluster has no cluster key: see \
          docs/security.md to secure it"
     )]
     NoClusterKey,
-    #[error("the secret {name} must contain {what}: skein secret set {name}")]
+    #[error("the secret {name} must contain {what}; run skein secret set {name} to set it")]
     NoSecret { name: String, what: &'static str },
     #[error("{node} {why}")]
     Unreachable { node: String, why: String },
-    #[error("the agent on {node} runs an older version that does not support volumes: update it")]
+    #[error("the agent on {node} runs an older version that does not support volumes: upgrade the agent")]
     OldAgent { node: String },
     #[error("{node}: {reason}")]
     Failed {
@@ -32,14 +33,16 @@ pub enum VolumeError {
     },
     #[error("the connection to {node} was lost, which aborted the task: run the command again")]
     Lost { node: String },
-    #[error("no connected node can read the backups: skein node ls")]
+    #[error("no connected node can read the backups; run skein node ls to check node status")]
     NoReader,
     #[error(
         "the volumes of {name} are being backed up or restored: wait until that finishes, then run the \
          command again"
     )]
     Busy { name: String },
-    #[error("{name} is not ready, and its backup policy runs commands in it: skein service ps {service}")]
+    #[error(
+        "{name} is not ready, so its backup commands cannot run; run skein service ps {service} for details"
+    )]
     NotReady { name: String, service: String },
     #[error(
         "the last restore of {name} has not succeeded, so its volumes may be incomplete: retry skein volume \
@@ -48,9 +51,9 @@ pub enum VolumeError {
     Incomplete { name: String },
     #[error("{name} has no local volumes")]
     NoVolumes { name: String },
-    #[error("{name} has not run yet, so it has no node: choose one with --to NODE")]
+    #[error("{name} has not run on any node yet: choose a node with --to NODE")]
     NoNode { name: String },
-    #[error("there is no such backup of {name}: skein volume backups {name}")]
+    #[error("backup not found for {name}; run skein volume backups {name} to list its backups")]
     NoBackup { name: String },
     #[error(
         "this backup of {name} is the output of a dump command, but its service has no command to load it: \
@@ -59,31 +62,32 @@ pub enum VolumeError {
     NoLoader { name: String },
     #[error(
         "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
-         volumes. Delete the copy first: skein volume ls --node {node}, then skein volume rm"
+         volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
     )]
     FormerCopy { name: String, node: String },
     #[error("the latest backup of {name} is older than x-skein.backup.on_node_loss allows")]
     TooOld { name: String },
     #[error("{node} is back online")]
     CameBack { node: String },
-    #[error("{name} did not stop in time: skein service ps {service}")]
+    #[error("{name} did not stop in time; run skein service ps {service} for details")]
     NotStopped { name: String, service: String },
     #[error("{name} cannot be restored while a recovery is in progress: {why}")]
     RecoveryOpen { name: String, why: String },
     #[error("volume {volume} on {node} holds data for {replica}: remove the service first")]
     InUse { volume: String, node: String, replica: String },
     #[error(
-        "{node} already has a volume {volume}: choose another name, or delete it first: skein volume rm {volume} --node {node}"
+        "{node} already has a volume named {volume}: choose another name, or delete the existing volume \
+         with skein volume rm {volume} --node {node}"
     )]
     Exists { node: String, volume: String },
     #[error(
-        "{error}. The content that was saved for the copy stays in the repository until old backups are deleted, because it \
-         could not be deleted now: {reason}"
+        "{error}. Could not delete the copy's temporary data ({reason}); it remains in the repository until \
+         old backups are pruned"
     )]
     CopyNotDeleted { error: Box<VolumeError>, reason: Box<VolumeError> },
-    #[error("this could not be recorded: {0}")]
+    #[error("failed to record the volume operation: {0}")]
     NotRecorded(String),
-    #[error("this master is no longer the leader; the next leader will continue")]
+    #[error("this master is no longer the leader; the next leader will resume the operation")]
     Stopping,
 }
 

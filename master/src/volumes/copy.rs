@@ -105,7 +105,7 @@ impl LeaderVolumes {
         }
         deleted.map(drop).inspect_err(|error| {
             let error = error as &dyn std::error::Error;
-            tracing::warn!(backup_id, error, "cannot delete the saved content of a copied volume");
+            tracing::warn!(backup_id, error, "failed to delete the temporary data for a volume copy");
         })
     }
 

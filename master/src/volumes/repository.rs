@@ -30,7 +30,7 @@ fn s3(
     security: &Security,
     config: &VolumeBackupConfig,
 ) -> Result<v1::S3Access, VolumeError> {
-    const WHAT: &str = "ACCESS_KEY_ID:SECRET_ACCESS_KEY of the bucket";
+    const WHAT: &str = "the bucket's ACCESS_KEY_ID:SECRET_ACCESS_KEY";
     let name = config.s3_secret();
     let pair = secret(state, security, name, WHAT)?;
     let (id, secret) =

@@ -254,7 +254,7 @@ async fn interrupted_or_corrupt_upload_leaves_no_file() {
     ]);
     backups.save(&plan).await.unwrap_err();
     let problem = backups.problem().unwrap();
-    assert_eq!(problem, "the new file could not be read back: it is not a Skein backup");
+    assert_eq!(problem, "failed to read back the new backup file: the file is not a Skein backup");
     assert_eq!((server.files(), backups.last()), (Vec::new(), None));
 
     backups.save(&plan).await.unwrap();
@@ -269,7 +269,7 @@ async fn interrupted_or_corrupt_upload_leaves_no_file() {
     fs::write(&newest, content).unwrap();
     backups.test_restore(&plan).await.unwrap_err();
     let problem = backups.restore_test().unwrap().problem.unwrap();
-    assert!(problem.ends_with("it is corrupt: its checksum does not match"), "{problem}");
+    assert!(problem.ends_with("the backup is corrupt: checksum mismatch"), "{problem}");
     assert_eq!(backups.facts().restore_failed, Some(true));
     cluster.stop().await;
 }
@@ -298,7 +298,7 @@ async fn s3_errors_report_the_cause_and_the_remedy() {
         ("HTTP/1.1 301 Moved\r\nContent-Length: 0\r\n\r\n", "set backup-region"),
         (
             "HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\nno",
-            "is backup-endpoint the URL of an S3 server?",
+            "check that backup-endpoint is the URL of an S3 server",
         ),
         ("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n<html></html>", "correct backup-endpoint"),
     ] {

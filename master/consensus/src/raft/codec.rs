@@ -64,7 +64,7 @@ pub enum DecodeError {
     Kind { expected: FrameKind, found: u8 },
     #[error("the checksum does not match: the data is corrupt")]
     Checksum,
-    #[error("the content cannot be read")]
+    #[error("failed to decode the payload")]
     Content(#[from] rmp_serde::decode::Error),
     #[error("{0}")]
     Invalid(&'static str),

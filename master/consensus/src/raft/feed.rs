@@ -31,7 +31,7 @@ pub struct ChangeBatch {
 
 /// The history after the requested revision has been compacted. Read the state, then watch from its revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("changes up to revision {oldest} are no longer kept")]
+#[error("changes up to revision {oldest} are no longer retained")]
 pub struct Compacted {
     /// The oldest revision from which changes can be followed.
     pub oldest: Revision,

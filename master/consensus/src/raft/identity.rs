@@ -31,7 +31,7 @@ pub enum IdentityError {
     Io { file: PathBuf, source: io::Error },
     #[error("{} is corrupt; restore it from a copy, or remove this master and add it again", file.display())]
     Corrupt { file: PathBuf, source: DecodeError },
-    #[error("{} belongs to master {found:?}, not {expected:?}: start it with its own name", file.display())]
+    #[error("{} belongs to master {found:?}, not {expected:?}: start the master with its original name", file.display())]
     OtherName { file: PathBuf, found: String, expected: String },
     #[error("this master, {name:?}, is not among the initial masters")]
     NotInitial { name: String },

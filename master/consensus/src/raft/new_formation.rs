@@ -43,7 +43,7 @@ pub enum ReplaceError {
     Log(#[from] OpenLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    #[error("the data cannot be read or written")]
+    #[error("failed to read or write the cluster data")]
     Io(#[from] io::Error),
     #[error(
         "cannot rename {} to {}; if it is a mount point, use a directory next to it and copy the result back",

@@ -42,7 +42,7 @@ pub enum RecoverError {
     Log(OpenLogError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    #[error("the data cannot be read or written")]
+    #[error("failed to read or write the cluster data")]
     Io(#[from] io::Error),
     #[error(transparent)]
     Replace(#[from] ReplaceError),
@@ -77,7 +77,7 @@ impl fmt::Display for RecoveredMaster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { me: MemberNode { name, .. }, last, term, .. } = self;
         writeln!(f, "{name} is now the only master of its cluster.")?;
-        writeln!(f, "It has everything up to revision {last} (term {term}).")?;
+        writeln!(f, "It has all changes up to revision {last} (term {term}).")?;
         writeln!(f, "Its old data is in {}; delete it once the cluster is healthy.\n", self.kept.display())?;
         writeln!(f, "next: start {name} as before")?;
         write_rejoin_instructions(f, &self.others)

@@ -237,7 +237,7 @@ fn read_header(input: &mut impl Read) -> io::Result<CoverageOfLevel> {
     input.read_exact(&mut start)?;
     let length = read_u32(&start[8..]);
     if start[..8] != MAGIC || length > MAX_HEADER {
-        return Err(invalid("it is not a Skein snapshot".to_owned()));
+        return Err(invalid("the file is not a Skein snapshot".to_owned()));
     }
     let mut header = vec![0; length as usize];
     input.read_exact(&mut header)?;

@@ -319,7 +319,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
                     tokio::time::sleep(SPACE_PATIENCE).await;
                 }
                 Err(error) => {
-                    self.fatal.call(&format!("writing a snapshot failed: {error}"));
+                    self.fatal.call(&format!("failed to write a snapshot: {error}"));
                     return Err(error.into());
                 }
             }

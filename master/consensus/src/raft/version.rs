@@ -27,7 +27,11 @@ impl MasterVersion {
 
 /// The cluster has a level that this build does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster uses features of a newer version (level {}, and this build has {})", .0, FeatureLevel::NEWEST)]
+#[error(
+    "the cluster uses features of a newer version (feature level {}; this build supports up to {})",
+    .0,
+    FeatureLevel::NEWEST
+)]
 pub struct TooNew(pub FeatureLevel);
 
 impl fmt::Display for MasterVersion {

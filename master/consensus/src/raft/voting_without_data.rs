@@ -71,8 +71,8 @@ impl ConsensusAdmission {
             self.open();
         } else if !self.is_open() && !self.0.claimed.swap(true, Ordering::AcqRel) {
             tracing::warn!(
-                "this master is a voter but has no data: it does not participate until the leader has sent \
-                 it the data, which requires a majority of the other masters to be running"
+                "this master is a voter but has no data: it will not participate until it has caught up \
+                 with the leader, which requires a majority of the other masters to be running"
             );
         }
         self.is_open()

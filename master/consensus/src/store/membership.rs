@@ -268,8 +268,8 @@ impl StoreInner {
             Ok(metrics) if metrics.replication.is_some() => Ok(()),
             Ok(_) => Err(MembershipError::NoLeader),
             Err(_) => Err(MembershipError::Refused(format!(
-                "{name} did not catch up within {} s and stays a learner until it does: check that it is \
-                 running, without initial masters, and check its cluster address",
+                "{name} did not catch up within {} s and remains a learner until it does: check that it is \
+                 running without --initial-masters and that its cluster address is correct",
                 CATCH_UP.as_secs()
             ))),
         }
@@ -343,7 +343,7 @@ impl StoreInner {
                 .find(|id| metrics.membership_config.get_node(id).is_some_and(|node| node.name == name)),
             None => voters.iter().copied().filter(|id| *id != me).max_by_key(matched),
         };
-        let Some(target) = target else { return refused("there is no such voter to transfer leadership to") };
+        let Some(target) = target else { return refused("cannot transfer leadership: no such voter") };
         if target == me {
             return Ok(());
         }

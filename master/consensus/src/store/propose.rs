@@ -53,9 +53,9 @@ pub enum ProposeError {
     /// At least one master does not support the command.
     #[error("this requires all masters to run {version} or newer; {obstacle}")]
     NeedsUpgrade { version: &'static str, obstacle: UpgradeBlocker },
-    #[error("the command has {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
+    #[error("the command is {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
     TooLarge { bytes: usize },
-    #[error("the command cannot be encoded")]
+    #[error("failed to encode the command")]
     Encoding(#[from] rmp_serde::encode::Error),
 }
 
@@ -242,7 +242,7 @@ impl StoreInner {
             Ok(outcome) => outcome,
             Err(error) => {
                 return ProposeAttempt::Unknown {
-                    reason: format!("the leader's response cannot be decoded: {error}"),
+                    reason: format!("failed to decode the leader's response: {error}"),
                 };
             }
         };

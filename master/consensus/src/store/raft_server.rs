@@ -84,7 +84,7 @@ impl RaftServer {
                 "master {} and the caller belong to different clusters: check the cluster addresses",
                 identity.name()
             ))),
-            Err(error) => Err(Status::internal(format!("the identity could not be saved: {error}"))),
+            Err(error) => Err(Status::internal(format!("failed to save this master's identity: {error}"))),
         }
     }
 
@@ -352,10 +352,10 @@ impl AppendRequestStream {
             return Ok(());
         }
         let reason = format!(
-            "this master has acknowledged the log up to {} but has it only up to {}: its data directory was \
-             replaced by an old copy. Delete everything in it except cluster.key, and restart this master \
-             without `new`: the other masters have the data, and promote it to a voter once it has caught \
-             up",
+            "this master has acknowledged the log up to {} but its log now ends at {}: its data directory \
+             was replaced by an old copy. Delete everything in the directory except cluster.key, and \
+             restart this master without `new`: the other masters have the data, and will promote this \
+             master to a voter once it has caught up",
             append.acknowledged - 1,
             known.saturating_sub(1)
         );

@@ -35,7 +35,7 @@ pub enum ReadError {
         /// The name of the last known leader.
         leader: Option<String>,
     },
-    #[error("this master has applied the log up to {applied}, the leader is at {index}")]
+    #[error("this master has applied the log up to {applied}, but the leader is at {index}")]
     Lagging { applied: Revision, index: u64 },
 }
 

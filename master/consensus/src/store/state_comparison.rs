@@ -91,7 +91,7 @@ pub enum ReplaceStateError {
     NoSnapshot,
     #[error("the diverged master did not apply the log up to the snapshot in time")]
     Behind,
-    #[error("the log could not be applied to the received state")]
+    #[error("failed to apply the log to the received state")]
     Log(#[from] io::Error),
     #[error("the diverged master rejected the snapshot")]
     NotTaken(#[from] Unreachable<TypeConfig>),

@@ -100,7 +100,7 @@ fn matching_alerts(
     let elements = rule.expression.elements(source, now).map_err(|error| error.to_string())?;
     if elements.len() > MAX_ALERTS_OF_RULE {
         return Err(format!(
-            "it produces {} alerts, more than the limit of {MAX_ALERTS_OF_RULE}",
+            "the rule produces {} alerts, more than the limit of {MAX_ALERTS_OF_RULE}",
             elements.len()
         ));
     }
@@ -108,7 +108,7 @@ fn matching_alerts(
     for element in elements.into_iter().filter(|element| !element.value.is_nan()) {
         let labels = alert_labels(alerts, rule, &element);
         if holding.insert(labels, element).is_some() {
-            return Err("it produces two alerts with the same labels".to_owned());
+            return Err("the rule produces two alerts with the same labels".to_owned());
         }
     }
     Ok(holding)

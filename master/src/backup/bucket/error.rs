@@ -107,7 +107,7 @@ fn advice(status: u16, code: &str, message: &str) -> &'static str {
         "SignatureDoesNotMatch" => {
             "the secret key does not match the access key: correct AWS_SECRET_ACCESS_KEY"
         }
-        "ExpiredToken" => "use keys that do not expire",
+        "ExpiredToken" => "use non-expiring credentials",
         "RequestTimeTooSkewed" | "RequestExpired" => CLOCK,
         // A signed URL that is expired or not yet valid is rejected with a generic code.
         "AccessDenied" if message.contains("expired") || message.contains("not yet valid") => CLOCK,
@@ -117,7 +117,7 @@ fn advice(status: u16, code: &str, message: &str) -> &'static str {
         "PermanentRedirect" | "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError" => {
             OTHER_REGION
         }
-        _ if status < 500 && code.is_empty() => "is backup-endpoint the URL of an S3 server?",
+        _ if status < 500 && code.is_empty() => "check that backup-endpoint is the URL of an S3 server",
         _ => SERVER,
     }
 }

@@ -103,7 +103,9 @@ fn parse_bucket_and_prefix(url: &str) -> Result<(String, String), String> {
 fn server(settings: &BucketSettings) -> Result<(String, String), String> {
     let region = settings.region.as_deref().unwrap_or(REGION);
     if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
-        return Err(format!("backup-region: {region:?} is not a valid region, such as {REGION}"));
+        return Err(format!(
+            "backup-region: {region:?} is not a valid region; expected a name such as {REGION}"
+        ));
     }
     let endpoint = match settings.endpoint.as_deref() {
         Some(url) => format!("{}/", url.trim_end_matches('/')),
@@ -132,7 +134,7 @@ fn credentials(
         _ => Err(match file {
             Some(file) => {
                 format!(
-                    "backup-credentials-file: {} needs the lines {KEY}=... and {SECRET}=...",
+                    "backup-credentials-file: {} must contain the lines {KEY}=... and {SECRET}=...",
                     file.display()
                 )
             }
@@ -227,7 +229,7 @@ mod tests {
         fs::write(&file, "AWS_ACCESS_KEY_ID=a\n").unwrap();
         let refused = credentials(Some(&file), with_keys).unwrap_err();
         assert!(
-            refused.ends_with("needs the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."),
+            refused.ends_with("must contain the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=..."),
             "{refused}"
         );
     }

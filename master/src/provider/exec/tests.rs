@@ -149,7 +149,8 @@ async fn background_processes_do_not_block_the_call() {
 async fn a_missing_executable_or_provider_directory_is_an_error() {
     let (_folder, mut exec) = exec("echo '{\"nodes\": []}'");
     exec.commands.list = vec!["absent".to_owned()];
-    assert!(exec.list().await.unwrap_err().to_string().ends_with("absent cannot be run"));
+    let error = exec.list().await.unwrap_err().to_string();
+    assert!(error.starts_with("failed to run ") && error.ends_with("absent"), "{error}");
     exec.context.folder = None;
     assert!(exec.list().await.unwrap_err().to_string().contains("--provider-dir"));
 }

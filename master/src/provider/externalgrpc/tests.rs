@@ -409,7 +409,7 @@ async fn server_errors_and_invalid_responses_are_reported() {
     }
     server.with(|cloud| (cloud.instances, cloud.target) = (Vec::new(), -3));
     let failures = client.create(&call(NodeOperation::Create, &[None], 1)).await;
-    assert!(failures["big-0"].contains("target size of -3"), "{failures:?}");
+    assert!(failures["big-0"].contains("negative target size -3"), "{failures:?}");
     let address = client.address.clone();
     let error = self::client(&address, "other").list().await.unwrap_err().to_string();
     assert!(error.contains("no node group \"other\"; it has big"), "{error}");

@@ -134,10 +134,11 @@ impl SegmentFile {
             std::fs::read(&path).map_err(|source| OpenLogError::Io { folder: folder.to_owned(), source })?;
         let header = Checkpoint::decode(&bytes).map_err(&corrupt)?;
         if header.segment != number {
-            return Err(corrupt(format!("its header identifies it as segment {}", header.segment)));
+            return Err(corrupt(format!("the header identifies the file as segment {}", header.segment)));
         }
         if header.capacity != bytes.len() as u64 {
-            let what = format!("it has {} bytes, but {} were allocated", bytes.len(), header.capacity);
+            let what =
+                format!("the segment is {} bytes long, but {} were allocated", bytes.len(), header.capacity);
             return Err(OpenLogError::Corrupt { file: path, offset: bytes.len() as u64, what });
         }
         Ok(Self { path, file: Arc::new(file), bytes, header })
@@ -212,7 +213,7 @@ impl LogReplay {
         if expected == segment.header {
             Ok(())
         } else {
-            Err(segment.corrupt(0, "it does not continue the previous segment, whose end is lost"))
+            Err(segment.corrupt(0, "the segment does not follow the previous one, whose end is missing"))
         }
     }
 

@@ -97,21 +97,21 @@ impl Checkpoint {
     /// Decodes a header sector. The error describes why it is invalid.
     pub fn decode(sector: &[u8]) -> Result<Self, String> {
         if sector.len() < 20 || sector[..8] != MAGIC {
-            return Err("it is not a Skein log segment".to_owned());
+            return Err("the file is not a Skein log segment".to_owned());
         }
         let version = read_u32(sector, 8);
         if version != VERSION {
-            return Err(format!("this build does not support its format version {version}"));
+            return Err(format!("this build does not support segment format version {version}"));
         }
         let length = read_u32(sector, 12) as usize;
         let Some(body) = sector.get(20..20 + length) else {
-            return Err("its header is corrupt".to_owned());
+            return Err("the segment header is corrupt".to_owned());
         };
         let crc = crc32c::crc32c_append(crc32c::crc32c(&sector[..16]), body);
         if crc != read_u32(sector, 16) {
-            return Err("its header's checksum does not match".to_owned());
+            return Err("the segment header's checksum does not match".to_owned());
         }
-        rmp_serde::from_slice(body).map_err(|error| format!("its header cannot be read: {error}"))
+        rmp_serde::from_slice(body).map_err(|error| format!("failed to decode the segment header: {error}"))
     }
 }
 

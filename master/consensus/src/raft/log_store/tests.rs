@@ -379,7 +379,7 @@ async fn a_failed_write_is_fatal_and_acknowledges_nothing() {
     fs::remove_dir_all(folder.path()).unwrap();
     let result = log.blocking_append((0..100).map(|index| entry(1, index))).await;
     assert!(result.is_err());
-    assert!(reason.recv().unwrap().contains("no further writes are acknowledged"));
+    assert!(reason.recv().unwrap().contains("no further writes will be acknowledged"));
     assert!(log.save_vote(&vote(9)).await.is_err());
 }
 

@@ -366,8 +366,8 @@ impl LogWriter {
     /// Terminates the process. In tests, where the process keeps running, rejects all further requests.
     fn fail(&mut self, error: &io::Error, requests: &mpsc::Receiver<WriterRequest>) {
         self.fatal.call(&format!(
-            "writing the Raft log in {} failed: {error}; no further writes are acknowledged, and the log is \
-             checked on restart",
+            "failed to write the Raft log in {}: {error}; no further writes will be acknowledged, and the \
+             log will be checked on restart",
             self.folder.display()
         ));
         for waiter in self.waiting.drain(..) {

@@ -51,7 +51,7 @@ impl RaftServer {
                 return Err(no_data_error());
             }
             let Ok(_permit) = self.receiving.try_acquire() else {
-                return Err(Status::resource_exhausted("snapshots are already being received"));
+                return Err(Status::resource_exhausted("too many snapshot transfers are in progress"));
             };
             let Some(Part::Begin(begin)) = next_part(&mut parts).await? else {
                 return Err(Status::invalid_argument("a snapshot must start with a begin message"));
@@ -107,10 +107,10 @@ impl RaftServer {
     /// Validates openraft's preconditions, because it panics if they are violated.
     fn check(&self, vote: &Vote, meta: &SnapshotMeta) -> Result<(), Status> {
         let Some(last) = meta.last_log_id else {
-            return Err(Status::invalid_argument("the snapshot covers nothing"));
+            return Err(Status::invalid_argument("the snapshot covers no log entries"));
         };
         if !vote.is_committed() || term_of(&last) > vote.leader_id().term {
-            return Err(Status::invalid_argument("the snapshot is newer than the leader that sends it"));
+            return Err(Status::invalid_argument("the snapshot is newer than the leader that sent it"));
         }
         let committed = self.store.0.raft.metrics().borrow_watched().local_committed;
         if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
@@ -129,7 +129,7 @@ async fn next_part(parts: &mut Streaming<v1::InstallSnapshotRequest>) -> Result<
     match message {
         None => Ok(None),
         Some(message) => {
-            message.part.map(Some).ok_or_else(|| Status::invalid_argument("a part of the snapshot is empty"))
+            message.part.map(Some).ok_or_else(|| Status::invalid_argument("received an empty snapshot chunk"))
         }
     }
 }
@@ -139,7 +139,7 @@ async fn write_parts(
     length: u64,
     parts: &mut Streaming<v1::InstallSnapshotRequest>,
 ) -> Result<(), Status> {
-    let failed = |error: std::io::Error| Status::internal(format!("the snapshot cannot be stored: {error}"));
+    let failed = |error: std::io::Error| Status::internal(format!("failed to store the snapshot: {error}"));
     let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
     let mut left = length;
     while let Some(part) = next_part(parts).await? {
