@@ -535,7 +535,7 @@ mod tests {
             (&["--label", "io.skein.node=x"], "label", "reserved"),
             (&["--label", "a=1", "--label", "a=2"], "label", "twice"),
             (&["--docker-host", "ssh://x"], "docker-host", "unix://"),
-            (&["--reserve-memory", "lots"], "--reserve-memory", "512MiB"),
+            (&["--reserve-memory", "lots"], "--reserve-memory", "512M"),
             (&["--reserve-memory", "900000TiB"], "reserve-memory", "machine's"),
             (&["--reserve-cpu", "many"], "--reserve-cpu", "0.5"),
             (&["--reserve-cpu", "100000"], "reserve-cpu", "machine's"),

@@ -18,7 +18,7 @@ pub const TORN_WRITE: &[&str] = &["truncated a torn write at the end of the Raft
 /// From an agent that the masters reject.
 pub const REFUSED_AGENT: &[&str] = &["the master rejected this node or is incompatible with it"];
 /// From balancers that learn of a killed instance by failing requests, before its agent reports it.
-pub const KILLED_INSTANCE: &[&str] = &["instance ejected after repeated failures"];
+pub const KILLED_INSTANCE: &[&str] = &["instance temporarily ejected from load balancing"];
 /// From masters and agents whose clocks jump.
 pub const WRONG_CLOCKS: &[&str] =
     &["the clock was set forward", "the clock was changed", "this node's key has expired"];

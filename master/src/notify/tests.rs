@@ -118,7 +118,7 @@ async fn exec_receivers_get_the_payload_and_are_restricted() {
     assert!(failed.ends_with("page failed with exit status: 3: no pager (perhaps taken: false)"), "{failed}");
     let short = Duration::from_millis(500);
     let late = tell_within(short, program(folder.path(), "sleep 60")).await.unwrap_err();
-    assert!(late.contains("within 500ms") && late.ends_with("(perhaps taken: true)"), "{late}");
+    assert!(late.contains("after 500ms") && late.ends_with("(perhaps taken: true)"), "{late}");
     let outside = tell(vec!["/bin/true".to_owned()]).await.unwrap_err();
     assert!(outside.contains("is not in") && outside.contains("--alert-programs"), "{outside}");
     let nowhere = tell(vec![folder.path().join("none").display().to_string()]).await.unwrap_err();

@@ -2,7 +2,7 @@
 //!
 //! Invariant tested: clock skew stops neither the cluster nor a container. If an operator has to correct a clock, the
 //! error shows both times.
-//! See `master/consensus/src/clock.rs` for how the masters agree on the time.
+//! See `master/consensus/src/cluster_clock.rs` for how the masters agree on the time.
 
 use std::time::{Duration, SystemTime};
 

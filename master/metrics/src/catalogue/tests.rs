@@ -89,7 +89,7 @@ fn alert_facts() -> AlertFacts {
 /// Creates a firing alert and a route whose certificate expires.
 fn alarming(cluster: &mut Cluster) {
     let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
-    let content = ("certificate\n".to_owned() + key).into_bytes().into();
+    let content = ("-----BEGIN CERTIFICATE-----\n".to_owned() + key).into_bytes().into();
     let spec = ConfigSpec { name: "tls".to_owned(), labels: BTreeMap::new(), content };
     cluster.accept(CommandKind::CreateConfig { id: ConfigId::from_random(1), spec: Arc::new(spec) });
     let site = testing::replicated("site", 0);
@@ -197,7 +197,7 @@ fn samples() -> Vec<Sample> {
     let planner = DurationSummary { count: 1, seconds: 0.5, lately: latencies.clone() };
     let facts = ClusterFacts {
         certificate_expiry: |pem| {
-            pem.starts_with(b"certificate").then_some(Timestamp::from_unix_ms(1_798_085_757_000))
+            pem.starts_with(b"-----BEGIN").then_some(Timestamp::from_unix_ms(1_798_085_757_000))
         },
         now: cluster.now,
         state: &cluster.state,

@@ -159,7 +159,7 @@ fn parse_errors_report_line_and_column() {
         ("up and\n  and", 2, 3, "unexpected `and`"),
         ("up\n  and {", 2, 8, "expected a label name, found the end of the expression"),
         ("up{a=1}", 1, 6, "expected a quoted value, found 1"),
-        ("up{a=~\"(\"}", 1, 4, "pattern"),
+        ("up{a=~\"(\"}", 1, 4, "not a valid regex"),
         ("up[5m]", 1, 1, "must be passed to a function"),
         ("rate(up)", 1, 6, "rate expects a range vector such as name[5m] here"),
         ("rate(up[5m], 1)", 1, 1, "rate takes 1 argument(s), not 2"),
