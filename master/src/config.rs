@@ -375,7 +375,7 @@ impl Settings {
         });
         if create && (join.is_some() || self.insecure == Some(true)) {
             wrong.push(
-                "new: creates a secured cluster, so it cannot be combined with --join or --insecure"
+                "new: cannot be combined with --join or --insecure, because it creates a secured cluster"
                     .to_owned(),
             );
         }

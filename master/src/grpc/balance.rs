@@ -209,7 +209,7 @@ fn not_serving(instance: &Instance, in_flight: u32) -> String {
     if instance.desired > DesiredState::Run {
         return match in_flight {
             0 => "it is stopping".to_owned(),
-            count => format!("it is stopping; {count} requests are in flight"),
+            count => format!("it is stopping; in-flight requests: {count}"),
         };
     }
     if instance.lost {

@@ -98,9 +98,9 @@ impl StopCause {
 impl fmt::Display for StopCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Backup => f.write_str("waits until its volumes are backed up"),
+            Self::Backup => f.write_str("waiting for its volumes to be backed up"),
             Self::Restore { problem, .. } if problem.is_empty() => {
-                f.write_str("waits until its volumes are restored")
+                f.write_str("waiting for its volumes to be restored")
             }
             Self::Restore { problem, .. } => write!(
                 f,

@@ -46,7 +46,7 @@ pub struct SimulateAutoscaleArgs {
     /// Print the results as JSON; same as --output json
     #[arg(long)]
     json: bool,
-    /// Compare with simple reference scalers: a five-step trend, the previous day's growth, and an oracle
+    /// Compare with baseline autoscalers: trend extrapolation, the previous day's growth, and perfect foresight
     #[arg(long)]
     references: bool,
     /// Write a chart of demand, capacity and forecast to this file

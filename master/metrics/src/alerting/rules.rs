@@ -63,7 +63,7 @@ pub fn violations(config: &AlertConfig) -> Violations {
     names.push(NO_LEADER);
     for (at, name) in config.disabled.iter().enumerate() {
         if name != "*" && !names.contains(&name.as_str()) {
-            let why = format!("{name:?} is not a default rule: {}", names.join(", "));
+            let why = format!("{name:?} is not a default rule; the default rules are: {}", names.join(", "));
             found.add(format!("disabled[{at}]"), why);
         }
     }

@@ -248,7 +248,7 @@ fn a_replica_waits_for_its_restore_and_follows_it() {
     let cause = StopCause::Restore { backup, volumes, node: target, lost: None, problem };
     cluster.accept(change(VolumeChange::Stop { cause }));
     cluster.settle();
-    let waits = "waits until its volumes are restored".to_owned();
+    let waits = "waiting for its volumes to be restored".to_owned();
     assert_eq!(of_slot(&cluster), (None, InstancePhase::Pending, waits));
     assert_eq!(
         cluster.live(service).iter().filter(|instance| instance.is_ready()).count(),
