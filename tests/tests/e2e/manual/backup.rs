@@ -72,7 +72,7 @@ pub async fn a_restored_cluster_adopts_containers_newer_than_the_backup() -> Res
         "{waits:#}"
     );
     let told = page.follow(FINISH, master).await?;
-    ensure!(told.contains("Recovery finished: 2 instances adopted, 0 removed, 0 started"), "{told}");
+    ensure!(told.contains("Recovery finished: 2 instances adopted, 0 removed, 0 restarted"), "{told}");
     ready(master, "shop_web", 2).await?;
     ready(master, "shop_new", 1).await?;
     ensure!(containers(&node).await? == before, "a container was touched");

@@ -75,8 +75,8 @@ until_ok "the service has a virtual address" sh -c 'ip address show lo | grep "i
 
 until_ok "the service answers" curl --silent --fail http://127.0.0.1/
 
-# The clients exit when their standard input is closed.
-exec {clients}> >(/opt/skein/harness balance-peer clients --address 127.0.0.1:80 --per-second 1000 >"$work/requests" 2>&1 || exit 1)
+# The clients exit when their standard input is closed. A debug build on a shared core sustains this rate.
+exec {clients}> >(/opt/skein/harness balance-peer clients --address 127.0.0.1:80 --per-second 200 >"$work/requests" 2>&1 || exit 1)
 requests=$!
 
 step "upgrade"
