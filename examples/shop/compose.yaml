@@ -9,7 +9,7 @@ x-sample: &sample
   image: ${IMAGE:-skein-sample}:${TAG:-v1}
   healthcheck:
     test: ["CMD", "/skein-sample", "--healthcheck"]
-    interval: 2s
+    interval: 5s
     timeout: 10s
     retries: 3
   stop_grace_period: 10s

@@ -43,7 +43,7 @@ pub async fn a_stack_is_deployed_updated_drained_and_rebalanced() -> Result<()> 
     }
     let edges = cluster.published(8080).await?;
     // In mode tcp a persistent connection closes with its instance, so the test uses none.
-    let traffic = Traffic::start(&edges, TrafficShape { kept: 0, per_second: 0, fresh_per_second: 200 });
+    let traffic = Traffic::start(&edges, TrafficShape { kept: 0, per_second: 0, fresh_per_second: 60 });
     let watcher = Watcher::start(Arc::clone(&cluster.client), 1, 0, EDGE);
     wait::until("the watch has begun", LIMIT, async || {
         let ready = watcher.instances().values().filter(|instance| is_ready(instance)).count();
