@@ -351,7 +351,7 @@ async fn truncated_or_missing_segments_are_reported_as_corruption() {
     let mut damaged = bytes.clone();
     damaged[*records(&bytes).last().unwrap()..].fill(0);
     fs::write(&segments[1], damaged).unwrap();
-    assert!(log.refusal().contains("continue"));
+    assert!(log.refusal().contains("does not follow"));
 }
 
 #[tokio::test]
