@@ -100,7 +100,8 @@ fn dependencies(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String
         let known = state.service_by_name(name).filter(|service| !service.deleting);
         match known.map(|service| service.spec.mode.is_job()) {
             None => {
-                words.push(format!("{field}.service: {name} does not exist: its dependents will wait for it"))
+                words
+                    .push(format!("{field}.service: {name} does not exist: its dependents will wait for it"));
             }
             Some(false) if dependency.condition == DependencyCondition::CompletedSuccessfully => {
                 words.push(format!("{field}.condition: {name} is not a job and never completes"));

@@ -331,7 +331,7 @@ fn find(state: &ClusterState, text: &str) -> Result<Digest, Violations> {
             found.add("token", format!("multiple tokens start with {text}: specify a longer prefix"));
         }
         (None, _) => {
-            found.add("token", format!("token {text:?} not found; run skein token ls to list tokens"))
+            found.add("token", format!("token {text:?} not found; run skein token ls to list tokens"));
         }
     }
     Err(found)

@@ -116,7 +116,7 @@ impl TestS3Server {
 async fn serve(mut client: TcpStream, service: S3Service, gate: ConnectionFault) {
     match gate {
         ConnectionFault::Open => {
-            drop(http1::Builder::new().serve_connection(TokioIo::new(client), service).await)
+            drop(http1::Builder::new().serve_connection(TokioIo::new(client), service).await);
         }
         ConnectionFault::Answers(answer) => {
             let mut asked = Vec::new();
