@@ -106,23 +106,23 @@ ensure_daemon() {
     agree_on_api_version && return 0
     local host="${DOCKER_HOST:-unix:///var/run/docker.sock}"
     [ "$host" = unix:///var/run/docker.sock ] \
-        || die "no Docker daemon answers at DOCKER_HOST=$host: start it, or unset DOCKER_HOST"
+        || die "no Docker daemon responds at DOCKER_HOST=$host: start it, or unset DOCKER_HOST"
     # Not piped, because the client's failure would fail the pipeline.
     if grep -qi 'permission denied' <<<"$(docker version 2>&1)"; then
         die "no permission for /var/run/docker.sock: run as root or as a member of the group docker"
     fi
-    is_root || die "no Docker daemon answers: start it (for example: sudo systemctl start docker)"
+    is_root || die "no Docker daemon responds: start it (for example: sudo systemctl start docker)"
     if [ -d /run/systemd/system ]; then
         say "starting docker.service"
         systemctl start docker || die "docker.service does not start: see journalctl -u docker"
         wait_for_daemon "" && return 0
-        die "docker.service is started but no daemon answers: see journalctl -u docker"
+        die "docker.service is started but no daemon responds: see journalctl -u docker"
     fi
-    have dockerd || die "no Docker daemon answers and dockerd is not installed"
+    have dockerd || die "no Docker daemon responds and dockerd is not installed"
     # The package's init script or a user may have just started a daemon.
     if pidof dockerd >/dev/null; then
         wait_for_daemon "" && return 0
-        die "a dockerd runs (pid $(pidof dockerd)) but does not answer: end it, or see its log"
+        die "dockerd is running (pid $(pidof dockerd)) but is not responding: stop it, or see its log"
     fi
     ensure_cgroups
     start_daemon
@@ -166,7 +166,7 @@ try_daemon() {
     # Its containerd exits with it. The next attempt needs the socket and the state directory.
     kill "$pid" 2>/dev/null || true
     for _ in $(seq 100); do [ -d "/proc/$pid" ] || return 1; sleep 0.1; done
-    die "dockerd (pid $pid) neither answers nor ends: see $log_file"
+    die "dockerd (pid $pid) neither responds nor exits: see $log_file"
 }
 
 # With Docker 20.10 on a recent kernel, docker0 takes the lowest MAC address of its ports. When that port is removed,
@@ -191,7 +191,7 @@ wait_for_daemon() {
     local pid="$1" deadline=$((SECONDS + wait_seconds))
     while [ "$SECONDS" -lt "$deadline" ]; do
         if agree_on_api_version; then
-            say "dockerd $(docker version --format '{{.Server.Version}}') answers ($(docker info --format '{{.Driver}}, cgroup v{{.CgroupVersion}}'))"
+            say "dockerd $(docker version --format '{{.Server.Version}}') is running ($(docker info --format '{{.Driver}}, cgroup v{{.CgroupVersion}}'))"
             return 0
         fi
         [ -z "$pid" ] || [ -d "/proc/$pid" ] || return 1

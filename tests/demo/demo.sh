@@ -125,7 +125,7 @@ check_that_nothing_is_in_the_way() {
     for name in "${masters[@]}"; do
         for address in "$(api_address "$name")" "$(cluster_address "$name")"; do
             if (exec 3<>"/dev/tcp/${address/://}") 2>/dev/null; then
-                stop_with "$address is taken by another program: end it, or choose other ports with SKEIN_DEMO_PORT=..."
+                stop_with "$address is in use by another process: stop it, or choose other ports with SKEIN_DEMO_PORT=..."
             fi
         done
     done
@@ -166,7 +166,7 @@ deploy() {
     run skein stack deploy -c "$compose" "$stack"
     within 30 healthy 3 || stop_with "the service does not run after 30 s"
     verify "3 instances are healthy after TIME, each on another node" runs_everywhere
-    verify "port $WEB_PORT of each node balances: of 30 requests, each instance answers 10" is_balanced
+    verify "port $WEB_PORT of each node balances: of 30 requests, each instance serves 10" is_balanced
     show skein service ps "$service"
     # Service discovery by name requires an agent that runs as root.
     [ "$(id -u)" != 0 ] || verify "containers reach the service by its name: http://web:8080" within 10 is_found_by_name
@@ -237,12 +237,12 @@ break_parts() {
     before="$(containers)"
     endpoint="$(instances | jq -r 'select(.nodeName == "n1") | .endpoints[0] | "\(.address):\(.port)"' | head -n 1)"
     end n1 KILL
-    verify "kill -9 of an agent: its containers keep running and answer" runs_without_agent "$before" "$endpoint"
+    verify "kill -9 of an agent: its containers keep running and responding" runs_without_agent "$before" "$endpoint"
     start_agent n1
     kill_container_of n1
     verify "the next agent takes them over: it replaces one that is killed after TIME" within 20 healthy 6 "$others"
     verify "the killed master is back and has caught up" within 20 caught_up "$old"
-    verify "all ${fact}REQUESTS requests$plain meanwhile were answered" all_answered
+    verify "all ${fact}REQUESTS requests$plain during these failures succeeded" all_answered
 }
 
 runs_without_agent() { untouched "$1" && curl --silent --fail --max-time 3 --output /dev/null "http://$2/"; }
@@ -279,12 +279,12 @@ follow_the_load() {
     begin
     send_requests n1 300
     verify "under load the autoscaler goes from 3 to 6 instances within TIME" within 40 healthy 6
-    verify "all ${fact}REQUESTS requests$plain were answered" all_answered
+    verify "all ${fact}REQUESTS requests$plain succeeded" all_answered
     write_pool
     run skein pool apply -f .demo/pool.yaml
     begin
     run skein stack deploy -c tests/demo/batch.yaml "$stack"
-    verify "2 more instances find no room: 2 nodes are added, and run them after TIME" within 40 runs_in_pool
+    verify "2 more instances do not fit: 2 nodes are added, and run them after TIME" within 40 runs_in_pool
     begin
     run skein service rm demo_batch
     verify "without load, 2 instances are left and the added nodes are removed after TIME" within 90 is_small_again

@@ -35,7 +35,7 @@ prepare() {
     wait "$compiler" || { show_errors >&2; stop_with "Skein does not compile, see above"; }
     trap - EXIT
     agree_with_docker
-    verify "Docker answers and the programs are compiled after TIME" docker_answers
+    verify "Docker is running and the binaries are compiled after TIME" docker_answers
 }
 
 docker_answers() { docker version >/dev/null 2>&1; }
