@@ -19,8 +19,10 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// Version 0.2: users, tokens and secrets.
     pub const SECOND: Self = Self(2);
+    /// Version 0.3: owners of names, and volume tasks.
+    pub const THIRD: Self = Self(3);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::SECOND;
+    pub const NEWEST: Self = Self::THIRD;
 
     #[must_use]
     pub const fn number(self) -> u32 {
@@ -32,7 +34,8 @@ impl FeatureLevel {
     pub const fn version(self) -> &'static str {
         match self.0 {
             0 | 1 => "0.1",
-            _ => "0.2",
+            2 => "0.2",
+            _ => "0.3",
         }
     }
 
