@@ -255,7 +255,12 @@ async fn perform(
                 weekly: task.keep_weekly,
                 monthly: task.keep_monthly,
             };
-            RepositoryOperation::Prune { service: task.service, keep }
+            RepositoryOperation::Prune {
+                service: task.service,
+                keep,
+                scope: Default::default(),
+                protected: Vec::new(),
+            }
         }
     };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;

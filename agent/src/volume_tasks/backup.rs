@@ -28,14 +28,14 @@ pub(super) async fn back_up(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let v1::BackUpVolumes { instance_id: _, service, slot, volumes, consistency } = task;
-    let replica = Replica { service, slot, node: node.name.clone() };
+    let replica = Replica { service, slot, node: node.name.clone(), ..Replica::default() };
     let container = container.as_deref();
     if let Some(Consistency::Dump(program)) = consistency {
         let program = ConsistencyCommand::start(node, container, program, false).await?;
         return save_output(node, repository, replica, program, progress).await;
     }
     let volumes = folders(node, &volumes).await?;
-    let work = RepositoryOperation::BackUp { replica, volumes };
+    let work = RepositoryOperation::BackUp { replica, volumes, options: Default::default() };
     // The consistency mechanism starts before the first file is read.
     let (mut input, mut output) = match consistency {
         None | Some(Consistency::Dump(_)) => {
@@ -87,7 +87,7 @@ async fn save_output(
     mut program: ConsistencyCommand,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let work = RepositoryOperation::BackUp { replica, volumes: Vec::new() };
+    let work = RepositoryOperation::BackUp { replica, volumes: Vec::new(), options: Default::default() };
     let (mut input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {
         while let Some(part) = program.next().await? {

@@ -87,7 +87,11 @@ pub(super) async fn restore(
     let (new, undo) = create(node, volume).await?;
     let written = async {
         let folder = VolumeDirectory { name: source, folder: new.unfinished.join(CONTENT) };
-        let work = RepositoryOperation::Restore { backup: backup_id, volumes: vec![folder] };
+        let work = RepositoryOperation::Restore {
+            backup: backup_id,
+            volumes: vec![folder],
+            options: Default::default(),
+        };
         let (_input, mut output) = process::start(&node.program, repository, work).await?;
         output.finish(progress).await?;
         if let Some(user) = users(node, &new.name).await?.first() {

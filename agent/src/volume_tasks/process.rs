@@ -52,6 +52,7 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig,
         region,
         access_key_id,
         secret_access_key,
+        session_token: String::new(),
     });
     Ok(RepositoryConfig { location, password, s3 })
 }
@@ -144,6 +145,7 @@ impl VolumeProcessOutput {
                 Ok(FromProcess::Progress(now)) => {
                     progress.send_replace(now);
                 }
+                Ok(FromProcess::Opened) => {}
                 Ok(FromProcess::Copied) => return Ok(VolumeProcessEvent::Copied),
                 Ok(FromProcess::Done(backups)) => return Ok(VolumeProcessEvent::Done(backups)),
                 Ok(FromProcess::Failed(reason)) => return Err(reason),

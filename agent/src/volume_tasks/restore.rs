@@ -54,7 +54,11 @@ pub(super) async fn restore(
     let folders = targets
         .iter()
         .map(|target| VolumeDirectory { name: target.name.clone(), folder: target.unfinished.clone() });
-    let work = RepositoryOperation::Restore { backup: backup_id, volumes: folders.collect() };
+    let work = RepositoryOperation::Restore {
+        backup: backup_id,
+        volumes: folders.collect(),
+        options: Default::default(),
+    };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     output.finish(progress).await?;
     // A container may have started in the meantime.
@@ -238,7 +242,7 @@ async fn load_output(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     let mut input = program.take_input().ok_or("the command has no stdin")?;
-    let work = RepositoryOperation::Restore { backup, volumes: Vec::new() };
+    let work = RepositoryOperation::Restore { backup, volumes: Vec::new(), options: Default::default() };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {
         loop {

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
 
 fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
     let only = |backup| vec![backup];
-    if let RepositoryOperation::BackUp { replica, volumes } = &work
+    if let RepositoryOperation::BackUp { replica, volumes, .. } = &work
         && volumes.is_empty()
     {
         // No separate confirmation is needed, because the data stream has its own end marker.
@@ -65,15 +65,17 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
     }
     let access = RepositoryOpener::new(repository, pipe::consent())?;
     match work {
-        RepositoryOperation::BackUp { replica, volumes } => {
+        RepositoryOperation::Open => access.existing_or_new().map(|_| Vec::new()),
+        RepositoryOperation::Verify { .. } => Err("verification is not supported".to_owned()),
+        RepositoryOperation::BackUp { replica, volumes, .. } => {
             backup::volumes(&access, &replica, volumes).map(only)
         }
-        RepositoryOperation::Restore { backup, volumes } if volumes.is_empty() => {
+        RepositoryOperation::Restore { backup, volumes, .. } if volumes.is_empty() => {
             restore::content(&access, &backup)
         }
-        RepositoryOperation::Restore { backup, volumes } => restore::volumes(&access, &backup, &volumes),
+        RepositoryOperation::Restore { backup, volumes, .. } => restore::volumes(&access, &backup, &volumes),
         RepositoryOperation::List { service, slot } => snapshots::list(&access, service.as_deref(), slot),
-        RepositoryOperation::Prune { service, keep } => snapshots::prune(&access, &service, keep),
+        RepositoryOperation::Prune { service, keep, .. } => snapshots::prune(&access, &service, keep),
         RepositoryOperation::SaveCopy { node, volumes } => backup::copy(&access, node, volumes).map(only),
         RepositoryOperation::DeleteCopy { backup } => {
             snapshots::delete_copy(&access, &backup).map(|()| Vec::new())

@@ -84,6 +84,7 @@ impl Read for AgentDataReader {
         while self.left == 0 && !self.has_ended {
             match read_message()? {
                 ToProcess::Data(size) => self.left = size,
+                ToProcess::Start => {}
                 ToProcess::End => self.has_ended = true,
             }
         }

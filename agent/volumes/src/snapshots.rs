@@ -52,6 +52,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> Option<Backup> {
         service: tag(SERVICE)?.to_owned(),
         slot: tag(SLOT)?.parse().ok()?,
         node: snapshot.hostname.clone(),
+        ..Replica::default()
     };
     Some(describe_as(replica, snapshot))
 }
@@ -69,6 +70,7 @@ pub(crate) fn describe_as(replica: Replica, snapshot: &SnapshotFile) -> Backup {
         volumes: if is_content(snapshot) { Vec::new() } else { volumes.collect() },
         size_bytes: summary.map(|summary| summary.total_bytes_processed).unwrap_or_default(),
         added_bytes: summary.map(|summary| summary.data_added_packed).unwrap_or_default(),
+        warnings: Vec::new(),
         took_ms: took.and_then(|took| u64::try_from(took.as_millis()).ok()).unwrap_or_default(),
     }
 }
@@ -192,7 +194,8 @@ mod tests {
     use super::*;
 
     fn snapshot(at: &str, node: &str, slot: u32, number: u64) -> SnapshotFile {
-        let replica = Replica { service: "shop_db".to_owned(), slot, node: node.to_owned() };
+        let replica =
+            Replica { service: "shop_db".to_owned(), slot, node: node.to_owned(), ..Replica::default() };
         SnapshotFile {
             time: at.parse().unwrap(),
             hostname: node.to_owned(),

@@ -13,6 +13,18 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+/// The only variables of the agent's environment that the process inherits: the proxy and the trusted CAs for S3.
+pub const INHERITED_ENVIRONMENT: [&str; 8] = [
+    "HTTPS_PROXY",
+    "https_proxy",
+    "HTTP_PROXY",
+    "http_proxy",
+    "NO_PROXY",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
+
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryTask {
@@ -40,23 +52,87 @@ pub struct S3Access {
     pub region: String,
     pub access_key_id: String,
     pub secret_access_key: String,
+    /// Empty unless the credentials are temporary.
+    #[serde(default)]
+    pub session_token: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryOperation {
+    /// Creates the repository if necessary, and checks that the password is correct and that it is writable.
+    Open,
     /// Saves these directories as one backup. If there are none, the content is received as `Data`.
-    BackUp { replica: Replica, volumes: Vec<VolumeDirectory> },
+    BackUp {
+        replica: Replica,
+        volumes: Vec<VolumeDirectory>,
+        #[serde(default)]
+        options: BackupOptions,
+    },
     /// Restores volumes of a backup into directories that do not exist yet. If there are none, the content is sent as
-    /// `Data`.
-    Restore { backup: String, volumes: Vec<VolumeDirectory> },
-    /// Lists the backups of a service or, without a name, of all.
+    /// `Data`. Returns the backup, with warnings about what could not be restored.
+    Restore {
+        backup: String,
+        volumes: Vec<VolumeDirectory>,
+        #[serde(default)]
+        options: RestoreOptions,
+    },
+    /// Lists the backups of a service or, without a name, of all. Backups of other clusters are included.
     List { service: Option<String>, slot: Option<u32> },
     /// Deletes a service's expired backups, leftover copies and unreferenced data.
-    Prune { service: String, keep: BackupRetentionRules },
+    Prune {
+        service: String,
+        keep: BackupRetentionRules,
+        #[serde(default)]
+        scope: BackupScope,
+        /// The ids of backups that are kept regardless of the rules, such as those that are being restored.
+        #[serde(default)]
+        protected: Vec<String>,
+    },
+    /// Checks that the repository has all the data of every backup in the scope. Then reads back a random sample of
+    /// about `sample_bytes` from the latest backup of each replica, and returns those backups.
+    Verify { scope: BackupScope, sample_bytes: u64 },
     /// Saves directories in order to copy their volumes. `Restore` can restore them, but `List` does not show them.
     SaveCopy { node: String, volumes: Vec<VolumeDirectory> },
     /// Deletes what `SaveCopy` has saved.
     DeleteCopy { backup: String },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupOptions {
+    /// Patterns in `.gitignore` syntax, relative to the root of each volume.
+    pub excludes: Vec<String>,
+    /// Send [`FromProcess::Opened`], and read nothing before [`ToProcess::Start`].
+    pub waits_for_start: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreOptions {
+    /// Restore only this file or directory and the directories above it. It is relative to the root of the volume.
+    pub path: Option<PathBuf>,
+    /// Send [`FromProcess::Opened`], and write nothing before [`ToProcess::Start`].
+    pub waits_for_start: bool,
+}
+
+/// Selects the backups that belong to a cluster. The default selects those that have no cluster id.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupScope {
+    pub cluster: String,
+    /// Version 0.2 recorded no cluster id. Its backups are included if they were created at or after this time, in
+    /// milliseconds since 1970, so that a new cluster does not claim those of an older one.
+    pub untagged_since: u64,
+}
+
+impl BackupScope {
+    #[must_use]
+    pub fn contains(&self, backup: &Backup) -> bool {
+        match backup.replica.cluster.as_str() {
+            "" => backup.created_at >= self.untagged_since,
+            cluster => cluster == self.cluster,
+        }
+    }
 }
 
 /// The replica whose data a backup contains.
@@ -68,6 +144,12 @@ pub struct Replica {
     pub slot: u32,
     /// The name of its node.
     pub node: String,
+    /// The id of its cluster; empty in backups of version 0.2.
+    #[serde(default)]
+    pub cluster: String,
+    /// The stack that owns the service; empty if there is none, and in backups of version 0.2.
+    #[serde(default)]
+    pub stack: String,
 }
 
 /// A volume and the local directory that holds its content.
@@ -91,6 +173,8 @@ pub struct BackupRetentionRules {
 /// The messages that the agent sends after the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToProcess {
+    /// The reply to [`FromProcess::Opened`].
+    Start,
     /// The next chunk of data, of this many bytes, follows.
     Data(usize),
     /// The content was consistent, so the backup may be saved.
@@ -100,6 +184,9 @@ pub enum ToProcess {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromProcess {
     Progress(TransferProgress),
+    /// The repository is open. For a backup it is writable; for a restore it has all the data of the backup. Sent only
+    /// if the task has `waits_for_start`.
+    Opened,
     /// The next chunk of data, of this many bytes, follows.
     Data(usize),
     /// All volumes have been read. The backup is saved after [`ToProcess::End`].
@@ -131,4 +218,7 @@ pub struct Backup {
     /// The number of bytes that the backup added to the repository.
     pub added_bytes: u64,
     pub took_ms: u64,
+    /// The files and attributes that could not be saved or restored, one line each. The number of lines is limited.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }

@@ -21,6 +21,7 @@ fn s3_repository_supports_backup_prune_and_restore() {
             region: String::new(),
             access_key_id: "id".to_owned(),
             secret_access_key: secret.to_owned(),
+            session_token: String::new(),
         }),
     };
     let run = |work| VolumesChildProcess::start(repository("secret"), work).finish().0;
@@ -29,12 +30,18 @@ fn s3_repository_supports_backup_prune_and_restore() {
     assert!(second.added_bytes < 10_000, "{second:?}");
     let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
     assert_eq!(
-        run(RepositoryOperation::Prune { service: "shop_db".to_owned(), keep }),
+        run(RepositoryOperation::Prune {
+            service: "shop_db".to_owned(),
+            keep,
+            scope: Default::default(),
+            protected: Vec::new()
+        }),
         Ok(vec![second.clone()])
     );
     let restore = |id: &str| RepositoryOperation::Restore {
         backup: id.to_owned(),
         volumes: vec![site.volume("restored")],
+        options: Default::default(),
     };
     run(restore(&second.id)).unwrap();
     assert_eq!(contents(&site.path("restored")), contents(&site.path("data")));

@@ -72,6 +72,7 @@ impl VolumesChildProcess {
                     self.output.read_exact(&mut part).unwrap();
                     content.append(&mut part);
                 }
+                FromProcess::Opened => self.line(&ToProcess::Start),
                 FromProcess::Copied => self.line(&ToProcess::End),
                 FromProcess::Done(backups) => return (Ok(backups), content),
                 FromProcess::Failed(reason) => return (Err(reason), content),
@@ -111,7 +112,11 @@ impl RepositoryFixture {
     }
 
     fn back_up(&self) -> RepositoryOperation {
-        RepositoryOperation::BackUp { replica: replica(), volumes: vec![self.volume("data")] }
+        RepositoryOperation::BackUp {
+            replica: replica(),
+            volumes: vec![self.volume("data")],
+            options: Default::default(),
+        }
     }
 
     fn volume(&self, folder: &str) -> VolumeDirectory {
@@ -122,6 +127,7 @@ impl RepositoryFixture {
         self.run(RepositoryOperation::Restore {
             backup: backup.id.clone(),
             volumes: vec![self.volume(folder)],
+            options: Default::default(),
         })
     }
 
@@ -139,7 +145,7 @@ fn in_folder(folder: &Path, password: &str) -> RepositoryConfig {
 }
 
 fn replica() -> Replica {
-    Replica { service: "shop_db".to_owned(), slot: 1, node: "n1".to_owned() }
+    Replica { service: "shop_db".to_owned(), slot: 1, node: "n1".to_owned(), ..Replica::default() }
 }
 
 /// Describes everything that a restore must preserve, by path.
@@ -235,7 +241,11 @@ fn files_round_trip_and_backups_are_incremental() {
 fn command_output_round_trips_on_every_backup() {
     let site = RepositoryFixture::new();
     for content in [noise(3 * MIB), b"a shorter one".to_vec(), Vec::new()] {
-        let mut process = site.start(RepositoryOperation::BackUp { replica: replica(), volumes: Vec::new() });
+        let mut process = site.start(RepositoryOperation::BackUp {
+            replica: replica(),
+            volumes: Vec::new(),
+            options: Default::default(),
+        });
         for part in content.chunks(100_000) {
             process.line(&ToProcess::Data(part.len()));
             process.input.write_all(part).unwrap();
@@ -244,7 +254,11 @@ fn command_output_round_trips_on_every_backup() {
         let backup = process.finish().0.unwrap().remove(0);
         assert_eq!((backup.size_bytes, backup.volumes.len()), (content.len() as u64, 0));
         let (done, restored) = site
-            .start(RepositoryOperation::Restore { backup: backup.id.clone(), volumes: Vec::new() })
+            .start(RepositoryOperation::Restore {
+                backup: backup.id.clone(),
+                volumes: Vec::new(),
+                options: Default::default(),
+            })
             .finish();
         assert_eq!(done, Ok(Vec::new()));
         assert!(restored == content, "{} bytes instead of {}", restored.len(), content.len());
@@ -262,7 +276,11 @@ fn canceled_backup_is_not_saved() {
     drop(process.input);
     assert!(!process.child.wait().unwrap().success());
 
-    let mut process = site.start(RepositoryOperation::BackUp { replica: replica(), volumes: Vec::new() });
+    let mut process = site.start(RepositoryOperation::BackUp {
+        replica: replica(),
+        volumes: Vec::new(),
+        options: Default::default(),
+    });
     process.line(&ToProcess::Data(5));
     process.input.write_all(b"begin").unwrap();
     drop(process.input);
@@ -308,8 +326,12 @@ fn errors_name_the_cause_and_the_next_step() {
 
     // If a missing directory were treated as empty, pruning would delete the data of every backup.
     fs::rename(repository.join("snapshots"), site.path("elsewhere")).unwrap();
-    let prune =
-        RepositoryOperation::Prune { service: "shop_db".to_owned(), keep: BackupRetentionRules::default() };
+    let prune = RepositoryOperation::Prune {
+        service: "shop_db".to_owned(),
+        keep: BackupRetentionRules::default(),
+        scope: Default::default(),
+        protected: Vec::new(),
+    };
     let reason = site.run(prune).unwrap_err();
     assert!(reason.contains("a file is missing"), "{reason}");
 }
@@ -343,7 +365,14 @@ fn copy_is_deduplicated_and_not_listed_as_a_backup() {
 
     // The copy is as recent as the backup, so a rule that keeps one snapshot could have chosen it instead.
     let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
-    let left = site.run(RepositoryOperation::Prune { service: "shop_db".to_owned(), keep }).unwrap();
+    let left = site
+        .run(RepositoryOperation::Prune {
+            service: "shop_db".to_owned(),
+            keep,
+            scope: Default::default(),
+            protected: Vec::new(),
+        })
+        .unwrap();
     assert_eq!(left, std::slice::from_ref(&backup));
     site.restore(&copy, "copied").unwrap();
     assert_eq!(contents(&site.path("copied")), contents(&site.path("data")));
@@ -367,8 +396,13 @@ fn repeated_copy_reuses_its_data() {
     let first = save();
     assert!(first.added_bytes > 3 * MIB as u64, "{first:?}");
     site.run(RepositoryOperation::DeleteCopy { backup: first.id }).unwrap();
-    site.run(RepositoryOperation::Prune { service: String::new(), keep: BackupRetentionRules::default() })
-        .unwrap();
+    site.run(RepositoryOperation::Prune {
+        service: String::new(),
+        keep: BackupRetentionRules::default(),
+        scope: Default::default(),
+        protected: Vec::new(),
+    })
+    .unwrap();
     let second = save();
     assert!(second.added_bytes < 10_000, "{second:?}");
     site.restore(&second, "copied").unwrap();
@@ -384,9 +418,21 @@ fn prune_keeps_retained_backups_and_their_data() {
     }
     let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
     let newest = site.backups().remove(0);
-    let other = RepositoryOperation::Prune { service: "shop_web".to_owned(), keep };
+    let other = RepositoryOperation::Prune {
+        service: "shop_web".to_owned(),
+        keep,
+        scope: Default::default(),
+        protected: Vec::new(),
+    };
     assert_eq!((site.run(other), site.backups().len()), (Ok(Vec::new()), 3));
-    let left = site.run(RepositoryOperation::Prune { service: "shop_db".to_owned(), keep }).unwrap();
+    let left = site
+        .run(RepositoryOperation::Prune {
+            service: "shop_db".to_owned(),
+            keep,
+            scope: Default::default(),
+            protected: Vec::new(),
+        })
+        .unwrap();
     assert_eq!(left, std::slice::from_ref(&newest));
     site.restore(&newest, "restored").unwrap();
     assert_eq!(contents(&site.path("restored")), contents(&site.path("data")));
