@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
 
+#[path = "raft_store/copies.rs"]
+mod copies;
 #[path = "raft_store/faults.rs"]
 mod faults;
 #[path = "raft_store/gate.rs"]

@@ -14,7 +14,9 @@ use skein_common::{
 use skein_master_state::{Command, CommandKind, CommandOutcome, FeatureLevel, Rejection};
 
 pub mod codec;
+pub mod committed_conflict;
 pub mod digest;
+pub mod directory_stamp;
 pub mod fatal;
 pub mod feed;
 #[cfg(test)]

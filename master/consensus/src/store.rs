@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::raft::{
-    Raft,
+    Raft, directory_stamp,
     identity::{Identity, IdentityError},
     log_store::{LogReader, LogStore, OpenLogError, WriterClosed},
     network::{Network, peers::Peers},
@@ -37,6 +37,7 @@ use crate::{cluster_clock::ClusterClock, meter::Meter, shared::ErasedArc};
 
 mod batch_proposals;
 mod compaction;
+mod copied_directory;
 mod disk_space;
 mod formation;
 mod leadership;
@@ -201,18 +202,25 @@ struct OpenedStorage {
     snapshots: SnapshotDirectory,
     machine: StateMachine,
     published: PublishedState,
+    admission: ConsensusAdmission,
+    /// The directory has data, but is not the one that this master last wrote.
+    is_copy: bool,
 }
 
 fn open_files(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     let folder: &Path = &options.data_dir;
-    std::fs::create_dir_all(folder)
-        .map_err(|source| OpenError::Folder { folder: folder.to_owned(), source })?;
+    let unusable = |source| OpenError::Folder { folder: folder.to_owned(), source };
+    std::fs::create_dir_all(folder).map_err(unusable)?;
     // Open the log first, because that locks the directory.
     let (log, closed) = LogStore::open(&folder.join("log"), options.log, options.fatal.clone())?;
     let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
     let snapshots = SnapshotDirectory::open(&folder.join("snapshots"))?;
     let (machine, published) = StateMachine::open(snapshots.clone(), options.fatal.clone())?;
-    Ok(OpenedStorage { log, closed, identity, snapshots, machine, published })
+    // A vote also counts as data: a master that voted during bootstrap may have no entries yet.
+    let has_data = log.reader().term_and_next_index() != (0, 0) || published.applied.borrow().0 > 0;
+    let is_copy = has_data && directory_stamp::is_copy(folder).map_err(unusable)?;
+    let admission = ConsensusAdmission::new(has_data && !is_copy, !options.initial_masters.is_empty());
+    Ok(OpenedStorage { log, closed, identity, snapshots, machine, published, admission, is_copy })
 }
 
 /// Opens the data on a blocking thread, because this reads the whole log.
@@ -225,12 +233,6 @@ async fn open_aside(options: &StoreOptions) -> Result<OpenedStorage, OpenError> 
 fn raft_config(options: &StoreOptions) -> Result<Arc<openraft::Config>, OpenError> {
     let config = options.timing.config(options.me.name.clone());
     config.map_err(|error| OpenError::Timing(error.to_string()))
-}
-
-/// A vote also counts as data: a master that voted during bootstrap may have no entries yet.
-fn admission(log: &LogReader, published: &PublishedState, options: &StoreOptions) -> ConsensusAdmission {
-    let has_data = log.term_and_next_index() != (0, 0) || published.applied.borrow().0 > 0;
-    ConsensusAdmission::new(has_data, !options.initial_masters.is_empty())
 }
 
 /// Sends heartbeats while this master is the leader, and publishes leadership changes.
@@ -263,12 +265,12 @@ impl Store {
     }
 
     async fn assemble(options: StoreOptions) -> Result<Self, OpenError> {
-        let config = raft_config(&options)?;
-        let OpenedStorage { log, closed, identity, snapshots, machine, published } =
+        let mut config = raft_config(&options)?;
+        let OpenedStorage { log, closed, identity, snapshots, machine, published, admission, is_copy } =
             open_aside(&options).await?;
         let peers = Peers::new(identity.clone(), &options.initial_masters, options.trust.clone());
         let (reader, syncs) = (log.reader(), log.syncs());
-        let admission = admission(&reader, &published, &options);
+        Arc::make_mut(&mut config).enable_elect = !is_copy;
         let raft = Raft::new(identity.id(), config, Network::new(peers.clone()), log, machine)
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))?;
@@ -321,12 +323,13 @@ impl Store {
             tasks,
             closed: Mutex::new(Some(closed)),
         }));
-        store.start_tasks();
+        store.start_tasks(options.data_dir, is_copy);
         Ok(store)
     }
 
     /// Starts the background tasks, which run until the store is closed.
-    fn start_tasks(&self) {
+    fn start_tasks(&self, data_dir: PathBuf, is_copy: bool) {
+        self.0.tasks.spawn(self.clone().maintain_stamp(data_dir, is_copy).boxed());
         self.0.tasks.spawn(self.clone().reconcile_voters().boxed());
         self.0.tasks.spawn(self.clone().watch_disk().boxed());
         self.0.tasks.close();

@@ -195,7 +195,7 @@ async fn member_with_a_stale_data_directory_exits() {
     let leader = cluster.leader().await;
     let (forgetful, other) = cluster.two_others(leader);
     cluster.kill(forgetful).await;
-    let copy = cluster.copy(forgetful);
+    let copy = cluster.disk_snapshot(forgetful);
     cluster.restart(forgetful).await;
     cluster.write(5..20).await;
     cluster.acknowledged(leader, forgetful).await;

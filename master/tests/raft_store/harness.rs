@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, Resources, Revision, Timestamp, node::NodeDescription};
 use skein_master::server::serve_raft;
 use skein_master_consensus::{
-    raft::identity::FormationId,
+    raft::{directory_stamp, identity::FormationId},
     store::{FatalHandler, MemberNode, RaftTiming, Role, Store, StoreOptions},
 };
 use skein_master_state::{
@@ -201,6 +201,13 @@ impl StoreTestCluster {
     pub fn copy(&self, node: usize) -> TempDir {
         let copy = tempfile::tempdir().unwrap();
         copy_folder(self.nodes[node].folder.path(), copy.path());
+        copy
+    }
+
+    /// A copy that the master cannot tell from the original, like a snapshot of its disk.
+    pub fn disk_snapshot(&self, node: usize) -> TempDir {
+        let copy = self.copy(node);
+        directory_stamp::renew(copy.path()).unwrap();
         copy
     }
 

@@ -121,8 +121,8 @@ fn checksum(framed: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&framed[..4]), &framed[HEADER..])
 }
 
-/// A log id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// A log id. Of two logs, the one that ends at the greater position is more recent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
     pub term: u64,
     pub index: u64,
@@ -407,6 +407,9 @@ pub struct VoteReply {
     /// Set only in responses to [`VoteMessage::status_probe`].
     #[serde(default, skip_serializing_if = "MasterVersion::is_unreported")]
     pub version: MasterVersion,
+    /// Set only in responses to a status probe, whose `last` has the term of the vote instead of the entry's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_entry: Option<LogPosition>,
 }
 
 impl From<VoteResponse<TypeConfig>> for VoteReply {
@@ -416,6 +419,7 @@ impl From<VoteResponse<TypeConfig>> for VoteReply {
             granted: response.vote_granted,
             last: response.last_log_id.map(Into::into),
             takes_part: None,
+            last_entry: None,
             version: MasterVersion::default(),
         }
     }

@@ -27,7 +27,12 @@ use self::{
     segment::{RECORD_HEADER, SegmentRecord},
     writer::{LogWriter, WriterRequest},
 };
-use super::{Entry, LogId, TypeConfig, Vote, codec::StoredEntry, fatal::FatalHandler};
+use super::{
+    Entry, LogId, TypeConfig, Vote,
+    codec::{LogPosition, StoredEntry, StoredVote},
+    committed_conflict::CommittedLog,
+    fatal::FatalHandler,
+};
 use crate::meter::Meter;
 
 mod index;
@@ -195,6 +200,19 @@ impl LogReader {
     pub fn term_and_next_index(&self) -> (u64, u64) {
         let index = self.index.lock();
         (index.vote.map_or(0, |vote| vote.leader_id.term), index.next())
+    }
+
+    #[must_use]
+    pub fn last_position(&self) -> LogPosition {
+        self.index.lock().last().map(Into::into).unwrap_or_default()
+    }
+
+    /// Whether `leader`, whose log contains `positions`, lacks an entry that this log records as committed.
+    pub fn conflicts_with(&self, leader: StoredVote, positions: impl Iterator<Item = LogPosition>) -> bool {
+        let index = self.index.lock();
+        let (Some(vote), Some(last)) = (index.vote, index.committed.max(index.purged)) else { return false };
+        CommittedLog { vote: vote.into(), last: last.into(), term_at: |at| index.term_at(at) }
+            .conflicts_with(leader, positions)
     }
 
     /// The size of the entries from this index on. Entries that are still being written are not included.

@@ -24,6 +24,7 @@ use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use super::{
     MemberNode, Membership, SnapshotMeta, StoredMembership,
     codec::{EncodedMembership, StoredVote},
+    directory_stamp,
     fatal::FatalHandler,
     fnv1a,
     identity::{FormationId, Identity, IdentityError},
@@ -124,6 +125,7 @@ impl LoneMaster<'_> {
             .await?;
         drop(log);
         let _ = closed.await;
+        directory_stamp::renew(new)?;
         // Members of the old formation are rejected, even if they form a majority of it.
         let old = self.identity.formation().map(FormationId::text);
         let formation = FormationId(fnv1a(format!("{old:?} {} {now:?}", me.name).as_bytes()).max(1));

@@ -10,30 +10,39 @@
 //! - A leader addresses it as a learner, so it has been demoted or has just been added.
 //! - The caller and this master are the only voters, so the caller's log contains every committed entry.
 //!
+//! The same applies to a master whose data directory is a copy. Once it knows the most recent log of all other voters
+//! (`store/copied_directory.rs`), it also votes for a candidate that has this log, and follows it until it has caught up.
+//!
 //! See `store/votes.rs` for demotion and promotion.
 
 use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
+
+use super::codec::LogPosition;
 
 /// Whether this master may participate in consensus. All clones share it. Once admitted, a master stays admitted.
 #[derive(Debug, Clone)]
 pub struct ConsensusAdmission(Arc<Flags>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Flags {
     open: AtomicBool,
     claimed: AtomicBool,
     /// This master was started with the list of initial masters.
     forms: bool,
+    /// A log that ends here or later has every entry that this master may have forgotten.
+    required_log: OnceLock<LogPosition>,
+    /// The latest term in which a candidate had the required log; 0 if there is none.
+    endorsed_term: AtomicU64,
 }
 
 impl ConsensusAdmission {
     /// Creates the admission of a master that was just started.
     #[must_use]
     pub fn new(has_data: bool, forms: bool) -> Self {
-        Self(Arc::new(Flags { open: AtomicBool::new(has_data), claimed: AtomicBool::new(false), forms }))
+        Self(Arc::new(Flags { open: AtomicBool::new(has_data), forms, ..Flags::default() }))
     }
 
     /// Whether the other initial masters can stop waiting for this one. A master that was started without the list of
@@ -50,6 +59,38 @@ impl ConsensusAdmission {
 
     pub fn open(&self) {
         self.0.open.store(true, Ordering::Release);
+    }
+
+    /// Only the first call counts, because this master has forgotten nothing that was written later.
+    pub fn require_log(&self, last: LogPosition) {
+        let _ = self.0.required_log.set(last);
+    }
+
+    fn is_current(&self, last: LogPosition) -> bool {
+        self.0.required_log.get().is_some_and(|required| last >= *required)
+    }
+
+    /// Admits this master if its own log, which ends at `last`, is as recent as required.
+    pub fn open_if_current(&self, last: LogPosition) {
+        if self.is_current(last) {
+            self.open();
+        }
+    }
+
+    /// Lets this master take part in `term` if the candidate's log is as recent as required. Returns whether it is.
+    #[must_use]
+    pub fn endorse(&self, term: u64, last: LogPosition) -> bool {
+        let is_current = self.is_current(last);
+        if is_current {
+            self.0.endorsed_term.store(term, Ordering::Release);
+        }
+        is_current
+    }
+
+    /// Whether this master may accept data from the leader of `term`.
+    #[must_use]
+    pub fn is_open_in(&self, term: u64) -> bool {
+        self.is_open() || (term > 0 && term == self.0.endorsed_term.load(Ordering::Acquire))
     }
 
     /// Whether a candidate may get this master's vote. `may_be_empty`: whether the candidate allows this master to have
@@ -71,7 +112,7 @@ impl ConsensusAdmission {
             self.open();
         } else if !self.is_open() && !self.0.claimed.swap(true, Ordering::AcqRel) {
             tracing::warn!(
-                "this master is a voter but has no data: it will not participate until it has caught up \
+                "this master is a voter but has no data that it can rely on: it will not participate until it has caught up \
                  with the leader, which requires a majority of the other masters to be running"
             );
         }
@@ -100,6 +141,20 @@ mod tests {
         // The master is a learner now.
         assert!(wiped.admits_leader(Some(true)) && !wiped.has_lost_data());
         assert!(wiped.admits_leader(Some(false)) && wiped.admits_candidate(Some(false)));
+    }
+
+    #[test]
+    fn copied_master_supports_only_the_most_recent_log() {
+        let at = |term, index| LogPosition { term, index };
+        let copied = ConsensusAdmission::new(false, true);
+        assert!(!copied.endorse(3, at(2, 10)), "some voters have not responded");
+        copied.require_log(at(2, 10));
+        assert!(!copied.endorse(3, at(2, 9)) && !copied.endorse(3, at(1, 20)) && !copied.is_open_in(3));
+        assert!(copied.endorse(3, at(2, 10)) && copied.is_open_in(3) && !copied.is_open_in(2));
+        copied.open_if_current(at(2, 9));
+        assert!(!copied.is_open());
+        copied.open_if_current(at(3, 11));
+        assert!(copied.is_open());
     }
 
     #[test]

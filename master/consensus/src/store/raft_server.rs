@@ -34,6 +34,7 @@ use crate::raft::{
         self, AppendMessage, AppendReply, DecodeError, FrameKind, LogPosition, SnapshotDone, StoredVote,
         TransferMessage, TransferReply, VoteMessage, VoteReply,
     },
+    committed_conflict,
     identity::FormationId,
     network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
 };
@@ -112,6 +113,7 @@ impl RaftServer {
             vote: StoredVote { term: 0, member: inner.identity.id(), committed: false },
             granted: false,
             last: next.checked_sub(1).map(|index| LogPosition { term, index }),
+            last_entry: Some(inner.log.last_position()),
             takes_part: Some(inner.admission.is_ready()),
             version: inner.version.clone(),
         }
@@ -130,7 +132,10 @@ impl RaftServer {
                 return encode(FrameKind::Voted, &self.status_reply());
             }
             self.refuse_removed(candidate)?;
-            if !self.store.0.admission.admits_candidate(ask.may_be_empty) {
+            let admission = &self.store.0.admission;
+            if !admission.endorse(ask.vote.term, ask.last.unwrap_or_default())
+                && !admission.admits_candidate(ask.may_be_empty)
+            {
                 return encode(FrameKind::Voted, &self.status_reply());
             }
             let raft = &self.store.0.raft;
@@ -159,6 +164,19 @@ fn no_data_error() -> Status {
     );
     status.metadata_mut().insert(EMPTY_KEY, MetadataValue::from_static("1"));
     status
+}
+
+/// Stops this master if following `leader`, whose log contains `positions`, would discard committed entries.
+fn protect_committed(
+    store: &Store,
+    leader: StoredVote,
+    positions: impl Iterator<Item = LogPosition>,
+) -> Result<(), Status> {
+    if store.0.log.conflicts_with(leader, positions) {
+        store.0.fatal.call(committed_conflict::EXPLANATION);
+        return Err(Status::data_loss(committed_conflict::EXPLANATION));
+    }
+    Ok(())
 }
 
 /// Builds a response that carries this master's clock reading.
@@ -334,11 +352,17 @@ impl AppendRequestStream {
 
     fn read(&self, payload: &[u8]) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let append: AppendMessage = decode(FrameKind::Append, payload)?;
-        if !self.store.0.admission.admits_leader(append.may_be_empty) {
+        let admission = &self.store.0.admission;
+        if !admission.is_open_in(append.vote.term) && !admission.admits_leader(append.may_be_empty) {
             return Err(no_data_error());
         }
         self.check_acknowledged_entries(&append)?;
-        append.try_into().map_err(|error: DecodeError| Status::invalid_argument(error.to_string()))
+        let request: AppendEntriesRequest<TypeConfig> =
+            append.try_into().map_err(|error: DecodeError| Status::invalid_argument(error.to_string()))?;
+        let positions =
+            request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+        protect_committed(&self.store, request.vote.into(), positions.map(Into::into))?;
+        Ok(request)
     }
 
     /// Compares this member's log with the leader's record of what it has acknowledged. A member that lacks some of it

@@ -91,6 +91,11 @@ impl LogIndex {
     }
 
     #[must_use]
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.slot(index).map(|slot| self.places[slot].term)
+    }
+
+    #[must_use]
     pub fn last(&self) -> Option<LogId> {
         match self.places.back() {
             Some(place) => Some(crate::raft::log_id(place.term, self.next() - 1)),

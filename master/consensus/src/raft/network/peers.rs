@@ -338,7 +338,13 @@ impl Peer {
         self.send_status_probe().await.ok().map(|answer| answer.version)
     }
 
-    /// Queries the peer's log position; `None` if it is unreachable.
+    /// Queries where the peer's log ends; `None` if it is unreachable. Earlier versions report an upper bound.
+    pub async fn last_position(&self) -> Option<codec::LogPosition> {
+        let reply = self.send_status_probe().await.ok()?;
+        Some(reply.last_entry.or(reply.last).unwrap_or_default())
+    }
+
+    /// Queries whether the peer has data; `None` if it is unreachable.
     pub async fn query_log_status(&self) -> Option<LogStatus> {
         let voted = match self.send_status_probe().await {
             Ok(voted) => voted,

@@ -18,7 +18,7 @@ use skein_proto::v1::{self, install_snapshot_request::Part};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Status, Streaming};
 
-use super::{RaftServer, decode, no_data_error};
+use super::{RaftServer, decode, no_data_error, protect_committed};
 use crate::raft::{
     SnapshotMeta, TypeConfig, Vote,
     codec::{FrameKind, SnapshotBegin},
@@ -47,9 +47,6 @@ impl RaftServer {
         mut parts: Streaming<v1::InstallSnapshotRequest>,
     ) -> BoxFuture<'_, Result<Vote, Status>> {
         Box::pin(async move {
-            if !self.store.0.admission.is_open() {
-                return Err(no_data_error());
-            }
             let Ok(_permit) = self.receiving.try_acquire() else {
                 return Err(Status::resource_exhausted("too many snapshot transfers are in progress"));
             };
@@ -57,6 +54,9 @@ impl RaftServer {
                 return Err(Status::invalid_argument("a snapshot must start with a begin message"));
             };
             let begin: SnapshotBegin = decode(FrameKind::SnapshotBegin, &begin)?;
+            if !self.store.0.admission.is_open_in(begin.vote.term) {
+                return Err(no_data_error());
+            }
             let vote = Vote::from(begin.vote);
             let meta = SnapshotMeta::try_from(begin.coverage)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -112,6 +112,7 @@ impl RaftServer {
         if !vote.is_committed() || term_of(&last) > vote.leader_id().term {
             return Err(Status::invalid_argument("the snapshot is newer than the leader that sent it"));
         }
+        protect_committed(&self.store, (*vote).into(), std::iter::once(last.into()))?;
         let committed = self.store.0.raft.metrics().borrow_watched().local_committed;
         if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
             return Err(Status::failed_precondition(
