@@ -216,6 +216,7 @@ async fn perform(
         None => return Err("the task does not specify a repository".to_owned().into()),
     };
     let work = match task {
+        Task::Open(_) | Task::Verify(_) => return Err(UNKNOWN.to_owned().into()),
         Task::BackUp(task) => {
             let container = node.container(&task.instance_id).await;
             return Ok(result_with_backups(
@@ -278,6 +279,7 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
         size_bytes: backup.size_bytes,
         added_bytes: backup.added_bytes,
         took: Some(duration_to_wire(Duration::from_millis(backup.took_ms))),
+        ..Default::default()
     });
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }

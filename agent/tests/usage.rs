@@ -132,6 +132,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         restart: RestartPolicy::default(),
         ports: Vec::new(),
         is_named: false,
+        fenced: false,
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

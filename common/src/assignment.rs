@@ -1,7 +1,7 @@
 //! Assignments: what a node should run.
 //!
 //! Invariant: an assignment is self-contained. With it and its checkpoint, an agent runs and restarts the instance
-//! without a master.
+//! without a master, unless the assignment is fenced.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,9 @@ pub struct Assignment {
     /// Other containers reach the service by name, also on the ports that its image exposes.
     #[serde(default)]
     pub is_named: bool,
+    /// See [`crate::service::ServiceSpec::is_fenced`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
     /// The node's generic resources that are allocated to the instance.
     #[serde(default)]
     pub devices: Vec<DeviceShare>,

@@ -4938,13 +4938,13 @@ pub mod autoscale_service_server {
     }
 }
 /// A task that a master asks an agent to run on its node's volumes. The agent accesses the repository directly, so
-/// volume data never passes through a master.
+/// volume data never passes through a master. The master cancels a task, also at its deadline, by closing the stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeTask {
     /// The backup repository. Unset only for ListNodeVolumes and RemoveNodeVolume.
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<VolumeRepository>,
-    #[prost(oneof = "volume_task::Task", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "volume_task::Task", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub task: ::core::option::Option<volume_task::Task>,
 }
 /// Nested message and enum types in `VolumeTask`.
@@ -4978,6 +4978,12 @@ pub mod volume_task {
         /// Delete the uploaded contents from the repository.
         #[prost(message, tag = "10")]
         DeleteCopy(super::DeleteVolumeCopy),
+        /// Create the repository if necessary, and check that it is usable.
+        #[prost(message, tag = "11")]
+        Open(super::OpenVolumeRepository),
+        /// Check that backups can be restored.
+        #[prost(message, tag = "12")]
+        Verify(super::VerifyVolumeBackups),
     }
 }
 /// A repository in restic format.
@@ -5011,6 +5017,39 @@ pub struct S3Access {
     /// The secret key used to sign requests.
     #[prost(string, tag = "4")]
     pub secret_access_key: ::prost::alloc::string::String,
+    /// The session token of temporary credentials.
+    #[prost(string, tag = "5")]
+    pub session_token: ::prost::alloc::string::String,
+}
+/// Creates the repository if it does not exist, and checks the password and write access.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct OpenVolumeRepository {}
+/// Selects the backups that belong to a cluster.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct VolumeBackupScope {
+    /// ID of the cluster.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Backups of version 0.2 have no cluster ID. They are included if they were taken at or after this time. Default: all
+    /// of them.
+    #[prost(message, optional, tag = "2")]
+    pub untagged_since: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Checks that the repository has all the data of each backup, and reads a sample of each replica's latest backup.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct VerifyVolumeBackups {
+    /// Default: the agent's cluster.
+    #[prost(message, optional, tag = "1")]
+    pub scope: ::core::option::Option<VolumeBackupScope>,
+    /// Approximate size of each sample.
+    #[prost(uint64, tag = "2")]
+    pub sample_bytes: u64,
 }
 /// Saves a replica's volumes as a single backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5027,6 +5066,12 @@ pub struct BackUpVolumes {
     /// Names of Docker volumes. Empty if the backup is the output of a command.
     #[prost(string, repeated, tag = "4")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stack that owns the service, if any. It is stored with the backup, as is the ID of the agent's cluster.
+    #[prost(string, tag = "8")]
+    pub stack: ::prost::alloc::string::String,
+    /// Files to skip, in .gitignore syntax and relative to the root of each volume.
+    #[prost(string, repeated, tag = "9")]
+    pub excludes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7")]
@@ -5071,7 +5116,7 @@ pub struct RestoreVolumes {
     /// ID of the backup.
     #[prost(string, tag = "1")]
     pub backup_id: ::prost::alloc::string::String,
-    /// Names of the volumes. Empty if `load` reads the backup.
+    /// Names of the volumes in the backup. Empty if `load` reads the backup.
     #[prost(string, repeated, tag = "2")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A command that runs in the instance's container and reads the dump from standard input.
@@ -5080,6 +5125,18 @@ pub struct RestoreVolumes {
     /// ID of the instance, for `load`.
     #[prost(string, tag = "4")]
     pub instance_id: ::prost::alloc::string::String,
+    /// The volumes that receive the data, in the order of `volumes`. Default: the same names.
+    #[prost(string, repeated, tag = "5")]
+    pub targets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, restores only this file or directory, relative to the root of the volume. Requires exactly one volume.
+    #[prost(string, tag = "6")]
+    pub path: ::prost::alloc::string::String,
+    /// Fail instead of replacing a volume that contains data.
+    #[prost(bool, tag = "7")]
+    pub only_new: bool,
+    /// Makes retries idempotent: if this ID has already restored the volumes, the task succeeds without changing them.
+    #[prost(string, tag = "8")]
+    pub restore_id: ::prost::alloc::string::String,
 }
 /// Lists the backups of one replica, or all backups.
 #[derive(Debug)]
@@ -5113,6 +5170,12 @@ pub struct PruneVolumeBackups {
     /// Keep the latest backup from each of this many most recent months that have one.
     #[prost(uint32, tag = "5")]
     pub keep_monthly: u32,
+    /// Only these backups are deleted. Default: the agent's cluster.
+    #[prost(message, optional, tag = "6")]
+    pub scope: ::core::option::Option<VolumeBackupScope>,
+    /// IDs of backups to keep regardless of the retention policy.
+    #[prost(string, repeated, tag = "7")]
+    pub protected_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5189,7 +5252,7 @@ pub struct VolumeProgress {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeTaskResult {
-    /// The backup created by BackUpVolumes or SaveVolumeCopy, or the results of ListVolumeBackups, latest first.
+    /// The backups that the task created, restored, listed or sampled, latest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
     /// The results of ListNodeVolumes.
@@ -5230,6 +5293,15 @@ pub struct VolumeBackup {
     /// How long the backup took.
     #[prost(message, optional, tag = "9")]
     pub took: ::core::option::Option<::prost_types::Duration>,
+    /// ID of the cluster that took the backup. Empty for backups of version 0.2.
+    #[prost(string, tag = "10")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The stack that owned the service, if any. Empty for backups of version 0.2.
+    #[prost(string, tag = "11")]
+    pub stack: ::prost::alloc::string::String,
+    /// Files and attributes that could not be saved or, in the result of a restore, restored.
+    #[prost(string, repeated, tag = "12")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A volume in a node's container engine.
 #[derive(Debug)]
@@ -5251,6 +5323,9 @@ pub struct NodeVolume {
     /// The volume was moved aside by a restore, and no container uses it.
     #[prost(bool, tag = "5")]
     pub moved_aside: bool,
+    /// The volume is known to contain no files.
+    #[prost(bool, tag = "6")]
+    pub empty: bool,
 }
 /// A service as stored by the cluster.
 #[derive(Debug)]
@@ -5512,6 +5587,10 @@ pub struct BackupPolicy {
     /// waits for its node to return.
     #[prost(message, optional, tag = "9")]
     pub on_node_loss: ::core::option::Option<NodeLossRestore>,
+    /// After its node boots, a replica starts without waiting for a master, even though it may have been restored on
+    /// another node in the meantime.
+    #[prost(bool, tag = "12")]
+    pub unfenced: bool,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use.
     #[prost(oneof = "backup_policy::Method", tags = "5, 6, 7, 8")]
     pub method: ::core::option::Option<backup_policy::Method>,
@@ -10477,6 +10556,10 @@ pub struct Hello {
     /// Whether the agent supports StartVolumeTask.
     #[prost(bool, tag = "11")]
     pub runs_volume_tasks: bool,
+    /// Whether the agent supports the volume tasks and fields of version 0.3. An older agent ignores those fields, so it
+    /// would restore a whole volume instead of RestoreVolumes.path, for example.
+    #[prost(bool, tag = "14")]
+    pub extended_volume_tasks: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
@@ -10757,6 +10840,10 @@ pub struct Assignment {
     /// chosen by the engine.
     #[prost(bool, tag = "17")]
     pub is_named: bool,
+    /// The instance's volumes may be restored on another node while this one is down. An agent that has just started does
+    /// not start a container for it until a master has confirmed the assignment.
+    #[prost(bool, tag = "18")]
+    pub fenced: bool,
 }
 /// The state of an attempt, as previously reported by an agent.
 #[derive(Debug)]

@@ -328,6 +328,7 @@ fn backup() -> BackupPolicy {
             after: Duration::from_mins(5),
             max_age: Some(Duration::from_hours(2)),
         }),
+        unfenced: true,
     }
 }
 
@@ -512,6 +513,7 @@ proptest! {
             restart: spec.restart,
             ports: vec![PortBinding { container_port: 80, host_port: 20_000, protocol: Protocol::Tcp, public: false }],
             is_named: delta,
+fenced: !delta,
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
             attempt,
             known: ReportedFacts { was_ready: delta, readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },
@@ -639,6 +641,7 @@ fn hello_is_compatible_with_the_first_release() {
         neighbours: Vec::new(),
         takes_token: false,
         runs_volume_tasks: false,
+        extended_volume_tasks: true,
     };
     let wire = v1::Hello::from(&hello);
     assert_eq!(wire.protocol, 1, "they refuse every other number");

@@ -91,6 +91,7 @@ fn container(number: u64) -> RunningContainer {
         restart: RestartPolicy::default(),
         ports: Vec::new(),
         is_named: false,
+        fenced: false,
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

@@ -42,6 +42,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         restart: RestartPolicy::default(),
         ports: Vec::new(),
         is_named: false,
+        fenced: false,
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

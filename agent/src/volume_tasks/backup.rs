@@ -27,7 +27,7 @@ pub(super) async fn back_up(
     container: Option<String>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let v1::BackUpVolumes { instance_id: _, service, slot, volumes, consistency } = task;
+    let v1::BackUpVolumes { instance_id: _, service, slot, volumes, consistency, .. } = task;
     let replica = Replica { service, slot, node: node.name.clone(), ..Replica::default() };
     let container = container.as_deref();
     if let Some(Consistency::Dump(program)) = consistency {

@@ -47,7 +47,7 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig,
     if password.is_empty() {
         return Err(format!("repository {location}: a password is required"));
     }
-    let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key }| S3Access {
+    let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key, .. }| S3Access {
         endpoint,
         region,
         access_key_id,

@@ -40,7 +40,7 @@ pub(super) async fn restore(
     container: Option<String>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<String>, TaskFailure> {
-    let v1::RestoreVolumes { backup_id, volumes, load, instance_id: _ } = task;
+    let v1::RestoreVolumes { backup_id, volumes, load, .. } = task;
     if let Some(program) = load {
         let program = ConsistencyCommand::start(node, container.as_deref(), program, true).await?;
         let loaded = load_output(node, repository, backup_id, program, progress).await;

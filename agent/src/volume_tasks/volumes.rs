@@ -45,6 +45,8 @@ fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
     instance_ids.dedup();
     v1::NodeVolume {
         size_bytes: size(&volume.folder, deadline).ok(),
+        empty: volume.mounts.is_none()
+            && fs::read_dir(&volume.folder).is_ok_and(|mut entries| entries.next().is_none()),
         created_at: volume.created_at.map(timestamp_to_wire),
         moved_aside: volume.moved_from.is_some() && volume.users.is_empty(),
         name: volume.name,

@@ -316,6 +316,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         restart: RestartPolicy::default(),
         ports: Vec::new(),
         is_named: false,
+        fenced: false,
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

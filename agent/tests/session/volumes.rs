@@ -117,6 +117,7 @@ fn backup(consistency: Option<Consistency>) -> Task {
         slot: 1,
         volumes,
         consistency,
+        ..Default::default()
     })
 }
 
@@ -126,6 +127,7 @@ fn restore(backup: &v1::VolumeBackup) -> Task {
         volumes: vec!["data".to_owned()],
         load: None,
         instance_id: id(1).to_string(),
+        ..Default::default()
     })
 }
 
@@ -282,6 +284,7 @@ async fn dump_load_and_hold_commands_run_in_the_container() {
             volumes: Vec::new(),
             load: Some(program(words)),
             instance_id: id(1).to_string(),
+            ..Default::default()
         })
     };
     assert_eq!(site.run(load(&["cat"])).await, Ok(v1::VolumeTaskResult::default()));

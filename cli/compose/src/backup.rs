@@ -69,6 +69,7 @@ fn read_section(
         keep: section.get("keep").and_then(|field| keep(&field, report)).unwrap_or_default(),
         method: method(field, &section, report)?,
         on_node_loss: section.get("on_node_loss").and_then(|field| node_loss(&field, report)),
+        unfenced: section.get("fence").and_then(|field| field.boolean(report)) == Some(false),
     })
 }
 

@@ -246,6 +246,7 @@ pub const EXTENSION: KeyTable = &[
 pub const MONITORING: KeyTable = &[("interval", Read)];
 pub const BACKUP: KeyTable = &[
     ("dump", Read),
+    ("fence", Read),
     ("hold", Read),
     ("keep", Read),
     ("load", Read),

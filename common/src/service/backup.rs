@@ -32,6 +32,9 @@ pub struct BackupPolicy {
     pub method: BackupMethod,
     /// Lets a replica resume from its last backup when its node is lost; `None` = it waits for its node.
     pub on_node_loss: Option<NodeLossRestore>,
+    /// Opts out of [`ServiceSpec::is_fenced`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unfenced: bool,
 }
 
 /// The conditions under which a replica resumes from its last backup on another node.
@@ -123,6 +126,17 @@ impl BackupPolicy {
             Some(Err(error)) => found.add("spec.backup.cron", error.to_string()),
             Some(Ok(_)) | None => {}
         }
+    }
+}
+
+impl ServiceSpec {
+    /// Whether a replica may be restored on another node while its own node is down. After a boot, it waits for a
+    /// master, because it would otherwise become a second writer.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        self.backup.as_ref().is_some_and(|policy| !policy.unfenced)
+            && !self.mode.is_per_node()
+            && self.container.mounts.iter().any(Mount::is_local_volume)
     }
 }
 

@@ -100,7 +100,7 @@ impl Dispatcher {
         if std::mem::replace(&mut self.number, number) != number {
             self.shared.registry.notify_all_balancers();
         }
-        self.shared.registry.notify_changed(&affected_instances(changes()));
+        self.shared.registry.notify_changed(&affected_instances(&state, changes()));
         if changes().any(|change| self.concerns_monitoring(change)) {
             self.update_monitoring(&state);
         }

@@ -40,6 +40,8 @@ pub struct Mailbox {
     pub balances: bool,
     /// The agent supports volume task requests. An earlier version would close its session on receiving one.
     pub runs_volume_tasks: bool,
+    /// The agent supports the volume tasks and fields of version 0.3. An earlier version would ignore the fields.
+    pub extended_volume_tasks: bool,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -64,13 +66,23 @@ impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64, balances: bool) -> Self {
         let (inbox, wake) = (Mutex::default(), Notify::new());
-        Self { session, node, incarnation, balances, runs_volume_tasks: false, inbox, wake }
+        Self {
+            session,
+            node,
+            incarnation,
+            balances,
+            runs_volume_tasks: false,
+            extended_volume_tasks: false,
+            inbox,
+            wake,
+        }
     }
 
     /// Sets whether the agent supports volume task requests.
     #[must_use]
-    pub fn with_volume_tasks(mut self, runs_volume_tasks: bool) -> Self {
+    pub fn with_volume_tasks(mut self, runs_volume_tasks: bool, extended: bool) -> Self {
         self.runs_volume_tasks = runs_volume_tasks;
+        self.extended_volume_tasks = extended;
         self
     }
 

@@ -194,7 +194,8 @@ impl<'a> Session<'a> {
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
         let mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
-        let mailbox = Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks));
+        let mailbox =
+            Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks, hello.extended_volume_tasks));
         context.dispatch.registry.enter(mailbox.clone())?;
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
         let (node, term) = (hello.node_id, context.term);

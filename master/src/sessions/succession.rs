@@ -40,6 +40,7 @@ mod tests {
         let hello = Hello {
             takes_token: false,
             runs_volume_tasks: true,
+            extended_volume_tasks: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,
             node_id: new,

@@ -73,6 +73,7 @@ impl LeaderVolumes {
             slot: replica.number(),
             volumes,
             consistency,
+            ..Default::default()
         });
         let task = v1::VolumeTask { repository: Some(repository), task: Some(task) };
         let _shared = self.repository.read().await;
@@ -136,6 +137,7 @@ impl LeaderVolumes {
             keep_daily: policy.keep.daily,
             keep_weekly: policy.keep.weekly,
             keep_monthly: policy.keep.monthly,
+            ..Default::default()
         };
         self.run_prune(node, task).await;
     }

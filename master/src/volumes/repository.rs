@@ -40,6 +40,7 @@ fn s3(
         region: config.s3_region.clone().unwrap_or_default(),
         access_key_id: id.to_owned(),
         secret_access_key: secret.to_owned(),
+        ..Default::default()
     })
 }
 

@@ -88,7 +88,7 @@ impl LeaderVolumes {
                 return Ok(Vec::new());
             }
             let (backup_id, volumes) = (backup.clone(), volumes.clone());
-            let task = v1::RestoreVolumes { backup_id, volumes, load: None, instance_id: String::new() };
+            let task = v1::RestoreVolumes { backup_id, volumes, ..Default::default() };
             self.run_restore(*node, task, on_progress).await
         };
         let written = tokio::select! {
@@ -157,7 +157,7 @@ impl LeaderVolumes {
         let node = instance.node.ok_or_else(|| replica.not_ready())?;
         let done = async {
             let (instance_id, load) = (id_text(Some(instance.id)), Some(loader(replica)?));
-            let task = v1::RestoreVolumes { backup_id, volumes: Vec::new(), load, instance_id };
+            let task = v1::RestoreVolumes { backup_id, load, instance_id, ..Default::default() };
             self.run_restore(node, task, on_progress).await
         };
         let done = done.await;

@@ -3,8 +3,8 @@
 //! The first message of a session contains all assignments, and later messages contain only changes. An agent that
 //! misses a message requests a full resync.
 //!
-//! Invariant: only the `desired` field of an assignment changes, because its ports and generation are chosen once. One
-//! comparison therefore finds every difference.
+//! Invariant: only the `desired` and `fenced` fields of an assignment change, because its ports and generation are
+//! chosen once. Comparing them therefore finds every difference.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use skein_common::{
     assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     batches::by_size,
     instance::{DesiredState, Instance, InstancePhase, ObservedState, Slot},
+    service::Mount,
 };
 
 use crate::{ClusterState, drain::ConnectionDrains, state::StateChange};
@@ -25,7 +26,8 @@ pub struct SentAssignments {
     /// Counts messages, not revisions. The state can be ahead of the change feed that triggers a message, so two
     /// messages can result from one revision. With equal numbers, the agent would ignore the second one as a duplicate.
     generation: u64,
-    desired: BTreeMap<InstanceId, DesiredState>,
+    /// The `desired` and `fenced` fields of each assignment.
+    desired: BTreeMap<InstanceId, (DesiredState, bool)>,
 }
 
 impl SentAssignments {
@@ -38,7 +40,7 @@ impl SentAssignments {
     pub fn full_update(&mut self, state: &ClusterState, drains: &ConnectionDrains) -> AssignmentUpdate {
         let held = state.instances_on(self.node);
         let assignments: Vec<_> = held.filter_map(|instance| assignment(state, drains, instance)).collect();
-        self.desired = assignments.iter().map(|one| (one.instance, one.desired)).collect();
+        self.desired = assignments.iter().map(|one| (one.instance, (one.desired, one.fenced))).collect();
         self.generation += 1;
         AssignmentUpdate {
             term: self.term,
@@ -58,7 +60,12 @@ impl SentAssignments {
         for id in instances {
             let held = state.instance(id).filter(|instance| instance.node == Some(self.node));
             match held.and_then(|instance| assignment(state, drains, instance)) {
-                Some(one) if self.desired.insert(id, one.desired) != Some(one.desired) => upserts.push(one),
+                Some(one)
+                    if self.desired.insert(id, (one.desired, one.fenced))
+                        != Some((one.desired, one.fenced)) =>
+                {
+                    upserts.push(one)
+                }
                 None if self.desired.remove(&id).is_some() => removals.push(id),
                 Some(_) | None => {}
             }
@@ -114,14 +121,27 @@ impl SentAssignments {
 }
 
 /// The instances whose assignments may have changed. False positives are harmless.
-pub fn affected_instances<'a>(changes: impl Iterator<Item = &'a StateChange>) -> Vec<(NodeId, InstanceId)> {
-    let told = changes.filter_map(|change| match change {
-        StateChange::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
-            instance.node.map(|node| (node, instance.id))
+pub fn affected_instances<'a>(
+    state: &ClusterState,
+    changes: impl Iterator<Item = &'a StateChange>,
+) -> Vec<(NodeId, InstanceId)> {
+    let mut affected = Vec::new();
+    let mut add = |instance: &Instance| affected.extend(instance.node.map(|node| (node, instance.id)));
+    for change in changes {
+        match change {
+            StateChange::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
+                add(instance)
+            }
+            // A backup policy changes `fenced` without replacing the instances.
+            StateChange::Service { service, .. }
+                if service.spec.container.mounts.iter().any(Mount::is_local_volume) =>
+            {
+                state.instances_of(service.id).for_each(|instance| add(instance));
+            }
+            _ => {}
         }
-        _ => None,
-    });
-    told.collect()
+    }
+    affected
 }
 
 /// Whether the agent already knows the instance and should continue to run it. The change was then caused by the
@@ -148,6 +168,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         restart: spec.restart,
         ports: instance.ports.clone(),
         is_named: spec.wants_address(),
+        // Backups follow the current spec, even for an instance of an older generation.
+        fenced: state.service(instance.service).is_some_and(|service| service.spec.is_fenced()),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,
         known: known(&instance.observed),
@@ -176,7 +198,10 @@ fn effective(instance: &Instance, drains: &ConnectionDrains) -> DesiredState {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::instance::{AttemptProgress, ReportedStatus};
+    use skein_common::{
+        instance::{AttemptProgress, ReportedStatus},
+        service::{BackupPolicy, MountKind, MountOptions},
+    };
 
     use super::*;
     use crate::{
@@ -203,6 +228,28 @@ mod tests {
             let set = SentAssignments::new(node, 7).full_update(&cluster.state, &ConnectionDrains::default());
             let AssignmentContent::Full(set) = set.content else { panic!("a whole set") };
             assert_eq!(set[0].desired, desired, "{phase}");
+        }
+    }
+
+    #[test]
+    fn changed_backup_policy_updates_the_fence_of_running_instances() {
+        let (mut cluster, mut spec) = (Cluster::new(1), replicated("db", 1));
+        let (source, target, options) = ("data".to_owned(), "/data".to_owned(), MountOptions::default());
+        spec.container.mounts =
+            vec![Mount { kind: MountKind::Volume, source, target, read_only: false, options }];
+        let id = cluster.create(spec.clone());
+        cluster.step();
+        let (mut told, drains) = (SentAssignments::new(cluster.node("n1"), 7), ConnectionDrains::default());
+        told.full_update(&cluster.state, &drains);
+        for unfenced in [false, true] {
+            spec.backup = Some(Box::new(BackupPolicy { unfenced, ..BackupPolicy::default() }));
+            cluster.update(id, spec.clone());
+            let service = cluster.state.service(id).unwrap().clone();
+            let affected =
+                affected_instances(&cluster.state, [StateChange::Service { service, deleted: false }].iter());
+            let update = told.difference(&cluster.state, &drains, affected.into_iter().map(|(_, id)| id));
+            let AssignmentContent::Delta { upserts, .. } = update.unwrap().content else { panic!("a delta") };
+            assert_eq!(upserts[0].fenced, !unfenced);
         }
     }
 

@@ -40,6 +40,7 @@ pub fn hello(number: u64) -> Hello {
         neighbours: Vec::new(),
         takes_token: false,
         runs_volume_tasks: true,
+        extended_volume_tasks: true,
     }
 }
 

@@ -162,6 +162,7 @@ impl FakeBackupRepository {
         }
         let mut result = v1::VolumeTaskResult::default();
         match task.task.unwrap() {
+            Task::Open(_) | Task::Verify(_) => {}
             Task::BackUp(v1::BackUpVolumes { service, slot, volumes, .. }) => {
                 let number = self.backups.len() + 1;
                 let backup = v1::VolumeBackup {
@@ -211,6 +212,8 @@ impl FakeBackupRepository {
 
 fn kind(task: &v1::VolumeTask) -> &'static str {
     match task.task.as_ref().unwrap() {
+        Task::Open(_) => "open",
+        Task::Verify(_) => "verify",
         Task::BackUp(_) => "backup",
         Task::Restore(_) => "restore",
         Task::ListBackups(_) => "list",

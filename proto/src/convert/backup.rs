@@ -19,6 +19,7 @@ pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) 
             Some(Method::Stop(_)) => BackupMethod::Stop,
         },
         on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(door, wire)),
+        unfenced: wire.unfenced,
     }
 }
 
@@ -55,6 +56,7 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
                 restore_after: Some(duration_to_wire(rule.after)),
                 max_age: rule.max_age.map(duration_to_wire),
             }),
+            unfenced: policy.unfenced,
         }
     }
 }

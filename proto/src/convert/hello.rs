@@ -26,6 +26,8 @@ pub struct Hello {
     pub takes_token: bool,
     /// The agent can back up and restore volumes.
     pub runs_volume_tasks: bool,
+    /// The agent supports the volume tasks and fields of version 0.3.
+    pub extended_volume_tasks: bool,
 }
 
 impl From<&Hello> for v1::Hello {
@@ -44,6 +46,7 @@ impl From<&Hello> for v1::Hello {
             neighbours: hello.neighbours.iter().map(owner_to_wire).collect(),
             takes_token: hello.takes_token,
             runs_volume_tasks: hello.runs_volume_tasks,
+            extended_volume_tasks: hello.extended_volume_tasks,
         }
     }
 }
@@ -72,6 +75,7 @@ impl TryFrom<v1::Hello> for Hello {
             neighbours: wire.neighbours.iter().map(owner_from_wire).collect::<Result<_, _>>()?,
             takes_token: wire.takes_token,
             runs_volume_tasks: wire.runs_volume_tasks,
+            extended_volume_tasks: wire.extended_volume_tasks,
         })
     }
 }

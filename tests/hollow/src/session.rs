@@ -141,6 +141,7 @@ impl HollowAgent {
             neighbours: Vec::new(),
             takes_token: false,
             runs_volume_tasks: false,
+            extended_volume_tasks: false,
         };
         send(&requests, session_request::Message::Hello((&hello).into())).await?;
         let mut client = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);

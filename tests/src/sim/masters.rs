@@ -443,8 +443,9 @@ impl SimCluster {
     pub(super) fn fed(&mut self, master: usize, term: u64) {
         let Some(leader) = self.leader(master, term) else { return };
         let changes = std::mem::take(&mut leader.feed);
+        let affected = affected_instances(&leader.state, changes.iter());
         self.dispatch_endpoints(master, term, &changes);
-        for (node, instance) in affected_instances(changes.iter()) {
+        for (node, instance) in affected {
             if let Some(node) = self.nodes.iter().position(|known| known.id == node) {
                 self.after(0, 8, SimEvent::Inbox { master, term, node, instance });
             }

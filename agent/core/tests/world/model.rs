@@ -45,6 +45,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         restart,
         ports: Vec::new(),
         is_named: true,
+        fenced: false,
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

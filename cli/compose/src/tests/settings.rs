@@ -434,6 +434,7 @@ fn backup_policy_uses_compose_volume_names() {
     };
     assert_eq!(read(whole), expected);
     assert_eq!(read("{ stop: true, pause: false }").method, BackupMethod::Stop);
+    assert_eq!((read("{ fence: false }").unfenced, read("{ fence: true }").unfenced), (true, false));
     let dump = BackupMethod::Dump { dump: words("dump -a"), load: words("load") };
     assert_eq!(read("{ dump: dump -a, load: [load] }").method, dump);
     let rule = |loss: &str| read(&format!("{{ schedule: '@daily', on_node_loss: {loss} }}")).on_node_loss;

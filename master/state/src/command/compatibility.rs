@@ -126,6 +126,9 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
+    if backup.as_ref().is_some_and(|policy| policy.unfenced) {
+        return FeatureLevel::THIRD;
+    }
     let ContainerSpec {
         removed_environment, configs,
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, mounts: _,
