@@ -15,9 +15,10 @@ use skein_proto::{
         cluster_key_service_client::ClusterKeyServiceClient, cluster_service_client::ClusterServiceClient,
         config_service_client::ConfigServiceClient, event_service_client::EventServiceClient,
         instance_service_client::InstanceServiceClient, metrics_service_client::MetricsServiceClient,
-        node_service_client::NodeServiceClient, pool_service_client::PoolServiceClient,
-        secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
-        usage_service_client::UsageServiceClient, volume_service_client::VolumeServiceClient,
+        node_service_client::NodeServiceClient, owner_service_client::OwnerServiceClient,
+        pool_service_client::PoolServiceClient, secret_service_client::SecretServiceClient,
+        service_service_client::ServiceServiceClient, usage_service_client::UsageServiceClient,
+        volume_service_client::VolumeServiceClient,
     },
 };
 
@@ -45,7 +46,7 @@ macro_rules! clients {
 clients!(
     access AccessServiceClient, cluster_key ClusterKeyServiceClient, secrets SecretServiceClient, services ServiceServiceClient, autoscale AutoscaleServiceClient, instances InstanceServiceClient, nodes NodeServiceClient,
     alerts AlertServiceClient, backups BackupServiceClient, balance BalanceServiceClient, cluster ClusterServiceClient, configs ConfigServiceClient, events EventServiceClient, metrics MetricsServiceClient, pools PoolServiceClient, usage UsageServiceClient,
-    volumes VolumeServiceClient
+    owners OwnerServiceClient, volumes VolumeServiceClient
 );
 
 /// Makes one call. Every attempt sends a clone of the same request.
@@ -79,6 +80,7 @@ macro_rules! pages {
 
 mod backups;
 mod keys;
+mod owners;
 mod secrets;
 mod users;
 mod volumes;

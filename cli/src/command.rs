@@ -24,6 +24,7 @@ pub mod logs;
 pub mod manual;
 pub mod metrics;
 pub mod node;
+pub mod owner;
 pub mod plan;
 pub mod pool;
 pub mod port_forward;
@@ -107,6 +108,8 @@ pub enum Command {
     User(user::UserSubcommand),
     #[command(subcommand, visible_alias = "tokens")]
     Token(token::TokenCommand),
+    #[command(subcommand, visible_alias = "owners")]
+    Owner(owner::OwnerCommand),
     #[command(subcommand)]
     Context(context::ContextCommand),
     Completions(completions::CompletionsArgs),
@@ -150,6 +153,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         Command::Whoami(_) => login::who_am_i(app).await,
         Command::User(command) => user::run(app, command).await,
         Command::Token(command) => token::run(app, command).await,
+        Command::Owner(command) => owner::run(app, command).await,
         Command::Secret(command) => secret::run(app, command).await,
         Command::Backup(command) => backup::run(app, command).await,
         Command::Recovery(command) => recovery::run(app, command).await,

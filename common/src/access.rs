@@ -27,7 +27,7 @@ pub enum Role {
     Admin,
 }
 
-/// A setting of a service that gives its containers power over their node.
+/// A group of service settings that affect nodes, masters or other stacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Privilege {
     /// Mounting the node's directories into containers.
@@ -37,6 +37,14 @@ pub enum Privilege {
     /// Ports of the node outside the balancer.
     HostNetwork,
     Sysctls,
+    /// Use priorities above the default, tolerations, and required anti-affinity to other stacks.
+    Scheduling,
+    /// Raise the limits that protect nodes: OOM scores, ulimits, processes and instances.
+    ResourceLimits,
+    /// Use log drivers that send logs to other destinations.
+    LogDrivers,
+    /// Have the masters query URLs for autoscaling metrics.
+    MetricSources,
 }
 
 /// An account for a person or for automation.

@@ -76,17 +76,7 @@ impl PlaceholderValues<'_> {
     /// Replaces all known placeholders in the text.
     #[must_use]
     pub fn fill(&self, text: &str) -> String {
-        let mut filled = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some((before, name, after)) = next(rest) {
-            filled.push_str(before);
-            match self.value(name) {
-                Some(value) => filled.push_str(&value),
-                None => filled.push_str(&rest[before.len()..rest.len() - after.len()]),
-            }
-            rest = after;
-        }
-        filled + rest
+        replace(text, |name| self.value(name))
     }
 
     /// The container spec of this instance. As in Swarm, placeholders are allowed in environment, host name and mount
@@ -101,6 +91,36 @@ impl PlaceholderValues<'_> {
         }
         container
     }
+}
+
+/// Fills in the placeholders that the spec determines, and replaces those that depend on the instance with `*`.
+#[must_use]
+pub fn pattern(spec: &ServiceSpec, text: &str) -> String {
+    replace(text, |name| {
+        Some(match name {
+            ".Service.Name" if spec.schedule.is_none() => spec.name.clone(),
+            // The names of instances and of scheduled runs start with the service's name.
+            ".Service.Name" | ".Task.Name" | ".Instance.Name" => format!("{}*", spec.name),
+            _ => match label(name, SERVICE_LABELS) {
+                Some(label) => spec.labels.get(label).cloned().unwrap_or_default(),
+                None => "*".to_owned(),
+            },
+        })
+    })
+}
+
+fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
+    let mut filled = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, name, after)) = next(rest) {
+        filled.push_str(before);
+        match value(name) {
+            Some(value) => filled.push_str(&value),
+            None => filled.push_str(&rest[before.len()..rest.len() - after.len()]),
+        }
+        rest = after;
+    }
+    filled + rest
 }
 
 /// Finds a placeholder that looks like one of ours but is not supported.

@@ -48,7 +48,7 @@ pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
     Probe, ProbeKind, ProbeTest, Probes,
 };
-pub use self::route::{HTTP_PORT, HTTPS_PORT, Route, RouteKey, RouteTls};
+pub use self::route::{HTTP_PORT, HTTPS_PORT, Route, RouteKey, RouteTls, host_error};
 pub use self::schedule::{
     ConcurrencyPolicy, CronCalendar, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, DEFAULT_TOLERANCE,
     MAX_SCHEDULED_NAME, MissedRuns, Schedule,

@@ -33,9 +33,9 @@ use skein_proto::v1::{
     config_service_server::ConfigServiceServer, event_service_server::EventServiceServer,
     instance_service_server::InstanceServiceServer, join_service_server::JoinServiceServer,
     metrics_service_server::MetricsServiceServer, node_service_server::NodeServiceServer,
-    pool_service_server::PoolServiceServer, secret_service_server::SecretServiceServer,
-    service_service_server::ServiceServiceServer, usage_service_server::UsageServiceServer,
-    volume_service_server::VolumeServiceServer,
+    owner_service_server::OwnerServiceServer, pool_service_server::PoolServiceServer,
+    secret_service_server::SecretServiceServer, service_service_server::ServiceServiceServer,
+    usage_service_server::UsageServiceServer, volume_service_server::VolumeServiceServer,
 };
 use skein_security::cluster_key::ClusterKeyError;
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
@@ -454,6 +454,7 @@ fn api_routes(api: &Arc<Api>, limits: &ApiLimits, health: HealthServer<impl Heal
         AccessServiceServer up to bytes;
         JoinServiceServer up to bytes;
         SecretServiceServer up to bytes;
+        OwnerServiceServer up to bytes;
         BackupServiceServer up to bytes;
         VolumeServiceServer up to bytes;
         ClusterKeyServiceServer up to bytes;
@@ -487,6 +488,7 @@ const SERVICES: &[&str] = &[
     <AccessServiceServer<Api> as NamedService>::NAME,
     <JoinServiceServer<Api> as NamedService>::NAME,
     <SecretServiceServer<Api> as NamedService>::NAME,
+    <OwnerServiceServer<Api> as NamedService>::NAME,
     <BackupServiceServer<Api> as NamedService>::NAME,
     <VolumeServiceServer<Api> as NamedService>::NAME,
     <ClusterKeyServiceServer<Api> as NamedService>::NAME,

@@ -329,6 +329,9 @@ pub struct Secret {
     /// Human-readable names of the services that use the secret.
     #[prost(string, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether this version was set with defer_rollout, and its rollout has not been requested since.
+    #[prost(bool, tag = "7")]
+    pub rollout_pending: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -349,6 +352,11 @@ pub struct SetSecretRequest {
     /// Fail with ALREADY_EXISTS if a secret with this name exists.
     #[prost(bool, tag = "4")]
     pub create_only: bool,
+    /// Store the version without rolling it out, so that several secrets and a spec can change in one generation. A service
+    /// picks up the version with its next update. Repeat the call without this field to update the remaining services.
+    /// Ignored until all masters run 0.3.
+    #[prost(bool, tag = "5")]
+    pub defer_rollout: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -478,7 +486,7 @@ impl Role {
         }
     }
 }
-/// Service settings that give containers privileged access to their node. Operators can use all of them; deployers can
+/// Service settings that affect nodes, masters or other stacks. Operators can use all of them; deployers can
 /// use only those listed in User.privileges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -492,6 +500,14 @@ pub enum Privilege {
     HostNetwork = 3,
     /// Set kernel parameters.
     Sysctls = 4,
+    /// Use priorities above the default, tolerations, and required anti-affinity to other stacks.
+    Scheduling = 5,
+    /// Raise the limits that protect nodes: OOM scores, ulimits, processes and instances.
+    ResourceLimits = 6,
+    /// Use log drivers that send logs to other destinations.
+    LogDrivers = 7,
+    /// Have the masters query URLs for autoscaling metrics.
+    MetricSources = 8,
 }
 impl Privilege {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -505,6 +521,10 @@ impl Privilege {
             Self::Capabilities => "PRIVILEGE_CAPABILITIES",
             Self::HostNetwork => "PRIVILEGE_HOST_NETWORK",
             Self::Sysctls => "PRIVILEGE_SYSCTLS",
+            Self::Scheduling => "PRIVILEGE_SCHEDULING",
+            Self::ResourceLimits => "PRIVILEGE_RESOURCE_LIMITS",
+            Self::LogDrivers => "PRIVILEGE_LOG_DRIVERS",
+            Self::MetricSources => "PRIVILEGE_METRIC_SOURCES",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -515,6 +535,10 @@ impl Privilege {
             "PRIVILEGE_CAPABILITIES" => Some(Self::Capabilities),
             "PRIVILEGE_HOST_NETWORK" => Some(Self::HostNetwork),
             "PRIVILEGE_SYSCTLS" => Some(Self::Sysctls),
+            "PRIVILEGE_SCHEDULING" => Some(Self::Scheduling),
+            "PRIVILEGE_RESOURCE_LIMITS" => Some(Self::ResourceLimits),
+            "PRIVILEGE_LOG_DRIVERS" => Some(Self::LogDrivers),
+            "PRIVILEGE_METRIC_SOURCES" => Some(Self::MetricSources),
             _ => None,
         }
     }
@@ -15035,6 +15059,481 @@ pub mod metrics_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "skein.v1.MetricsService";
     impl<T> tonic::server::NamedService for MetricsServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Owner {
+    /// What the name refers to.
+    #[prost(enumeration = "NameKind", tag = "1")]
+    pub kind: i32,
+    /// Unique within its kind.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The stacks whose deployers can use the name. If empty, only operators can.
+    #[prost(string, repeated, tag = "3")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Output only. Whether the name keeps this owner until DeleteOwner is called, even if nothing uses it.
+    #[prost(bool, tag = "4")]
+    pub retained: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOwnersRequest {
+    /// Default: 100. Maximum: 1000.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The next_page_token of the previous response.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOwnersResponse {
+    /// In no particular order.
+    #[prost(message, repeated, tag = "1")]
+    pub owners: ::prost::alloc::vec::Vec<Owner>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SetOwnerRequest {
+    /// Required. Replaces the name's current stacks.
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Owner>,
+    /// Idempotency key.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without changing anything.
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SetOwnerResponse {
+    /// The stored owner.
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Owner>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteOwnerRequest {
+    /// Required.
+    #[prost(enumeration = "NameKind", tag = "1")]
+    pub kind: i32,
+    /// Required.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Idempotency key.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without changing anything.
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteOwnerResponse {
+    /// The new owner if the name is still in use; otherwise unset.
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Owner>,
+}
+/// A name or setting that an object keeps, although its deployer is not allowed to add it.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Exemption {
+    /// The object, such as `service shop_web`.
+    #[prost(string, tag = "1")]
+    pub object: ::prost::alloc::string::String,
+    /// A deployer of the object's stack.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// The error that this user would get when creating the object, including the command that allows it.
+    #[prost(string, tag = "3")]
+    pub denial: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListExemptionsRequest {
+    /// Default: 100. Maximum: 1000.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The next_page_token of the previous response.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListExemptionsResponse {
+    /// In no particular order.
+    #[prost(message, repeated, tag = "1")]
+    pub exemptions: ::prost::alloc::vec::Vec<Exemption>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// What a name refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NameKind {
+    Unspecified = 0,
+    /// A service and its DNS name.
+    Service = 1,
+    /// A config.
+    Config = 2,
+    /// A secret.
+    Secret = 3,
+    /// A named volume, on all nodes. `*` stands for a part that differs between instances.
+    Volume = 4,
+    /// The volume backups that are stored under a service name.
+    Backup = 5,
+    /// The host of a route: shop.example or *.example.
+    Host = 6,
+    /// A published port: 8080/tcp or 53/udp.
+    Port = 7,
+}
+impl NameKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NAME_KIND_UNSPECIFIED",
+            Self::Service => "NAME_KIND_SERVICE",
+            Self::Config => "NAME_KIND_CONFIG",
+            Self::Secret => "NAME_KIND_SECRET",
+            Self::Volume => "NAME_KIND_VOLUME",
+            Self::Backup => "NAME_KIND_BACKUP",
+            Self::Host => "NAME_KIND_HOST",
+            Self::Port => "NAME_KIND_PORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NAME_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "NAME_KIND_SERVICE" => Some(Self::Service),
+            "NAME_KIND_CONFIG" => Some(Self::Config),
+            "NAME_KIND_SECRET" => Some(Self::Secret),
+            "NAME_KIND_VOLUME" => Some(Self::Volume),
+            "NAME_KIND_BACKUP" => Some(Self::Backup),
+            "NAME_KIND_HOST" => Some(Self::Host),
+            "NAME_KIND_PORT" => Some(Self::Port),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod owner_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows and changes which stack a name belongs to. Deployers can use only the names of their own stacks.
+    #[derive(Debug, Clone)]
+    pub struct OwnerServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> OwnerServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OwnerServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OwnerServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists all names that have an owner.
+        pub async fn list_owners(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOwnersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/ListOwners", request.into_request()).await
+        }
+        /// Assigns a name to stacks. Services that already use the name keep it.
+        pub async fn set_owner(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetOwnerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetOwnerResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/SetOwner", request.into_request()).await
+        }
+        /// Releases a name. If a service still uses it, the name returns to that service's stack.
+        pub async fn delete_owner(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteOwnerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOwnerResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/DeleteOwner", request.into_request()).await
+        }
+        /// Lists the names and settings that existing objects keep, but that their deployers could not create again.
+        pub async fn list_exemptions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListExemptionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExemptionsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OwnerService/ListExemptions", request.into_request()).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod owner_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with OwnerServiceServer.
+    #[async_trait]
+    pub trait OwnerService: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists all names that have an owner.
+        async fn list_owners(
+            &self,
+            request: tonic::Request<super::ListOwnersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOwnersResponse>,
+            tonic::Status,
+        >;
+        /// Assigns a name to stacks. Services that already use the name keep it.
+        async fn set_owner(
+            &self,
+            request: tonic::Request<super::SetOwnerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetOwnerResponse>,
+            tonic::Status,
+        >;
+        /// Releases a name. If a service still uses it, the name returns to that service's stack.
+        async fn delete_owner(
+            &self,
+            request: tonic::Request<super::DeleteOwnerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOwnerResponse>,
+            tonic::Status,
+        >;
+        /// Lists the names and settings that existing objects keep, but that their deployers could not create again.
+        async fn list_exemptions(
+            &self,
+            request: tonic::Request<super::ListExemptionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExemptionsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Shows and changes which stack a name belongs to. Deployers can use only the names of their own stacks.
+    #[derive(Debug)]
+    pub struct OwnerServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> OwnerServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for OwnerServiceServer<T>
+    where
+        T: OwnerService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
+            match req.uri().path() {
+                "/skein.v1.OwnerService/ListOwners" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_owners(it, req)))
+                }
+                "/skein.v1.OwnerService/SetOwner" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_owner(it, req)))
+                }
+                "/skein.v1.OwnerService/DeleteOwner" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::delete_owner(it, req)))
+                }
+                "/skein.v1.OwnerService/ListExemptions" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_exemptions(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for OwnerServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "skein.v1.OwnerService";
+    impl<T> tonic::server::NamedService for OwnerServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

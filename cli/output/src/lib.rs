@@ -14,6 +14,7 @@ pub mod instance_event;
 pub mod json;
 pub mod metric;
 pub mod node;
+pub mod owner;
 pub mod placement;
 pub mod pool;
 pub mod recovery;

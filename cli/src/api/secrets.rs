@@ -18,6 +18,7 @@ impl ApiClient {
         name: &str,
         labels: BTreeMap<String, String>,
         content: impl Into<Bytes>,
+        defer_rollout: bool,
     ) -> Result<(Secret, bool), Failure> {
         let labels = labels.into_iter().collect();
         let request = v1::SetSecretRequest {
@@ -25,6 +26,7 @@ impl ApiClient {
             labels,
             content: content.into(),
             create_only: false,
+            defer_rollout,
         };
         let set = call!(self, RetrySafety::Write, secrets.set_secret(request))?;
         Ok((set.secret.ok_or_else(|| missing("secret"))?, set.changed))

@@ -122,7 +122,7 @@ pub async fn deploy(
     let mut etags = planned(app, &stack, &missing, options).await?;
     // A cluster without a cluster key rejects secrets, so they are sent before any other change.
     let changed = files::set_secrets(app, &stack).await?;
-    files::renew_etags(app, &changed, &mut etags).await?;
+    files::renew_etags(app, &changed.rolled_out, &mut etags).await?;
     files::create_configs(app, &missing.configs).await?;
     let mut goals = Vec::new();
     for service in &stack.services {
@@ -140,6 +140,7 @@ pub async fn deploy(
             goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
         }
     }
+    files::roll_out_secrets(app, &changed.deferred).await?;
     progress::wait(app, goals, &options.wait).await?;
     files::prune(app, &stack.name, &stack.configs, &stack.secrets).await
 }

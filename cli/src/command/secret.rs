@@ -86,7 +86,7 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
         .map(|label| label.split_once('=').unwrap_or((label, "")))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    let (secret, changed) = app.api.set_secret(&args.name, labels, content).await?;
+    let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
     let sentence = match (changed, secret.version) {
         (false, _) => "unchanged".to_owned(),
         (true, 1) => "created".to_owned(),

@@ -46,7 +46,7 @@ pub struct AddArgs {
     /// Stack that a deployer can modify; NAME* matches all stacks that start with NAME; can be repeated
     #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
     pub stack: Vec<String>,
-    /// Allow a deployer to use a setting that gives containers privileged access to the node; can be repeated
+    /// Allow a deployer to use settings that affect nodes, masters or other stacks; can be repeated
     #[arg(long, value_enum, value_name = "SETTING")]
     pub allow: Vec<PrivilegeArg>,
 }
@@ -94,6 +94,14 @@ pub enum PrivilegeArg {
     HostNetwork,
     /// Set kernel parameters
     Sysctls,
+    /// Use priorities above the default, tolerations, and required anti-affinity to other stacks
+    Scheduling,
+    /// Raise the limits that protect nodes: OOM scores, ulimits, processes and instances
+    ResourceLimits,
+    /// Use log drivers that send logs to other destinations
+    LogDrivers,
+    /// Have the masters query URLs for autoscaling metrics
+    MetricSources,
 }
 
 impl From<RoleArg> for v1::Role {
@@ -114,6 +122,10 @@ impl From<PrivilegeArg> for v1::Privilege {
             PrivilegeArg::Capabilities => Self::Capabilities,
             PrivilegeArg::HostNetwork => Self::HostNetwork,
             PrivilegeArg::Sysctls => Self::Sysctls,
+            PrivilegeArg::Scheduling => Self::Scheduling,
+            PrivilegeArg::ResourceLimits => Self::ResourceLimits,
+            PrivilegeArg::LogDrivers => Self::LogDrivers,
+            PrivilegeArg::MetricSources => Self::MetricSources,
         }
     }
 }

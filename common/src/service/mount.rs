@@ -54,6 +54,21 @@ pub struct MountOptions {
 }
 
 impl Mount {
+    /// Whether the mount can expose any directory or device of the node. Volume options and other drivers can.
+    #[must_use]
+    pub fn reaches_host(&self) -> bool {
+        #[rustfmt::skip]
+        let MountOptions {
+            driver, driver_options,
+            propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _,
+        } = &self.options;
+        match self.kind {
+            MountKind::Bind => true,
+            MountKind::Volume => !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local"),
+            MountKind::Tmpfs => false,
+        }
+    }
+
     /// Whether the data stays on the node where it was written. This is true for named volumes of the engine's local
     /// driver, unless they are mounted from somewhere else. A volume backed by a directory of the node (`o: bind`) is
     /// as local as that directory.

@@ -170,7 +170,8 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
 }
 
 /// Why the string is not a valid host. `*` can only replace whole labels at the beginning.
-fn host_error(host: &str) -> Option<&'static str> {
+#[must_use]
+pub fn host_error(host: &str) -> Option<&'static str> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     let is_label = |label: &str| {
         (1..=MAX_LABEL).contains(&label.len())

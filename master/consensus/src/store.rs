@@ -179,6 +179,7 @@ pub(crate) struct StoreInner {
     opened_at: Timestamp,
     pub version: MasterVersion,
     upgrade_delay: Duration,
+    data_dir: PathBuf,
     pub fatal: FatalHandler,
     published: PublishedState,
     leadership: watch::Receiver<Leadership>,
@@ -310,6 +311,7 @@ impl Store {
             opened_at: clock::now(),
             version: options.version,
             upgrade_delay: options.upgrade_delay,
+            data_dir: options.data_dir.canonicalize().unwrap_or_else(|_| options.data_dir.clone()),
             clock: ClusterClock::default(),
             fatal: options.fatal,
             published,
@@ -396,6 +398,12 @@ impl Store {
     #[must_use]
     pub fn api_address(&self) -> &str {
         &self.0.api_address
+    }
+
+    /// The absolute path of this master's data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.0.data_dir
     }
 
     /// When this store was opened.

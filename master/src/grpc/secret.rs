@@ -26,12 +26,17 @@ use crate::{current_call, status::CallError};
 impl SecretService for Api {
     async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> RpcResult<v1::SetSecretResponse> {
         self.cluster_key()?;
-        let v1::SetSecretRequest { name, mut labels, content, create_only } = request.into_inner();
+        let v1::SetSecretRequest { name, mut labels, content, create_only, defer_rollout } =
+            request.into_inner();
         check(&name, content.len()).map_err(CallError::from)?;
-        if let (false, Some(stack)) =
-            (labels.contains_key(STACK_LABEL), granted_stack(&current_call::caller(), &name))
-        {
-            labels.insert(STACK_LABEL.to_owned(), stack);
+        let caller = current_call::caller();
+        if !caller.is(Role::Operator) && !labels.contains_key(STACK_LABEL) {
+            let stack = match self.linearizable_state().await?.access().secrets.get(&name) {
+                Some(_) if labels.is_empty() => None,
+                Some(secret) => secret.labels.get(STACK_LABEL).cloned(),
+                None => granted_stack(&caller, &name),
+            };
+            labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack)));
         }
         let id = ConfigId::from_random(rand::random());
         let labels: BTreeMap<String, String> = labels.into_iter().collect();
@@ -42,6 +47,7 @@ impl SecretService for Api {
                 sealed: sealing::seal(key, &name, &content).into(),
                 fingerprint: sealing::fingerprint(key, &name, &content),
                 create_only,
+                defer_rollout,
                 cluster_key: access.cluster_key,
                 name: name.clone(),
             })
@@ -74,7 +80,7 @@ impl SecretService for Api {
     }
 }
 
-/// The stack, among those granted to the caller, that a secret with this name belongs to.
+/// The default stack of a deployer's new secret.
 fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
     let Caller::User(user) = caller else { return None };
     let fits = |stack: &&String| name.strip_prefix(stack.as_str()).is_some_and(|rest| rest.starts_with('_'));
@@ -112,5 +118,6 @@ fn view(state: &ClusterState, secret: &Secret) -> v1::Secret {
         updated_at: newest.map(|newest| timestamp_to_wire(newest.set_at)),
         created_at: Some(timestamp_to_wire(secret.created_at)),
         users: users.into_iter().collect(),
+        rollout_pending: secret.rollout_pending,
     }
 }

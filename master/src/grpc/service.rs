@@ -5,14 +5,17 @@ use std::sync::Arc;
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::spec_warnings::spec_warnings;
-use skein_master_state::{CommandKind, CommandOutcome, Rejection, command::ObjectKind, state::Service};
+use skein_master_state::{
+    ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
+    command::ObjectKind, state::Service,
+};
 use skein_proto::v1::{self, service_service_server::ServiceService};
 use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult, decode,
     page::PageRequest,
-    read,
+    read, reserved,
     service_watch::{ServiceTopic, has_labels},
     view,
     write::{MAX_TURNS, WriteOptions, WriteResult},
@@ -28,7 +31,7 @@ impl ServiceService for Api {
         let (spec, write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
         let id = ServiceId::from_random(rand::random());
         let written = write.run(&self.store, CommandKind::CreateService { id, spec: spec.clone() }).await?;
-        let warnings = spec_warnings(&written.state, &spec);
+        let warnings = warnings(&self.store, &written.state, &spec);
         let mut service = shown(&written)?;
         if write.validate_only {
             service.id.clear();
@@ -81,7 +84,7 @@ impl ServiceService for Api {
             decode::update_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
-        let warnings = spec_warnings(&written.state, &spec);
+        let warnings = warnings(&self.store, &written.state, &spec);
         Ok(Response::new(v1::UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
     }
 
@@ -93,7 +96,7 @@ impl ServiceService for Api {
         let written = apply(&self.store, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = spec_warnings(&written.state, &spec);
+        let warnings = warnings(&self.store, &written.state, &spec);
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 
@@ -191,6 +194,11 @@ impl ServiceService for Api {
         let topic = ServiceTopic { service, labels, include_status };
         Ok(Response::new(self.watches.start(after_revision, topic).await?))
     }
+}
+
+fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
+    [spec_warnings(state, spec), foreign_name_warnings(state, spec), reserved::warnings(store, state, spec)]
+        .concat()
 }
 
 /// Creates or updates the service, depending on the state when the command is applied.

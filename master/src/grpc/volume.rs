@@ -287,14 +287,13 @@ fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica>, CallErro
     Ok(slots.into_iter().map(|slot| Replica::new(state, &service, slot)).collect())
 }
 
-/// Requires the exec permission, because backups and restores run commands in containers and replace data.
 fn authorize_replicas<'a>(
     state: &ClusterState,
     replicas: impl IntoIterator<Item = &'a Replica>,
 ) -> Result<(), CallError> {
     for replica in replicas {
         current_call::record_changed_object(|| replica.name.clone());
-        authorization::authorize_exec(&current_call::caller(), state, replica.service.id)?;
+        authorization::authorize_backup(&current_call::caller(), state, replica.service.id)?;
     }
     Ok(())
 }
@@ -366,6 +365,7 @@ async fn restore(
     let backups = backups_of(leader, state, &replica, Some(node.id)).await?;
     let unknown = || VolumeError::NoBackup { name: replica.name.clone() };
     let backup = choose(backups, &request).ok_or_else(unknown)?;
+    authorization::authorize_restore(&current_call::caller(), state, replica.service.id, &backup.volumes)?;
     check_recovery(state, &replica, &backup)?;
     let (id, volume_names) = (backup.id.clone(), backup.volumes.clone());
     let order = RestoreOrder { replica, backup: id, volumes: volume_names, node: node.id, lost: None };

@@ -12,17 +12,20 @@ use futures_util::future::BoxFuture;
 use prost::Message as _;
 use serde::Serialize;
 use skein_common::{
-    Revision, ServiceId, Violations, access::Caller, cluster::ClusterConfig, service::ServiceSpec,
+    Revision, ServiceId, Violations,
+    access::{Caller, Role},
+    cluster::ClusterConfig,
+    service::ServiceSpec,
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
     ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
-    command::{Actor, RequestKey},
+    command::{Actor, Precondition, RequestKey},
     state::RecordedRequest,
 };
 use skein_proto::v1;
 
-use super::{etag, read, view::parse_etag};
+use super::{etag, read, reserved, view::parse_etag};
 use crate::{current_call, status::CallError};
 
 /// Maximum encoded size of a service spec.
@@ -33,6 +36,8 @@ const MAX_REQUEST_ID: usize = 128;
 pub const MAX_TURNS: u32 = 4;
 /// Maximum retries of a command whose etag became stale because of rollouts, the autoscaler or agents.
 const MAX_RENEWALS: u32 = 3;
+/// Maximum attempts of a deployer's command whose service other callers keep changing.
+const MAX_AUTHORIZATIONS: u32 = 32;
 /// Timeout for applying a committed write locally. A master that lags further counts as partitioned.
 const VISIBLE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -218,7 +223,6 @@ impl WriteOptions {
         Box::pin(async move {
             let state = store.snapshot();
             current_call::record_changed_object(|| authorization::object(&state, &kind));
-            authorization::authorize(&current_call::caller(), &state, &kind)?;
             drop(state);
             if self.validate_only {
                 return Box::pin(self.apply_to_copy(store, kind)).await;
@@ -242,16 +246,21 @@ impl WriteOptions {
         })
     }
 
-    fn command(&self, store: &Store, mut kind: CommandKind) -> Command {
+    fn command(&self, store: &Store, actor: Actor, mut kind: CommandKind) -> Command {
         etag::renew(&store.snapshot(), &mut kind);
-        Command { request: self.request.clone(), ..Command::by(actor(&current_call::caller()), kind) }
+        Command { request: self.request.clone(), ..Command::by(actor, kind) }
     }
 
     async fn apply_to_copy(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
+        authorize(store, &kind).await?;
         kind.check()?;
         store.linearize().await?;
-        let command =
-            store.adapt_to_cluster_level(Command { at: store.now(), ..self.command(store, kind) }).await?;
+        let command = store
+            .adapt_to_cluster_level(Command {
+                at: store.now(),
+                ..self.command(store, actor(&current_call::caller()), kind)
+            })
+            .await?;
         let mut state = ClusterState::clone(&store.snapshot());
         let revision = Revision(state.revision().0 + 1);
         let outcome = state.apply(revision, &command).outcome?;
@@ -259,7 +268,17 @@ impl WriteOptions {
     }
 
     async fn commit(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
-        let committed = store.propose(self.command(store, kind)).await?;
+        let mut attempt = 1;
+        let committed = loop {
+            let actor = authorize(store, &kind).await?;
+            let committed = store.propose(self.command(store, actor, kind.clone())).await?;
+            match committed.outcome {
+                Err(Rejection::FailedPrecondition {
+                    precondition: Precondition::StaleAuthorization, ..
+                }) if attempt < MAX_AUTHORIZATIONS => attempt += 1,
+                _ => break committed,
+            }
+        };
         let outcome = committed.outcome?;
         wait_applied(store, committed.revision).await?;
         Ok(self.written(outcome, store.as_left_by(committed.revision), committed.revision))
@@ -270,6 +289,24 @@ impl WriteOptions {
         let as_written = self.request.as_ref().and_then(|request| state.as_written(&request.id));
         WriteResult { outcome, state: as_written.map_or(state, Arc::new), revision }
     }
+}
+
+/// Checks that the caller may propose the command, and returns the command's actor.
+async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError> {
+    let caller = current_call::caller();
+    let is_deployer = matches!(&caller, Caller::User(user) if user.role == Role::Deployer);
+    if is_deployer {
+        // A follower that lags could still see what an operator has taken away.
+        store.linearize().await?;
+    }
+    let state = store.snapshot();
+    authorization::authorize(&caller, &state, kind)?;
+    reserved::check(store, &state, &caller, kind)?;
+    Ok(if is_deployer {
+        Actor::Deployer { name: caller.to_string(), authorized_at: state.revision() }
+    } else {
+        actor(&caller)
+    })
 }
 
 /// The actor that represents a caller in the log and in events.

@@ -100,6 +100,9 @@ pub struct Secret {
     pub labels: BTreeMap<String, String>,
     pub created_at: Timestamp,
     pub versions: Vec<SecretVersion>,
+    /// The rollout of the latest version was deferred, and has not been requested since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rollout_pending: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +168,9 @@ pub enum AccessCommand {
         sealed: ConfigBytes,
         fingerprint: Digest,
         create_only: bool,
+        /// Services keep their version until they are updated, or until the secret is set without this flag.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        defer_rollout: bool,
         /// [`AccessState::cluster_key`] when the content was encrypted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cluster_key: Option<Digest>,

@@ -22,6 +22,7 @@ mod job;
 mod liveness;
 mod node;
 mod observe;
+mod owners;
 mod plan;
 mod pool;
 pub mod progress;
@@ -69,6 +70,10 @@ impl ClusterState {
         if let Some(outcome) = idempotent_requests::recorded_response(self, command.request.as_ref()) {
             return AppliedCommand { outcome, changes: Vec::new() };
         }
+        // This rejection is not recorded, so that the proposer can retry with the same request id.
+        if let Err(stale) = owners::check_authorization_is_current(self, command) {
+            return AppliedCommand { outcome: Err(stale), changes: Vec::new() };
+        }
         let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
         let outcome = step.dispatch(&command.kind);
         let changes = last_of_each(step.changes);
@@ -98,6 +103,7 @@ impl ApplyContext<'_> {
             }
             CommandKind::CreateConfig { id, spec } => config::create(self, *id, spec),
             CommandKind::DeleteConfig { id } => config::delete(self, *id),
+            CommandKind::SetOwner { kind, name, stacks } => owners::set(self, *kind, name, stacks.as_ref()),
             CommandKind::RegisterNode { id, description, incarnation, replaces } => {
                 node::register(self, *id, description, *incarnation, *replaces)
             }
@@ -134,6 +140,7 @@ impl ApplyContext<'_> {
             service.user_revision = self.state.revision;
         }
         service.address = self.state.address_for(&service);
+        owners::record(self.state, &service);
         let service = Arc::new(service);
         self.state.put_service(service.clone());
         self.changes.push(StateChange::Service { service, deleted: false });
@@ -182,7 +189,7 @@ impl ApplyContext<'_> {
             (false, _) => instance.observed.message.clone(),
         };
         let author = match self.actor {
-            Actor::User | Actor::Person(_) => TransitionAuthor::User,
+            Actor::User | Actor::Person(_) | Actor::Deployer { .. } => TransitionAuthor::User,
             Actor::Agent(_) => TransitionAuthor::Agent,
             // The observer proposes the reports of agents.
             Actor::Controller(name) if name == "observer" => TransitionAuthor::Agent,
@@ -261,7 +268,7 @@ impl ApplyContext<'_> {
     fn actor_name(&self) -> String {
         match self.actor {
             Actor::User => "user".to_owned(),
-            Actor::Person(name) => name.clone(),
+            Actor::Person(name) | Actor::Deployer { name, .. } => name.clone(),
             Actor::Agent(node) => format!("node {}", self.state.node_name(*node)),
             Actor::Controller(name) => name.clone(),
         }

@@ -1,22 +1,28 @@
 //! Decides whether a caller may propose a command.
 //!
 //! Invariant: the `match` over command kinds is exhaustive, so a new kind without a rule does not compile. A deployer
-//! needs permission for an object's stack both before *and* after the change.
+//! is authorized for the spec that *results* from a command, and a service may keep whatever it already has.
 //!
 //! See `skein.v1.access` in the API descriptors for the role that a call requires before its command is known.
 
-use std::collections::BTreeSet;
+mod names;
+mod privileges;
+mod service;
+
+use std::collections::BTreeMap;
 
 use skein_common::{
     ServiceId,
     access::{Caller, Privilege, Role, User},
-    config::ConfigSpec,
-    service::{Mount, MountKind, PortPublishing, STACK_LABEL, ServiceSpec},
+    service::{Generation, STACK_LABEL, ServiceSpec},
 };
 
+use self::names::NameRules;
+pub use self::service::{Exemption, exemptions, foreign_name_warnings, resulting_spec};
 use crate::{
     ClusterState, CommandKind,
-    access::{AccessCommand, Secret},
+    access::AccessCommand,
+    owners::{self, NameKind, Owner},
 };
 
 /// Why a caller is denied. The message states the missing permission.
@@ -27,16 +33,28 @@ pub enum AuthorizationDenied {
         name(*.role), name(*.role)
     )]
     Role { caller: String, role: Role },
+    /// `action` ends with the stack.
+    #[error("{caller} may not {action}: an admin can grant stacks with skein user add")]
+    Stack { caller: String, action: String },
     #[error(
-        "{caller} may not change {object}, which belongs to {}: an admin can grant stacks with skein user add",
-        .stack.as_ref().map_or_else(|| "no stack".to_owned(), |stack| format!("the stack {stack}"))
+        "{caller} may not {action}: deployers can use only objects whose {STACK_LABEL} label is one of their \
+         stacks ({stacks})"
     )]
-    Stack { caller: String, object: String, stack: Option<String> },
+    NoStack { caller: String, action: String, stacks: String },
     #[error(
-        "{caller} may not use {} in service {service}, because that grants privileged access to the node: \
-         an admin can allow {} with skein user add", setting(*.privilege), flag(*.privilege)
+        "{caller} may not use {setting} in service {service}: an admin can allow it by adding --allow {} to \
+         skein user add", flag(*.privilege)
     )]
-    Privilege { caller: String, service: String, privilege: Privilege },
+    Privilege { caller: String, service: String, setting: String, privilege: Privilege },
+    #[error("{caller} may not use {kind} {name}, {reason}")]
+    Name { caller: String, kind: NameKind, name: String, reason: String },
+    #[error("{action} generation {generation}, but {denied}")]
+    EarlierGeneration { action: &'static str, generation: Generation, denied: Box<Self> },
+    #[error(
+        "{caller} may not mount {path}, because a master's data directory contains the cluster key: an admin \
+         can deploy this service"
+    )]
+    MasterData { caller: String, path: String },
     #[error("only masters may issue this command")]
     Internal,
 }
@@ -60,15 +78,10 @@ pub const fn flag(privilege: Privilege) -> &'static str {
         Privilege::Capabilities => "capabilities",
         Privilege::HostNetwork => "host-network",
         Privilege::Sysctls => "sysctls",
-    }
-}
-
-const fn setting(privilege: Privilege) -> &'static str {
-    match privilege {
-        Privilege::BindMounts => "host directories or volumes of other stacks",
-        Privilege::Capabilities => "capabilities",
-        Privilege::HostNetwork => "host ports",
-        Privilege::Sysctls => "sysctls",
+        Privilege::Scheduling => "scheduling",
+        Privilege::ResourceLimits => "resource-limits",
+        Privilege::LogDrivers => "log-drivers",
+        Privilege::MetricSources => "metric-sources",
     }
 }
 
@@ -80,10 +93,12 @@ enum RequiredPermission<'a> {
         id: Option<ServiceId>,
         becomes: Option<&'a ServiceSpec>,
     },
-    /// Something else that belongs to a stack; `None` = to none.
-    Stack {
-        object: String,
-        stack: Option<String>,
+    /// A config or secret, with its stack before and after the command. `None` = it does not exist; empty = no stack.
+    File {
+        kind: NameKind,
+        name: &'a str,
+        before: Option<&'a str>,
+        after: Option<&'a str>,
     },
     /// Only masters and agents issue this command, not users.
     Internal,
@@ -98,17 +113,24 @@ pub fn authorize(
     state: &ClusterState,
     kind: &CommandKind,
 ) -> Result<(), AuthorizationDenied> {
-    let user = match caller {
-        Caller::Anybody | Caller::Root => return Ok(()),
-        Caller::User(user) => user,
-        Caller::Node(_) | Caller::Unknown => return Err(AuthorizationDenied::Internal),
-    };
+    let Some(user) = user_of(caller)? else { return Ok(()) };
     match need(state, kind) {
         RequiredPermission::Internal => Err(AuthorizationDenied::Internal),
         RequiredPermission::Role(role) if user.role >= role => Ok(()),
         RequiredPermission::Role(role) => Err(AuthorizationDenied::Role { caller: user.name.clone(), role }),
-        RequiredPermission::Stack { object, stack } => in_stack(user, object, stack.as_deref()),
-        RequiredPermission::Service { id, becomes } => service(user, state, id, becomes),
+        RequiredPermission::File { .. } | RequiredPermission::Service { .. }
+            if user.role >= Role::Operator =>
+        {
+            Ok(())
+        }
+        RequiredPermission::File { kind, name, before, after } => {
+            change_stack(user, &format!("{kind} {name}"), before, after)?;
+            match (before, after) {
+                (None, Some(stack)) => NameRules::new(user, state, &state.owners(), stack).create(kind, name),
+                _ => Ok(()),
+            }
+        }
+        RequiredPermission::Service { id, .. } => service::authorize(user, state, id, kind),
     }
 }
 
@@ -121,9 +143,57 @@ pub fn authorize_exec(
     state: &ClusterState,
     id: ServiceId,
 ) -> Result<(), AuthorizationDenied> {
+    let Some(user) = user_of(caller)? else { return Ok(()) };
+    // Instances on a lost node can outlive their service.
+    let (name, stack) = state
+        .service(id)
+        .map_or_else(|| (id.to_string(), ""), |one| (one.spec.name.clone(), one.spec.stack()));
+    in_stack(user, &format!("access the containers of service {name}, which belongs to"), stack)
+}
+
+/// Decides whether the caller may add to the backups that are stored under the name of a service.
+///
+/// # Errors
+/// [`AuthorizationDenied`] describes the permission that the caller lacks.
+pub fn authorize_backup(
+    caller: &Caller,
+    state: &ClusterState,
+    id: ServiceId,
+) -> Result<(), AuthorizationDenied> {
+    authorize_restore(caller, state, id, &[])
+}
+
+/// Decides whether the caller may restore a backup of a service, which replaces these volumes.
+///
+/// # Errors
+/// [`AuthorizationDenied`] describes the permission that the caller lacks.
+pub fn authorize_restore(
+    caller: &Caller,
+    state: &ClusterState,
+    id: ServiceId,
+    volumes: &[String],
+) -> Result<(), AuthorizationDenied> {
+    let Some(user) = user_of(caller)?.filter(|user| user.role < Role::Operator) else { return Ok(()) };
+    let Some(spec) = state.service(id).map(|service| &service.spec) else {
+        return authorize_exec(caller, state, id);
+    };
+    in_stack(user, &format!("back up or restore service {}, which belongs to", spec.name), spec.stack())?;
+    let table = state.owners();
+    let rules = NameRules::new(user, state, &table, spec.stack());
+    rules.owns(NameKind::Backup, &spec.name)?;
+    let can_write = |volume: &str| {
+        owners::volumes(spec).any(|(mount, pattern)| {
+            !mount.read_only && mount.options.subpath.is_empty() && owners::may_overlap(&pattern, volume)
+        })
+    };
+    volumes.iter().filter(|volume| !can_write(volume)).try_for_each(|volume| rules.volume(volume))
+}
+
+/// `None` = the caller may do everything.
+fn user_of(caller: &Caller) -> Result<Option<&User>, AuthorizationDenied> {
     match caller {
-        Caller::Anybody | Caller::Root => Ok(()),
-        Caller::User(user) => service(user, state, Some(id), None),
+        Caller::Anybody | Caller::Root => Ok(None),
+        Caller::User(user) => Ok(Some(user)),
         Caller::Node(_) | Caller::Unknown => Err(AuthorizationDenied::Internal),
     }
 }
@@ -133,7 +203,7 @@ pub fn authorize_exec(
 pub fn object(state: &ClusterState, kind: &CommandKind) -> String {
     let node = |id| format!("node {}", state.node_name(id));
     match (need(state, kind), kind) {
-        (RequiredPermission::Stack { object, .. }, _) => object,
+        (RequiredPermission::File { kind, name, .. }, _) => format!("{kind} {name}"),
         (RequiredPermission::Service { id, becomes }, _) => {
             let present = id.and_then(|id| state.service(id)).map(|service| service.spec.name.as_str());
             format!("service {}", present.or(becomes.map(|spec| spec.name.as_str())).unwrap_or_default())
@@ -157,7 +227,7 @@ pub fn object(state: &ClusterState, kind: &CommandKind) -> String {
     }
 }
 
-fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> RequiredPermission<'a> {
+fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermission<'a> {
     match kind {
         CommandKind::CreateService { id: _, spec } => {
             RequiredPermission::Service { id: None, becomes: Some(spec) }
@@ -172,14 +242,25 @@ fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> RequiredPermission<'
         | CommandKind::ControlSchedule { id, .. } => {
             RequiredPermission::Service { id: Some(*id), becomes: None }
         }
-        CommandKind::CreateConfig { id: _, spec } => config(spec),
+        CommandKind::CreateConfig { id: _, spec } => RequiredPermission::File {
+            kind: NameKind::Config,
+            name: &spec.name,
+            before: None,
+            after: Some(stack_of(&spec.labels)),
+        },
         CommandKind::DeleteConfig { id } => match state.config(*id) {
-            Some(known) => config(&known.spec),
+            Some(known) => RequiredPermission::File {
+                kind: NameKind::Config,
+                name: &known.spec.name,
+                before: Some(stack_of(&known.spec.labels)),
+                after: None,
+            },
             // The command is rejected anyway.
             None => RequiredPermission::Role(Role::Deployer),
         },
         CommandKind::UpdateNode { .. }
         | CommandKind::DeleteNode { .. }
+        | CommandKind::SetOwner { .. }
         | CommandKind::ConfigureCluster { .. }
         | CommandKind::Rebalance { .. }
         | CommandKind::StopRebalance
@@ -207,7 +288,8 @@ fn need<'a>(state: &ClusterState, kind: &'a CommandKind) -> RequiredPermission<'
     }
 }
 
-fn access(state: &ClusterState, command: &AccessCommand) -> RequiredPermission<'static> {
+fn access<'a>(state: &'a ClusterState, command: &'a AccessCommand) -> RequiredPermission<'a> {
+    let owner = |name| state.access.secrets.get(name).map(|secret| stack_of(&secret.labels));
     match command {
         AccessCommand::SetUser { .. }
         | AccessCommand::DeleteUser { .. }
@@ -217,17 +299,16 @@ fn access(state: &ClusterState, command: &AccessCommand) -> RequiredPermission<'
         | AccessCommand::ReplaceClusterKey { .. }
         | AccessCommand::SetUnlockKey { .. } => RequiredPermission::Role(Role::Admin),
         AccessCommand::SetSecret { name, labels, .. } => {
-            let present = state.access.secrets.get(name).map(|secret| stack_of(secret));
-            let stack = present.unwrap_or_else(|| labels.get(STACK_LABEL).cloned());
-            // Secrets of a stack are named STACK_NAME, as configs are. Another stack may refer to any other name.
-            let stack = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
-            let stays = labels.get(STACK_LABEL).is_none_or(|new| Some(new) == stack.as_ref());
-            RequiredPermission::Stack { object: format!("secret {name}"), stack: stack.filter(|_| stays) }
+            // Without labels, an existing secret keeps its own.
+            let after = owner(name).filter(|_| labels.is_empty()).or(Some(stack_of(labels)));
+            RequiredPermission::File { kind: NameKind::Secret, name, before: owner(name), after }
         }
-        AccessCommand::DeleteSecret { name } => {
-            let stack = state.access.secrets.get(name).and_then(|secret| stack_of(secret));
-            RequiredPermission::Stack { object: format!("secret {name}"), stack }
-        }
+        AccessCommand::DeleteSecret { name } => RequiredPermission::File {
+            kind: NameKind::Secret,
+            name,
+            before: owner(name).or(Some("")),
+            after: None,
+        },
         // Masters propose these after they have checked the token or the key of the caller.
         AccessCommand::Login { .. }
         | AccessCommand::JoinNode { .. }
@@ -236,376 +317,35 @@ fn access(state: &ClusterState, command: &AccessCommand) -> RequiredPermission<'
     }
 }
 
-fn stack_of(secret: &Secret) -> Option<String> {
-    secret.labels.get(STACK_LABEL).cloned()
+fn stack_of(labels: &BTreeMap<String, String>) -> &str {
+    labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
-fn config(spec: &ConfigSpec) -> RequiredPermission<'static> {
-    let stack = spec.labels.get(STACK_LABEL).cloned();
-    RequiredPermission::Stack { object: format!("config {}", spec.name), stack }
-}
-
-fn in_stack(user: &User, object: String, stack: Option<&str>) -> Result<(), AuthorizationDenied> {
-    if user.deploys(stack) {
-        Ok(())
-    } else {
-        Err(AuthorizationDenied::Stack { caller: user.name.clone(), object, stack: stack.map(str::to_owned) })
-    }
-}
-
-fn service(
+/// Requires an object's stack both before and after a change, so that it cannot be moved into or out of another stack.
+fn change_stack(
     user: &User,
-    state: &ClusterState,
-    id: Option<ServiceId>,
-    becomes: Option<&ServiceSpec>,
+    object: &str,
+    before: Option<&str>,
+    after: Option<&str>,
 ) -> Result<(), AuthorizationDenied> {
-    let present = id.and_then(|id| state.service(id)).map(|service| service.spec.as_ref());
-    for spec in present.into_iter().chain(becomes) {
-        let stack = Some(spec.stack()).filter(|stack| !stack.is_empty());
-        in_stack(user, format!("service {}", spec.name), stack)?;
+    if let Some(stack) = before {
+        in_stack(user, &format!("change {object}, which belongs to"), stack)?;
     }
-    let Some(spec) = becomes.filter(|_| user.role < Role::Operator) else { return Ok(()) };
-    secrets(user, state, present, spec)?;
-    // Settings that an operator gave the service may stay, exactly as they are.
-    let missing = privileges(&added(present, spec)).into_iter().find(|one| !user.privileges.contains(one));
-    match missing {
-        None => Ok(()),
-        Some(privilege) => Err(AuthorizationDenied::Privilege {
-            caller: user.name.clone(),
-            service: spec.name.clone(),
-            privilege,
-        }),
-    }
+    let action = if before.is_some() { format!("move {object} to") } else { format!("create {object} in") };
+    after.map_or(Ok(()), |stack| in_stack(user, &action, stack))
 }
 
-/// The service without the settings that it had before.
-fn added(present: Option<&ServiceSpec>, spec: &ServiceSpec) -> ServiceSpec {
-    let mut added = spec.clone();
-    if let Some(old) = present {
-        added.container.mounts.retain(|mount| !old.container.mounts.contains(mount));
-        added.container.cap_add.retain(|capability| !old.container.cap_add.contains(capability));
-        added.container.sysctls.retain(|name, value| old.container.sysctls.get(name) != Some(value));
-        added.ports.retain(|port| !old.ports.contains(port));
+fn in_stack(user: &User, action: &str, stack: &str) -> Result<(), AuthorizationDenied> {
+    if user.deploys(Some(stack).filter(|stack| !stack.is_empty())) {
+        return Ok(());
     }
-    added
-}
-
-/// A deployer could read a secret by mounting it into a service of its own. A secret that only a route uses, such as a
-/// private key, is not readable in the containers either.
-fn secrets(
-    user: &User,
-    state: &ClusterState,
-    present: Option<&ServiceSpec>,
-    spec: &ServiceSpec,
-) -> Result<(), AuthorizationDenied> {
-    let mounts = |spec: &ServiceSpec, name: &str| {
-        spec.container.configs.iter().any(|mount| mount.secret && mount.config == name)
-    };
-    let had = |name: &str| {
-        present.is_some_and(|old| old.uses_secret(name) && (mounts(old, name) || !mounts(spec, name)))
-    };
-    let mut new =
-        state.access.secrets.values().filter(|secret| spec.uses_secret(&secret.name) && !had(&secret.name));
-    new.try_for_each(|secret| in_stack(user, format!("secret {}", secret.name), stack_of(secret).as_deref()))
-}
-
-/// The service's settings that give its containers privileged access to their node, or to the data of other stacks.
-#[must_use]
-pub fn privileges(spec: &ServiceSpec) -> BTreeSet<Privilege> {
-    let container = &spec.container;
-    let own = format!("{}_", spec.stack());
-    let is_foreign = |mount: &Mount| match mount.kind {
-        MountKind::Bind => true,
-        // Options can mount any directory or device of the node, and other drivers may do the same. A volume whose name
-        // does not start with the stack's name may belong to another stack.
-        MountKind::Volume => {
-            !mount.options.driver_options.is_empty()
-                || !matches!(mount.options.driver.as_str(), "" | "local")
-                || !(mount.source.is_empty() || mount.source.starts_with(&own))
-        }
-        MountKind::Tmpfs => false,
-    };
-    let is_host = |publish: &PortPublishing| matches!(publish, PortPublishing::Host { .. });
-    let found = [
-        (Privilege::BindMounts, container.mounts.iter().any(is_foreign)),
-        (Privilege::Capabilities, !container.cap_add.is_empty()),
-        (Privilege::HostNetwork, spec.ports.iter().any(|port| is_host(&port.publish))),
-        (Privilege::Sysctls, !container.sysctls.is_empty()),
-    ];
-    found.into_iter().filter_map(|(privilege, used)| used.then_some(privilege)).collect()
+    let (caller, action) = (user.name.clone(), format!("{action} {}", Owner::new(stack, None)));
+    if stack.is_empty() {
+        let stacks = user.stacks.iter().cloned().collect::<Vec<_>>().join(", ");
+        return Err(AuthorizationDenied::NoStack { caller, action, stacks });
+    }
+    Err(AuthorizationDenied::Stack { caller, action })
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use skein_common::{
-        ConfigId, NodeId, PoolId,
-        rollout::RolloutControl,
-        service::{MountOptions, PortSpec, Protocol},
-    };
-
-    use super::*;
-    use crate::testing::{Cluster, replicated};
-
-    fn caller(role: Role) -> Caller {
-        let is_deployer = role == Role::Deployer;
-        let stacks = is_deployer.then(|| "shop".to_owned()).into_iter().collect();
-        Caller::User(User { name: "anna".to_owned(), role, stacks, privileges: BTreeSet::new() }.into())
-    }
-
-    fn spec(stack: &str) -> ServiceSpec {
-        let mut spec = replicated(&format!("{stack}_web"), 1);
-        spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
-        spec
-    }
-
-    fn created(cluster: &mut Cluster, number: u64, spec: ServiceSpec) -> ServiceId {
-        let id = ServiceId::from_random(number);
-        let outcome = cluster.apply(CommandKind::CreateService { id, spec: Arc::new(spec) }).outcome;
-        assert!(outcome.is_ok(), "{outcome:?}");
-        id
-    }
-
-    #[test]
-    fn a_deployer_changes_services_of_its_stacks_only() {
-        let mut cluster = Cluster::new(1);
-        let (own, other) = (created(&mut cluster, 1, spec("shop")), created(&mut cluster, 2, spec("bank")));
-        let alone = created(&mut cluster, 3, replicated("alone", 1));
-        let update = |id, spec| CommandKind::UpdateService { id, expected: None, spec: Arc::new(spec) };
-        let create =
-            |spec| CommandKind::CreateService { id: ServiceId::from_random(9), spec: Arc::new(spec) };
-        for (kind, expected) in [
-            (create(spec("shop")), true),
-            (create(spec("bank")), false),
-            (create(replicated("new", 1)), false),
-            (update(own, spec("shop")), true),
-            // A service cannot be taken from one stack into another.
-            (update(own, spec("bank")), false),
-            (update(other, spec("shop")), false),
-            (CommandKind::ScaleService { id: own, expected: None, replicas: 2, stops: true }, true),
-            (CommandKind::ScaleService { id: other, expected: None, replicas: 2, stops: true }, false),
-            (CommandKind::DeleteService { id: alone, expected: None }, false),
-        ] {
-            let allowed = |role| authorize(&caller(role), &cluster.state, &kind).is_ok();
-            assert_eq!(allowed(Role::Deployer), expected, "{kind:?}");
-            assert!(allowed(Role::Operator) && !allowed(Role::Viewer), "{kind:?}");
-        }
-        assert!(authorize_exec(&caller(Role::Deployer), &cluster.state, own).is_ok());
-        assert!(authorize_exec(&caller(Role::Deployer), &cluster.state, other).is_err());
-        assert!(authorize_exec(&caller(Role::Viewer), &cluster.state, own).is_err());
-    }
-
-    #[test]
-    fn each_command_kind_requires_its_minimum_role() {
-        let mut cluster = Cluster::new(1);
-        let config = |number, stack: Option<&str>| CommandKind::CreateConfig {
-            id: ConfigId::from_random(number),
-            spec: Arc::new(ConfigSpec {
-                name: format!("config{number}"),
-                labels: stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())).into_iter().collect(),
-                content: vec![1].into(),
-            }),
-        };
-        for (number, stack, is_own) in [(1, Some("shop"), true), (2, Some("bank"), false), (3, None, false)] {
-            let created_spec = stack.map_or_else(|| replicated("alone", 1), spec);
-            let id = created(&mut cluster, number, created_spec);
-            let create_config = config(number, stack);
-            cluster.apply(create_config.clone());
-            let expected = None;
-            for kind in [
-                CommandKind::ScaleService { id, expected, replicas: 2, stops: false },
-                CommandKind::DeleteService { id, expected },
-                CommandKind::ControlRollout { id, expected, control: RolloutControl::Pause },
-                CommandKind::RunJob { id, expected, run: id },
-                CommandKind::ControlSchedule { id, expected, suspend: true },
-                create_config,
-                CommandKind::DeleteConfig { id: ConfigId::from_random(number) },
-            ] {
-                let least = if is_own { Role::Deployer } else { Role::Operator };
-                check_least_role(&cluster, &kind, least);
-            }
-        }
-        let (id, node, expected) = (PoolId::from_random(1), NodeId::from_random(1), None);
-        for kind in [
-            CommandKind::UpdateNode {
-                id: node,
-                expected,
-                availability: None,
-                labels: None,
-                drain_within: None,
-            },
-            CommandKind::DeleteNode { id: node, expected, force: true },
-            CommandKind::ConfigureCluster { expected, config: Arc::default() },
-            CommandKind::StopRebalance,
-            CommandKind::ScalePool { id, expected, size: None },
-            CommandKind::DeletePool { id, expected, force: true },
-            CommandKind::ConfigureAlerts { expected, config: Arc::default() },
-        ] {
-            check_least_role(&cluster, &kind, Role::Operator);
-        }
-        let digest = skein_common::access::Digest([1; 32]);
-        for command in [
-            AccessCommand::DeleteUser { name: "anna".to_owned() },
-            AccessCommand::RevokeToken { digest },
-            AccessCommand::RequireTls,
-            AccessCommand::SetUnlockKey { cluster_key: None, unlock_key: None },
-        ] {
-            check_least_role(&cluster, &CommandKind::Access(command), Role::Admin);
-        }
-    }
-
-    /// Checks that this role may propose the command, and no lower one.
-    fn check_least_role(cluster: &Cluster, kind: &CommandKind, least: Role) {
-        for role in [Role::Viewer, Role::Deployer, Role::Operator, Role::Admin] {
-            let is_allowed = authorize(&caller(role), &cluster.state, kind).is_ok();
-            assert_eq!(is_allowed, role >= least, "{role:?} {kind:?}");
-        }
-    }
-
-    #[test]
-    fn deployer_cannot_gain_privileged_node_access() {
-        let mut cluster = Cluster::new(1);
-        let mount = |kind, driver_options: &[(&str, &str)]| Mount {
-            kind,
-            source: "/".to_owned(),
-            target: "/host".to_owned(),
-            read_only: false,
-            options: MountOptions {
-                driver_options: driver_options.iter().map(|&(k, v)| (k.into(), v.into())).collect(),
-                ..MountOptions::default()
-            },
-        };
-        let with = |change: &dyn Fn(&mut ServiceSpec)| {
-            let mut spec = spec("shop");
-            change(&mut spec);
-            spec
-        };
-        let host = PortSpec {
-            container_port: 80,
-            protocol: Protocol::Tcp,
-            publish: PortPublishing::Host { port: 80 },
-        };
-        let cases = [
-            (with(&|spec| spec.container.mounts = vec![mount(MountKind::Bind, &[])]), Privilege::BindMounts),
-            (
-                with(&|spec| {
-                    spec.container.mounts = vec![mount(MountKind::Volume, &[("device", "/dev/sda")])];
-                }),
-                Privilege::BindMounts,
-            ),
-            (with(&|spec| spec.container.cap_add = vec!["SYS_ADMIN".to_owned()]), Privilege::Capabilities),
-            (with(&|spec| spec.ports = vec![host]), Privilege::HostNetwork),
-            (
-                with(&|spec| {
-                    drop(spec.container.sysctls.insert("net.core.somaxconn".to_owned(), "9".to_owned()));
-                }),
-                Privilege::Sysctls,
-            ),
-        ];
-        for (spec, privilege) in cases {
-            let id = ServiceId::from_random(9);
-            let create = CommandKind::CreateService { id, spec: Arc::new(spec.clone()) };
-            let Err(AuthorizationDenied::Privilege { privilege: missing, .. }) =
-                authorize(&caller(Role::Deployer), &cluster.state, &create)
-            else {
-                panic!("{privilege:?} was not noticed");
-            };
-            assert_eq!(missing, privilege);
-            let Caller::User(mut user) = caller(Role::Deployer) else { unreachable!() };
-            std::sync::Arc::make_mut(&mut user).privileges.insert(privilege);
-            assert!(authorize(&Caller::User(user), &cluster.state, &create).is_ok());
-        }
-        // An operator mounted a host directory into the service; its deployer may still update the image.
-        let folder = with(&|spec| spec.container.mounts = vec![mount(MountKind::Bind, &[])]);
-        let id = created(&mut cluster, 1, folder.clone());
-        let mut newer = folder;
-        newer.container.image = "web:2".to_owned();
-        let update = |spec: &ServiceSpec| {
-            let update = CommandKind::UpdateService { id, expected: None, spec: Arc::new(spec.clone()) };
-            authorize(&caller(Role::Deployer), &cluster.state, &update)
-        };
-        assert!(update(&newer).is_ok());
-        newer.container.mounts[0].source = "/etc".to_owned();
-        assert!(update(&newer).is_err(), "another folder is another matter");
-        for (volume, expected) in [("shop_data", true), ("bank_data", false)] {
-            let mut spec = spec("shop");
-            spec.container.mounts =
-                vec![Mount { source: volume.to_owned(), ..mount(MountKind::Volume, &[]) }];
-            assert_eq!(update(&spec).is_ok(), expected, "{volume}");
-        }
-    }
-
-    #[test]
-    fn secrets_and_configs_belong_to_stacks() {
-        let mut cluster = Cluster::new(1);
-        let set = |name: &str, stack: &str| {
-            CommandKind::Access(AccessCommand::SetSecret {
-                id: ConfigId::from_random(5),
-                name: name.to_owned(),
-                labels: std::collections::BTreeMap::from([(STACK_LABEL.to_owned(), stack.to_owned())]),
-                sealed: vec![1].into(),
-                fingerprint: skein_common::access::Digest([1; 32]),
-                create_only: false,
-                cluster_key: None,
-            })
-        };
-        let deployer = caller(Role::Deployer);
-        cluster.apply(set("shop_x_db", "shop_x"));
-        for (name, stack, expected) in [
-            ("shop_db", "shop", true),
-            ("shop_db", "bank", false),
-            // Another stack may refer to this name.
-            ("bank_db", "shop", false),
-            ("db", "shop", false),
-            // The name fits, but the secret belongs to the stack shop_x.
-            ("shop_x_db", "shop", false),
-            ("shop_x_db", "shop_x", false),
-        ] {
-            let allowed = authorize(&deployer, &cluster.state, &set(name, stack)).is_ok();
-            assert_eq!(allowed, expected, "{name} {stack}");
-        }
-        cluster.apply(set("bank_db", "bank"));
-        let mut thief = spec("shop");
-        thief.container.configs = vec![skein_common::config::ConfigMount {
-            config: "bank_db".to_owned(),
-            id: None,
-            target: String::new(),
-            uid: 0,
-            gid: 0,
-            mode: None,
-            template: false,
-            secret: true,
-        }];
-        let create = CommandKind::CreateService { id: ServiceId::from_random(1), spec: Arc::new(thief) };
-        assert!(
-            authorize(&deployer, &cluster.state, &create).is_err(),
-            "it would read another stack's secret"
-        );
-        assert!(authorize(&caller(Role::Operator), &cluster.state, &create).is_ok());
-    }
-
-    #[test]
-    fn users_and_nodes_cannot_propose_commands_outside_their_role() {
-        let cluster = Cluster::new(1);
-        let observe = CommandKind::Observe { reports: Vec::new() };
-        assert_eq!(
-            authorize(&caller(Role::Admin), &cluster.state, &observe),
-            Err(AuthorizationDenied::Internal)
-        );
-        let node = Caller::Node(NodeId::from_random(1));
-        assert_eq!(
-            authorize(&node, &cluster.state, &CommandKind::StopRebalance),
-            Err(AuthorizationDenied::Internal)
-        );
-        let user = AccessCommand::DeleteUser { name: "anna".to_owned() };
-        let delete = CommandKind::Access(user);
-        assert!(matches!(
-            authorize(&caller(Role::Operator), &cluster.state, &delete),
-            Err(AuthorizationDenied::Role { role: Role::Admin, .. })
-        ));
-        for trusted in [Caller::Root, Caller::Anybody, caller(Role::Admin)] {
-            assert!(authorize(&trusted, &cluster.state, &delete).is_ok());
-        }
-    }
-}
+mod tests;

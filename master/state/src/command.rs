@@ -12,7 +12,12 @@ mod precondition;
 mod recovery;
 pub mod validation;
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::{Deserialize, Deserializer, Serialize};
 use skein_common::{
@@ -32,7 +37,8 @@ use skein_common::{
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
 use crate::{
-    access::AccessCommand, alerts::AlertPass, feature_level::FeatureLevel, volume_backups::VolumeCommand,
+    access::AccessCommand, alerts::AlertPass, feature_level::FeatureLevel, owners::NameKind,
+    volume_backups::VolumeCommand,
 };
 
 pub use self::{
@@ -80,6 +86,11 @@ pub enum Actor {
     User,
     /// A user with this name.
     Person(String),
+    /// A user whose permissions depend on the state, and the revision at which they were checked.
+    Deployer {
+        name: String,
+        authorized_at: Revision,
+    },
     Agent(NodeId),
     /// A controller of the leader, with its name.
     Controller(String),
@@ -157,6 +168,12 @@ pub enum CommandKind {
     /// Rejected while a stored spec refers to the config.
     DeleteConfig {
         id: ConfigId,
+    },
+    /// Assigns a normalized name to these stacks; `None` releases it.
+    SetOwner {
+        kind: NameKind,
+        name: String,
+        stacks: Option<BTreeSet<String>>,
     },
     /// An agent has sent a Hello.
     RegisterNode {
@@ -270,7 +287,7 @@ pub enum CommandKind {
 impl Actor {
     #[must_use]
     pub const fn is_user(&self) -> bool {
-        matches!(self, Self::User | Self::Person(_))
+        matches!(self, Self::User | Self::Person(_) | Self::Deployer { .. })
     }
 }
 
@@ -576,6 +593,7 @@ pub enum ObjectKind {
     User,
     Token,
     Secret,
+    Owner,
 }
 
 impl fmt::Display for ObjectKind {
@@ -593,6 +611,7 @@ impl fmt::Display for ObjectKind {
             Self::User => "user",
             Self::Token => "token",
             Self::Secret => "secret",
+            Self::Owner => "retained owner",
         })
     }
 }

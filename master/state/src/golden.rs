@@ -7,6 +7,7 @@
 mod alerts;
 mod autoscale;
 mod every_kind;
+mod owners;
 mod recovery;
 mod second;
 mod third;

@@ -19,6 +19,7 @@ pub mod feature_level;
 #[cfg(test)]
 mod golden;
 pub mod invariant;
+pub mod owners;
 pub mod recovery;
 pub mod scaling_decision;
 pub mod state;

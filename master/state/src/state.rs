@@ -10,6 +10,7 @@ mod access;
 mod address;
 mod autoscale;
 mod index;
+mod owners;
 mod past_objects;
 mod read;
 mod snapshot_format;
@@ -42,6 +43,7 @@ use crate::{
     alerts::AlertingState,
     command::{CommandOutcome, Rejection},
     feature_level::FeatureLevel,
+    owners::OwnerTable,
     volume_backups::ReplicaBackups,
 };
 
@@ -76,6 +78,8 @@ pub struct ClusterState {
     pub(crate) pools: OrdMap<PoolId, Arc<Pool>>,
     pub(crate) alerts: Arc<AlertingState>,
     pub(crate) access: Arc<AccessState>,
+    /// Owners that outlive objects, or that an operator has set. Empty below [`FeatureLevel::THIRD`].
+    pub(crate) retained_owners: OwnerTable,
     /// All masters support it.
     pub(crate) level: FeatureLevel,
     pub(crate) index: StateIndexes,

@@ -35,6 +35,10 @@ impl From<Privilege> for v1::Privilege {
             Privilege::Capabilities => Self::Capabilities,
             Privilege::HostNetwork => Self::HostNetwork,
             Privilege::Sysctls => Self::Sysctls,
+            Privilege::Scheduling => Self::Scheduling,
+            Privilege::ResourceLimits => Self::ResourceLimits,
+            Privilege::LogDrivers => Self::LogDrivers,
+            Privilege::MetricSources => Self::MetricSources,
         }
     }
 }
@@ -46,6 +50,10 @@ fn privilege(wire: v1::Privilege) -> Option<Privilege> {
         v1::Privilege::Capabilities => Some(Privilege::Capabilities),
         v1::Privilege::HostNetwork => Some(Privilege::HostNetwork),
         v1::Privilege::Sysctls => Some(Privilege::Sysctls),
+        v1::Privilege::Scheduling => Some(Privilege::Scheduling),
+        v1::Privilege::ResourceLimits => Some(Privilege::ResourceLimits),
+        v1::Privilege::LogDrivers => Some(Privilege::LogDrivers),
+        v1::Privilege::MetricSources => Some(Privilege::MetricSources),
     }
 }
 

@@ -186,8 +186,8 @@ pub async fn roles_are_enforced_and_calls_are_audited() -> Result<()> {
     let with_folder = write(cluster.directory(), "with-folder.yaml", WITH_FOLDER)?;
     for (user, file, stack, reason) in [
         ("vera", &small, "shop", "vera is not allowed to make this call: it requires the role deployer"),
-        ("dana", &small, "bank", "dana may not change service bank_web"),
-        ("dana", &with_folder, "shop", "an admin can allow bind-mounts with skein user add"),
+        ("dana", &small, "bank", "dana may not create service bank_web in the stack bank"),
+        ("dana", &with_folder, "shop", "by adding --allow bind-mounts to skein user add"),
     ] {
         let refused = cluster.skein_as(user, &["stack", "deploy", "-c", file, stack]).await;
         let refused = format!("{:#}", refused.err().with_context(|| format!("{user} deploys {stack}"))?);

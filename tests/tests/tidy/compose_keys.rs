@@ -59,16 +59,11 @@ const PLACES_OF_KEYS: [(&str, &str, &str); 3] = [
 ];
 
 #[rustfmt::skip]
-const PLACES_OF_FIELDS: [(&str, &str, &str); 3] = [
+const PLACES_OF_FIELDS: [(&str, &str, &str); 2] = [
     ("common/src/service/validate", "validate it",
         // Any value is valid, or Docker validates it.
         "removed_environment user stop_signal stop_grace init read_only tty stdin_open cap_add cap_drop \
          groups dns_search dns_options sysctls pull"),
-    ("master/state/src/authorization", "require a privilege for it",
-        // Deployers may set these.
-        "image entrypoint command environment removed_environment user working_dir healthcheck probes \
-         stop_signal stop_grace hostname init read_only tty stdin_open cap_drop groups extra_hosts dns \
-         dns_search dns_options ulimits logging oom_score_adj pull"),
     ("agent/src/runtime/docker", "pass it to Docker",
         // The agent implements these itself.
         "probes configs pull"),

@@ -98,15 +98,24 @@ pub fn print_dry_run(app: &App, stack: &Stack, missing: &MissingFiles) -> Result
     Ok(())
 }
 
-/// Sends all secrets of the stack, and returns the names of those that are new or have new content.
+/// The secrets of a stack that have a new version.
+#[derive(Default)]
+pub struct ChangedSecrets<'a> {
+    /// Not rolled out yet, including those of an interrupted deployment.
+    pub deferred: Vec<&'a ConfigSpec>,
+    /// The names of the others. Masters of version 0.2 roll out every secret immediately.
+    pub rolled_out: Vec<String>,
+}
+
+/// Sends all secrets of the stack without rolling them out, so that each service gets a single new generation.
 ///
 /// # Errors
 /// The first error that the cluster returns. A cluster without a cluster key rejects every secret.
-pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
-    let mut changed = Vec::new();
+pub async fn set_secrets<'a>(app: &App, stack: &'a Stack) -> Result<ChangedSecrets<'a>, Failure> {
+    let mut changed = ChangedSecrets::default();
     for StackFile { spec, .. } in &stack.secrets {
         let is_used = stack.services.iter().any(|service| service.spec.uses_secret(&spec.name));
-        let answer = app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec()).await;
+        let answer = app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec(), true).await;
         let (secret, is_new) = match answer {
             // No service uses this secret, so the stack works without it.
             Err(failure) if !is_used && is_unsupported(&failure) => {
@@ -116,6 +125,11 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
             }
             answer => answer?,
         };
+        if secret.rollout_pending {
+            changed.deferred.push(spec);
+        } else if is_new {
+            changed.rolled_out.push(spec.name.clone());
+        }
         if !is_new {
             continue;
         }
@@ -124,9 +138,19 @@ pub async fn set_secrets(app: &App, stack: &Stack) -> Result<Vec<String>, Failur
             version => format!("secret {} updated to version {version}", spec.name),
         };
         app.print_done(&secret, &sentence)?;
-        changed.push(spec.name.clone());
     }
     Ok(changed)
+}
+
+/// Rolls out deferred secrets to the services that use them but are not part of the deployment.
+///
+/// # Errors
+/// The first error that the cluster returns.
+pub async fn roll_out_secrets(app: &App, deferred: &[&ConfigSpec]) -> Result<(), Failure> {
+    for spec in deferred {
+        app.api.set_secret(&spec.name, spec.labels.clone(), spec.content.to_vec(), false).await?;
+    }
+    Ok(())
 }
 
 /// Replaces the planned etags of services that use one of these secrets, because its new version has changed them.

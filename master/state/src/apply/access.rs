@@ -31,9 +31,24 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> App
         AccessCommand::JoinNode { token, node, name, key } => join_node(step, *token, *node, name, *key),
         AccessCommand::RenewNodeKey { node, next } => renew_key(step, *node, *next),
         AccessCommand::ConfirmNodeKey { node, key } => confirm_key(step, *node, *key),
-        AccessCommand::SetSecret { id, name, labels, sealed, fingerprint, create_only, cluster_key } => {
+        AccessCommand::SetSecret {
+            id,
+            name,
+            labels,
+            sealed,
+            fingerprint,
+            create_only,
+            defer_rollout,
+            cluster_key,
+        } => {
             check_cluster_key(step, *cluster_key)?;
-            let new = NewVersion { id: *id, labels, sealed, fingerprint: *fingerprint };
+            let new = NewVersion {
+                id: *id,
+                labels,
+                sealed,
+                fingerprint: *fingerprint,
+                defer_rollout: *defer_rollout,
+            };
             set_secret(step, name, new, *create_only)
         }
         AccessCommand::DeleteSecret { name } => delete_secret(step, name),
@@ -206,6 +221,7 @@ struct NewVersion<'a> {
     labels: &'a BTreeMap<String, String>,
     sealed: &'a ConfigBytes,
     fingerprint: Digest,
+    defer_rollout: bool,
 }
 
 fn set_secret(
@@ -224,22 +240,30 @@ fn set_secret(
         labels: BTreeMap::new(),
         created_at: now,
         versions: Vec::new(),
+        rollout_pending: false,
     });
     if !new.labels.is_empty() {
         secret.labels.clone_from(new.labels);
     }
     let same = secret.newest().filter(|newest| newest.fingerprint == new.fingerprint).map(|newest| newest.id);
     if let Some(id) = same {
+        let is_due = !new.defer_rollout && std::mem::take(&mut secret.rollout_pending);
         change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
+        if is_due {
+            roll_out_secret(step, name);
+        }
         return Ok(CommandOutcome::Config(id));
     }
     let number = secret.newest().map_or(1, |newest| newest.number + 1);
     secret.versions.retain(|version| !step.state.config_users(version.id).is_empty());
+    secret.rollout_pending = new.defer_rollout && step.state.services().any(|one| one.spec.uses_secret(name));
     let (sealed, fingerprint) = (new.sealed.clone(), new.fingerprint);
     secret.versions.push(SecretVersion { id: new.id, number, set_at: now, sealed, fingerprint });
     change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
     announce(step, "SecretSet", format!("secret {name} set to version {number}"))?;
-    roll_out_secret(step, name);
+    if !new.defer_rollout {
+        roll_out_secret(step, name);
+    }
     Ok(CommandOutcome::Config(new.id))
 }
 
@@ -491,6 +515,7 @@ mod tests {
             sealed: vec![content; 8].into(),
             fingerprint: Digest([content; 32]),
             create_only: false,
+            defer_rollout: false,
             cluster_key: None,
         }
     }

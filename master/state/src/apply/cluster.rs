@@ -8,7 +8,7 @@ use skein_common::{
     event::{EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, check_etag};
+use super::{ApplyCommandResult, ApplyContext, check_etag, owners};
 use crate::{
     command::{CommandOutcome, ObjectKind},
     feature_level::FeatureLevel,
@@ -30,6 +30,7 @@ pub(super) fn form(step: &mut ApplyContext<'_>, id: ClusterId, level: FeatureLev
 pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
         step.state.level = level;
+        owners::derive(step.state);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());
         step.event(EventSeverity::Info, "UpgradeCompleted", EventSubject::Cluster, message);

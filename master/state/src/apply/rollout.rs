@@ -69,7 +69,7 @@ pub(super) fn control(
     check_no_run(step.state, &service)?;
     let name = &service.spec.name;
     if let RolloutControl::Undo { to } = control {
-        let to = to.or_else(|| before(&service)).ok_or_else(|| {
+        let to = to.or_else(|| service.rollback_target()).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
                 format!("service {name} has no earlier generation to roll back to"),
@@ -109,12 +109,6 @@ pub(super) fn control(
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, reason, &service, message);
     Ok(CommandOutcome::Service(id))
-}
-
-/// The rollback target when the user does not specify a generation.
-fn before(service: &Service) -> Option<Generation> {
-    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
-    unfinished.map(|rollout| rollout.from).or_else(|| service.kept.last().copied())
 }
 
 /// `failure`: the reason for an automatic rollback; `None` = a user requested it.

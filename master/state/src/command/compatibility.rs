@@ -7,18 +7,19 @@
 //! To add a command, variant or field that masters of the previous release do not support, return the next level for it
 //! in [`required_level`]. If the command is still meaningful without it, strip it in [`Command::for_level`].
 //!
-//! Invariant: `apply` never checks the level, because any command in the log was already allowed.
+//! Invariant: `apply` never rejects a command for its level, because any command in the log was already allowed.
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
 use skein_common::{
+    access::Privilege,
     config::ConfigMount,
     instance::ReportedStatus,
     service::{ContainerSpec, ServiceSpec},
 };
 
 use super::{Actor, Command, CommandKind};
-use crate::feature_level::FeatureLevel;
+use crate::{access::AccessCommand, feature_level::FeatureLevel};
 
 /// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
 const FIRST_CONFIG_BYTES: usize = 500 * 1024;
@@ -29,6 +30,14 @@ impl Command {
     /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
+        if level < FeatureLevel::THIRD {
+            if let Actor::Deployer { name, .. } = self.actor {
+                self.actor = Actor::Person(name);
+            }
+            if let CommandKind::Access(AccessCommand::SetSecret { defer_rollout, .. }) = &mut self.kind {
+                *defer_rollout = false;
+            }
+        }
         if level >= FeatureLevel::SECOND {
             return self;
         }
@@ -63,8 +72,21 @@ pub fn required_level(command: &Command) -> FeatureLevel {
 
 const fn level_of_actor(actor: &Actor) -> FeatureLevel {
     match actor {
+        Actor::Deployer { .. } => FeatureLevel::THIRD,
         Actor::Person(_) => FeatureLevel::SECOND,
         Actor::User | Actor::Agent(_) | Actor::Controller(_) => FeatureLevel::FIRST,
+    }
+}
+
+const fn level_of_privilege(privilege: Privilege) -> FeatureLevel {
+    match privilege {
+        Privilege::BindMounts | Privilege::Capabilities | Privilege::HostNetwork | Privilege::Sysctls => {
+            FeatureLevel::SECOND
+        }
+        Privilege::Scheduling
+        | Privilege::ResourceLimits
+        | Privilege::LogDrivers
+        | Privilege::MetricSources => FeatureLevel::THIRD,
     }
 }
 
@@ -75,6 +97,11 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
+        CommandKind::SetOwner { kind: _, name: _, stacks: _ }
+        | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,
+        CommandKind::Access(AccessCommand::SetUser { user }) => {
+            user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
+        }
         CommandKind::Access(_)
         | CommandKind::Recovery(_)
         | CommandKind::Volumes(_)

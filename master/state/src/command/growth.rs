@@ -34,6 +34,7 @@ impl CommandKind {
             | Self::ControlRollout { .. }
             | Self::ControlSchedule { .. }
             | Self::DeleteConfig { .. }
+            | Self::SetOwner { .. }
             | Self::RegisterNode { .. }
             | Self::UpdateNode { .. }
             | Self::DeleteNode { .. }

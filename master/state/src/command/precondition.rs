@@ -33,6 +33,8 @@ pub enum Precondition {
     NotAutoscaled,
     /// The services must be as they were when the plan was made.
     StalePlan,
+    /// The service and the owners of its names must be as they were when the command was authorized.
+    StaleAuthorization,
     /// No other node may have the same name or data directory.
     NodeConflict,
     /// The token must be known, of the right kind, and neither expired nor exhausted.
@@ -42,7 +44,7 @@ pub enum Precondition {
 }
 
 impl Precondition {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::Other,
         Self::BeingDeleted,
         Self::Immutable,
@@ -56,6 +58,7 @@ impl Precondition {
         Self::Busy,
         Self::NotAutoscaled,
         Self::StalePlan,
+        Self::StaleAuthorization,
         Self::NodeConflict,
         Self::InvalidToken,
         Self::StaleKey,
@@ -78,6 +81,7 @@ impl Precondition {
             Self::Busy => "BUSY",
             Self::NotAutoscaled => "NOT_AUTOSCALED",
             Self::StalePlan => "STALE_PLAN",
+            Self::StaleAuthorization => "STALE_AUTHORIZATION",
             Self::NodeConflict => "NODE_CONFLICT",
             Self::InvalidToken => "INVALID_TOKEN",
             Self::StaleKey => "STALE_KEY",

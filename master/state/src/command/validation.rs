@@ -20,7 +20,7 @@ use skein_common::{
 };
 
 use super::{CommandKind, Rejection};
-use crate::access::AccessCommand;
+use crate::{access::AccessCommand, owners};
 
 /// The same limit applies to a service's spec.
 const MAX_REPLICAS: u32 = 100_000;
@@ -45,6 +45,7 @@ impl CommandKind {
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.violations(),
             Self::ScaleService { replicas: count, .. } => replicas(*count),
             Self::CreateConfig { spec, .. } => spec.violations(),
+            Self::SetOwner { kind, name, stacks: Some(stacks) } => owners::violations(*kind, name, stacks),
             Self::RegisterNode { description, .. } => node_description(description),
             Self::UpdateNode { availability, labels, drain_within, .. } => {
                 node_update(*availability, labels.as_ref(), *drain_within)
@@ -63,6 +64,7 @@ impl CommandKind {
             | Self::RunJob { .. }
             | Self::ControlSchedule { .. }
             | Self::DeleteConfig { .. }
+            | Self::SetOwner { stacks: None, .. }
             | Self::DeleteNode { .. }
             | Self::Rebalance { .. }
             | Self::StopRebalance

@@ -65,6 +65,7 @@ fn access() -> Vec<AccessCommand> {
             sealed: sealed(),
             fingerprint,
             create_only: true,
+            defer_rollout: false,
             cluster_key: Some(digest(5)),
         },
         AccessCommand::DeleteSecret { name: "password".to_owned() },

@@ -432,6 +432,18 @@ impl ClusterState {
 }
 
 impl Service {
+    /// The generation that an unfinished rollout replaces.
+    #[must_use]
+    pub fn rolls_out_from(&self) -> Option<Generation> {
+        self.rollout.as_ref().filter(|rollout| rollout.is_in_progress()).map(|rollout| rollout.from)
+    }
+
+    /// The rollback target when the user does not specify a generation.
+    #[must_use]
+    pub fn rollback_target(&self) -> Option<Generation> {
+        self.rolls_out_from().or_else(|| self.kept.last().copied())
+    }
+
     /// Whether this is a job with a run in progress.
     #[must_use]
     pub fn runs_now(&self) -> bool {

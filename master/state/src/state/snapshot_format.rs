@@ -18,7 +18,11 @@ use skein_common::{
 
 use super::{ClusterSettings, ClusterState, DemandHistory, RecordedRequest, Service, WrittenObjects};
 use crate::{
-    access::AccessState, alerts::AlertingState, feature_level::FeatureLevel, volume_backups::ReplicaBackups,
+    access::AccessState,
+    alerts::AlertingState,
+    feature_level::FeatureLevel,
+    owners::{NameKind, Owner},
+    volume_backups::ReplicaBackups,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -50,6 +54,8 @@ pub(super) struct Stored {
     alerts: Arc<AlertingState>,
     #[serde(default)]
     access: Arc<AccessState>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    owners: Vec<((NameKind, String), Owner)>,
     #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
     level: FeatureLevel,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,6 +95,7 @@ impl From<ClusterState> for Stored {
             pools: state.pools.values().cloned().collect(),
             alerts: state.alerts,
             access: state.access,
+            owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
         }
@@ -111,6 +118,7 @@ impl From<Stored> for ClusterState {
         };
         // Specs and nodes come first, because the indexes of instances refer to them.
         state.specs.extend(stored.specs.into_iter().map(|s| ((s.service, s.generation), s.spec)));
+        state.retained_owners.0.extend(stored.owners);
         state.pools.extend(stored.pools.into_iter().map(|pool| (pool.id, pool)));
         stored.configs.into_iter().for_each(|config| state.put_config(config));
         stored.services.into_iter().for_each(|service| state.put_service(service));

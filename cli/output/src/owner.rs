@@ -1,0 +1,54 @@
+//! Table rows for the owners of names, and for exemptions.
+
+use serde_json::Value;
+use skein_common::Timestamp;
+use skein_proto::v1::{Exemption, Owner};
+
+use super::{Column, TableRow, column, json, text};
+
+/// `host shop.example belongs to blog, shop`.
+pub fn ownership(owner: &Owner) -> String {
+    let (kind, name) = (kind(owner), &owner.name);
+    if owner.stacks.is_empty() {
+        return format!("{kind} {name} is reserved for operators");
+    }
+    format!("{kind} {name} belongs to {}", owner.stacks.join(", "))
+}
+
+fn kind(owner: &Owner) -> String {
+    text::enum_word(owner.kind().as_str_name(), "NAME_KIND_")
+}
+
+impl TableRow for Owner {
+    const COLUMNS: &'static [Column] = &[column("KIND"), column("NAME"), column("STACKS"), column("OWNED")];
+
+    fn cells(&self, _now: Timestamp) -> Vec<String> {
+        let stacks = if self.stacks.is_empty() { "(operators)".to_owned() } else { self.stacks.join(",") };
+        let duration = if self.retained { "until released" } else { "while in use" };
+        vec![kind(self), self.name.clone(), stacks, duration.to_owned()]
+    }
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("Owner", self)
+    }
+}
+
+impl TableRow for Exemption {
+    const COLUMNS: &'static [Column] = &[column("OBJECT"), column("IF CREATED AGAIN")];
+
+    fn cells(&self, _now: Timestamp) -> Vec<String> {
+        vec![self.object.clone(), self.denial.clone()]
+    }
+
+    fn name(&self) -> String {
+        self.object.clone()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("Exemption", self)
+    }
+}

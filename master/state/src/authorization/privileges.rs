@@ -1,0 +1,239 @@
+//! Classifies every field of a service spec as harmless or as requiring a privilege.
+//!
+//! Invariant: the patterns here have no `..`, so a new field does not compile until it is classified. Open sets of
+//! values, such as log drivers and ulimits, have allowlists. A field is harmless if it affects only the service's own
+//! containers and traffic, or consumes capacity as any container can.
+
+use skein_common::{
+    access::Privilege,
+    config::ConfigMount,
+    placeholder,
+    placement::{Affinity, DEFAULT_PRIORITY, PlacementPolicy},
+    service::{
+        AutoscalePolicy, BackupPolicy, BalancePolicy, ContainerSpec, DEFAULT_PIDS, JobPolicy, LoggingConfig,
+        MetricSource, Mount, PortPublishing, PortSpec, Probe, ProbeTest, Probes, ResourceRequirements, Route,
+        RouteTls, ServiceMode, ServiceSpec, Ulimit,
+    },
+};
+
+/// Each instance costs the masters memory, even if it never fits on a node.
+const MAX_INSTANCES: u32 = 1_000;
+/// The kernel's default `fs.nr_open`.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+/// Limits that Docker leaves unlimited, or whose resource the container's cgroup accounts for.
+const HARMLESS_ULIMITS: [&str; 10] =
+    ["as", "core", "cpu", "data", "fsize", "locks", "nproc", "rss", "rttime", "stack"];
+/// Other drivers connect from the node's network, read its files or use its credentials.
+const LOCAL_LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
+const HARMLESS_LOG_OPTIONS: [&str; 9] =
+    ["compress", "env", "env-regex", "labels", "labels-regex", "max-file", "max-size", "mode", "tag"];
+
+/// A setting that requires a privilege.
+#[derive(Debug)]
+pub(super) struct PrivilegedSetting<'a> {
+    pub privilege: Privilege,
+    pub description: String,
+    extent: Extent<'a>,
+}
+
+/// What a setting grants, beyond its description.
+#[derive(Debug, PartialEq, Eq)]
+enum Extent<'a> {
+    Described,
+    /// Any amount of the named quantity up to this one.
+    UpTo(&'a str, u64),
+    Mount(&'a Mount),
+    Logging(&'a LoggingConfig),
+    Source(&'a MetricSource),
+}
+
+impl PrivilegedSetting<'_> {
+    /// Whether a service that has this setting gains nothing from the other one.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        match (&self.extent, &other.extent) {
+            (Extent::UpTo(name, most), Extent::UpTo(same, amount)) => name == same && amount <= most,
+            (own, new) => own == new && self.description == other.description,
+        }
+    }
+}
+
+struct Classifier<'a>(Vec<PrivilegedSetting<'a>>);
+
+pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'_>> {
+    #[rustfmt::skip]
+    let ServiceSpec {
+        mode, resources, placement, ports, autoscale,
+        // See `Classifier::container` and `harmless_parts`.
+        container: _, balance: _, backup: _, job: _,
+        // See `names`. Aliases resolve only within the stack's domain.
+        name: _, labels: _, routes: _, aliases: _,
+        // These determine when the service's own instances start, stop and are measured.
+        restart: _, update: _, rollback: _, disruption: _, schedule: _, depends_on: _, monitoring_interval: _,
+    } = spec;
+    harmless_parts(spec);
+    let mut found = Classifier(Vec::new());
+    found.container(spec);
+    found.placement(placement);
+    found.instances(match *mode {
+        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::Job { completions, parallelism: 0 } => completions,
+        ServiceMode::Job { completions, parallelism } => completions.min(parallelism),
+        ServiceMode::Global | ServiceMode::GlobalJob => 1,
+    });
+    if let Some(policy) = autoscale {
+        found.autoscale(policy);
+    }
+    let ResourceRequirements { pids, reservation: _, limit: _ } = resources;
+    if let Some(pids) = pids.filter(|pids| *pids > DEFAULT_PIDS) {
+        found.add(
+            Privilege::ResourceLimits,
+            format!("more than {DEFAULT_PIDS} processes"),
+            Extent::UpTo("process limit", pids.into()),
+        );
+    }
+    for PortSpec { publish, protocol, container_port: _ } in ports {
+        match publish {
+            PortPublishing::Host { port } => {
+                found.add(Privilege::HostNetwork, format!("host port {port}/{protocol}"), Extent::Described)
+            }
+            PortPublishing::Ingress { port: _ } => {}
+        }
+    }
+    found.0
+}
+
+impl<'a> Classifier<'a> {
+    fn add(&mut self, privilege: Privilege, description: String, extent: Extent<'a>) {
+        self.0.push(PrivilegedSetting { privilege, description, extent });
+    }
+
+    fn container(&mut self, spec: &'a ServiceSpec) {
+        #[rustfmt::skip]
+        let ContainerSpec {
+            mounts, cap_add, sysctls, ulimits, logging, oom_score_adj,
+            // See `harmless_parts`.
+            configs: _, probes: _,
+            // These take effect inside the container.
+            image: _, pull: _, entrypoint: _, command: _, environment: _, removed_environment: _, labels: _, user: _,
+            groups: _, working_dir: _, healthcheck: _, stop_signal: _, stop_grace: _, hostname: _, init: _,
+            read_only: _, tty: _, stdin_open: _, cap_drop: _, extra_hosts: _, dns: _, dns_search: _, dns_options: _,
+        } = &spec.container;
+        for mount in mounts.iter().filter(|mount| mount.reaches_host()) {
+            let Mount { source, kind: _, target: _, read_only: _, options: _ } = mount;
+            // With its labels filled in, because changing one selects another directory.
+            let description = format!("the host mount {}", placeholder::pattern(spec, source));
+            self.add(Privilege::BindMounts, description, Extent::Mount(mount));
+        }
+        for capability in cap_add {
+            self.add(Privilege::Capabilities, format!("capability {capability}"), Extent::Described);
+        }
+        for (name, value) in sysctls {
+            self.add(Privilege::Sysctls, format!("sysctl {name}={value}"), Extent::Described);
+        }
+        for Ulimit { name, soft, hard } in ulimits {
+            // As in the kernel, -1 becomes the largest value.
+            let amount = soft.cast_unsigned().max(hard.cast_unsigned());
+            let free = if name == "nofile" { MAX_OPEN_FILES } else { 0 };
+            if amount > free && !HARMLESS_ULIMITS.contains(&name.as_str()) {
+                self.add(
+                    Privilege::ResourceLimits,
+                    format!("ulimit {name}={hard}"),
+                    Extent::UpTo(name, amount),
+                );
+            }
+        }
+        if *oom_score_adj < 0 {
+            let extent = Extent::UpTo("OOM protection", oom_score_adj.unsigned_abs().into());
+            self.add(Privilege::ResourceLimits, format!("oom_score_adj {oom_score_adj}"), extent);
+        }
+        if let Some(config @ LoggingConfig { driver, options }) = logging {
+            if !LOCAL_LOG_DRIVERS.contains(&driver.as_str()) {
+                self.add(Privilege::LogDrivers, format!("log driver {driver}"), Extent::Logging(config));
+            } else if let Some(option) =
+                options.keys().find(|key| !HARMLESS_LOG_OPTIONS.contains(&key.as_str()))
+            {
+                self.add(Privilege::LogDrivers, format!("log option {option}"), Extent::Logging(config));
+            }
+        }
+    }
+
+    fn placement(&mut self, policy: &PlacementPolicy) {
+        #[rustfmt::skip]
+        let PlacementPolicy {
+            priority, tolerations,
+            // See `names`.
+            affinities: _,
+            // These narrow the choice of nodes.
+            constraints: _, strategy: _, max_replicas_per_node: _, spread: _, preferences: _, generic: _,
+        } = policy;
+        if *priority > DEFAULT_PRIORITY {
+            let description = format!("priority {priority} (above {DEFAULT_PRIORITY})");
+            self.add(
+                Privilege::Scheduling,
+                description,
+                Extent::UpTo("scheduling priority", (*priority).into()),
+            );
+        }
+        for toleration in tolerations {
+            self.add(Privilege::Scheduling, format!("toleration {toleration}"), Extent::Described);
+        }
+    }
+
+    fn autoscale(&mut self, policy: &'a AutoscalePolicy) {
+        #[rustfmt::skip]
+        let AutoscalePolicy {
+            max, sources,
+            // These choose a number up to `max`.
+            min: _, mode: _, targets: _, capacity_milli: _, combination: _, tolerance_up_permille: _,
+            tolerance_down_permille: _, up: _, down: _, cooldown: _, burst: _, activation: _, warm_up: _, floors: _,
+            forecast: _,
+        } = policy;
+        self.instances(*max);
+        for (name, source) in sources {
+            self.add(
+                Privilege::MetricSources,
+                format!("an external source for metric {name}"),
+                Extent::Source(source),
+            );
+        }
+    }
+
+    fn instances(&mut self, count: u32) {
+        if count > MAX_INSTANCES {
+            self.add(
+                Privilege::ResourceLimits,
+                format!("more than {MAX_INSTANCES} instances"),
+                Extent::UpTo("instance count", count.into()),
+            );
+        }
+    }
+}
+
+/// A compile-time check of the parts that agents and masters act on, and that need no privilege. They address only the
+/// service's own instances, or names that `names` checks.
+#[rustfmt::skip]
+fn harmless_parts(spec: &ServiceSpec) {
+    let BalancePolicy {
+        mode: _, algorithm: _, ejection: _, slow_start: _, limits: _, retries: _, timeouts: _, upstream: _,
+        send_proxy: _, proxy_from: _, forwarded_from: _, weights: _, canary_permille: _, check: _, affinity: _,
+        prefer: _, access_log: _,
+    } = spec.balance;
+    let JobPolicy { backoff_limit: _, active_deadline: _, ttl_after_finished: _, gang: _ } = spec.job;
+    if let Some(policy) = spec.backup.as_deref() {
+        let BackupPolicy { cron: _, time_zone: _, volumes: _, keep: _, method: _, on_node_loss: _, unfenced: _ } = policy;
+    }
+    for Route { tls, host: _, path: _, port: _, listen: _, request_timeout: _ } in &spec.routes {
+        let (None | Some(RouteTls { certificate: _, key: _, redirect_from: _ })) = tls;
+    }
+    for Affinity { service: _, key: _, direction: _, weight: _ } in &spec.placement.affinities {}
+    for file in &spec.container.configs {
+        let ConfigMount { config: _, id: _, target: _, uid: _, gid: _, mode: _, template: _, secret: _ } = file;
+    }
+    let Probes { startup, readiness, liveness } = &spec.container.probes;
+    for probe in [startup, readiness, liveness].into_iter().flatten() {
+        let Probe { test, interval: _, timeout: _, retries: _, successes: _, start_period: _, start_interval: _ } =
+            &**probe;
+        let (ProbeTest::Http { port: _, path: _, headers: _ } | ProbeTest::Tcp { port: _ }
+            | ProbeTest::Grpc { port: _, service: _ } | ProbeTest::Exec(_)) = test;
+    }
+}

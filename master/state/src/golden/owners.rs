@@ -1,0 +1,59 @@
+//! Owners, deferred rollouts of secrets and the privileges of version 0.3.
+
+use std::sync::Arc;
+
+use skein_common::{
+    ConfigId, Revision,
+    access::{Digest, Privilege, Role, User},
+};
+
+use super::golden;
+use crate::{
+    Command, CommandKind, FeatureLevel,
+    access::AccessCommand,
+    command::{Actor, required_level},
+    owners::NameKind,
+};
+
+fn commands() -> Vec<Command> {
+    let privileges =
+        [Privilege::Scheduling, Privilege::ResourceLimits, Privilege::LogDrivers, Privilege::MetricSources]
+            .into();
+    let user =
+        User { name: "ann".to_owned(), role: Role::Deployer, stacks: ["shop".to_owned()].into(), privileges };
+    let secret = AccessCommand::SetSecret {
+        id: ConfigId::from_random(1),
+        name: "shop_key".to_owned(),
+        labels: [].into(),
+        sealed: b"sealed".to_vec().into(),
+        fingerprint: Digest([2; 32]),
+        create_only: false,
+        defer_rollout: true,
+        cluster_key: None,
+    };
+    let share = CommandKind::SetOwner {
+        kind: NameKind::Host,
+        name: "a.example".to_owned(),
+        stacks: Some(user.stacks.clone()),
+    };
+    let deployer = Actor::Deployer { name: "ann".to_owned(), authorized_at: Revision(7) };
+    vec![
+        Command::by(deployer, CommandKind::DeleteConfig { id: ConfigId::from_random(1) }),
+        Command::by(Actor::User, CommandKind::Access(secret)),
+        Command::by(Actor::User, CommandKind::Access(AccessCommand::SetUser { user: Arc::new(user) })),
+        Command::by(Actor::User, share),
+    ]
+}
+
+#[test]
+fn commands_load() {
+    let bytes = golden("owner-commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
+    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+}
+
+#[test]
+fn deployments_work_during_an_upgrade_but_grants_wait() {
+    assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
+    let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
+    assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [2, 2, 3, 3]);
+}
