@@ -67,11 +67,13 @@ receivers:
       from: Skein <skein@example.org>
       to: [team@example.org]
       username: skein
-      password_file: /etc/skein/mail-password
+      # Or password_secret: mail_password, after skein secret set mail_password
+      password_file: /etc/skein/credentials/mail-password
   - name: pager
     webhook:
       url: https://pager.example.org/hook
       headers:
+        # Or "Bearer {{secret:pager_token}}", after skein secret set pager_token
         Authorization: Bearer change-me
   - name: alertmanager
     alertmanager:

@@ -578,6 +578,12 @@ impl ApiClient {
         call!(self, RetrySafety::Read, cluster.get_status(v1::GetStatusRequest {}))
     }
 
+    /// Queries another master through the connected one.
+    pub async fn member_status(&self, name: &str) -> Result<v1::GetMemberStatusResponse, Failure> {
+        let request = v1::GetMemberStatusRequest { name: name.to_owned() };
+        call!(self, RetrySafety::Read, cluster.get_member_status(request))
+    }
+
     pub async fn cluster_config(&self) -> Result<v1::GetClusterConfigResponse, Failure> {
         let request = v1::GetClusterConfigRequest { consistency: self.consistency };
         call!(self, RetrySafety::Read, cluster.get_cluster_config(request))

@@ -48,12 +48,24 @@ impl App {
     /// # Errors
     /// When standard output is closed.
     pub fn print_list<T: TableRow>(&self, items: &[T]) -> Result<(), Failure> {
+        self.print_list_at(items, output::text::now())
+    }
+
+    /// Like [`App::print_list`], with ages relative to `now`.
+    ///
+    /// # Errors
+    /// When standard output is closed.
+    pub fn print_list_at<T: TableRow>(
+        &self,
+        items: &[T],
+        now: skein_common::Timestamp,
+    ) -> Result<(), Failure> {
         let format = if self.terminal.quiet && self.format == OutputFormat::Table {
             OutputFormat::Name
         } else {
             self.format
         };
-        Ok(self.terminal.print_list(items, format)?)
+        Ok(self.terminal.print_list_at(items, format, now)?)
     }
 
     /// Prints one object in the format of `-o`.

@@ -321,6 +321,10 @@ impl Failure {
         matches!(self, Self::Refused(refusal) if refusal.code == Code::Aborted)
     }
 
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.code == Code::PermissionDenied)
+    }
+
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.code == Code::NotFound)
     }

@@ -59,7 +59,16 @@ impl Terminal {
     /// # Errors
     /// When standard output is closed or full.
     pub fn print_list<T: TableRow>(&self, items: &[T], format: OutputFormat) -> io::Result<()> {
-        self.print(&output::render(items, format, text::now(), self.width.filter(|_| self.out_is_terminal)))
+        self.print_list_at(items, format, text::now())
+    }
+
+    pub fn print_list_at<T: TableRow>(
+        &self,
+        items: &[T],
+        format: OutputFormat,
+        now: skein_common::Timestamp,
+    ) -> io::Result<()> {
+        self.print(&output::render(items, format, now, self.width.filter(|_| self.out_is_terminal)))
     }
 
     /// Returns once the reader closes standard output, as `head` does. Never returns for a terminal or a file.

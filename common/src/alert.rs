@@ -128,8 +128,11 @@ pub struct EmailTarget {
     pub to: Vec<String>,
     /// Empty = no authentication.
     pub username: String,
-    /// A file on the masters. The cluster state contains no passwords.
+    /// A file in the masters' credentials directory.
     pub password_file: String,
+    /// The name of a secret, instead of a file.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub password_secret: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

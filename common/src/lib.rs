@@ -16,6 +16,7 @@ pub mod cidr;
 pub mod cluster;
 pub mod config;
 pub mod constraint;
+pub mod credential;
 pub mod endpoint;
 pub mod error;
 pub mod event;

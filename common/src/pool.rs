@@ -100,6 +100,9 @@ pub struct ExecProvider {
     pub create: Vec<String>,
     pub delete: Vec<String>,
     pub list: Vec<String>,
+    /// Variables for all three commands. Unlike arguments, they are hidden from other users of the machine.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub environment: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -13,7 +13,10 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::NodeId;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
     current_call,
@@ -24,6 +27,10 @@ use crate::{
 
 /// Timeout for the agent to open its stream.
 const OPENED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a request waits for an agent that is between two sessions, and how often it checks.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Why an agent opened no stream. The text completes a sentence about its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -75,6 +82,38 @@ impl<S> AgentStreams<S> {
         if ask(&session, id) { Ok(stream) } else { Err(StreamOpenError::TooMany { what: self.what }) }
     }
 
+    /// Requests a stream and waits for it. Tolerates a reconnecting agent, as after an election or a key rotation.
+    ///
+    /// # Errors
+    /// When the agent does not reconnect or respond in time, or its inbox is full.
+    pub async fn open(
+        self: &Arc<Self>,
+        node: Option<NodeId>,
+        ask: impl Fn(&Mailbox, String) -> bool,
+    ) -> Result<S, StreamOpenError> {
+        let until = Instant::now() + RECONNECTED_WITHIN;
+        let session = || Some(self.sessions.of(node?)?.session);
+        loop {
+            let asked = session();
+            let closed = async {
+                while session() == asked {
+                    sleep(CHECK_EVERY).await;
+                }
+            };
+            match self.request(node, &ask) {
+                Ok(stream) => tokio::select! {
+                    opened = stream.opened() => return opened,
+                    () = closed => {}
+                },
+                Err(StreamOpenError::NotConnected) => sleep(CHECK_EVERY).await,
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= until {
+                return Err(StreamOpenError::NotConnected);
+            }
+        }
+    }
+
     /// Hands a stream that an agent has opened to the call that waits for it.
     ///
     /// # Errors
@@ -123,7 +162,6 @@ impl<S> Drop for AwaitedStream<S> {
 #[cfg(test)]
 mod tests {
     use skein_common::{SessionId, access::Caller};
-    use tokio::time::Instant;
 
     use super::*;
     use crate::current_call::CallContext;
@@ -183,6 +221,25 @@ mod tests {
         assert_eq!(stream.opened().await, Err(StreamOpenError::Late));
         assert_eq!(began.elapsed(), OPENED_WITHIN);
         assert_eq!(streams.deliver(&id, 1), unknown(&id));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_is_repeated_when_the_agent_reconnects() {
+        let (streams, node) = (streams(), NodeId::from_random(NODE));
+        let next = Arc::new(Mailbox::new(SessionId::from_random(2), node, 1, false));
+        // The first session closes without having sent the request.
+        let ask = |session: &Mailbox, id: String| {
+            if session.session == next.session {
+                streams.deliver(&id, 7).is_ok()
+            } else {
+                streams.sessions.leave(&streams.sessions.of(node).unwrap())
+            }
+        };
+        let mut opening = std::pin::pin!(streams.open(Some(node), ask));
+        assert!(timeout(RECONNECTED_WITHIN / 2, &mut opening).await.is_err());
+        streams.sessions.enter(next.clone()).unwrap();
+        assert_eq!(opening.await, Ok(7));
+        assert_eq!(streams.open(None, ask).await, Err(StreamOpenError::NotConnected));
     }
 
     #[tokio::test]

@@ -132,6 +132,9 @@ struct Settings {
     /// disabled]
     #[arg(long, env = "SKEIN_MASTER_ALERT_PROGRAMS", value_name = "DIR")]
     alert_programs: Option<PathBuf>,
+    /// Directory from which alert receivers can read password files [default: /etc/skein/credentials]
+    #[arg(long, env = "SKEIN_MASTER_CREDENTIALS_DIR", value_name = "DIR")]
+    credentials_dir: Option<PathBuf>,
     /// Directory or s3://BUCKET/PREFIX where the leader stores scheduled backups of the cluster state; use the same
     /// value on every master [default: disabled]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_DIR", value_name = "DIR")]
@@ -263,6 +266,7 @@ impl Settings {
             node_down_after: self.node_down_after.or(other.node_down_after),
             provider_dir: self.provider_dir.or(other.provider_dir),
             alert_programs: self.alert_programs.or(other.alert_programs),
+            credentials_dir: self.credentials_dir.or(other.credentials_dir),
             backup_dir: self.backup_dir.or(other.backup_dir),
             backup_schedule: self.backup_schedule.or(other.backup_schedule),
             backup_endpoint: self.backup_endpoint.or(other.backup_endpoint),
@@ -320,6 +324,8 @@ impl Settings {
         master.upgrade_delay =
             self.upgrade_delay.map_or(master.upgrade_delay, |DurationSetting(delay)| delay);
         master.alert_programs = check_folder("alert-programs", self.alert_programs, &mut wrong);
+        master.credentials_dir = check_folder("credentials-dir", self.credentials_dir, &mut wrong)
+            .unwrap_or(master.credentials_dir);
         master.advertise_api_address = self.advertise_api_address;
         master.provider_dir = check_folder("provider-dir", self.provider_dir, &mut wrong);
         let (Some(api), Some(cluster), true) = (api, cluster, wrong.is_empty()) else {

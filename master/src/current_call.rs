@@ -3,10 +3,14 @@
 //! Invariant: the context is set for every call that passed the access check (`server/access_check.rs`), and only while
 //! its handler runs. Code outside a call, such as the leader's controllers, has no context.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
-use skein_common::{NodeId, access::Caller};
+use serde::{Deserialize, Serialize};
+use skein_common::{
+    NodeId,
+    access::{Caller, Digest, User},
+};
 
 tokio::task_local! {
     static CALL: Arc<CallContext>;
@@ -16,20 +20,48 @@ tokio::task_local! {
 #[derive(Debug)]
 pub struct CallContext {
     pub caller: Caller,
-    /// The object that it changes, for the audit log.
-    object: Mutex<String>,
+    pub origin: CallOrigin,
+    details: Mutex<CallDetails>,
+}
+
+/// Where a call entered the cluster. A master that forwards the call passes this on.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct CallOrigin {
+    pub address: Option<IpAddr>,
+    pub token: Option<Digest>,
+}
+
+/// What a handler reports to the audit log.
+#[derive(Debug, Default)]
+pub struct CallDetails {
+    pub object: String,
+    /// What is done to the object, if the method's name does not say.
+    pub action: String,
+    pub command: Vec<String>,
+    /// The user's new permissions.
+    pub granted: Option<Arc<User>>,
+    /// A login or join token in the request.
+    pub token: Option<Digest>,
+    pub dry_run: bool,
+    /// The leader has handled the call and logged it.
+    pub is_logged_by_leader: bool,
 }
 
 impl CallContext {
     #[must_use]
     pub fn new(caller: Caller) -> Arc<Self> {
-        Arc::new(Self { caller, object: Mutex::default() })
+        Self::with_origin(caller, CallOrigin::default())
     }
 
-    /// Takes the changed object. Call this once, after the handler has returned.
     #[must_use]
-    pub fn take_object(&self) -> String {
-        std::mem::take(&mut self.object.lock())
+    pub fn with_origin(caller: Caller, origin: CallOrigin) -> Arc<Self> {
+        Arc::new(Self { caller, origin, details: Mutex::default() })
+    }
+
+    /// Call this once, after the handler has returned.
+    #[must_use]
+    pub fn take_details(&self) -> CallDetails {
+        std::mem::take(&mut self.details.lock())
     }
 }
 
@@ -55,7 +87,15 @@ pub fn node() -> Option<NodeId> {
 
 /// Records what the current call changes.
 pub fn record_changed_object(object: impl FnOnce() -> String) {
-    let _outside = CALL.try_with(|call| {
-        *call.object.lock() = object();
-    });
+    record(|details| details.object = object());
+}
+
+/// Adds details to the current call's audit line.
+pub fn record(change: impl FnOnce(&mut CallDetails)) {
+    let _outside = CALL.try_with(|call| change(&mut call.details.lock()));
+}
+
+#[must_use]
+pub fn origin() -> CallOrigin {
+    CALL.try_with(|call| call.origin).unwrap_or_default()
 }

@@ -8,6 +8,7 @@
 mod access;
 pub mod agent;
 mod alert;
+mod audit_details;
 mod autoscale;
 mod backup;
 mod balance;
@@ -49,7 +50,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
 use crate::security::Security;
-use crate::{backup::BackupManager, blocking, leadership::LeaderHandle};
+use crate::{backup::BackupManager, blocking, credentials::CredentialReader, leadership::LeaderHandle};
 use exec::ExecCalls;
 use forward_to_leader::Forwarder;
 use logs::LogCalls;
@@ -103,6 +104,7 @@ pub struct ApiParts {
     logs: LogCalls,
     exec: ExecCalls,
     security: Security,
+    credentials: CredentialReader,
     backups: BackupManager,
     backup_senders: backup::BackupStreamLimiter,
 }
@@ -115,11 +117,12 @@ impl ApiParts {
         watches: WatchSpawner,
         security: Security,
         backups: BackupManager,
+        credentials: CredentialReader,
     ) -> Self {
         let forwarder = Forwarder::new(store.clone(), leader.clone(), security.clone());
         let logs = LogCalls::new(store.clone(), forwarder.clone());
         let exec = ExecCalls::new(store.clone(), forwarder.clone());
         let backup_senders = backup::BackupStreamLimiter::default();
-        Self { store, leader, watches, forwarder, logs, exec, security, backups, backup_senders }
+        Self { store, leader, watches, forwarder, logs, exec, security, credentials, backups, backup_senders }
     }
 }

@@ -37,6 +37,7 @@ use crate::{
     measurements::Measurements,
     notify::Notifier,
     pool_join_tokens::PoolJoinTokens,
+    provider::ProviderContext,
     security::Security,
     sessions::{DispatchState, ReportSinks, SessionContext, dispatcher::Dispatcher},
     term_task_group::TermTaskGroup,
@@ -343,7 +344,13 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
     tasks.spawn_vital("sources", |stop| sources::run(store.clone(), autoscaler.clone(), period, stop));
     let grace = config.liveness.grace + config.liveness.heartbeat(store.snapshot().node_count());
     let tokens = PoolJoinTokens::new(store.clone(), config.security.clone());
-    let pools = PoolLoop::new(store.clone(), pools.clone(), config.provider_dir.clone(), tokens, grace);
+    let context = ProviderContext {
+        folder: config.provider_dir.clone(),
+        masters: Vec::new(),
+        tokens: Some(tokens),
+        credentials: config.notifier.credentials.clone(),
+    };
+    let pools = PoolLoop::new(store.clone(), pools.clone(), context, grace);
     tasks.spawn_vital("pools", |stop| pools.run(stop));
     let planner = Planner::new(store.clone(), measurements.clone());
     tasks.spawn_vital("planner", |stop| planner.run(stop));

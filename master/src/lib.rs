@@ -6,12 +6,14 @@
 //! See `master/consensus` for Raft.
 
 pub mod agent_streams;
+pub mod anonymous;
 pub mod backup;
 mod blocking;
 pub mod cluster_metrics;
 pub mod coalescing_stream;
 pub mod config;
 pub mod controllers;
+pub mod credentials;
 pub mod current_call;
 pub mod grpc;
 pub mod http_client;

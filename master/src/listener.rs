@@ -12,7 +12,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -30,7 +30,10 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::security::{HeldKey, Security};
+use crate::{
+    anonymous::{AnonymousBudget, ConnectionAccount, SLICE_BYTES},
+    security::{HeldKey, Security},
+};
 
 /// The first byte of a TLS connection. The HTTP/2 preface starts with `P`.
 const TLS_HANDSHAKE: u8 = 22;
@@ -72,6 +75,8 @@ pub struct Peer {
     /// `None` for this master's local socket.
     pub address: Option<SocketAddr>,
     pub kind: PeerKind,
+    /// `None` if the connection itself proves that the peer is trusted.
+    pub account: Option<Arc<ConnectionAccount>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +99,8 @@ pub struct AcceptedConnection {
     peer: Peer,
     /// Set only for connections between masters.
     key_end: Option<KeyEnd>,
+    /// A slice of anonymous input was just read, so its calls run before the next read.
+    must_yield: bool,
 }
 
 /// Closes a connection a grace period after its cluster key was replaced.
@@ -181,7 +188,7 @@ pub enum PortKind {
 pub fn accept(listener: TcpListener, port: PortKind, security: Security) -> Incoming {
     let (accepted, links) = mpsc::channel(ACCEPTED);
     let accepting = Box::pin(async move {
-        let handshakes = HandshakeLimiter::default();
+        let (handshakes, budget) = (HandshakeLimiter::default(), AnonymousBudget::default());
         loop {
             let (stream, address) = match listener.accept().await {
                 Ok(connection) => connection,
@@ -191,12 +198,23 @@ pub fn accept(listener: TcpListener, port: PortKind, security: Security) -> Inco
                     continue;
                 }
             };
-            let (security, accepted, handshakes) = (security.clone(), accepted.clone(), handshakes.clone());
+            // Over the limit: drop the connection immediately. The client may retry.
+            let Some(turn) = handshakes.begin(address.ip()) else { continue };
+            let (security, accepted, account) =
+                (security.clone(), accepted.clone(), budget.admit(address.ip()));
             tokio::spawn(async move {
-                // Over the limit: drop the connection immediately. The client may retry.
-                let Some(_turn) = handshakes.begin(address.ip()) else { return };
-                match timeout(HANDSHAKE_WITHIN, shake_hands(stream, address, port, &security)).await {
-                    Ok(Ok(link)) => drop(accepted.send(link).await),
+                let _turn = turn;
+                let handshake =
+                    Box::pin(timeout(HANDSHAKE_WITHIN, shake_hands(stream, address, port, &security)));
+                let Some(finished) = account.evicted.run_until_cancelled(handshake).await else { return };
+                match finished {
+                    Ok(Ok(mut link)) => {
+                        let kind = link.peer.kind;
+                        let is_trusted =
+                            kind == PeerKind::Master || (kind == PeerKind::Plain && security.accepts_plain());
+                        link.peer.account = (!is_trusted).then_some(account);
+                        drop(accepted.send(link).await);
+                    }
                     Ok(Err(error)) => {
                         tracing::debug!(%address, error = &error as &dyn std::error::Error, "handshake failed");
                     }
@@ -212,7 +230,7 @@ pub fn accept(listener: TcpListener, port: PortKind, security: Security) -> Inco
 pub fn accept_local(listener: UnixListener) -> Incoming {
     let (accepted, links) = mpsc::channel(ACCEPTED);
     let accepting = Box::pin(async move {
-        let peer = Peer { address: None, kind: PeerKind::Socket };
+        let peer = Peer { address: None, kind: PeerKind::Socket, account: None };
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(RETRY_AFTER).await;
@@ -222,6 +240,7 @@ pub fn accept_local(listener: UnixListener) -> Incoming {
                 stream: TransportStream::Unix(stream),
                 peer: peer.clone(),
                 key_end: None,
+                must_yield: false,
             };
             drop(accepted.send(link).await);
         }
@@ -238,8 +257,9 @@ async fn shake_hands(
     stream.set_nodelay(true)?;
     let link = |stream, kind| AcceptedConnection {
         stream,
-        peer: Peer { address: Some(address), kind },
+        peer: Peer { address: Some(address), kind, account: None },
         key_end: None,
+        must_yield: false,
     };
     let is_tls = security.has_key() && begins_with_tls(&stream).await?;
     match (port, security.api()) {
@@ -311,10 +331,31 @@ impl AsyncRead for AcceptedConnection {
             // Report EOF, as if the peer had closed the connection.
             return Poll::Ready(Ok(()));
         }
-        match &mut self.stream {
-            TransportStream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
-            TransportStream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            TransportStream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
+        let Self { stream, peer, must_yield, .. } = &mut *self;
+        let Some(account) = peer.account.as_ref().filter(|account| account.is_anonymous()) else {
+            return stream.poll_read(context, buffer);
+        };
+        if std::mem::take(must_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        ready!(account.poll_input(context));
+        let mut slice = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(SLICE_BYTES)));
+        ready!(stream.poll_read(context, &mut slice))?;
+        let bytes = slice.filled().len();
+        buffer.advance(bytes);
+        account.charge_input(bytes);
+        *must_yield = true;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl TransportStream {
+    fn poll_read(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            Self::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }

@@ -15,11 +15,15 @@ use futures_util::future::BoxFuture;
 use skein_common::{
     Timestamp,
     alert::{AlertReceiverSpec, ReceiverKind},
+    credential::redact_url,
 };
 use skein_master_metrics::alerting::DueNotification;
 use tokio::time::timeout;
 
-use crate::http_client::{self, HttpCall, HttpError, HttpLimits};
+use crate::{
+    credentials::{CredentialError, CredentialReader},
+    http_client::{self, HttpCall, HttpError, HttpLimits},
+};
 
 /// Maximum size of a receiver's response body, which is ignored.
 const MAX_ANSWER: usize = 64 * 1024;
@@ -37,6 +41,11 @@ pub enum NotifyError {
     Program(#[from] program::ProgramError),
     #[error(transparent)]
     Email(#[from] email::EmailError),
+    #[error(transparent)]
+    Credential(#[from] CredentialError),
+    /// Another error, whose message contained a secret.
+    #[error("{message}")]
+    Scrubbed { message: String, may_have_been_delivered: bool },
 }
 
 impl NotifyError {
@@ -60,7 +69,8 @@ impl NotifyError {
                 !source.is_permanent() && !source.is_transient()
             }
             Self::Late { .. } | Self::Program(program::ProgramError::Late { .. }) => true,
-            Self::Encode(_) | Self::Program(_) | Self::Email(_) => false,
+            Self::Encode(_) | Self::Program(_) | Self::Email(_) | Self::Credential(_) => false,
+            Self::Scrubbed { may_have_been_delivered, .. } => *may_have_been_delivered,
         }
     }
 }
@@ -70,6 +80,7 @@ impl NotifyError {
 pub struct Notifier {
     /// Directory of the executables that receivers may run; `None` allows none.
     pub programs: Option<PathBuf>,
+    pub credentials: CredentialReader,
 }
 
 impl Notifier {
@@ -87,19 +98,31 @@ impl Notifier {
                 return Ok(());
             }
             let within = notice.receiver.timeout.unwrap_or(AlertReceiverSpec::TIMEOUT);
-            let told = self.dispatch(notice, now);
-            timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within }))
+            let (kind, secrets) = self.credentials.resolve(&notice.receiver.kind)?;
+            let told = self.dispatch(&kind, notice, now);
+            timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within })).map_err(|error| {
+                let message = secrets.scrub(&chain(&error));
+                if message == chain(&error) {
+                    return error;
+                }
+                NotifyError::Scrubbed { message, may_have_been_delivered: error.may_have_been_delivered() }
+            })
         })
     }
 
-    async fn dispatch(&self, notice: &DueNotification, now: Timestamp) -> Result<(), NotifyError> {
+    async fn dispatch(
+        &self,
+        kind: &ReceiverKind,
+        notice: &DueNotification,
+        now: Timestamp,
+    ) -> Result<(), NotifyError> {
         let within = notice.receiver.timeout.unwrap_or(AlertReceiverSpec::TIMEOUT);
         let post = |url: &str, headers: &std::collections::BTreeMap<String, String>, body: Vec<u8>| {
             let call = HttpCall::post(url, "application/json", body)
                 .with_bounds(HttpLimits { within, body_bytes: MAX_ANSWER });
             headers.iter().fold(call, |call, (name, value)| call.with_header(name, value))
         };
-        match &notice.receiver.kind {
+        match kind {
             ReceiverKind::Webhook { url, headers } => {
                 send(url, post(url, headers, payload::webhook(notice)?)).await
             }
@@ -112,7 +135,7 @@ impl Notifier {
                 });
                 any(futures_util::future::join_all(calls).await)
             }
-            ReceiverKind::Email(target) => Ok(email::send(target, notice, now).await?),
+            ReceiverKind::Email(target) => Ok(email::send(target, &self.credentials, notice, now).await?),
             ReceiverKind::Exec { command } => {
                 let input = payload::webhook(notice)?;
                 Ok(program::run(self.programs.as_deref(), command, input, within).await?)
@@ -122,13 +145,8 @@ impl Notifier {
 }
 
 async fn send(url: &str, call: HttpCall) -> Result<(), NotifyError> {
-    let failed = |source| NotifyError::Http { url: without_query(url), source };
+    let failed = |source| NotifyError::Http { url: redact_url(url), source };
     http_client::send(call).await.map(drop).map_err(failed)
-}
-
-/// Removes the query of a URL, because it may contain a token.
-fn without_query(url: &str) -> String {
-    url.split('?').next().unwrap_or_default().to_owned()
 }
 
 /// Succeeds if one Alertmanager was reached, because the members of an Alertmanager cluster inform each other.

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use skein_master_consensus::store::Store;
 use skein_master_state::{
     Command, CommandKind,
-    access::{AccessCommand, Token, TokenKind},
+    access::{AccessCommand, JoinRules, Token, TokenKind},
     command::Actor,
 };
 use skein_security::{TokenPurpose, TokenText};
@@ -31,7 +31,7 @@ impl PoolJoinTokens {
 
     /// Creates a single-use token for the node with this name. Returns `None` if the cluster has no cluster key, or if
     /// the token cannot be recorded now, for example because a master running an earlier version does not support it.
-    pub async fn for_node(&self, name: &str, note: &str) -> Option<TokenText> {
+    pub async fn for_node(&self, name: &str, note: &str, allow_rename: bool) -> Option<TokenText> {
         let text = TokenText::generate(TokenPurpose::Join, self.security.cluster_key()?.pin());
         let created_at = self.store.now();
         let token = Arc::new(Token {
@@ -40,6 +40,7 @@ impl PoolJoinTokens {
             note: note.to_owned(),
             created_at,
             expires_at: Some(created_at + VALID_FOR),
+            join: JoinRules::new(allow_rename, self.store.snapshot().level()),
         });
         let kind = CommandKind::Access(AccessCommand::CreateToken { token });
         let command = Command::by(Actor::Controller("join".to_owned()), kind);

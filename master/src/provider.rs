@@ -15,7 +15,10 @@ use skein_common::pool::{PoolSpec, ProviderSpec};
 use skein_master_planner::node_pools::{NodeFailures, ProviderCall, ProviderListing};
 
 use self::{exec::ExecutableProvider, externalgrpc::ExternalGrpc, r#static::StaticPoolProvider};
-use crate::pool_join_tokens::PoolJoinTokens;
+use crate::{
+    credentials::{CredentialError, CredentialReader},
+    pool_join_tokens::PoolJoinTokens,
+};
 
 /// Maximum number of machines of one provider; a longer list is treated as an error.
 const MAX_MACHINES: usize = 10_000;
@@ -41,6 +44,8 @@ pub enum ProviderError {
     Call { method: &'static str, status: String },
     #[error("{0}")]
     Refused(String),
+    #[error(transparent)]
+    Credential(#[from] CredentialError),
 }
 
 /// The operations that a pool's controller uses.
@@ -63,6 +68,7 @@ pub struct ProviderContext {
     pub masters: Vec<String>,
     /// Issues the join token that each new node of a secured cluster needs.
     pub tokens: Option<PoolJoinTokens>,
+    pub credentials: CredentialReader,
 }
 
 /// Creates the provider of a pool.

@@ -7,6 +7,7 @@
 
 mod access_check;
 mod audit;
+mod closing_body;
 mod health;
 pub mod joining;
 mod locked;
@@ -55,6 +56,7 @@ use crate::{
     backup::{BackupManager, BackupPlan},
     cluster_metrics,
     controllers::autoscaler::DEFAULT_PERIOD,
+    credentials::{self, CredentialReader},
     grpc::{Api, ApiParts, watch::WatchSpawner},
     leadership::{self, LeaderHandle, LeadershipSupervisor},
     notify::{Notifier, leaderless},
@@ -66,6 +68,8 @@ const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Maximum decompressed size of a user's request.
 const REQUEST_BYTES: usize = 2 * 1024 * 1024;
+/// The same for methods that do not require a token.
+const PUBLIC_REQUEST_BYTES: usize = 4 * 1024;
 
 /// Limits for a single caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +100,8 @@ pub struct MasterConfig {
     pub metrics_address: Option<SocketAddr>,
     /// Directory of the executables that alert receivers may run; `None` allows none.
     pub alert_programs: Option<PathBuf>,
+    /// The only directory from which alert receivers may read password files.
+    pub credentials_dir: PathBuf,
     /// The `host:port` at which others reach the API; `None` means the listen address.
     pub advertise_api_address: Option<String>,
     /// Names and cluster addresses of all masters of a new cluster, including this one. If empty, this master waits to
@@ -137,6 +143,7 @@ impl MasterConfig {
             cluster_address: anywhere,
             metrics_address: None,
             alert_programs: None,
+            credentials_dir: credentials::DEFAULT_DIRECTORY.into(),
             advertise_api_address: None,
             initial_masters: Vec::new(),
             timing: RaftTiming::default(),
@@ -296,7 +303,10 @@ impl BoundMaster {
         security.enforce_tls_requirement(store.snapshot().access());
         let [stop_roles, stop_servers, stop_cluster] = [(); 3].map(|()| CancellationToken::new());
         let tracker = TaskTracker::new();
-        let notifier = Notifier { programs: self.config.alert_programs.clone() };
+        let credentials =
+            CredentialReader::new(store.clone(), security.clone(), self.config.credentials_dir.clone());
+        let notifier =
+            Notifier { programs: self.config.alert_programs.clone(), credentials: credentials.clone() };
         let backups = BackupManager::new(store.clone(), security.clone(), self.config.backup.clone());
         let (keeper, leader) = self.role_keeper(&store, &notifier, &security, &backups);
         tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
@@ -319,7 +329,8 @@ impl BoundMaster {
             tracker.clone(),
             stop_servers.clone(),
         );
-        let api = Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups));
+        let api =
+            Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups, credentials));
         let (health, health_service) = tonic_health::server::health_reporter();
         let routes = api_routes(&Arc::new(api), limits, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
@@ -430,10 +441,18 @@ impl BoundMaster {
 fn api_routes(api: &Arc<Api>, limits: &ApiLimits, health: HealthServer<impl Health>) -> Routes {
     let bytes = limits.request_bytes;
     let mut routes = Routes::default();
+    macro_rules! public {
+        ($server:expr) => {
+            $server
+                .accept_compressed(CompressionEncoding::Gzip)
+                .max_decoding_message_size(PUBLIC_REQUEST_BYTES)
+        };
+    }
     macro_rules! serve {
         ($($server:ident up to $bytes:expr;)*) => {$(
             let server = $server::from_arc(api.clone()).accept_compressed(CompressionEncoding::Gzip);
             routes = routes.with(server.max_decoding_message_size($bytes));
+            routes = routes.with_public_methods(public!($server::from_arc(api.clone())));
         )*};
     }
     serve! {
@@ -464,11 +483,11 @@ fn api_routes(api: &Arc<Api>, limits: &ApiLimits, health: HealthServer<impl Heal
         .max_encoding_message_size(skein_proto::MAX_MESSAGE_BYTES);
     routes
         .with(agents)
-        .with(health.accept_compressed(CompressionEncoding::Gzip))
+        .with(public!(health))
         // Built lazily: each version keeps its own copy of the API descriptors, and most masters never serve
         // reflection.
-        .with_lazy(|| Ok(reflection().build_v1()?.accept_compressed(CompressionEncoding::Gzip)))
-        .with_lazy(|| Ok(reflection().build_v1alpha()?.accept_compressed(CompressionEncoding::Gzip)))
+        .with_lazy(|| Ok(public!(reflection().build_v1()?)))
+        .with_lazy(|| Ok(public!(reflection().build_v1alpha()?)))
 }
 
 /// The services that reflection lists: those of the API port. The cluster port's service is described, but not listed.

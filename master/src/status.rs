@@ -4,6 +4,7 @@
 //! (`ErrorInfo.reason`, domain `skein.io`). Clients branch on these, never on the message. An error that is returned to
 //! a caller is not also logged.
 
+mod access;
 mod exec;
 mod volume;
 
@@ -13,11 +14,11 @@ use hyper::HeaderMap;
 use skein_common::{Revision, Violations};
 use skein_master_consensus::store::{Compacted, MembershipError, ProposeError, ReadError};
 use skein_master_state::{Rejection, authorization::AuthorizationDenied, command::Precondition};
-use skein_proto::{InvalidMessage, ProtocolRange, v1::Access};
+use skein_proto::{InvalidMessage, ProtocolRange};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, PreconditionViolation, StatusExt as _};
 
-pub use self::{exec::ExecError, volume::VolumeError};
+pub use self::{access::AccessError, exec::ExecError, volume::VolumeError};
 use crate::security::KeyChangeError;
 
 /// `ErrorInfo.domain` of every error.
@@ -88,8 +89,9 @@ pub enum CallError {
     )]
     NodesWithoutKey { names: String },
     #[error(
-        "these masters do not respond with this cluster key and would be disconnected: {names}. Start them, \
-         and copy this master's cluster.key to them. Remove any that no longer exist with skein cluster remove-master"
+        "these masters do not respond with this cluster key and would be disconnected: {names}. Start them \
+         and retry. If one is already running, it lacks this master's cluster.key: copy the file to it. Remove \
+         any that no longer exist with skein cluster remove-master"
     )]
     MastersWithoutKey { names: String },
     #[error(
@@ -118,73 +120,6 @@ pub enum CallError {
     /// The leader's response, forwarded.
     #[error("{0}")]
     Forwarded(Status),
-}
-
-/// Why a call is denied before it reaches a handler.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AccessError {
-    #[error(
-        "this call requires authentication: run skein login, or send the header authorization: Bearer \
-         skt_..."
-    )]
-    NoToken,
-    #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
-    InvalidToken,
-    #[error("the token was revoked, or its user was deleted")]
-    Revoked,
-    #[error(
-        "the masters do not recognize this node's key: join with a token from skein cluster join-token node"
-    )]
-    UnknownNode,
-    #[error("this node's key has expired: the agent must renew it")]
-    KeyExpired,
-    #[error("this connection belongs to node {node}, which cannot act on behalf of another node")]
-    OtherNode { node: String },
-    #[error(
-        "this cluster requires TLS: log in with skein login, or configure your client with the CA \
-         certificate from skein cluster ca"
-    )]
-    NotEncrypted,
-    #[error("{caller} is not allowed to make this call: it requires the role {}", role(*needed))]
-    Role { caller: String, needed: Access },
-}
-
-const fn role(access: Access) -> &'static str {
-    match access {
-        Access::Unspecified | Access::Public | Access::Viewer => "viewer",
-        Access::Deployer => "deployer",
-        Access::Operator => "operator",
-        Access::Admin => "admin",
-        Access::Node => "of a node",
-        Access::Master => "of a master",
-    }
-}
-
-impl AccessError {
-    /// The stable reason, for clients and the audit log.
-    #[must_use]
-    pub const fn reason(&self) -> &'static str {
-        match self {
-            Self::NoToken => "NO_TOKEN",
-            Self::InvalidToken => "INVALID_TOKEN",
-            Self::Revoked => "REVOKED",
-            Self::UnknownNode => "UNKNOWN_NODE",
-            Self::KeyExpired => "KEY_EXPIRED",
-            Self::OtherNode { .. } => "OTHER_NODE",
-            Self::NotEncrypted => "TLS_REQUIRED",
-            Self::Role { .. } => "ROLE_REQUIRED",
-        }
-    }
-
-    /// The caller that was denied, if known.
-    #[must_use]
-    pub fn caller(&self) -> Option<String> {
-        match self {
-            Self::Role { caller, .. } => Some(caller.clone()),
-            Self::OtherNode { node } => Some(format!("node {node}")),
-            _ => None,
-        }
-    }
 }
 
 /// Why an agent's session or log stream is rejected or closed.

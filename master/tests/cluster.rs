@@ -8,8 +8,12 @@
 
 #[path = "cluster/agent.rs"]
 mod agent;
+#[path = "cluster/anonymous.rs"]
+mod anonymous;
 #[path = "cluster/api.rs"]
 mod api;
+#[path = "cluster/audit.rs"]
+mod audit;
 #[path = "cluster/autoscale.rs"]
 mod autoscale;
 #[path = "cluster/backup.rs"]
@@ -20,12 +24,18 @@ mod bucket;
 mod cluster_key;
 #[path = "cluster/contract.rs"]
 mod contract;
+#[path = "cluster/credentials.rs"]
+mod credentials;
 #[path = "cluster/harness.rs"]
 mod harness;
+#[path = "cluster/joins.rs"]
+mod joins;
 #[path = "cluster/leaders.rs"]
 mod leaders;
 #[path = "cluster/metrics.rs"]
 mod metrics;
+#[path = "cluster/pages.rs"]
+mod pages;
 #[path = "../../tests/src/ports.rs"]
 #[allow(dead_code)] // a part of it is used here
 mod ports;

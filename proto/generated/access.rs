@@ -39,6 +39,7 @@
 ("/skein.v1.ClusterKeyService/UnlockMaster", 5, false, false),
 ("/skein.v1.ClusterService/AddMaster", 5, false, false),
 ("/skein.v1.ClusterService/GetClusterConfig", 2, false, false),
+("/skein.v1.ClusterService/GetMemberStatus", 2, false, false),
 ("/skein.v1.ClusterService/GetStatus", 2, false, false),
 ("/skein.v1.ClusterService/Rebalance", 4, false, false),
 ("/skein.v1.ClusterService/RemoveMaster", 5, false, false),

@@ -127,9 +127,17 @@ pub struct SetUserResponse {
     pub user: ::core::option::Option<User>,
 }
 #[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ListUsersRequest {}
+pub struct ListUsersRequest {
+    /// Maximum number of results per page; values above 1,000 are treated as 1,000. If 0, the response contains all
+    /// results, and may exceed the client's message size limit.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The next_page_token from the previous page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -137,6 +145,9 @@ pub struct ListUsersResponse {
     /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub users: ::prost::alloc::vec::Vec<User>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -171,6 +182,9 @@ pub struct CreateTokenRequest {
     /// A description, shown in lists.
     #[prost(string, tag = "6")]
     pub note: ::prost::alloc::string::String,
+    /// Lets the node change its name after it has joined as node_name. By default, its key is valid only for that name.
+    #[prost(bool, tag = "7")]
+    pub allow_rename: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -223,6 +237,13 @@ pub struct ListTokensRequest {
     /// If set, lists only this user's tokens.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
+    /// Maximum number of results per page; values above 1,000 are treated as 1,000. If 0, the response contains all
+    /// results, and may exceed the client's message size limit.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The next_page_token from the previous page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -231,6 +252,12 @@ pub struct ListTokensResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+    /// The cluster's time, which determines when tokens expire. It may differ from the client's clock.
+    #[prost(message, optional, tag = "3")]
+    pub cluster_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -370,9 +397,17 @@ pub struct SetSecretResponse {
     pub changed: bool,
 }
 #[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ListSecretsRequest {}
+pub struct ListSecretsRequest {
+    /// Maximum number of results per page; values above 1,000 are treated as 1,000. If 0, the response contains all
+    /// results, and may exceed the client's message size limit.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The next_page_token from the previous page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -380,6 +415,9 @@ pub struct ListSecretsResponse {
     /// Sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub secrets: ::prost::alloc::vec::Vec<Secret>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2253,6 +2291,25 @@ pub struct GetStatusResponse {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct GetMemberStatusRequest {
+    /// Name of the master. Required.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetMemberStatusResponse {
+    /// Unset if the master is unreachable.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<GetStatusResponse>,
+    /// Why the master is unreachable.
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AddMasterRequest {
     /// Name that the new master was started with. Required.
     #[prost(string, tag = "1")]
@@ -2496,6 +2553,17 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetStatus", request.into_request()).await
         }
+        /// Returns the status that another master reports, for clients that can call only this master, such as root on its
+        /// local socket.
+        pub async fn get_member_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetMemberStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMemberStatusResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetMemberStatus", request.into_request()).await
+        }
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
         /// has caught up. The call returns after the promotion.
         pub async fn add_master(
@@ -2591,6 +2659,15 @@ pub mod cluster_service_server {
             request: tonic::Request<super::GetStatusRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetStatusResponse>,
+            tonic::Status,
+        >;
+        /// Returns the status that another master reports, for clients that can call only this master, such as root on its
+        /// local socket.
+        async fn get_member_status(
+            &self,
+            request: tonic::Request<super::GetMemberStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetMemberStatusResponse>,
             tonic::Status,
         >;
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
@@ -2738,6 +2815,9 @@ pub mod cluster_service_server {
             match req.uri().path() {
                 "/skein.v1.ClusterService/GetStatus" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_status(it, req)))
+                }
+                "/skein.v1.ClusterService/GetMemberStatus" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_member_status(it, req)))
                 }
                 "/skein.v1.ClusterService/AddMaster" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::add_master(it, req)))
@@ -8542,6 +8622,10 @@ pub struct ExecStart {
     /// Size of the caller's terminal. Applies only with tty.
     #[prost(message, optional, tag = "8")]
     pub size: ::core::option::Option<TerminalSize>,
+    /// Only checks that the caller may access the target: the stream closes without a message. Leave command and
+    /// connect_to unset. Masters before version 0.3 then fail with INVALID_ARGUMENT.
+    #[prost(bool, tag = "20")]
+    pub check_access: bool,
     /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
     /// with EXEC_REFUSED.
     #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12")]
@@ -11785,7 +11869,8 @@ pub struct WebhookReceiver {
     /// An http:// or https:// URL of at most 2,048 characters. Required.
     #[prost(string, tag = "1")]
     pub url: ::prost::alloc::string::String,
-    /// HTTP headers, such as Authorization. Visible to anyone who can read the configuration.
+    /// HTTP headers, such as Authorization. Values and URLs can contain {{secret:NAME}}, and are redacted for viewers
+    /// and deployers.
     #[prost(map = "string, string", tag = "2")]
     pub headers: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -11801,7 +11886,8 @@ pub struct AlertmanagerReceiver {
     /// Base URLs, without /api/v2/alerts.
     #[prost(string, repeated, tag = "1")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// HTTP headers, such as Authorization. Visible to anyone who can read the configuration.
+    /// HTTP headers, such as Authorization. Values and URLs can contain {{secret:NAME}}, and are redacted for viewers
+    /// and deployers.
     #[prost(map = "string, string", tag = "2")]
     pub headers: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -11828,9 +11914,12 @@ pub struct EmailReceiver {
     /// If empty, no authentication is used.
     #[prost(string, tag = "6")]
     pub username: ::prost::alloc::string::String,
-    /// Path to a password file on the masters. The password is not stored in the cluster.
+    /// Absolute path of a password file in the masters' --credentials-dir.
     #[prost(string, tag = "7")]
     pub password_file: ::prost::alloc::string::String,
+    /// Name of the secret that contains the password; an alternative to password_file.
+    #[prost(string, tag = "8")]
+    pub password_secret: ::prost::alloc::string::String,
 }
 /// Runs an executable on the leader with the webhook payload on standard input. Masters run only executables in their
 /// --alert-programs directory, so API access alone does not grant access to the masters' machines.
@@ -15627,14 +15716,14 @@ pub struct PoolSpec {
     pub pace: ::core::option::Option<PoolPace>,
 }
 /// The provider that creates the nodes. Exactly one must be set.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PoolProvider {
     #[prost(oneof = "pool_provider::Provider", tags = "1, 2, 3")]
     pub provider: ::core::option::Option<pool_provider::Provider>,
 }
 /// Nested message and enum types in `PoolProvider`.
 pub mod pool_provider {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Provider {
         /// Nodes are managed manually.
         #[prost(message, tag = "1")]
@@ -15655,7 +15744,7 @@ pub struct StaticProvider {}
 /// Executables in the masters' provider directory (skein-master run --provider-dir). Each command is a file name
 /// followed by arguments. See docs/pools.md for their input and output.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExecProvider {
     /// Adds a node. Required.
@@ -15667,6 +15756,13 @@ pub struct ExecProvider {
     /// Lists the existing nodes. Required.
     #[prost(string, repeated, tag = "3")]
     pub list: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Environment variables for all three commands. Names start with SKEIN_VAR_. Values and arguments can contain
+    /// {{secret:NAME}}, and are redacted for viewers and deployers.
+    #[prost(map = "string, string", tag = "4")]
+    pub environment: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// A server that implements the Kubernetes Cluster Autoscaler's external gRPC protocol.
 #[derive(Debug)]

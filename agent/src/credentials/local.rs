@@ -72,6 +72,7 @@ async fn ask(socket: &Path, node: &str) -> Result<JoinTarget, String> {
         kind: TokenKind::Node.into(),
         uses: 1,
         node_name: node.to_owned(),
+        allow_rename: true,
         note: "the master's own machine".to_owned(),
         ..CreateTokenRequest::default()
     };

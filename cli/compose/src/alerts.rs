@@ -80,9 +80,10 @@ const EMAIL: KeyTable = &[
     ("to", Read),
     ("username", Read),
     ("password_file", Read),
+    ("password_secret", Read),
     (
         "password",
-        Refused("passwords are not stored in the cluster: set password_file to a file on the masters"),
+        Refused("store the password with skein secret set and set password_secret, or use password_file"),
     ),
 ];
 const EXEC: KeyTable = &[("command", Read)];
@@ -297,6 +298,7 @@ fn email(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<EmailTarget
         to,
         username: text(&section, "username", report),
         password_file: text(&section, "password_file", report),
+        password_secret: text(&section, "password_secret", report),
     })
 }
 
@@ -411,6 +413,7 @@ fn print_email(email: &EmailTarget) -> Map<String, Json> {
     put_unless_empty(&mut target, "to", json!(email.to));
     put_unless_empty(&mut target, "username", json!(email.username));
     put_unless_empty(&mut target, "password_file", json!(email.password_file));
+    put_unless_empty(&mut target, "password_secret", json!(email.password_secret));
     target
 }
 

@@ -556,7 +556,7 @@ pub const POOL: KeyTable = &[
 ];
 
 pub const POOL_PROVIDER: KeyTable = &[("static", Read), ("exec", Read), ("external_grpc", Read)];
-pub const POOL_EXEC: KeyTable = &[("create", Read), ("delete", Read), ("list", Read)];
+pub const POOL_EXEC: KeyTable = &[("create", Read), ("delete", Read), ("list", Read), ("environment", Read)];
 pub const POOL_GRPC: KeyTable = &[("address", Read), ("group", Read)];
 pub const POOL_AMOUNTS: KeyTable = &[("cpus", Read), ("memory", Read)];
 pub const POOL_LIMITS: KeyTable =

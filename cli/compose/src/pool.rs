@@ -128,7 +128,15 @@ fn provider(
             };
             let (create, delete, list) = (words("create"), words("delete"), words("list"));
             let (create, delete) = (create.unwrap_or_default(), delete.unwrap_or_default());
-            Some(ProviderSpec::Exec(ExecProvider { create, delete, list: list.unwrap_or_default() }))
+            let mut exec =
+                ExecProvider { create, delete, list: list.unwrap_or_default(), ..ExecProvider::default() };
+            if let Some(field) = section.get("environment") {
+                origins.add("spec.provider.exec.environment", &field.path, field.node.at);
+                for (name, value, _) in field.pairs(report)? {
+                    exec.environment.insert(name, value.unwrap_or_default());
+                }
+            }
+            Some(ProviderSpec::Exec(exec))
         }
         (None, Some(field), false) => {
             let section = field.section(keys::POOL_GRPC, report)?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use skein_proto::v1::{self, Secret};
 
-use super::{ApiClient, missing, secrets};
+use super::{ApiClient, PAGE, missing, secrets};
 use crate::{failure::Failure, masters::RetrySafety};
 
 impl ApiClient {
@@ -34,7 +34,8 @@ impl ApiClient {
 
     /// Returns all secrets, without their content.
     pub async fn secrets(&self) -> Result<Vec<Secret>, Failure> {
-        Ok(call!(self, RetrySafety::Read, secrets.list_secrets(v1::ListSecretsRequest {}))?.secrets)
+        let request = v1::ListSecretsRequest { page_size: PAGE, ..Default::default() };
+        pages!(self, secrets.list_secrets(request), secrets)
     }
 
     pub async fn delete_secret(&self, name: &str) -> Result<(), Failure> {

@@ -5,7 +5,7 @@
 
 use skein_proto::v1::{self, CreateTokenRequest, CreateTokenResponse, Token, User};
 
-use super::{ApiClient, access, missing};
+use super::{ApiClient, PAGE, access, missing};
 use crate::{failure::Failure, masters::RetrySafety};
 
 impl ApiClient {
@@ -41,7 +41,8 @@ impl ApiClient {
     }
 
     pub async fn users(&self) -> Result<Vec<User>, Failure> {
-        Ok(call!(self, RetrySafety::Read, access.list_users(v1::ListUsersRequest {}))?.users)
+        let request = v1::ListUsersRequest { page_size: PAGE, ..Default::default() };
+        pages!(self, access.list_users(request), users)
     }
 
     pub async fn delete_user(&self, name: &str) -> Result<(), Failure> {
@@ -55,8 +56,14 @@ impl ApiClient {
 
     /// Returns a user's tokens, or all user and join tokens if `user` is empty.
     pub async fn tokens(&self, user: &str) -> Result<Vec<Token>, Failure> {
-        let request = v1::ListTokensRequest { user: user.to_owned() };
-        Ok(call!(self, RetrySafety::Read, access.list_tokens(request))?.tokens)
+        let request = v1::ListTokensRequest { user: user.to_owned(), page_size: PAGE, ..Default::default() };
+        pages!(self, access.list_tokens(request), tokens)
+    }
+
+    /// Returns the time against which tokens expire. Masters before version 0.3 do not report it.
+    pub async fn token_clock(&self) -> Result<Option<prost_types::Timestamp>, Failure> {
+        let request = v1::ListTokensRequest { page_size: 1, ..Default::default() };
+        Ok(call!(self, RetrySafety::Read, access.list_tokens(request))?.cluster_time)
     }
 
     /// `token` is a token ID or the token itself.

@@ -231,7 +231,14 @@ async fn query_member(app: &App, member: &Member, asked: &GetStatusResponse) -> 
     let answer = if member.name == asked.name {
         Ok(asked.clone())
     } else {
-        fetch_member_status(app, &member.api_address).await
+        match fetch_member_status(app, &member.api_address).await {
+            // Root on a master has no token for the others.
+            Err(reason) if reason == NEEDS_LOGIN => {
+                let relayed = app.api.member_status(&member.name).await;
+                relayed.map_or(Err(reason), |relayed| relayed.status.ok_or(relayed.problem))
+            }
+            direct => direct,
+        }
     };
     let answer = answer.map_err(|reason| if asked.is_locked { maybe_locked(reason) } else { reason });
     MemberView { member: member.clone(), answer }

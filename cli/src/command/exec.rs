@@ -120,6 +120,7 @@ fn start(app: &App, args: &ExecArgs) -> Result<v1::ExecStart, Failure> {
         environment: args.env.iter().map(variable).collect(),
         size: if args.tty { raw::size() } else { None },
         connect_to: None,
+        check_access: false,
     })
 }
 

@@ -129,6 +129,7 @@ pub struct LabelArgs {
 /// Remove nodes from the cluster
 ///
 /// Without --force, a node cannot be removed while it is up, has instances, or holds the only copy of a local volume.
+/// In a secured cluster, a removed node can rejoin only with a join token that is created after the removal.
 #[derive(Debug, clap::Args)]
 #[command(
     visible_alias = "remove",

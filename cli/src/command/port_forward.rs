@@ -11,13 +11,13 @@ use std::{
 
 use clap_complete::ArgValueCompleter;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use skein_proto::v1::exec_start::ConnectTo;
+use skein_proto::v1::{ExecStart, exec_start::ConnectTo};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
 };
 
-use super::{container_stream::ContainerStream, logs};
+use super::{container_stream::ContainerStream, exec, logs};
 use crate::{app::App, completion, failure::Failure};
 
 /// Delay after a failed accept.
@@ -71,6 +71,13 @@ impl FromStr for PortPair {
 pub async fn run(app: &App, args: PortForwardArgs) -> Result<(), Failure> {
     // Report an unknown name immediately instead of on the first connection.
     logs::find(app, &args.target, false).await?;
+    // The same for a missing permission. Other errors may be gone by the first connection.
+    let check = ExecStart { target: args.target.clone(), check_access: true, ..ExecStart::default() };
+    if let Err(failure) = exec::connect(app, check).await
+        && failure.is_denied()
+    {
+        return Err(failure);
+    }
     let mut listeners = Vec::new();
     for ports in &args.ports {
         let listener = listen(&args, *ports).await?;

@@ -64,7 +64,11 @@ pub struct RmArgs {
 /// When the command fails.
 pub async fn run(app: &App, command: TokenCommand) -> Result<(), Failure> {
     match command {
-        TokenCommand::Ls(args) => app.print_list(&app.api.tokens(&args.user.unwrap_or_default()).await?),
+        TokenCommand::Ls(args) => {
+            let tokens = app.api.tokens(&args.user.unwrap_or_default()).await?;
+            let now = if tokens.is_empty() { None } else { app.api.token_clock().await? };
+            app.print_list_at(&tokens, text::instant(now.as_ref()).unwrap_or_else(text::now))
+        }
         TokenCommand::Create(args) => create(app, args).await,
         TokenCommand::Rm(args) => each(app, &args.ids, |id| async move {
             app.api.revoke_token(&id).await?;

@@ -147,7 +147,7 @@ pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
 }
 
 async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
-    let is_known = app.api.users().await?.iter().any(|user| user.name == args.name);
+    let previous = app.api.users().await?.into_iter().find(|user| user.name == args.name);
     let user = User {
         name: args.name,
         role: v1::Role::from(args.role).into(),
@@ -155,7 +155,14 @@ async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
         privileges: args.allow.into_iter().map(|one| v1::Privilege::from(one).into()).collect(),
     };
     let user = app.api.set_user(user).await?;
-    if is_known || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+    if let Some(previous) = previous.as_ref().filter(|previous| **previous != user) {
+        app.terminal.note(&format!(
+            "replaced the previous permissions of {}: {}",
+            user.name,
+            rights(previous)
+        ));
+    }
+    if previous.is_some() || !matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
         return app.print_done(&user, &format!("{} updated: {}", user.name, rights(&user)));
     }
     app.terminal.note(&format!("{} added: {}", user.name, rights(&user)));

@@ -127,6 +127,10 @@ async fn masters_that_need_a_login_do_not_count_as_failed() {
         ..Default::default()
     };
     let ended = skein(&[&socket], "cluster status").await;
+    assert!(ended.out.contains("2 of 2 voters available") && ended.out.contains("follower"), "{ended:?}");
+    // A master of version 0.2 cannot query the others.
+    world.lock().unwrap().refusals.insert("get_member_status", [tonic::Status::unimplemented("")].into());
+    let ended = skein(&[&socket], "cluster status").await;
     assert_eq!(ended.code, 0, "{}", ended.err);
     for said in [
         "1 of 2 voters queried; log in with skein login",
@@ -147,7 +151,11 @@ async fn new_tokens_are_printed_with_the_command_that_uses_them() {
             "skein login skl_1@m1:7070,m2:7070\n",
             "anna added: admin\nanna can log in with this single-use command, valid until 1970-01-02T00:00:00Z:\n",
         ),
-        ("user add anna --role deployer --stack shop", "anna updated: deployer for shop\n", ""),
+        (
+            "user add anna --role deployer --stack shop",
+            "anna updated: deployer for shop\n",
+            "replaced the previous permissions of anna: admin\n",
+        ),
         ("user login anna -q", "skein login skl_1@m1:7070,m2:7070\n", ""),
         (
             "token create anna --valid-for 30d",

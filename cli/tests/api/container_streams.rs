@@ -85,3 +85,16 @@ async fn a_port_is_not_forwarded_to_an_unknown_service() {
     let ended = skein(&[&a], "port-forward nothing 80").await;
     assert!(ended.code == 1 && ended.err.contains("there is no service nothing"), "{ended:?}");
 }
+
+#[tokio::test]
+async fn port_forward_reports_a_missing_permission_before_it_listens() {
+    let world = world();
+    add_service(&world, service("web", 1));
+    world
+        .lock()
+        .unwrap()
+        .refusals
+        .insert("exec", [tonic::Status::permission_denied("not your stack")].into());
+    let ended = skein(&[&serve("a", &world).await], "port-forward web :80").await;
+    assert!(ended.code != 0 && ended.out.is_empty() && ended.err.contains("not your stack"), "{ended:?}");
+}

@@ -44,7 +44,7 @@ impl SecretService for FakeMasterServer {
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
         let secrets =
             self.call("list_secrets", "")?.secrets.values().map(|(secret, _)| secret.clone()).collect();
-        Ok(Response::new(v1::ListSecretsResponse { secrets }))
+        Ok(Response::new(v1::ListSecretsResponse { secrets, ..Default::default() }))
     }
 
     async fn delete_secret(

@@ -9,7 +9,7 @@ use super::{
     LabelSet, ReceiverKind,
 };
 use crate::{
-    Violations,
+    Violations, credential,
     metric::{LabelMatcher, MatchOp},
 };
 
@@ -177,7 +177,7 @@ impl AlertReceiverSpec {
 
 /// Checks the syntax of a URL. The masters decide whether they can send requests to it (`http`).
 fn check_url(field: &str, url: &str, found: &mut Violations) {
-    let is_web = url.starts_with("http://") || url.starts_with("https://");
+    let is_web = url.starts_with("http://") || url.starts_with("https://") || credential::is_reference(url);
     if !is_web || url.len() > 2_048 || url.contains(|c: char| c.is_whitespace() || c.is_control()) {
         found.add(field, format!("{url:?} is not a valid URL such as http://host:9093/path"));
     }
@@ -197,8 +197,16 @@ impl EmailTarget {
         for (at, to) in self.to.iter().enumerate().filter(|(_, to)| !is_mailbox(to)) {
             found.add(format!("{field}.to[{at}]"), format!("{to:?} is not a valid address"));
         }
-        if self.username.is_empty() != self.password_file.is_empty() {
-            found.add(format!("{field}.password_file"), "username and password_file must be set together");
+        if !self.password_secret.is_empty() {
+            if self.username.is_empty() || !self.password_file.is_empty() {
+                found
+                    .add(format!("{field}.password_secret"), "requires username, and excludes password_file");
+            }
+        } else if self.username.is_empty() != self.password_file.is_empty() {
+            found.add(
+                format!("{field}.password_file"),
+                "username and password_file (or password_secret) must be set together",
+            );
         }
         if !self.username.is_empty() && self.security == EmailSecurity::None {
             found.add(format!("{field}.security"), "password authentication requires TLS");

@@ -79,6 +79,10 @@ impl ProviderSpec {
                 {
                     check_command(&format!("spec.provider.exec.{name}"), command, found);
                 }
+                for name in exec.environment.keys().filter(|name| !is_provider_variable(name)) {
+                    let text = format!("{name:?} is not allowed: use a name such as SKEIN_VAR_TOKEN");
+                    found.add("spec.provider.exec.environment", text);
+                }
             }
             Self::ExternalGrpc(provider) => {
                 let port = provider.address.rsplit_once(':').and_then(|(host, port)| {
@@ -92,6 +96,11 @@ impl ProviderSpec {
             }
         }
     }
+}
+
+/// The prefix excludes variables such as `LD_PRELOAD` and `BASH_ENV`, which would run arbitrary code on a master.
+fn is_provider_variable(name: &str) -> bool {
+    name.starts_with("SKEIN_VAR_") && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Only executables that an operator has placed in the providers directory may run.
@@ -178,8 +187,12 @@ mod tests {
     }
 
     fn spec() -> PoolSpec {
-        let exec =
-            ExecProvider { create: words("p create"), delete: words("p delete"), list: words("p list") };
+        let exec = ExecProvider {
+            create: words("p create"),
+            delete: words("p delete"),
+            list: words("p list"),
+            ..ExecProvider::default()
+        };
         PoolSpec {
             name: "burst".to_owned(),
             provider: ProviderSpec::Exec(exec),
@@ -219,6 +232,14 @@ mod tests {
                     spec.provider = ProviderSpec::ExternalGrpc(provider);
                 },
                 "spec.provider.external_grpc.address",
+            ),
+            (
+                |spec| {
+                    if let ProviderSpec::Exec(exec) = &mut spec.provider {
+                        exec.environment.insert("BASH_ENV".to_owned(), "x".to_owned());
+                    }
+                },
+                "spec.provider.exec.environment",
             ),
             (|spec| spec.template.capacity.cpu_millis = 0, "spec.template.capacity"),
             (|spec| spec.template.reserved.cpu_millis = 9_000, "spec.template.reserved"),

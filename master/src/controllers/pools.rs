@@ -34,7 +34,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     blocking,
-    pool_join_tokens::PoolJoinTokens,
     provider::{self, Provider, ProviderContext},
 };
 
@@ -102,8 +101,7 @@ struct ProviderClient {
 pub struct PoolLoop {
     store: Store,
     status: Arc<LeaderPools>,
-    folder: Option<std::path::PathBuf>,
-    tokens: PoolJoinTokens,
+    context: ProviderContext,
     keeper: PoolController,
     listings: ProviderListings,
     /// The provider of each pool, created from its current spec.
@@ -119,21 +117,14 @@ pub struct PoolLoop {
 impl PoolLoop {
     /// `grace`: how long agents have to find a new leader.
     #[must_use]
-    pub fn new(
-        store: Store,
-        status: Arc<LeaderPools>,
-        folder: Option<std::path::PathBuf>,
-        tokens: PoolJoinTokens,
-        grace: Duration,
-    ) -> Self {
+    pub fn new(store: Store, status: Arc<LeaderPools>, context: ProviderContext, grace: Duration) -> Self {
         // At most one job per pool is in flight, so the number of pools limits the queue.
         let (sender, ended) = mpsc::unbounded_channel();
         Self {
             keeper: PoolController::new(store.now(), grace),
             store,
             status,
-            folder,
-            tokens,
+            context,
             listings: ProviderListings::new(),
             providers: BTreeMap::new(),
             busy: BTreeSet::new(),
@@ -222,11 +213,7 @@ impl PoolLoop {
             if known.is_some_and(|known| known.spec != pool.spec) {
                 self.eager.insert(pool.id);
             }
-            let context = ProviderContext {
-                folder: self.folder.clone(),
-                masters: masters.clone(),
-                tokens: Some(self.tokens.clone()),
-            };
+            let context = ProviderContext { masters: masters.clone(), ..self.context.clone() };
             let provider = provider::of(&pool.spec, &context);
             let known = ProviderClient { spec: pool.spec.clone(), masters: masters.clone(), provider };
             self.providers.insert(pool.id, known);

@@ -8,7 +8,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState, CommandKind,
-    access::{AccessCommand, Token, TokenKind},
+    access::{AccessCommand, JoinRules, Token, TokenKind},
 };
 use skein_proto::{
     convert::{duration_from_wire, timestamp_to_wire},
@@ -19,7 +19,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, transport::Endpoint};
 
 use super::{
-    Api, RpcResult, read,
+    Api, RpcResult,
+    page::PageRequest,
+    read,
     write::{self, RequestValidator},
 };
 use crate::{
@@ -92,6 +94,10 @@ impl AccessService for Api {
         {
             current_call::record_changed_object(|| format!("user {user}"));
         }
+        current_call::record(|details| {
+            details.token = Some(login.digest());
+            details.action = format!("issue token {}", api.digest().short());
+        });
         let command = AccessCommand::Login { token: login.digest(), api: Arc::new(stored) };
         let state = self.propose_for_machine(command).await?;
         let user = state.access().user_of(api.digest(), self.store.now()).cloned();
@@ -159,11 +165,15 @@ impl AccessService for Api {
         Ok(Response::new(v1::SetUserResponse { user: Some(user.as_ref().into()) }))
     }
 
-    async fn list_users(&self, _request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
+    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         self.cluster_key()?;
         let state = self.linearizable_state().await?;
-        let users = state.access().users.values().map(|user| user.as_ref().into()).collect();
-        Ok(Response::new(v1::ListUsersResponse { users }))
+        let request = request.into_inner();
+        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "users")
+            .map_err(CallError::from)?;
+        let rest = state.access().users.values().skip_while(|user| Some(&user.name) <= page.after.as_ref());
+        let page = page.cut(rest, |user| user.name.clone(), |user| v1::User::from(user.as_ref()));
+        Ok(Response::new(v1::ListUsersResponse { users: page.items, next_page_token: page.next_token }))
     }
 
     async fn delete_user(
@@ -179,9 +189,15 @@ impl AccessService for Api {
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
         let key = self.cluster_key()?;
+        let (allow_rename, state) = (request.get_ref().allow_rename, self.store.snapshot());
+        if allow_rename && state.cluster_id().is_none() {
+            // The feature level is not known until the first leader has formed the cluster.
+            return Err(CallError::NoLeader.into());
+        }
+        let join = JoinRules::new(allow_rename, state.level());
         let (purpose, kind, note, valid_for) = decode(request.into_inner()).map_err(CallError::from)?;
         let text = TokenText::generate(purpose, key.pin());
-        let token = Arc::new(stored(&text, kind, note, self.store.now(), valid_for));
+        let token = Arc::new(Token { join, ..stored(&text, kind, note, self.store.now(), valid_for) });
         self.change_access(AccessCommand::CreateToken { token: token.clone() }).await?;
         let mut api_addresses = sessions::masters(&self.store);
         if api_addresses.is_empty() {
@@ -200,15 +216,19 @@ impl AccessService for Api {
         request: Request<v1::ListTokensRequest>,
     ) -> RpcResult<v1::ListTokensResponse> {
         self.cluster_key()?;
-        let user = request.into_inner().user;
+        let v1::ListTokensRequest { user, page_size, page_token } = request.into_inner();
+        let page = PageRequest::decode_optional(page_size, &page_token, &format!("tokens {user}"))
+            .map_err(CallError::from)?;
         let (state, now) = (self.linearizable_state().await?, self.store.now());
         let shown = |token: &&Arc<Token>| {
             !token.has_expired(now) && (user.is_empty() || token.user() == Some(user.as_str()))
         };
-        let mut tokens: Vec<_> = state.access().tokens.values().filter(shown).collect();
-        tokens.sort_by_key(|token| (token.created_at, token.digest));
+        let rest = state.access().tokens.created_after(page.after).filter(shown);
+        let page = page.cut(rest, |token| (token.created_at, token.digest), |token| view(token));
         Ok(Response::new(v1::ListTokensResponse {
-            tokens: tokens.into_iter().map(|token| view(token)).collect(),
+            tokens: page.items,
+            next_page_token: page.next_token,
+            cluster_time: Some(timestamp_to_wire(now)),
         }))
     }
 
@@ -248,7 +268,7 @@ type DecodedTokenRequest = (TokenPurpose, TokenKind, String, Option<Duration>);
 fn decode(request: v1::CreateTokenRequest) -> Result<DecodedTokenRequest, Violations> {
     let mut found = Violations::default();
     let kind = request.kind();
-    let v1::CreateTokenRequest { kind: _, user, valid_for, uses, node_name, note } = request;
+    let v1::CreateTokenRequest { kind: _, user, valid_for, uses, node_name, note, allow_rename: _ } = request;
     let valid_for = valid_for.map(|span| duration_from_wire("valid_for", span)).transpose();
     let valid_for = valid_for.unwrap_or_else(|error| {
         found.add("valid_for", error.reason());
@@ -288,7 +308,7 @@ fn stored(
     valid_for: Option<Duration>,
 ) -> Token {
     let expires_at = valid_for.map(|span| created_at + span);
-    Token { digest: text.digest(), kind, note, created_at, expires_at }
+    Token { digest: text.digest(), kind, note, created_at, expires_at, join: JoinRules::default() }
 }
 
 fn view(token: &Token) -> v1::Token {

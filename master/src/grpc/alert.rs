@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
-    SilenceId, Timestamp,
+    SilenceId, Timestamp, Violations,
+    access::Role,
     alert::{
         ALERT_NAME, Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, ReceiverKind, SEVERITY, Silence,
         matcher,
     },
+    credential::{self, HasCredentials as _, REDACTED},
     metric::LabelMatcher,
 };
 use skein_master_metrics::alerting::{
@@ -24,7 +26,10 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
-use crate::{controllers::alerts::LeaderAlerts, http_client, notify, status::CallError};
+use crate::{
+    controllers::alerts::LeaderAlerts, credentials::CredentialReader, current_call, http_client, notify,
+    status::CallError,
+};
 
 /// Maximum duration of a silence; every silence must expire.
 const LONGEST_SILENCE: Duration = Duration::from_hours(24 * 365);
@@ -65,8 +70,12 @@ impl AlertService for Api {
         request: Request<v1::GetAlertConfigRequest>,
     ) -> RpcResult<v1::GetAlertConfigResponse> {
         let state = read::state(&self.store, request.into_inner().consistency).await?;
+        let mut config = AlertConfig::clone(state.alerts().config());
+        if !current_call::caller().is(Role::Operator) {
+            config.receivers.iter_mut().for_each(|receiver| receiver.kind.redact());
+        }
         Ok(Response::new(v1::GetAlertConfigResponse {
-            config: Some(state.alerts().config().as_ref().into()),
+            config: Some((&config).into()),
             etag: view::etag(state.alerts().modified_revision()),
         }))
     }
@@ -85,6 +94,9 @@ impl AlertService for Api {
         let Some(config) = config.map(Arc::new) else {
             return Ok(Response::new(v1::SetAlertConfigResponse::default()));
         };
+        // A secret may have just been created through another master.
+        self.linearizable_state().await?;
+        check_credentials(&config, &self.credentials).map_err(CallError::from)?;
         let written = write.run(&self.store, CommandKind::ConfigureAlerts { expected, config }).await?;
         let etag = view::etag(written.state.alerts().modified_revision());
         Ok(Response::new(v1::SetAlertConfigResponse { etag }))
@@ -141,6 +153,7 @@ impl AlertService for Api {
         &self,
         request: Request<v1::TestReceiverRequest>,
     ) -> RpcResult<v1::TestReceiverResponse> {
+        current_call::record_changed_object(|| format!("receiver {}", request.get_ref().receiver));
         decode::reference("receiver", &request.get_ref().receiver).map_err(CallError::from)?;
         let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
             AlertServiceClient::new(leader).test_receiver(request).await
@@ -159,8 +172,8 @@ impl AlertService for Api {
     }
 }
 
-fn matchers(texts: &[String]) -> Result<Vec<LabelMatcher>, skein_common::Violations> {
-    let mut found = skein_common::Violations::default();
+fn matchers(texts: &[String]) -> Result<Vec<LabelMatcher>, Violations> {
+    let mut found = Violations::default();
     let mut matchers = Vec::new();
     for (at, text) in texts.iter().enumerate() {
         match matcher(text) {
@@ -196,6 +209,9 @@ fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> v1::ListRulesResponse
         let spec = Some(v1::AlertRule::from(rule.spec.as_ref()));
         v1::RuleStatus { rule: spec, is_default: rule.is_default, pending, firing, problem }
     });
+    // A server's response or an executable's output may repeat inline credentials.
+    let is_operator = current_call::caller().is(Role::Operator);
+    let visible = |problem| if is_operator { problem } else { format!("delivery failed: {REDACTED}") };
     let receivers = alerts.config().receivers.iter().map(|receiver| {
         let tally = facts.receivers.get(&receiver.name).cloned().unwrap_or_default();
         v1::ReceiverStatus {
@@ -203,7 +219,7 @@ fn rules(alerts: &AlertingState, leader: &LeaderAlerts) -> v1::ListRulesResponse
             kind: kind(&receiver.kind).to_owned(),
             sent: tally.sent,
             failed: tally.failed,
-            problem: tally.problem.unwrap_or_default(),
+            problem: tally.problem.map(visible).unwrap_or_default(),
         }
     });
     v1::ListRulesResponse { rules: rules.collect(), receivers: receivers.collect() }
@@ -238,13 +254,31 @@ fn config(wire: v1::AlertConfig, checks: &mut RequestValidator) -> Option<AlertC
             }
             ReceiverKind::Email(_) | ReceiverKind::Exec { .. } => Vec::new(),
         };
-        for (field, url) in urls {
+        // A URL with a secret is checked when it is used.
+        for (field, url) in urls.into_iter().filter(|(_, url)| credential::references(url).next().is_none()) {
             if let Some(why) = http_client::url_problem(url) {
                 checks.add(&format!("config.receivers[{at}].{field}"), format!("{url:?}: {why}"));
             }
         }
     }
     Some(config)
+}
+
+fn check_credentials(config: &AlertConfig, credentials: &CredentialReader) -> Result<(), Violations> {
+    let mut found = Violations::default();
+    for (at, receiver) in config.receivers.iter().enumerate() {
+        let field = format!("config.receivers[{at}].{}", kind(&receiver.kind));
+        if let ReceiverKind::Email(target) = &receiver.kind
+            && !target.password_file.is_empty()
+            && let Err(error) = credentials.check_path(target.password_file.as_ref())
+        {
+            found.add(format!("{field}.password_file"), error.to_string());
+        }
+        if let Err(error) = credentials.check(&receiver.kind) {
+            found.add(field, error.to_string());
+        }
+    }
+    found.into_result(())
 }
 
 fn silence(

@@ -1,6 +1,6 @@
 //! The ClusterService handlers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
 use skein_master_consensus::store::MemberNode;
@@ -8,12 +8,18 @@ use skein_master_planner::orchestrator::dry_run::{self, PredictedMove};
 use skein_master_state::{ClusterState, CommandKind};
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{self, cluster_service_server::ClusterService},
+    v1::{self, cluster_service_client::ClusterServiceClient, cluster_service_server::ClusterService},
 };
-use tonic::{Request, Response};
+use tokio::time::timeout;
+use tonic::{Request, Response, transport::Endpoint};
 
-use super::{Api, RpcResult, decode, read, view, write::RequestValidator};
-use crate::{blocking, status::CallError};
+use super::{
+    Api, RpcResult, decode, forward_to_leader::forwarded_request, read, view, write::RequestValidator,
+};
+use crate::{blocking, current_call, status::CallError};
+
+/// Timeout for the status of another master.
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
 
 #[tonic::async_trait]
 impl ClusterService for Api {
@@ -40,8 +46,26 @@ impl ClusterService for Api {
         }))
     }
 
+    async fn get_member_status(
+        &self,
+        request: Request<v1::GetMemberStatusRequest>,
+    ) -> RpcResult<v1::GetMemberStatusResponse> {
+        let name = request.into_inner().name;
+        let Some(member) = self.members().into_iter().find(|member| member.name == name) else {
+            let mut found = Violations::default();
+            found.add("name", format!("{name:?} is not a master of this cluster"));
+            return Err(CallError::from(found).into());
+        };
+        let (status, problem) = match self.status_of(&member).await {
+            Ok(status) => (Some(status), String::new()),
+            Err(problem) => (None, problem),
+        };
+        Ok(Response::new(v1::GetMemberStatusResponse { status, problem }))
+    }
+
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> RpcResult<v1::AddMasterResponse> {
         let request = request.into_inner();
+        current_call::record_changed_object(|| format!("master {}", request.name));
         check_master(&request).map_err(CallError::from)?;
         let v1::AddMasterRequest { name, api_address, cluster_address } = request;
         let master = MemberNode { name, api_address, cluster_address };
@@ -54,6 +78,7 @@ impl ClusterService for Api {
         request: Request<v1::RemoveMasterRequest>,
     ) -> RpcResult<v1::RemoveMasterResponse> {
         let name = request.into_inner().name;
+        current_call::record_changed_object(|| format!("master {name}"));
         check_name(&name).map_err(CallError::from)?;
         // A linearizable read reveals members that were just added through another master. If it fails, the membership
         // change reports the reason.
@@ -148,6 +173,18 @@ async fn predict_moves(
 }
 
 impl Api {
+    async fn status_of(&self, member: &v1::Member) -> Result<v1::GetStatusResponse, String> {
+        // Only masters with a cluster key serve the API on their cluster port.
+        let address = if self.security.has_key() { &member.cluster_address } else { &member.api_address };
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
+        let mut client = ClusterServiceClient::new(self.security.trust().connect_lazy(&endpoint));
+        let response =
+            timeout(STATUS_WITHIN, client.get_status(forwarded_request(v1::GetStatusRequest {}))).await;
+        let response = response.map_err(|_| format!("no response within {STATUS_WITHIN:?}"))?;
+        response.map(Response::into_inner).map_err(|status| status.message().to_owned())
+    }
+
     fn members(&self) -> Vec<v1::Member> {
         let status = self.store.status();
         let leader = status.leader.as_deref();

@@ -44,6 +44,7 @@ use crate::{
     },
     current_call,
     grpc::{
+        audit_details,
         forward_to_leader::{Forwarder, ServedBy, forwarded_request},
         read,
     },
@@ -87,7 +88,13 @@ impl ExecCalls {
             let permit = self.permits.clone().try_acquire_owned();
             let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
             let answers: ExecStream = match self.forwarder.connect_unless_leader(&request).await? {
-                ServedBy::There(channel) => Box::pin(forward_exec(channel, request.into_inner()).await?),
+                ServedBy::There(channel) => {
+                    let forwarded = forward_exec(channel, request.into_inner()).await;
+                    if matches!(forwarded, Ok(_) | Err(CallError::Forwarded(_))) {
+                        self.forwarder.leave_audit_to_leader();
+                    }
+                    Box::pin(forwarded?)
+                }
                 ServedBy::Here(leader) => {
                     let mut requests = request.into_inner();
                     let start = read_start_message(&mut requests).await?;
@@ -253,11 +260,12 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
         found.add("start", "must be the first message");
         return Err(found.into());
     };
+    current_call::record(|details| audit_details::of_exec(details, &start));
     if start.target.is_empty() {
         found.add("start.target", "an id or a name is required");
     }
     match &start.connect_to {
-        None if start.command.first().is_none_or(String::is_empty) => {
+        None if !start.check_access && start.command.first().is_none_or(String::is_empty) => {
             found.add("start.command", "is required");
         }
         Some(ConnectTo::Port(port)) if !(1..=u32::from(u16::MAX)).contains(port) => {
@@ -327,6 +335,9 @@ async fn start_command(
     let name = state.instance_name(&instance);
     current_call::record_changed_object(|| name.clone());
     authorization::authorize_exec(&current_call::caller(), state, instance.service)?;
+    if start.check_access {
+        return Ok(ReceiverStream::new(mpsc::channel(1).1));
+    }
     let node = instance.node.map(|node| state.node_name(node)).unwrap_or_default();
     let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
     tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "exec requested");
@@ -383,11 +394,11 @@ async fn open(
         node: node.to_owned(),
         why: why.to_string(),
     };
-    let instance_id = instance.id.to_string();
-    let ask = |session: &Mailbox, stream_id| session.ask_exec(v1::StartExec { stream_id, instance_id });
-    let requested = agents.request(instance.node, ask).map_err(unreachable)?;
+    let ask = |session: &Mailbox, stream_id| {
+        session.ask_exec(v1::StartExec { stream_id, instance_id: instance.id.to_string() })
+    };
     tokio::select! {
-        opened = requested.opened() => Ok(opened.map_err(unreachable)?),
+        opened = agents.open(instance.node, ask) => Ok(opened.map_err(unreachable)?),
         () = agents.tasks.stopped() => Err(CallError::Stopping),
     }
 }

@@ -24,7 +24,7 @@ use tonic::{
 use tonic_types::StatusExt as _;
 
 use crate::{
-    current_call,
+    current_call::{self, CallOrigin},
     leadership::{LeaderHandle, LeaderServices},
     security::Security,
     status::CallError,
@@ -33,6 +33,8 @@ use crate::{
 const MARK: &str = "skein-handed-on";
 /// Header with the original caller of a forwarded call, as JSON. Trusted only on connections between masters.
 const CALLER: &str = "skein-caller";
+/// The same for the caller's address and token ID.
+const ORIGIN: &str = "skein-origin";
 /// Timeout for an election, the same as for commands (`store.propose`).
 const LEADER_WITHIN: Duration = Duration::from_millis(1500);
 /// Delay between attempts while no other leader is known.
@@ -129,6 +131,9 @@ impl Forwarder {
                 answer = call(channel, forwarded_request(request.get_ref().clone())) => answer,
                 () = self.store.lost(leader.id) => Err(Status::unavailable("the leader was lost")),
             };
+            if answer.as_ref().err().is_none_or(|status| !is_lost(status)) {
+                self.leave_audit_to_leader();
+            }
             match answer {
                 Ok(answer) => return Ok(ServedBy::There(answer)),
                 Err(status) if !is_lost(&status) => return Err(CallError::Forwarded(status)),
@@ -145,6 +150,12 @@ impl Forwarder {
             leadership.mark_unchanged();
             let _ = timeout_at((Instant::now() + TRY_AGAIN).min(until), leadership.changed()).await;
         }
+    }
+
+    /// Skips this master's audit line for a call that the leader has handled. Over plaintext, the leader does not know
+    /// the caller, so the line is kept.
+    pub fn leave_audit_to_leader(&self) {
+        current_call::record(|details| details.is_logged_by_leader = !self.security.accepts_plain());
     }
 
     /// Finds the master that serves this call, and opens a separate connection to it. For calls that cannot be retried.
@@ -228,6 +239,12 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
     serde_json::from_slice(headers.get(CALLER)?.as_bytes()).ok()
 }
 
+/// Where a forwarded call entered the cluster. Masters of version 0.2 do not send this.
+#[must_use]
+pub fn origin(headers: &HeaderMap) -> Option<CallOrigin> {
+    serde_json::from_slice(headers.get(ORIGIN)?.as_bytes()).ok()
+}
+
 /// Marks a call as forwarded on behalf of the current caller.
 pub fn forwarded_request<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
@@ -237,6 +254,11 @@ pub fn forwarded_request<T>(body: T) -> Request<T> {
         serde_json::to_string(&current_call::caller()).ok().and_then(|text| text.parse().ok())
     {
         request.metadata_mut().insert(CALLER, caller);
+    }
+    if let Some(origin) =
+        serde_json::to_string(&current_call::origin()).ok().and_then(|text| text.parse().ok())
+    {
+        request.metadata_mut().insert(ORIGIN, origin);
     }
     request
 }

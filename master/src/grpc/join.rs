@@ -70,12 +70,17 @@ impl JoinService for Api {
         let node = node(&node_id).map_err(CallError::from)?;
         // Never write to the Raft log on behalf of an unauthenticated client.
         let is_known = |state: &ClusterState| {
-            let known = state.access().node_keys.get(&node).is_some_and(|known| known.digest == key);
+            let known = state
+                .access()
+                .node_keys
+                .get(&node)
+                .is_some_and(|known| known.digest == key && known.allows_name(&node_name));
             known || state.access().tokens.contains_key(&token.digest())
         };
         if node_name.len() > MAX_NODE_NAME || !self.holds_in_latest_state(is_known).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
+        current_call::record(|details| details.token = Some(token.digest()));
         current_call::record_changed_object(|| format!("node {node_name}"));
         let command = AccessCommand::JoinNode { token: token.digest(), node, name: node_name, key };
         let state = self.propose_for_machine(command).await?;
@@ -110,6 +115,7 @@ impl JoinService for Api {
         if name.len() > MAX_NODE_NAME || !self.holds_in_latest_state(is_valid).await {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
+        current_call::record(|details| details.token = Some(digest));
         current_call::record_changed_object(|| format!("master {name}"));
         tracing::info!(name, "sending the cluster key to a new master");
         let members = self.store.status().members.into_iter();

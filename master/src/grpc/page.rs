@@ -11,22 +11,59 @@
 //! because gRPC clients reject messages over 4 MiB by default.
 
 use prost::Message;
-use skein_common::Violations;
+use skein_common::{Timestamp, Violations, access::Digest};
 
 const VERSION: u8 = 1;
-const TOKEN_BYTES: usize = 1 + 8 + 4 + 4;
 /// Default and maximum page size.
 pub const DEFAULT_SIZE: usize = 100;
 pub const MAX_SIZE: usize = 1000;
 /// The size at which a page is cut off. A page contains at least one object.
 pub const PAGE_BYTES: usize = 2 * 1024 * 1024;
 
+/// The key by which a list is ordered.
+pub trait PageKey: Sized {
+    fn to_bytes(&self) -> Vec<u8>;
+    fn from_bytes(bytes: &[u8]) -> Option<Self>;
+}
+
+impl PageKey for u64 {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.to_be_bytes().into()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().ok().map(Self::from_be_bytes)
+    }
+}
+
+impl PageKey for String {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.as_bytes().into()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::from_utf8(bytes.into()).ok()
+    }
+}
+
+impl PageKey for (Timestamp, Digest) {
+    fn to_bytes(&self) -> Vec<u8> {
+        [&self.0.unix_ms().to_be_bytes()[..], &self.1.0].concat()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (time, digest) = bytes.split_last_chunk()?;
+        Some((Timestamp::from_unix_ms(u64::from_bytes(time)?), Digest(*digest)))
+    }
+}
+
 /// The paging parameters of a list call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PageRequest {
+pub struct PageRequest<K = u64> {
     pub size: usize,
     /// Key of the last object of the previous page.
-    pub after: Option<u64>,
+    pub after: Option<K>,
+    max_bytes: usize,
     filter: u32,
 }
 
@@ -40,19 +77,32 @@ pub struct Page<T> {
 impl PageRequest {
     /// Parses `page_size` and `page_token`. `filter` is the serialized form of all of the list's filters.
     pub fn decode(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
+        Self::parse(size, token, filter)
+    }
+}
+
+impl<K: PageKey> PageRequest<K> {
+    /// For lists that were released without pages. Their older clients ignore `next_page_token`, so a request without
+    /// a size receives everything.
+    pub fn decode_optional(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
+        let page = Self::parse(size, token, filter)?;
+        Ok(if size == 0 { Self { size: usize::MAX, max_bytes: usize::MAX, ..page } } else { page })
+    }
+
+    fn parse(size: u32, token: &str, filter: &str) -> Result<Self, Violations> {
         let size = match usize::try_from(size).unwrap_or(MAX_SIZE) {
             0 => DEFAULT_SIZE,
             asked => asked.min(MAX_SIZE),
         };
         let filter = crc32c::crc32c(filter.as_bytes());
         if token.is_empty() {
-            return Ok(Self { size, after: None, filter });
+            return Ok(Self { size, after: None, max_bytes: PAGE_BYTES, filter });
         }
         let (after, of) = decode_token(token).ok_or_else(|| refused("is not a valid token for this list"))?;
         if of != filter {
             return Err(refused("belongs to a list with a different filter"));
         }
-        Ok(Self { size, after: Some(after), filter })
+        Ok(Self { size, after: Some(after), max_bytes: PAGE_BYTES, filter })
     }
 
     /// Builds the page from all objects in the order of their keys, starting after `self.after`. `show` converts each
@@ -60,10 +110,10 @@ impl PageRequest {
     pub fn cut<T, W: Message>(
         &self,
         objects: impl Iterator<Item = T>,
-        key: impl Fn(&T) -> u64,
+        key: impl Fn(&T) -> K,
         show: impl Fn(T) -> W,
     ) -> Page<W> {
-        let (mut items, mut bytes, mut last) = (Vec::new(), 0, 0);
+        let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
         for object in objects {
             if items.len() == self.size {
                 return Page { items, next_token: self.token(last) };
@@ -71,19 +121,18 @@ impl PageRequest {
             let next = key(&object);
             let item = show(object);
             bytes += item.encoded_len();
-            if bytes > PAGE_BYTES && !items.is_empty() {
+            if bytes > self.max_bytes && !items.is_empty() {
                 return Page { items, next_token: self.token(last) };
             }
             items.push(item);
-            last = next;
+            last = Some(next);
         }
         Page { items, next_token: String::new() }
     }
 
-    fn token(&self, last: u64) -> String {
-        let mut bytes = Vec::with_capacity(TOKEN_BYTES);
-        bytes.push(VERSION);
-        bytes.extend(last.to_be_bytes());
+    fn token(&self, last: Option<K>) -> String {
+        let mut bytes = vec![VERSION];
+        bytes.extend(last.iter().flat_map(K::to_bytes));
         bytes.extend(self.filter.to_be_bytes());
         bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -96,19 +145,19 @@ fn refused(reason: &str) -> Violations {
     found
 }
 
-fn decode_token(token: &str) -> Option<(u64, u32)> {
-    if token.len() != 2 * TOKEN_BYTES || !token.is_ascii() {
+fn decode_token<K: PageKey>(token: &str) -> Option<(K, u32)> {
+    if !token.len().is_multiple_of(2) || !token.is_ascii() {
         return None;
     }
-    let bytes: Vec<u8> = (0..TOKEN_BYTES)
+    let bytes: Vec<u8> = (0..token.len() / 2)
         .map(|at| u8::from_str_radix(token.get(2 * at..2 * at + 2)?, 16).ok())
         .collect::<Option<_>>()?;
-    let (content, sum) = bytes.split_at(TOKEN_BYTES - 4);
+    let (content, sum) = bytes.split_last_chunk::<4>()?;
     let (version, rest) = content.split_first()?;
-    let (last, filter) = rest.split_at(8);
-    let intact = *version == VERSION && crc32c::crc32c(content).to_be_bytes() == sum;
+    let (last, filter) = rest.split_last_chunk()?;
+    let intact = *version == VERSION && crc32c::crc32c(content).to_be_bytes() == *sum;
     intact.then_some(())?;
-    Some((u64::from_be_bytes(last.try_into().ok()?), u32::from_be_bytes(filter.try_into().ok()?)))
+    Some((K::from_bytes(last)?, u32::from_be_bytes(*filter)))
 }
 
 #[cfg(test)]

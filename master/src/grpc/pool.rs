@@ -8,6 +8,8 @@ use std::{
 
 use skein_common::{
     PoolId, Timestamp, Violations,
+    access::Role,
+    credential::HasCredentials as _,
     pool::{ManualSize, Pool, PoolSpec},
 };
 use skein_master_planner::node_pools::{self, ProviderListings};
@@ -19,7 +21,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
-use crate::{blocking, controllers::pools::LeaderPools, status::CallError};
+use crate::{blocking, controllers::pools::LeaderPools, current_call, status::CallError};
 
 /// How long a manually set size is kept by default.
 const DEFAULT_HOLD: Duration = Duration::from_secs(600);
@@ -153,6 +155,11 @@ impl Api {
         let write = checks.write(wire.request_id, wire.validate_only, &("apply_pool", &spec, expected))?;
         let Some(spec) = spec else { return Ok(v1::ApplyPoolResponse::default()) };
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        if let Err(error) = self.credentials.check(&spec.provider) {
+            let mut found = Violations::default();
+            found.add("spec.provider.exec", error.to_string());
+            return Err(found.into());
+        }
         let known = state.pool_by_name(&spec.name).map(|pool| pool.id);
         let kind = match known {
             Some(id) => CommandKind::UpdatePool { id, expected, spec },
@@ -178,7 +185,11 @@ fn find(state: &ClusterState, reference: &str) -> Result<Arc<Pool>, Rejection> {
 
 fn shown(pool: &Pool, leader: Option<&LeaderPools>) -> v1::Pool {
     let note = leader.map(|leader| leader.note(pool.id)).unwrap_or_default();
-    v1::Pool { note, etag: view::etag(pool.modified_revision), ..pool.into() }
+    let mut spec = PoolSpec::clone(&pool.spec);
+    if !current_call::caller().is(Role::Operator) {
+        spec.provider.redact();
+    }
+    v1::Pool { note, etag: view::etag(pool.modified_revision), spec: Some((&spec).into()), ..pool.into() }
 }
 
 fn specs(wire: Vec<v1::PoolSpec>) -> Result<Vec<PoolSpec>, Violations> {

@@ -19,7 +19,7 @@ use skein_proto::{
 use skein_security::{ClusterKey, sealing};
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, read};
+use super::{Api, RpcResult, page::PageRequest, read};
 use crate::{current_call, status::CallError};
 
 #[tonic::async_trait]
@@ -63,12 +63,17 @@ impl SecretService for Api {
 
     async fn list_secrets(
         &self,
-        _request: Request<v1::ListSecretsRequest>,
+        request: Request<v1::ListSecretsRequest>,
     ) -> RpcResult<v1::ListSecretsResponse> {
         self.cluster_key()?;
         let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-        let secrets = state.access().secrets.values().map(|secret| view(&state, secret)).collect();
-        Ok(Response::new(v1::ListSecretsResponse { secrets }))
+        let request = request.into_inner();
+        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "secrets")
+            .map_err(CallError::from)?;
+        let rest =
+            state.access().secrets.values().skip_while(|secret| Some(&secret.name) <= page.after.as_ref());
+        let page = page.cut(rest, |secret| secret.name.clone(), |secret| view(&state, secret));
+        Ok(Response::new(v1::ListSecretsResponse { secrets: page.items, next_page_token: page.next_token }))
     }
 
     async fn delete_secret(

@@ -25,7 +25,7 @@ use skein_master_state::{
 };
 use skein_proto::v1;
 
-use super::{etag, read, reserved, view::parse_etag};
+use super::{audit_details, etag, read, reserved, view::parse_etag};
 use crate::{current_call, status::CallError};
 
 /// Maximum encoded size of a service spec.
@@ -113,6 +113,7 @@ impl RequestValidator {
         validate_only: bool,
         body: &impl Serialize,
     ) -> Result<WriteOptions, Violations> {
+        current_call::record(|details| details.dry_run = validate_only);
         if request_id.len() > MAX_REQUEST_ID {
             let length = request_id.len();
             self.found.add("request_id", format!("is {length} bytes; the limit is {MAX_REQUEST_ID}"));
@@ -222,7 +223,7 @@ impl WriteOptions {
     ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
         Box::pin(async move {
             let state = store.snapshot();
-            current_call::record_changed_object(|| authorization::object(&state, &kind));
+            current_call::record(|details| audit_details::of_command(details, &state, &kind));
             drop(state);
             if self.validate_only {
                 return Box::pin(self.apply_to_copy(store, kind)).await;

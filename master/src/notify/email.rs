@@ -1,12 +1,11 @@
 //! Sends email over SMTP (lettre), using STARTTLS by default and the system's trusted CA certificates.
 //!
-//! Invariant: the password is read from its file on each attempt, is never cached, and is never sent without TLS. A
+//! Invariant: the password is read from its file or secret on each attempt, and is never sent without TLS. A
 //! message has all the headers that RFC 5322 and large providers require. A retry uses the same `Message-ID` as the
 //! first attempt.
 
 use std::{
-    io,
-    path::PathBuf,
+    path::Path,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -29,8 +28,7 @@ use skein_common::{
 use skein_master_metrics::alerting::DueNotification;
 
 use super::payload;
-
-const MAX_PASSWORD: usize = 1_024;
+use crate::credentials::{CredentialError, CredentialReader};
 
 #[derive(Debug, thiserror::Error)]
 pub enum EmailError {
@@ -38,20 +36,21 @@ pub enum EmailError {
     Address { address: String, source: lettre::address::AddressError },
     #[error("failed to build the message")]
     Message(#[from] lettre::error::Error),
-    #[error("failed to read the password from {path}")]
-    Password { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Password(#[from] CredentialError),
     #[error("the mail server {host} did not accept the message")]
     Send { host: String, source: lettre::transport::smtp::Error },
 }
 
 pub(super) async fn send(
     target: &EmailTarget,
+    credentials: &CredentialReader,
     notice: &DueNotification,
     now: Timestamp,
 ) -> Result<(), EmailError> {
     let message = message(target, notice, now)?;
     let failed = |source| EmailError::Send { host: target.host.clone(), source };
-    let transport = transport(target).await?;
+    let transport = transport(target, credentials).await?;
     transport.send(message).await.map(drop).map_err(failed)
 }
 
@@ -86,7 +85,10 @@ fn mailbox(address: &str) -> Result<Mailbox, EmailError> {
     address.parse().map_err(|source| EmailError::Address { address: address.to_owned(), source })
 }
 
-async fn transport(target: &EmailTarget) -> Result<AsyncSmtpTransport<Tokio1Executor>, EmailError> {
+async fn transport(
+    target: &EmailTarget,
+    credentials: &CredentialReader,
+) -> Result<AsyncSmtpTransport<Tokio1Executor>, EmailError> {
     let failed = |source| EmailError::Send { host: target.host.clone(), source };
     let (tls, usual) = match target.security {
         EmailSecurity::None => (Tls::None, 25),
@@ -103,10 +105,10 @@ async fn transport(target: &EmailTarget) -> Result<AsyncSmtpTransport<Tokio1Exec
         .tls(tls)
         .hello_name(own_name());
     if !target.username.is_empty() {
-        let path = PathBuf::from(&target.password_file);
-        let password = tokio::fs::read_to_string(&path).await;
-        let password = password.map_err(|source| EmailError::Password { path, source })?;
-        let password: String = password.trim_end_matches(['\r', '\n']).chars().take(MAX_PASSWORD).collect();
+        let password = match target.password_secret.as_str() {
+            "" => credentials.file(Path::new(&target.password_file)).await?,
+            name => credentials.secret(name)?,
+        };
         builder = builder.credentials(Credentials::new(target.username.clone(), password));
     }
     Ok(builder.build())

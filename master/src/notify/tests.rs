@@ -100,7 +100,7 @@ fn program(folder: &std::path::Path, script: &str) -> Vec<String> {
 #[tokio::test]
 async fn exec_receivers_get_the_payload_and_are_restricted() {
     let folder = tempfile::tempdir().unwrap();
-    let notifier = Notifier { programs: Some(folder.path().to_owned()) };
+    let notifier = Notifier { programs: Some(folder.path().to_owned()), ..Notifier::default() };
     let tell_within = async |timeout: Duration, command: Vec<String>| {
         let mut notice = notice(ReceiverKind::Exec { command });
         Arc::make_mut(&mut notice.receiver).timeout = Some(timeout);

@@ -24,6 +24,7 @@ use skein_os::settings::with_causes;
 use tokio::time::{Instant, sleep};
 
 use super::{MAX_MACHINES, Provider, ProviderContext, ProviderError, check_word, cut};
+use crate::credentials::SecretValues;
 
 /// Maximum size of an executable's output.
 const MAX_OUTPUT: u64 = 1 << 20;
@@ -99,20 +100,27 @@ impl ExecutableProvider {
     }
 
     /// Runs an executable to completion, and returns its output.
-    async fn run(&self, command: &[String], request: &ProviderInput<'_>) -> Result<String, ProviderError> {
+    async fn run(
+        &self,
+        select: fn(&ExecProvider) -> &[String],
+        request: &ProviderInput<'_>,
+    ) -> Result<String, ProviderError> {
         let folder = self.context.folder.as_ref().ok_or(ProviderError::NoFolder)?;
+        let (resolved, secrets) = self.context.credentials.resolve(&self.commands)?;
+        let command = select(&resolved);
         let program = command.first().map(String::as_str).unwrap_or_default();
         let input = serde_json::to_vec(request).unwrap_or_default();
         let mut started = Command::new(folder.join(program));
         started
             .args(command.iter().skip(1))
             .current_dir(folder)
+            .envs(&resolved.environment)
             .env("SKEIN_POOL", &self.spec.name)
             .env("SKEIN_ACTION", request.action)
             .env("SKEIN_MASTERS", self.context.masters.join(","));
         if let Some(tokens) = self.context.tokens.as_ref().filter(|_| request.action == "create") {
             let node = request.name.unwrap_or_default();
-            if let Some(token) = tokens.for_node(node, &format!("pool {}", self.spec.name)).await {
+            if let Some(token) = tokens.for_node(node, &format!("pool {}", self.spec.name), false).await {
                 started.env("SKEIN_JOIN", format!("{token}@{}", self.context.masters.join(",")));
             }
         }
@@ -124,7 +132,7 @@ impl ExecutableProvider {
             .map_err(|source| ProviderError::Start { program: path.clone(), source })?;
         let within = self.spec.pace.call_timeout();
         // Spawn a separate task, so that the process is reaped even if the caller is canceled first.
-        let ended = tokio::spawn(running.end(within)).await;
+        let ended = tokio::spawn(running.end(within, secrets)).await;
         ended.map_err(|error| ProviderError::Refused(error.to_string()))?
     }
 
@@ -144,13 +152,13 @@ impl ExecutableProvider {
         let name = Some(node.name.as_str());
         let request =
             ProviderInput { action: "create", pool: &self.spec.name, name, id: None, node: Some(wanted) };
-        self.run(&self.commands.create, &request).await.map(drop)
+        self.run(|commands| &commands.create, &request).await.map(drop)
     }
 
     async fn delete_one(&self, node: &PoolNode) -> Result<(), ProviderError> {
         let (name, id) = (Some(node.name.as_str()), node.provider_id.as_deref());
         let request = ProviderInput { action: "delete", pool: &self.spec.name, name, id, node: None };
-        self.run(&self.commands.delete, &request).await.map(drop)
+        self.run(|commands| &commands.delete, &request).await.map(drop)
     }
 }
 
@@ -159,7 +167,7 @@ impl Provider for ExecutableProvider {
     async fn list(&self) -> Result<ProviderListing, ProviderError> {
         let request =
             ProviderInput { action: "list", pool: &self.spec.name, name: None, id: None, node: None };
-        let text = self.run(&self.commands.list, &request).await?;
+        let text = self.run(|commands| &commands.list, &request).await?;
         let machines = read(&text).map_err(|reason| {
             let who = self.commands.list.first().cloned().unwrap_or_default();
             ProviderError::Garbage { who, reason }
@@ -242,7 +250,7 @@ impl ProviderProcess {
         Ok(Self { program: name.unwrap_or_default(), child, out, err })
     }
 
-    async fn end(mut self, within: Duration) -> Result<String, ProviderError> {
+    async fn end(mut self, within: Duration, secrets: SecretValues) -> Result<String, ProviderError> {
         let deadline = Instant::now() + within;
         let program = self.program.clone();
         loop {
@@ -252,7 +260,7 @@ impl ProviderProcess {
                 return Err(ProviderError::TooMuch { program, limit: MAX_OUTPUT });
             }
             match self.child.try_wait() {
-                Ok(Some(status)) => return self.result(status),
+                Ok(Some(status)) => return self.result(status, &secrets),
                 Ok(None) if Instant::now() >= deadline => {
                     self.kill();
                     return Err(ProviderError::Hangs { program, within });
@@ -272,12 +280,14 @@ impl ProviderProcess {
         let _ = self.child.wait();
     }
 
-    fn result(mut self, status: ExitStatus) -> Result<String, ProviderError> {
+    fn result(mut self, status: ExitStatus, secrets: &SecretValues) -> Result<String, ProviderError> {
         let output = read_back(&mut self.out);
         if status.success() {
-            return Ok(output);
+            // Invalid output is quoted in an error. Valid output stays intact, because an ID may contain any string.
+            let is_json = serde_json::from_str::<Listed>(&output).is_ok();
+            return Ok(if is_json { output } else { secrets.scrub(&output) });
         }
-        let said = read_back(&mut self.err);
+        let said = secrets.scrub(&read_back(&mut self.err));
         let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
         let said = if last.is_empty() { String::new() } else { format!(": {}", cut(last)) };
         Err(ProviderError::Exit { program: self.program, status: status.to_string(), said })

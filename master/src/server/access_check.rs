@@ -7,15 +7,8 @@
 //!
 //! See `skein_master_state::authorization` for which objects a command may change.
 
-use std::{
-    path::PathBuf,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
-use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use skein_common::access::{Caller, Digest, Role};
 use skein_master_consensus::store::Store;
 use skein_master_state::access::AccessState;
@@ -23,7 +16,7 @@ use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
 use tokio::{
     sync::{Semaphore, watch},
-    time::timeout,
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -32,9 +25,15 @@ use tonic::{
     codegen::http::{HeaderMap, Request, Response},
 };
 
-use super::{audit::AuditLog, joining, routes::Handler};
+use super::{
+    audit::AuditLog,
+    closing_body::close_when,
+    joining,
+    routes::{Handler, HandlerFuture, refuse},
+};
 use crate::{
-    current_call::{self, CallContext},
+    anonymous::{self, ConnectionAccount},
+    current_call::{self, CallContext, CallOrigin},
     grpc::forward_to_leader,
     listener::{Peer, PeerKind},
     security::Security,
@@ -44,6 +43,10 @@ use crate::{
 const AUTHORIZATION: &str = "authorization";
 /// The only call that accepts an expired key.
 const RENEW_NODE_KEY: &str = "/skein.v1.JoinService/RenewNodeKey";
+/// The only anonymous call whose response has no deadline, because load balancers keep it open.
+const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+/// A reflection stream buffers several file descriptors, so it counts as this many anonymous calls.
+const REFLECTION_WEIGHT: usize = 16;
 /// Maximum concurrent linearizable lookups of unknown tokens and keys. Further ones are rejected immediately.
 const LOOKUPS: usize = 32;
 /// Interval between rechecks: a token can expire while a stream is open, and writing a cluster key to a full disk may
@@ -153,36 +156,48 @@ impl AccessCheck {
         let method = Method::at(request.uri().path());
         let peer = request.extensions().get::<Peer>().cloned();
         let needed = method.map_or(Access::Public, |method| method.access);
-        let admitted = self.admit(request.uri().path(), needed, peer.as_ref(), request.headers()).await;
-        let (caller, credentials) = match admitted {
-            Ok(admitted) => admitted,
-            Err(error) => {
-                self.audit.log_denied(method, peer.as_ref(), &error);
-                return Status::from(CallError::from(error)).into_http();
-            }
+        let address = peer.as_ref().and_then(|peer| peer.address).map(|address| address.ip());
+        let mut origin = CallOrigin { address, token: None };
+        let deny = |origin: CallOrigin, error: AccessError| {
+            self.audit.log_denied(method, origin, &error);
+            Status::from(CallError::from(error)).into_http()
         };
-        let call = CallContext::new(caller);
-        let Ok(response) =
-            current_call::run_in_call_context(call.clone(), services.handle_request(request)).await;
-        let Some(method) = method else { return response };
-        self.audit.log_handled(method, peer.as_ref(), &call, response.headers());
+        let (caller, credentials) =
+            match self.identify(request.uri().path(), peer.as_ref(), request.headers()).await {
+                Ok(identified) => identified,
+                Err(error) => return deny(origin, error),
+            };
+        if let Some(Credentials::Token(token)) = credentials {
+            origin.token = Some(token);
+        } else if peer.as_ref().is_some_and(|peer| peer.kind == PeerKind::Master) {
+            origin = forward_to_leader::origin(request.headers()).unwrap_or(origin);
+        }
+        let mut account = peer.as_ref().and_then(|peer| peer.account.as_ref());
+        if let Some(account) = account.take_if(|_| caller != Caller::Unknown) {
+            account.authenticate();
+        }
+        if let Err(error) = Self::authorize(&caller, needed, peer.as_ref()) {
+            return deny(origin, error);
+        }
+        let call = CallContext::with_origin(caller, origin);
+        let entry = method.map(|method| self.audit.begin(method, &call));
+        let handled = match account {
+            Some(account) => handle_anonymous(account, request, services),
+            None => services.handle_request(request),
+        };
+        let Ok(response) = current_call::run_in_call_context(call.clone(), handled).await;
+        if let Some(entry) = entry {
+            entry.finish(response.headers());
+        }
         match credentials {
-            Some(credentials) if method.is_stream => {
+            Some(credentials) if method.is_some_and(|method| method.is_stream) => {
                 self.until_revoked(credentials, call.caller.clone(), response)
             }
             _ => response,
         }
     }
 
-    /// Authenticates the caller and authorizes the call.
-    async fn admit(
-        &self,
-        path: &str,
-        needed: Access,
-        peer: Option<&Peer>,
-        headers: &HeaderMap,
-    ) -> Result<(Caller, Option<Credentials>), AccessError> {
-        let (caller, credentials) = self.identify(path, peer, headers).await?;
+    fn authorize(caller: &Caller, needed: Access, peer: Option<&Peer>) -> Result<(), AccessError> {
         let has_role = |role| caller.is(role);
         let is_allowed = match needed {
             Access::Public | Access::Unspecified => true,
@@ -192,11 +207,11 @@ impl AccessCheck {
             Access::Admin => has_role(Role::Admin),
             Access::Node => matches!(caller, Caller::Node(_) | Caller::Anybody),
             Access::Master => {
-                peer.is_some_and(|peer| peer.kind == PeerKind::Master) || caller == Caller::Anybody
+                peer.is_some_and(|peer| peer.kind == PeerKind::Master) || *caller == Caller::Anybody
             }
         };
-        match (is_allowed, &caller) {
-            (true, _) => Ok((caller, credentials)),
+        match (is_allowed, caller) {
+            (true, _) => Ok(()),
             (false, Caller::Unknown) if needed == Access::Node => Err(AccessError::UnknownNode),
             (false, Caller::Unknown) => Err(AccessError::NoToken),
             (false, _) => Err(AccessError::Role { caller: caller.to_string(), needed }),
@@ -219,7 +234,8 @@ impl AccessCheck {
                 if self.security.has_key()
                     && Method::at(path).is_some_and(|method| method.requires_tls()) =>
             {
-                return Err(AccessError::NotEncrypted);
+                let is_migrating = self.security.accepts_plain();
+                return Err(if is_migrating { AccessError::CallNeedsTls } else { AccessError::NotEncrypted });
             }
             Some(PeerKind::Plain) | None if self.security.accepts_plain() => {
                 if let Some(address) = peer.and_then(|peer| peer.address) {
@@ -271,26 +287,62 @@ impl AccessCheck {
     ) -> Response<Body> {
         let (mut access, store) = (self.access.clone(), self.store.clone());
         let revoked = async move {
-            let works = |access: &AccessState| match (credentials, &caller) {
-                (Credentials::Token(token), Caller::User(user)) => {
-                    access.user_of(token, store.now()).is_some_and(|now| now == user)
-                }
+            let loss = |access: &AccessState| match (credentials, &caller) {
+                (Credentials::Token(token), Caller::User(user)) => match access.user_of(token, store.now()) {
+                    Some(now) => (now != user).then_some(AccessError::PermissionsChanged),
+                    None => Some(AccessError::Revoked),
+                },
                 // The node may have renewed its key in the meantime.
-                (Credentials::Key(_), Caller::Node(node)) => access.node_keys.contains_key(node),
-                _ => false,
+                (Credentials::Key(_), Caller::Node(node)) if access.node_keys.contains_key(node) => None,
+                _ => Some(AccessError::Revoked),
             };
             loop {
-                let ended = access.wait_for(|access| !works(access));
-                match timeout(LOOK_EVERY, ended).await.map(|ended| ended.is_ok()) {
-                    Ok(true) => return,
+                // The watch may lag behind the state that admitted the caller, so it serves only as a signal.
+                if let Some(error) = loss(store.snapshot().access()) {
+                    return CallError::from(error).into();
+                }
+                if let Ok(Err(_)) = timeout(LOOK_EVERY, access.changed()).await {
                     // The master is stopping and will close its streams anyway.
-                    Ok(false) => std::future::pending().await,
-                    Err(_) => {}
+                    return pending().await;
                 }
             }
         };
-        response.map(|body| Body::new(UntilRevoked { body: Some(body), revoked: Box::pin(revoked) }))
+        close_when(response, revoked)
     }
+}
+
+/// Handles a call without credentials within the budget and the deadline for such calls.
+fn handle_anonymous(
+    account: &Arc<ConnectionAccount>,
+    request: Request<Body>,
+    services: &Handler,
+) -> HandlerFuture {
+    let path = request.uri().path();
+    let is_unlimited = path == HEALTH_WATCH;
+    let weight = if path.starts_with("/grpc.reflection.") { REFLECTION_WEIGHT } else { 1 };
+    let Some(charge) = account.begin_call(weight) else {
+        let what = "concurrent calls without a token per connection";
+        return refuse(CallError::TooMany { what, limit: anonymous::CALLS / weight }.into());
+    };
+    let deadline = Instant::now() + anonymous::CALL_WITHIN;
+    let late = || {
+        Status::deadline_exceeded(format!(
+            "a call without a token must finish within {:?}",
+            anonymous::CALL_WITHIN
+        ))
+    };
+    let handled = services.handle_request(request);
+    Box::pin(async move {
+        let Ok(Ok(response)) = timeout_at(deadline, handled).await else { return Ok(late().into_http()) };
+        Ok(close_when(response, async move {
+            let _charge = charge;
+            if is_unlimited {
+                pending::<()>().await;
+            }
+            sleep_until(deadline).await;
+            late()
+        }))
+    })
 }
 
 /// The token in `authorization: Bearer skt_...`.
@@ -301,40 +353,4 @@ fn token(headers: &HeaderMap) -> Result<Option<&str>, AccessError> {
         scheme.eq_ignore_ascii_case("bearer").then_some(token)
     });
     text.map(Some).ok_or(AccessError::InvalidToken)
-}
-
-/// A response body that closes when its caller loses access.
-struct UntilRevoked {
-    /// `None` after access was revoked.
-    body: Option<Body>,
-    revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl HttpBody for UntilRevoked {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = &mut *self;
-        let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        if this.revoked.as_mut().poll(context).is_pending() {
-            return Pin::new(body).poll_frame(context);
-        }
-        this.body = None;
-        let mut trailers = HeaderMap::new();
-        // A status that this master creates always fits into the headers.
-        let _ = Status::from(CallError::from(AccessError::Revoked)).add_header(&mut trailers);
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(HttpBody::is_end_stream)
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map(HttpBody::size_hint).unwrap_or_default()
-    }
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::OptionFuture};
 use hyper::{Request, Response, body, server::conn::http2, service::Service};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use skein_master_consensus::store::{RaftServer, Store};
@@ -31,6 +31,7 @@ use super::{
     status_codes,
 };
 use crate::{
+    anonymous::ConnectionAccount,
     coalescing_stream::WriteCoalescingStream,
     listener::{self, AcceptedConnection, Incoming, Peer, PortKind},
     security::Security,
@@ -210,21 +211,28 @@ impl Service<Request<body::Incoming>> for PeerTaggingService {
     }
 }
 
-/// After `stop`, accepts no new calls and completes the calls in flight.
+/// After `stop`, accepts no new calls and completes the calls in flight. So does a connection that stays anonymous.
 async fn serve_connection(
     http: http2::Builder<TokioExecutor>,
     link: AcceptedConnection,
     service: Handler,
     stop: CancellationToken,
 ) {
+    let account = link.peer().account.clone();
     let service = PeerTaggingService { peer: link.peer().clone(), service };
     let mut connection = pin!(http.serve_connection(TokioIo::new(WriteCoalescingStream::new(link)), service));
-    let ended = match stop.run_until_cancelled(connection.as_mut()).await {
-        Some(ended) => ended,
-        None => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let served = async {
+        tokio::select! {
+            ended = connection.as_mut() => return ended,
+            () = stop.cancelled() => {}
+            Some(()) = OptionFuture::from(account.as_deref().map(ConnectionAccount::retired)) => {}
         }
+        connection.as_mut().graceful_shutdown();
+        connection.await
+    };
+    let ended = tokio::select! {
+        ended = served => ended,
+        Some(()) = OptionFuture::from(account.as_deref().map(ConnectionAccount::expired)) => return,
     };
     if let Err(error) = ended {
         tracing::debug!(error = &error as &dyn std::error::Error, "connection failed");

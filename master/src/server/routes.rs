@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use skein_proto::v1::Access;
 use tonic::{
     Status,
     body::Body,
@@ -42,7 +43,7 @@ pub(super) fn refuse(status: Status) -> HandlerFuture {
     Box::pin(ready(Ok(status.into_http())))
 }
 
-/// Services by their names.
+/// Services by their names, and individual methods by their paths.
 #[derive(Clone, Default)]
 pub(super) struct Routes(BTreeMap<&'static str, Handler>);
 
@@ -53,6 +54,18 @@ impl Routes {
         S: Service<Request<Body>, Future = HandlerFuture> + NamedService + Clone + Send + Sync + 'static,
     {
         self.0.insert(S::NAME, Handler::new(move |request| server.clone().call(request)));
+        self
+    }
+
+    /// Routes the public methods of a service to another server, which has its own limits.
+    pub(super) fn with_public_methods<S>(mut self, server: S) -> Self
+    where
+        S: Service<Request<Body>, Future = HandlerFuture> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let handler = Handler::new(move |request| server.clone().call(request));
+        let public = skein_proto::calls()
+            .filter(|(path, access)| *access == Access::Public && service_name(path) == S::NAME);
+        self.0.extend(public.map(|(path, _)| (path, handler.clone())));
         self
     }
 
@@ -72,13 +85,17 @@ impl Routes {
 
     pub(super) fn into_handler(self) -> Handler {
         Handler::new(move |request| {
-            let name = request.uri().path().split('/').nth(1).unwrap_or_default();
-            match self.0.get(name) {
+            let path = request.uri().path();
+            match self.0.get(path).or_else(|| self.0.get(service_name(path))) {
                 Some(service) => service.handle_request(request),
                 None => refuse(Status::unimplemented("this service is not available on this port")),
             }
         })
     }
+}
+
+fn service_name(path: &str) -> &str {
+    path.split('/').nth(1).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -165,6 +165,14 @@ async fn receive_hello(
 /// agents reconnect, mostly with nothing new.
 async fn register(context: &SessionContext, hello: &Hello) -> Result<(), CallError> {
     let state = context.store.snapshot();
+    let name = &hello.description.name;
+    if let Some(key) = state.access().node_keys.get(&hello.node_id).filter(|key| !key.allows_name(name)) {
+        return Err(AccessError::OtherName {
+            allowed: key.name.clone().unwrap_or_default(),
+            name: name.clone(),
+        }
+        .into());
+    }
     let known = state.node(hello.node_id).is_some_and(|node| {
         node.incarnation == hello.incarnation
             && node.liveness == Liveness::Ready
@@ -255,7 +263,7 @@ impl<'a> Session<'a> {
         let tokens = PoolJoinTokens::new(store.clone(), security.clone());
         let note = "a node of a cluster that is being secured";
         // Without a token the agent continues unchanged, and receives one in its next session.
-        let token = tokens.for_node(&hello.description.name, note).await;
+        let token = tokens.for_node(&hello.description.name, note, true).await;
         token.map(|token| token.to_string()).unwrap_or_default()
     }
 

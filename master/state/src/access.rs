@@ -5,15 +5,20 @@
 //!
 //! See `authorization` for permissions and `skein-security` for cryptography.
 
+mod tokens;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     ConfigId, NodeId, Timestamp,
     access::{Digest, User},
     config::ConfigBytes,
 };
+
+pub use self::tokens::TokenTable;
+use crate::feature_level::FeatureLevel;
 
 /// Maximum size of a secret. Swarm has the same limit.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
@@ -25,7 +30,7 @@ pub const NODE_KEY_LIFE: Duration = Duration::from_hours(24 * 30);
 #[serde(default)]
 pub struct AccessState {
     pub users: OrdMap<String, Arc<User>>,
-    pub tokens: OrdMap<Digest, Arc<Token>>,
+    pub tokens: TokenTable,
     pub node_keys: OrdMap<NodeId, Arc<NodeKey>>,
     pub secrets: OrdMap<String, Arc<Secret>>,
     /// Masters reject plaintext connections. False while a cluster that had no key is migrating to TLS.
@@ -65,6 +70,32 @@ pub struct Token {
     pub created_at: Timestamp,
     /// `None` = valid until revoked.
     pub expires_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "JoinRules::is_default")]
+    pub join: JoinRules,
+}
+
+/// Details of a node join token.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JoinRules {
+    /// A node that joins with a token for one name may change its name later.
+    pub allow_rename: bool,
+    /// Nodes that were removed after the token was created, and may still have it. Keeping them with the token does
+    /// not depend on clocks, and the records disappear with it.
+    pub removed_ids: OrdSet<NodeId>,
+    pub removed_names: OrdSet<String>,
+}
+
+impl JoinRules {
+    /// The rules for a new token. Below the third level, every node may change its name.
+    #[must_use]
+    pub fn new(allow_rename: bool, level: FeatureLevel) -> Self {
+        Self { allow_rename: allow_rename && level >= FeatureLevel::THIRD, ..Self::default() }
+    }
+
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Token {
@@ -91,6 +122,16 @@ pub struct NodeKey {
     pub expires_at: Timestamp,
     /// The node's new key, until the node uses it for the first time.
     pub next: Option<Digest>,
+    /// The only name that the node may use, because its join token was for this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl NodeKey {
+    #[must_use]
+    pub fn allows_name(&self, name: &str) -> bool {
+        self.name.as_ref().is_none_or(|only| only == name)
+    }
 }
 
 /// A secret with its versions, oldest first. Old versions are kept while a stored spec refers to them.
@@ -208,11 +249,6 @@ impl Secret {
 }
 
 impl AccessState {
-    pub(crate) fn keep_tokens(&mut self, keep: impl Fn(&Token) -> bool) {
-        let kept = self.tokens.iter().filter(|(_, token)| keep(token));
-        self.tokens = kept.map(|(digest, token)| (*digest, token.clone())).collect();
-    }
-
     /// The user whose API token this is. `None` when the token is unknown, revoked or expired.
     #[must_use]
     pub fn user_of(&self, token: Digest, now: Timestamp) -> Option<&Arc<User>> {

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     ServiceId,
     access::{Caller, Privilege, Role, User},
-    service::{Generation, STACK_LABEL, ServiceSpec},
+    service::{Generation, STACK_LABEL},
 };
 
 use self::names::NameRules;
@@ -88,10 +88,9 @@ pub const fn flag(privilege: Privilege) -> &'static str {
 /// The permission that a command requires.
 enum RequiredPermission<'a> {
     Role(Role),
-    /// A service as it is, as it will be, or both.
+    /// An existing service, or a new one.
     Service {
         id: Option<ServiceId>,
-        becomes: Option<&'a ServiceSpec>,
     },
     /// A config or secret, with its stack before and after the command. `None` = it does not exist; empty = no stack.
     File {
@@ -130,7 +129,7 @@ pub fn authorize(
                 _ => Ok(()),
             }
         }
-        RequiredPermission::Service { id, .. } => service::authorize(user, state, id, kind),
+        RequiredPermission::Service { id } => service::authorize(user, state, id, kind),
     }
 }
 
@@ -198,50 +197,15 @@ fn user_of(caller: &Caller) -> Result<Option<&User>, AuthorizationDenied> {
     }
 }
 
-/// The object that a command changes, for the audit log.
-#[must_use]
-pub fn object(state: &ClusterState, kind: &CommandKind) -> String {
-    let node = |id| format!("node {}", state.node_name(id));
-    match (need(state, kind), kind) {
-        (RequiredPermission::File { kind, name, .. }, _) => format!("{kind} {name}"),
-        (RequiredPermission::Service { id, becomes }, _) => {
-            let present = id.and_then(|id| state.service(id)).map(|service| service.spec.name.as_str());
-            format!("service {}", present.or(becomes.map(|spec| spec.name.as_str())).unwrap_or_default())
-        }
-        (_, CommandKind::UpdateNode { id, .. } | CommandKind::DeleteNode { id, .. }) => node(*id),
-        (_, CommandKind::CreatePool { spec, .. } | CommandKind::UpdatePool { spec, .. }) => {
-            format!("pool {}", spec.name)
-        }
-        (_, CommandKind::Access(AccessCommand::SetUser { user })) => format!("user {}", user.name),
-        (_, CommandKind::Access(AccessCommand::DeleteUser { name })) => format!("user {name}"),
-        (_, CommandKind::Access(AccessCommand::RevokeToken { digest })) => {
-            format!("token {}", digest.short())
-        }
-        (_, CommandKind::Access(AccessCommand::CreateToken { token })) => {
-            format!("token {}", token.digest.short())
-        }
-        (_, CommandKind::Access(AccessCommand::ReplaceClusterKey { new, .. })) => {
-            format!("cluster key {}", new.short())
-        }
-        _ => String::new(),
-    }
-}
-
 fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermission<'a> {
     match kind {
-        CommandKind::CreateService { id: _, spec } => {
-            RequiredPermission::Service { id: None, becomes: Some(spec) }
-        }
-        CommandKind::UpdateService { id, expected: _, spec } => {
-            RequiredPermission::Service { id: Some(*id), becomes: Some(spec) }
-        }
-        CommandKind::ScaleService { id, .. }
+        CommandKind::CreateService { .. } => RequiredPermission::Service { id: None },
+        CommandKind::UpdateService { id, .. }
+        | CommandKind::ScaleService { id, .. }
         | CommandKind::DeleteService { id, .. }
         | CommandKind::ControlRollout { id, .. }
         | CommandKind::RunJob { id, .. }
-        | CommandKind::ControlSchedule { id, .. } => {
-            RequiredPermission::Service { id: Some(*id), becomes: None }
-        }
+        | CommandKind::ControlSchedule { id, .. } => RequiredPermission::Service { id: Some(*id) },
         CommandKind::CreateConfig { id: _, spec } => RequiredPermission::File {
             kind: NameKind::Config,
             name: &spec.name,

@@ -72,7 +72,12 @@ pub fn publishing(mut spec: ServiceSpec, container_port: u16, publish: PortPubli
 #[must_use]
 pub fn pool(name: &str, min: u32, max: u32) -> PoolSpec {
     let words = |text: &str| vec!["provider".to_owned(), text.to_owned()];
-    let provider = ExecProvider { create: words("create"), delete: words("delete"), list: words("list") };
+    let provider = ExecProvider {
+        create: words("create"),
+        delete: words("delete"),
+        list: words("list"),
+        ..ExecProvider::default()
+    };
     let cooldown = Some(Duration::from_secs(30));
     PoolSpec {
         name: name.to_owned(),

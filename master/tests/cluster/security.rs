@@ -76,6 +76,7 @@ impl SecuredCluster {
         let name = format!("m{number}");
         let mut config = restartable(&name, &self.folder.path().join(&name));
         config.socket = Some(self.socket(number));
+        config.provider_dir = Some(self.folder.path().to_owned());
         // Scripted nodes send no heartbeats.
         config.liveness.heartbeat = Duration::from_secs(60);
         config.fatal = FatalHandler::new(|reason| panic!("{reason}"));
@@ -262,7 +263,7 @@ async fn joined_masters_authenticate_and_audit_callers() {
         eventually(async || (audited(master) == AUDITED).then_some(())).await;
     }
     // A caller cannot assert its own identity.
-    let mut forged = Request::new(v1::ListUsersRequest {});
+    let mut forged = Request::new(v1::ListUsersRequest::default());
     forged.metadata_mut().insert("skein-caller", "\"Root\"".parse().unwrap());
     let refused = AccessServiceClient::new(cluster.channel(1, "")).list_users(forged).await.unwrap_err();
     assert_eq!(reason(&refused), "NO_TOKEN");
@@ -321,13 +322,25 @@ async fn revoking_a_token_closes_its_open_watch() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changing_a_role_closes_open_watches_with_that_cause() {
+    let cluster = SecuredCluster::start().await;
+    let token = cluster.user("anna", v1::Role::Admin, &[]).await;
+    let mut services = ServiceServiceClient::new(cluster.channel(0, &token));
+    let watch = services.watch_services(v1::WatchServicesRequest::default()).await.unwrap().into_inner();
+    cluster.user("anna", v1::Role::Viewer, &[]).await;
+    let end = watch.filter_map(Result::err).next().await.unwrap();
+    assert!(reason(&end) == "REVOKED" && end.message().contains("permissions"), "{end}");
+    cluster.stop().await;
+}
+
 pub struct NodeTestClient {
     pub key: Vec<u8>,
     pub channel: Channel,
 }
 
 impl NodeTestClient {
-    fn new(cluster: &SecuredCluster) -> Self {
+    pub fn new(cluster: &SecuredCluster) -> Self {
         let key = new_key();
         Self { channel: Self::connect(cluster, &key), key }
     }
@@ -412,7 +425,7 @@ async fn secrets_are_never_stored_in_plaintext() {
     };
     let mut secrets = SecretServiceClient::new(cluster.root());
     eventually(async || secrets.clone().set_secret(set.clone()).await.ok()).await;
-    let listed = secrets.list_secrets(v1::ListSecretsRequest {}).await.unwrap().into_inner();
+    let listed = secrets.list_secrets(v1::ListSecretsRequest::default()).await.unwrap().into_inner();
     assert_eq!((listed.secrets[0].name.as_str(), listed.secrets[0].version), ("db", 1));
     assert!(!format!("{listed:?}").contains(marked));
     let folder = cluster.folder.path().join("m1");

@@ -131,6 +131,7 @@ fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailT
         to: wire.to,
         username: wire.username,
         password_file: wire.password_file,
+        password_secret: wire.password_secret,
     }
 }
 
@@ -221,6 +222,7 @@ impl From<&EmailTarget> for v1::EmailReceiver {
             to: target.to.clone(),
             username: target.username.clone(),
             password_file: target.password_file.clone(),
+            password_secret: target.password_secret.clone(),
         }
     }
 }

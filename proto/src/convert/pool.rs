@@ -22,8 +22,13 @@ impl TryFrom<v1::PoolSpec> for PoolSpec {
         let mut found = Violations::default();
         let provider = match wire.provider.and_then(|provider| provider.provider) {
             Some(Provider::Static(v1::StaticProvider {})) => ProviderSpec::Static,
-            Some(Provider::Exec(v1::ExecProvider { create, delete, list })) => {
-                ProviderSpec::Exec(ExecProvider { create, delete, list })
+            Some(Provider::Exec(v1::ExecProvider { create, delete, list, environment })) => {
+                ProviderSpec::Exec(ExecProvider {
+                    create,
+                    delete,
+                    list,
+                    environment: environment.into_iter().collect(),
+                })
             }
             Some(Provider::ExternalGrpc(v1::ExternalGrpcProvider { address, group })) => {
                 ProviderSpec::ExternalGrpc(ExternalGrpcProvider { address, group })
@@ -91,11 +96,14 @@ impl From<&PoolSpec> for v1::PoolSpec {
     fn from(spec: &PoolSpec) -> Self {
         let provider = match &spec.provider {
             ProviderSpec::Static => Provider::Static(v1::StaticProvider {}),
-            ProviderSpec::Exec(ExecProvider { create, delete, list }) => Provider::Exec(v1::ExecProvider {
-                create: create.clone(),
-                delete: delete.clone(),
-                list: list.clone(),
-            }),
+            ProviderSpec::Exec(ExecProvider { create, delete, list, environment }) => {
+                Provider::Exec(v1::ExecProvider {
+                    create: create.clone(),
+                    delete: delete.clone(),
+                    list: list.clone(),
+                    environment: environment.clone().into_iter().collect(),
+                })
+            }
             ProviderSpec::ExternalGrpc(ExternalGrpcProvider { address, group }) => {
                 let (address, group) = (address.clone(), group.clone());
                 Provider::ExternalGrpc(v1::ExternalGrpcProvider { address, group })
@@ -215,6 +223,7 @@ mod tests {
                     create: words("p create"),
                     delete: words("p delete"),
                     list: words("p list"),
+                    environment: [("SKEIN_VAR_A".to_owned(), "b".to_owned())].into(),
                 })),
             }),
             min: 1,

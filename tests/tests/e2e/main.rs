@@ -7,6 +7,7 @@
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
 
 mod alerts;
+mod anonymous;
 mod autoscale;
 mod chaos;
 mod clocks;
@@ -49,6 +50,7 @@ macro_rules! tests {
 fn main() -> ExitCode {
     let mut tests = tests![
         alerts::node_down_alert_fires_and_resolves_exactly_once,
+        anonymous::a_master_with_256_mb_serves_an_admin_during_1000_unfinished_calls,
         autoscale::tenfold_load_scales_up_and_back_down,
         autoscale::a_leader_failover_does_not_interrupt_scaling,
         autoscale::an_idle_service_scales_to_zero_and_wakes_on_request,

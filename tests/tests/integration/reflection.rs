@@ -357,6 +357,13 @@ async fn every_method_can_be_called_with_json() -> Result<()> {
     let mut caller = CoverageClient { api, called: BTreeSet::new(), writes: 0 };
     let name = cluster.master_name(follower);
     caller.call("ClusterService/GetStatus", json!({}), json!({ "name": name })).await?;
+    caller
+        .call(
+            "ClusterService/GetMemberStatus",
+            json!({ "name": name }),
+            json!({ "status": { "name": name } }),
+        )
+        .await?;
     services(&mut caller).await?;
     jobs(&mut caller).await?;
     instances(&mut caller).await?;

@@ -82,7 +82,10 @@ impl AccessService for FakeMasterServer {
     }
 
     async fn list_users(&self, _: Request<v1::ListUsersRequest>) -> FakeResult<v1::ListUsersResponse> {
-        Ok(Response::new(v1::ListUsersResponse { users: self.call("list_users", "")?.users.clone() }))
+        Ok(Response::new(v1::ListUsersResponse {
+            users: self.call("list_users", "")?.users.clone(),
+            ..Default::default()
+        }))
     }
 
     async fn delete_user(

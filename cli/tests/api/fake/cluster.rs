@@ -77,6 +77,16 @@ impl EventService for FakeMasterServer {
 
 #[tonic::async_trait]
 impl ClusterService for FakeMasterServer {
+    async fn get_member_status(
+        &self,
+        request: Request<v1::GetMemberStatusRequest>,
+    ) -> FakeResult<v1::GetMemberStatusResponse> {
+        let name = request.into_inner().name;
+        let world = self.call("get_member_status", &name)?;
+        let status = Some(v1::GetStatusResponse { name, ..world.status.clone() });
+        Ok(Response::new(v1::GetMemberStatusResponse { status, problem: String::new() }))
+    }
+
     async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> FakeResult<v1::GetStatusResponse> {
         let world = self.call("get_status", "")?;
         Ok(Response::new(v1::GetStatusResponse { name: self.name.clone(), ..world.status.clone() }))

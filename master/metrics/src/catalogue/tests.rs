@@ -132,7 +132,12 @@ fn busy_usage(instance: InstanceId, at: Timestamp) -> InstanceUsage {
 /// Creates a pool whose provider fails.
 fn pooled(cluster: &mut Cluster) {
     let program = vec!["provider".to_owned()];
-    let provider = ExecProvider { create: program.clone(), delete: program.clone(), list: program };
+    let provider = ExecProvider {
+        create: program.clone(),
+        delete: program.clone(),
+        list: program,
+        ..ExecProvider::default()
+    };
     let capacity = Resources { cpu_millis: 1_000, memory_bytes: 1 << 30 };
     let spec = PoolSpec {
         name: "burst".to_owned(),

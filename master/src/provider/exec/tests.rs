@@ -16,7 +16,12 @@ fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
     fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     let words = |verb: &str| vec!["provider".to_owned(), verb.to_owned()];
-    let commands = ExecProvider { create: words("create"), delete: words("delete"), list: words("list") };
+    let commands = ExecProvider {
+        create: words("create"),
+        delete: words("delete"),
+        list: words("list"),
+        ..ExecProvider::default()
+    };
     let capacity = Resources { cpu_millis: 2_000, memory_bytes: 1 << 30 };
     let spec = PoolSpec {
         name: "burst".to_owned(),
@@ -32,7 +37,7 @@ fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
     let context = ProviderContext {
         folder: Some(folder.path().to_owned()),
         masters: vec!["h:1".to_owned(), "h:2".to_owned()],
-        tokens: None,
+        ..ProviderContext::default()
     };
     let exec = ExecutableProvider::new(&spec, &commands, &context);
     (folder, exec)

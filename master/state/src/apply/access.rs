@@ -3,22 +3,24 @@
 //! Invariant: a revoked or exhausted token never becomes valid again. Each step is idempotent: a node that joins twice
 //! with the same key consumes its token once.
 
+pub(super) mod node_keys;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
-    ConfigId, NodeId, ServiceId,
+    ConfigId, ServiceId,
     access::{Digest, User},
     config::ConfigBytes,
     event::{EventSeverity, EventSubject},
 };
 
+use self::node_keys::{confirm_key, join_node, renew_key};
 use super::{ApplyCommandResult, ApplyContext, precondition, service};
 use crate::{
-    access::{
-        AccessCommand, AccessState, NODE_KEY_LIFE, NodeKey, SealedVersion, Secret, SecretVersion, Token,
-        TokenKind,
-    },
+    access::{AccessCommand, AccessState, SealedVersion, Secret, SecretVersion, Token, TokenKind},
+    authorization,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
+    feature_level::FeatureLevel,
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> ApplyCommandResult {
@@ -85,7 +87,22 @@ fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult
         return Ok(CommandOutcome::Done);
     }
     change(step, |access| drop(access.users.insert(user.name.clone(), user.clone())));
-    announce(step, "UserSet", format!("user {} is {:?}", user.name, user.role).to_lowercase())
+    let mut message = format!("user {} is {:?}", user.name, user.role).to_lowercase();
+    if has_third_level(step) {
+        let stacks: Vec<_> = user.stacks.iter().map(String::as_str).collect();
+        let privileges: Vec<_> = user.privileges.iter().map(|one| authorization::flag(*one)).collect();
+        for (prefix, granted) in [(" for ", stacks), ("; may use ", privileges)] {
+            if !granted.is_empty() {
+                message.extend([prefix, &granted.join(", ")]);
+            }
+        }
+    }
+    announce(step, "UserSet", message)
+}
+
+/// Below this level, commands must have the same effect as on masters of version 0.2.
+fn has_third_level(step: &ApplyContext<'_>) -> bool {
+    step.state.level >= FeatureLevel::THIRD
 }
 
 fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
@@ -94,7 +111,7 @@ fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
     }
     change(step, |access| {
         access.users.remove(name);
-        access.keep_tokens(|token| token.user() != Some(name));
+        access.tokens.retain(|token| token.user() != Some(name));
     });
     announce(step, "UserDeleted", format!("user {name} deleted and their tokens revoked"))
 }
@@ -105,8 +122,8 @@ fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommand
     }
     let now = step.state.time;
     change(step, |access| {
-        access.keep_tokens(|known| !known.has_expired(now));
-        access.tokens.insert(token.digest, token.clone());
+        access.tokens.remove_expired(now);
+        access.tokens.insert(token.clone());
     });
     let purpose = match &token.kind {
         TokenKind::Login { user } => format!("for login as {user}"),
@@ -121,7 +138,7 @@ fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResu
     if !step.state.access.tokens.contains_key(&digest) {
         return Err(missing(ObjectKind::Token, digest.short()));
     }
-    change(step, |access| drop(access.tokens.remove(&digest)));
+    change(step, |access| access.tokens.remove(digest));
     announce(step, "TokenRevoked", format!("token {} revoked", digest.short()))
 }
 
@@ -143,77 +160,10 @@ fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> Apply
     let kind = TokenKind::Api { user: user.clone() };
     let api = Arc::new(Token { kind, created_at: step.state.time, ..Token::clone(api) });
     change(step, |access| {
-        access.tokens.remove(&digest);
-        access.tokens.insert(api.digest, api);
+        access.tokens.remove(digest);
+        access.tokens.insert(api);
     });
     announce(step, "UserLoggedIn", format!("user {user} logged in"))
-}
-
-fn join_node(
-    step: &mut ApplyContext<'_>,
-    digest: Digest,
-    node: NodeId,
-    name: &str,
-    key: Digest,
-) -> ApplyCommandResult {
-    // The node did not receive the response to its first call.
-    if step.state.access.node_keys.get(&node).is_some_and(|known| known.digest == key) {
-        return Ok(CommandOutcome::Node(node));
-    }
-    let token = valid(step, digest)?;
-    let TokenKind::Node { uses_left, name: only } = &token.kind else {
-        return Err(precondition(Precondition::InvalidToken, "this token is not a node join token"));
-    };
-    if !only.is_empty() && only != name {
-        let message = format!("this token is for node {only}, not for {name}");
-        return Err(precondition(Precondition::InvalidToken, message));
-    }
-    // Otherwise a token that is not bound to a node could be used to take over any node.
-    let owner = step.state.node(node).map(|known| known.description.name.clone());
-    if step.state.access.node_keys.contains_key(&node) && owner.is_some_and(|owner| owner != *only) {
-        let message = format!(
-            "this node already has a key: to replace the key, create a token for this node with skein cluster \
-             join-token node --node {name}"
-        );
-        return Err(precondition(Precondition::InvalidToken, message));
-    }
-    let uses_left = uses_left.map(|left| left.saturating_sub(1));
-    let kind = TokenKind::Node { uses_left, name: only.clone() };
-    let used = Arc::new(Token { kind, ..Token::clone(&token) });
-    let expires_at = step.state.time + NODE_KEY_LIFE;
-    change(step, |access| {
-        if uses_left == Some(0) {
-            access.tokens.remove(&digest);
-        } else {
-            access.tokens.insert(digest, used);
-        }
-        access.node_keys.insert(node, Arc::new(NodeKey { digest: key, expires_at, next: None }));
-    });
-    announce(step, "NodeAdmitted", format!("node {name} joined with token {}", digest.short()))?;
-    Ok(CommandOutcome::Node(node))
-}
-
-fn key_of(step: &ApplyContext<'_>, node: NodeId) -> Result<NodeKey, Rejection> {
-    let key = step.state.access.node_keys.get(&node).ok_or_else(|| missing(ObjectKind::Node, node))?;
-    Ok(NodeKey::clone(key))
-}
-
-fn renew_key(step: &mut ApplyContext<'_>, node: NodeId, next: Digest) -> ApplyCommandResult {
-    let key = key_of(step, node)?;
-    if key.digest != next {
-        let key = Arc::new(NodeKey { next: Some(next), ..key });
-        change(step, |access| drop(access.node_keys.insert(node, key)));
-    }
-    Ok(CommandOutcome::Node(node))
-}
-
-fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Digest) -> ApplyCommandResult {
-    if key_of(step, node)?.next == Some(used) {
-        let expires_at = step.state.time + NODE_KEY_LIFE;
-        let key = Arc::new(NodeKey { digest: used, expires_at, next: None });
-        change(step, |access| drop(access.node_keys.insert(node, key)));
-    }
-    Ok(CommandOutcome::Node(node))
 }
 
 struct NewVersion<'a> {
@@ -284,6 +234,9 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     };
     let mut users: Vec<_> =
         secret.versions.iter().flat_map(|version| step.state.config_users(version.id)).collect();
+    if has_third_level(step) {
+        users.extend(step.state.credential_users(name));
+    }
     users.sort_unstable();
     users.dedup();
     if !users.is_empty() {
@@ -339,7 +292,7 @@ fn replace_cluster_key(
         access.cluster_key = Some(new);
         access.unlock_key = unlock_key.cloned();
         // Master tokens would hand the new key to parties that must not have it.
-        access.keep_tokens(|token| !is_new || token.kind != TokenKind::Master);
+        access.tokens.retain(|token| !is_new || token.kind != TokenKind::Master);
     });
     if !is_new {
         return Ok(CommandOutcome::Done);
@@ -356,22 +309,16 @@ fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>)
     announce(step, "MastersLocked", message.to_owned())
 }
 
-/// Revokes the key of a removed node.
-pub(super) fn forget_node(step: &mut ApplyContext<'_>, node: NodeId) {
-    if step.state.access.node_keys.contains_key(&node) {
-        change(step, |access| drop(access.node_keys.remove(&node)));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use skein_common::{access::Role, config::ConfigMount, service::Generation};
+    use skein_common::{NodeId, access::Role, config::ConfigMount, service::Generation};
 
     use super::*;
     use crate::{
         CommandKind,
+        access::{JoinRules, NODE_KEY_LIFE},
         state::AppliedCommand,
         testing::{Cluster, replicated},
     };
@@ -393,7 +340,14 @@ mod tests {
     fn token(cluster: &Cluster, digest: Digest, kind: TokenKind) -> AccessCommand {
         let (created_at, expires_at) = (cluster.now, Some(cluster.now + Duration::from_hours(1)));
         AccessCommand::CreateToken {
-            token: Arc::new(Token { digest, kind, note: String::new(), created_at, expires_at }),
+            token: Arc::new(Token {
+                digest,
+                kind,
+                note: String::new(),
+                created_at,
+                expires_at,
+                join: JoinRules::default(),
+            }),
         }
     }
 
@@ -421,6 +375,7 @@ mod tests {
             note: String::new(),
             created_at: cluster.now,
             expires_at: None,
+            join: JoinRules::default(),
         });
         let login = AccessCommand::Login { token: TOKEN, api };
         assert_eq!(run(&mut cluster, login.clone()).outcome, Ok(CommandOutcome::Done));
@@ -505,6 +460,25 @@ mod tests {
         assert_eq!((of(&cluster, KEY), of(&cluster, next)), (Some((node, false)), Some((node, true))));
         run(&mut cluster, AccessCommand::ConfirmNodeKey { node, key: next });
         assert_eq!((of(&cluster, KEY), of(&cluster, next)), (None, Some((node, true))));
+    }
+
+    #[test]
+    fn names_and_removals_are_recorded_only_from_the_third_level() {
+        for (level, is_strict) in [(FeatureLevel::SECOND, false), (FeatureLevel::THIRD, true)] {
+            let mut cluster = Cluster::new(1);
+            cluster.state.level = level;
+            let id = cluster.node("n1");
+            let create = token(&cluster, TOKEN, TokenKind::Node { uses_left: None, name: "n1".to_owned() });
+            run(&mut cluster, create);
+            let join = AccessCommand::JoinNode { token: TOKEN, node: id, name: "n1".to_owned(), key: KEY };
+            run(&mut cluster, join.clone());
+            run(&mut cluster, AccessCommand::RenewNodeKey { node: id, next: Digest([9; 32]) });
+            run(&mut cluster, AccessCommand::ConfirmNodeKey { node: id, key: Digest([9; 32]) });
+            assert_eq!(cluster.state.reloaded().access().node_keys[&id].allows_name("db1"), !is_strict);
+            cluster.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+            cluster.state = cluster.state.reloaded();
+            assert_eq!(run(&mut cluster, join).outcome.is_err(), is_strict);
+        }
     }
 
     fn secret(id: u64, content: u8) -> AccessCommand {

@@ -12,7 +12,9 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, access, check_etag, job, precondition,
+    ApplyCommandResult, ApplyContext,
+    access::node_keys,
+    check_etag, job, precondition,
     progress::{self, ProgressEvent, ProgressOutcome},
     rebalance,
 };
@@ -105,6 +107,7 @@ fn replace_node(
     forget_instances(step, before.id);
     step.state.move_homes(before.id, id);
     step.drop_node(before.id);
+    node_keys::revoke_replaced(step, before.id);
     let node = Node {
         id,
         description: description.clone(),
@@ -207,7 +210,7 @@ pub(super) fn delete(
     };
     let message = format!("node {} removed from the cluster{given_up}", node.description.name);
     step.drop_node(id);
-    access::forget_node(step, id);
+    node_keys::revoke_removed(step, &node);
     step.node_event(EventSeverity::Info, "NodeRemoved", &node, message);
     Ok(CommandOutcome::Node(id))
 }

@@ -10,7 +10,7 @@ use skein_common::{
     ConfigId, NodeId, PoolId,
     config::ConfigSpec,
     rollout::RolloutControl,
-    service::{Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol},
+    service::{Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol, ServiceSpec},
 };
 
 use super::*;

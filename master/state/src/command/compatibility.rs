@@ -7,14 +7,17 @@
 //! To add a command, variant or field that masters of the previous release do not support, return the next level for it
 //! in [`required_level`]. If the command is still meaningful without it, strip it in [`Command::for_level`].
 //!
-//! Invariant: `apply` never rejects a command for its level, because any command in the log was already allowed.
+//! Invariant: `apply` never rejects a command for its level, because any command in the log was already allowed. It
+//! reads the level only to correct the effect of an existing command, at the same log position on every master.
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
 use skein_common::{
     access::Privilege,
     config::ConfigMount,
+    credential::HasCredentials as _,
     instance::ReportedStatus,
+    pool::ProviderSpec,
     service::{ContainerSpec, ServiceSpec},
 };
 
@@ -67,7 +70,24 @@ impl Command {
 #[must_use]
 pub fn required_level(command: &Command) -> FeatureLevel {
     let Command { request: _, at: _, actor, kind } = command;
-    level_of_actor(actor).max(level_of_kind(kind))
+    level_of_actor(actor).max(level_of_kind(kind)).max(level_of_credentials(kind))
+}
+
+/// Earlier masters would send a reference to a secret instead of its value, and drop the new fields.
+fn level_of_credentials(kind: &CommandKind) -> FeatureLevel {
+    let is_new = match kind {
+        CommandKind::ConfigureAlerts { config, .. } => {
+            config.receivers.iter().any(|one| !one.kind.secret_names().is_empty())
+        }
+        CommandKind::CreatePool { spec, .. } | CommandKind::UpdatePool { spec, .. } => {
+            let has_variables =
+                matches!(&spec.provider, ProviderSpec::Exec(exec) if !exec.environment.is_empty());
+            has_variables || !spec.provider.secret_names().is_empty()
+        }
+        CommandKind::Access(AccessCommand::CreateToken { token }) => !token.join.is_default(),
+        _ => false,
+    };
+    if is_new { FeatureLevel::THIRD } else { FeatureLevel::FIRST }
 }
 
 const fn level_of_actor(actor: &Actor) -> FeatureLevel {
@@ -191,7 +211,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        access::AccessCommand,
         command::AgentInstanceReport,
         testing::{EPOCH, node, spec},
     };

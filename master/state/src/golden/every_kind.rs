@@ -32,7 +32,7 @@ const fn digest(number: u8) -> Digest {
 
 fn token(kind: TokenKind) -> Arc<Token> {
     let (note, expires_at) = ("why".to_owned(), Some(EPOCH));
-    Arc::new(Token { digest: digest(1), kind, note, created_at: EPOCH, expires_at })
+    Arc::new(Token { digest: digest(1), kind, note, created_at: EPOCH, expires_at, join: Default::default() })
 }
 
 fn access() -> Vec<AccessCommand> {

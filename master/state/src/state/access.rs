@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::ConfigId;
+use skein_common::{ConfigId, credential::HasCredentials as _};
 
 use super::ClusterState;
 use crate::access::{AccessState, SecretVersion};
@@ -17,6 +17,16 @@ impl ClusterState {
     #[must_use]
     pub fn shared_access(&self) -> Arc<AccessState> {
         self.access.clone()
+    }
+
+    /// Describes the alert receivers and pools that use a secret.
+    #[must_use]
+    pub fn credential_users(&self, secret: &str) -> Vec<String> {
+        let receivers =
+            self.alerts().config().receivers.iter().filter(|one| one.kind.secret_names().contains(secret));
+        let pools = self.pools().filter(|pool| pool.spec.provider.secret_names().contains(secret));
+        let pools = pools.map(|pool| format!("pool {}", pool.spec.name));
+        receivers.map(|one| format!("receiver {}", one.name)).chain(pools).collect()
     }
 
     /// The version of a secret that a spec refers to.

@@ -54,7 +54,10 @@ pub async fn documented_node_maintenance_steps_work() -> Result<()> {
 
     let mut page = ManualPage::open("nodes.md")?;
     // The page says to retry this until the masters have noticed that the agent has stopped.
-    page.replace("skein node rm n2\n", "until skein node rm n2; do sleep 0.5; done\n");
+    // It also says to set a new join token after the removal.
+    let remove = "until skein node rm n2; do sleep 0.5; done\n\
+        sed -i \"s/^join = .*/join = '$(skein cluster join-token node | grep -o 'skj_[^ ]*')'/\" /etc/skein/agent.toml\n";
+    page.replace("skein node rm n2\n", remove);
     for heading in STEPS {
         let before = reset(&n1, &n2).await.with_context(|| format!("before {heading}"))?;
         let commands = page.next(heading)?;
