@@ -109,6 +109,8 @@ id!(/// A config; its content never changes.
     ConfigId);
 id!(/// A pool of nodes.
     PoolId);
+id!(/// A backup, restore, copy, prune or verification of volumes.
+    VolumeTaskId);
 id!(/// One placement of one slot of a service.
     InstanceId);
 id!(/// A silence of alerts.

@@ -41,6 +41,8 @@ pub mod usage;
 
 pub use cluster::Revision;
 pub use error::{FieldViolation, Violations};
-pub use id::{ClusterId, ConfigId, InstanceId, NodeId, PoolId, ServiceId, SessionId, SilenceId};
+pub use id::{
+    ClusterId, ConfigId, InstanceId, NodeId, PoolId, ServiceId, SessionId, SilenceId, VolumeTaskId,
+};
 pub use resources::Resources;
 pub use time::Timestamp;

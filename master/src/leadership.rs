@@ -41,7 +41,7 @@ use crate::{
     security::Security,
     sessions::{DispatchState, ReportSinks, SessionContext, dispatcher::Dispatcher},
     term_task_group::TermTaskGroup,
-    volumes::{self, LeaderVolumes, VolumeStreams},
+    volumes::{LeaderVolumes, VolumeStreams},
 };
 
 /// Delay before an operation that needs a quorum is retried.
@@ -317,6 +317,8 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
     tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
     tasks.spawn_vital("upgrade", |stop| upgrade::run(store.clone(), stop));
     tasks.spawn_vital("comparison", |stop| state_comparison::run(store.clone(), stop));
+    // Users restore volumes during a recovery.
+    tasks.spawn_vital("volume tasks", |stop| services.volumes.clone().run(stop));
     if store.snapshot().recovery().is_none() {
         return start_deciding_controllers(config, services);
     }
@@ -354,8 +356,6 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
     tasks.spawn_vital("pools", |stop| pools.run(stop));
     let planner = Planner::new(store.clone(), measurements.clone());
     tasks.spawn_vital("planner", |stop| planner.run(stop));
-    let (volumes, volume_tasks) = (services.volumes.clone(), tasks.clone());
-    tasks.spawn_vital("volume backups", |_| volumes::schedule::run(store.clone(), volumes, volume_tasks));
 }
 
 /// Records that the cluster requires TLS, for a new cluster that has had a cluster key from the start.

@@ -1,110 +1,38 @@
-//! Backs up, restores and copies volumes. The leader assigns tasks to agents, stops replicas when necessary, and
-//! records the results. Only agents read and write the repository.
+//! Executes volume tasks on the leader, and queries agents about volumes and backups. Only agents read and write the
+//! repository.
 //!
-//! Invariant: at most one backup or restore runs per replica at a time. Old backups are deleted only while nothing else
-//! is using the repository. A leader's unfinished work can be derived from the state, so the next leader resumes it.
+//! See `volume_tasks` in `master/planner`, which makes all decisions about tasks.
 
 mod agent_task;
-mod backup;
-mod copy;
-mod node_loss;
+mod driver;
 mod repository;
-mod restore;
-pub mod schedule;
+mod step;
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use skein_common::{
-    InstanceId, NodeId, ServiceId,
-    instance::{Instance, Slot},
-};
+use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
+use skein_master_planner::volume_tasks::change;
 use skein_master_state::{
-    ClusterState, Command, CommandKind,
-    command::Actor,
-    state::Service,
-    volume_backups::{VolumeChange, VolumeCommand},
+    volume_backups::VolumeChange,
+    volume_tasks::{VolumeEffect, VolumeTasks},
 };
-use skein_proto::v1;
+use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
-    sync::RwLock,
-    time::{Instant, timeout},
+    sync::{Notify, mpsc},
+    time::{Instant, sleep, timeout},
 };
 
-pub use self::{
-    agent_task::{OnProgress, VolumeStreams},
-    copy::CopyOrder,
-    restore::RestoreOrder,
-};
+use self::driver::{AgentCall, TaskNews};
+pub use self::{agent_task::VolumeStreams, driver::TaskOutcome, step::snapshot};
 use crate::security::Security;
 pub use crate::status::VolumeError;
 
-/// Maximum length of a recorded error message.
-const MAX_REASON: usize = 1024;
-
-/// One replica of a service.
-#[derive(Debug, Clone)]
-pub struct Replica {
-    pub service: Arc<Service>,
-    pub slot: Slot,
-    /// The display name, such as `db.1`.
-    pub name: String,
-}
-
-impl Replica {
-    #[must_use]
-    pub fn new(state: &ClusterState, service: &Arc<Service>, slot: Slot) -> Self {
-        Self { service: service.clone(), slot, name: state.slot_name(service, slot) }
-    }
-
-    fn key(&self) -> (ServiceId, Slot) {
-        (self.service.id, self.slot)
-    }
-
-    /// The slot number that identifies it in backups; 0 for a global service.
-    #[must_use]
-    pub const fn number(&self) -> u32 {
-        match self.slot {
-            Slot::Number(number) => number,
-            Slot::Node(_) => 0,
-        }
-    }
-
-    /// Its instance that is meant to run, if it has a node.
-    fn instance(&self, state: &ClusterState) -> Option<Arc<Instance>> {
-        let live = state.instances_in(self.service.id, self.slot).filter(|one| one.is_live());
-        live.filter(|one| one.node.is_some())
-            .max_by_key(|one| (one.is_ready(), one.created_revision))
-            .cloned()
-    }
-
-    /// Whether commands can run in its container.
-    #[must_use]
-    pub fn is_ready(&self, state: &ClusterState) -> bool {
-        self.instance(state).is_some_and(|instance| instance.is_ready())
-    }
-
-    /// The node that has its volumes.
-    #[must_use]
-    pub fn node(&self, state: &ClusterState) -> Option<NodeId> {
-        match self.slot {
-            Slot::Node(node) => Some(node),
-            Slot::Number(_) => {
-                let running = self.instance(state).and_then(|instance| instance.node);
-                running.or_else(|| state.home(self.service.id, self.slot))
-            }
-        }
-    }
-
-    fn not_ready(&self) -> VolumeError {
-        VolumeError::NotReady { name: self.name.clone(), service: self.service.spec.name.clone() }
-    }
-}
+/// How long agents may take to find a new leader. They notice a powered-off one only by its missing heartbeats.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
+/// Timeout of a query, which is not a task and has no deadline of its own.
+const QUERY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The leader's volume operations.
 #[derive(Debug)]
@@ -112,80 +40,20 @@ pub struct LeaderVolumes {
     store: Store,
     security: Security,
     pub streams: Arc<VolumeStreams>,
-    /// Replicas whose volumes are being backed up or restored, each with the node that runs the task.
-    busy: Mutex<BTreeMap<(ServiceId, Slot), Option<NodeId>>>,
-    /// Tasks that use the repository take a read lock. Pruning needs exclusive access.
-    repository: RwLock<()>,
-    /// When each service's backups were last pruned. The key `None` stands for pruning only the leftovers of copies.
-    pruned: Mutex<BTreeMap<Option<ServiceId>, Instant>>,
-}
-
-/// An exclusive lock on a replica's volumes, released on drop.
-#[derive(Debug)]
-struct ReplicaVolumeGuard<'a> {
-    volumes: &'a LeaderVolumes,
-    replica: (ServiceId, Slot),
-}
-
-impl Drop for ReplicaVolumeGuard<'_> {
-    fn drop(&mut self) {
-        self.volumes.busy.lock().remove(&self.replica);
-    }
+    /// Held from a decision until it is committed.
+    deciding: tokio::sync::Mutex<()>,
+    /// The tasks that cannot be replicated, because some masters may run version 0.2.
+    unreplicated: Mutex<VolumeTasks>,
+    calls: Mutex<BTreeMap<VolumeTaskId, AgentCall>>,
+    followers: Mutex<BTreeMap<VolumeTaskId, mpsc::UnboundedSender<TaskNews>>>,
+    wake: Notify,
 }
 
 impl LeaderVolumes {
     #[must_use]
     pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>) -> Self {
-        let (busy, repository, pruned) = (Mutex::default(), RwLock::default(), Mutex::default());
-        Self { store, security, streams, busy, repository, pruned }
-    }
-
-    /// `node` is the node that runs the task.
-    fn lock_replica(
-        &self,
-        replica: &Replica,
-        node: Option<NodeId>,
-    ) -> Result<ReplicaVolumeGuard<'_>, VolumeError> {
-        match self.busy.lock().entry(replica.key()) {
-            Entry::Occupied(_) => Err(VolumeError::Busy { name: replica.name.clone() }),
-            Entry::Vacant(free) => {
-                free.insert(node);
-                Ok(ReplicaVolumeGuard { volumes: self, replica: replica.key() })
-            }
-        }
-    }
-
-    /// Replicas whose volumes are being backed up or restored, each with the node that runs the task.
-    #[must_use]
-    pub fn busy(&self) -> BTreeMap<(ServiceId, Slot), Option<NodeId>> {
-        self.busy.lock().clone()
-    }
-
-    async fn record(&self, replica: &Replica, change: VolumeChange) -> Result<(), VolumeError> {
-        let (service, slot) = replica.key();
-        let kind = CommandKind::Volumes(VolumeCommand { service, slot, change });
-        let command = Command::by(Actor::Controller("volumes".to_owned()), kind);
-        let recorded = self.store.propose(command).await;
-        let recorded = recorded.map_err(|error| VolumeError::NotRecorded(error.to_string()))?;
-        recorded.outcome.map_err(|refused| VolumeError::NotRecorded(refused.to_string()))?;
-        // Wait until the change is applied locally, so that the next decision sees it.
-        let mut changed = self.store.changed();
-        let _is_closing = changed.wait_for(|applied| *applied >= recorded.revision).await.is_err();
-        Ok(())
-    }
-
-    /// Waits until the state satisfies `is_so`. Returns `false` on timeout.
-    async fn wait(&self, within: Duration, is_so: impl Fn(&ClusterState) -> bool + Send) -> bool {
-        timeout(within, self.until(is_so)).await.is_ok()
-    }
-
-    async fn until(&self, is_so: impl Fn(&ClusterState) -> bool + Send) {
-        let mut changed = self.store.changed();
-        while !is_so(&self.store.snapshot()) {
-            if changed.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+        let (deciding, unreplicated, calls, followers, wake) = Default::default();
+        Self { store, security, streams, deciding, unreplicated, calls, followers, wake }
     }
 
     /// Checks that a backup repository is configured.
@@ -196,59 +64,98 @@ impl LeaderVolumes {
         repository::repository(&self.store.snapshot(), &self.security).map(drop)
     }
 
-    /// The volumes of one node.
-    pub async fn of_node(&self, node: NodeId, name: &str) -> Result<Vec<v1::NodeVolume>, VolumeError> {
-        let task = v1::volume_task::Task::ListVolumes(v1::ListNodeVolumes::default());
-        let task = v1::VolumeTask { repository: None, task: Some(task) };
-        Ok(self.streams.run(node, name, task, &|_| {}).await?.volumes)
+    /// Whether the node is connected and supports the tasks of version 0.3.
+    #[must_use]
+    pub fn is_current(&self, node: NodeId) -> bool {
+        self.streams.sessions.of(node).is_some_and(|session| session.extended_volume_tasks)
     }
 
-    /// Deletes a volume that no replica needs.
-    pub async fn remove(&self, node: NodeId, volume: String) -> Result<(), VolumeError> {
+    /// Returns the first of the nodes that accepts tasks. Waits while one of them may still be looking for this leader.
+    pub async fn reach(&self, nodes: &[NodeId]) -> Result<NodeId, VolumeError> {
+        let deadline = Instant::now() + CONNECTED_WITHIN;
+        loop {
+            let state = self.store.snapshot();
+            let check = |node: &NodeId| self.streams.check(*node, &state.node_name(*node)).map(|()| *node);
+            if let Some(node) = nodes.iter().find_map(|node| check(node).ok()) {
+                return Ok(node);
+            }
+            let mut absent = nodes.iter().filter(|node| self.streams.sessions.of(**node).is_none());
+            let may_connect =
+                absent.any(|id| state.node(*id).is_some_and(|node| node.liveness != Liveness::Down));
+            if !may_connect || Instant::now() >= deadline {
+                return if let [only] = nodes { check(only) } else { Err(VolumeError::NoReader) };
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// A node that can read the repository. It prefers current agents, which report whose backups are whose, and then
+    /// the node `near`.
+    pub async fn reader(&self, near: Option<NodeId>) -> Result<NodeId, VolumeError> {
+        self.check()?;
         let state = self.store.snapshot();
-        let name = state.node_name(node);
+        let mut nodes: Vec<_> = state.nodes().collect();
+        nodes.sort_by_key(|node| {
+            (node.liveness != Liveness::Ready, !self.is_current(node.id), Some(node.id) != near)
+        });
+        self.reach(&nodes.iter().map(|node| node.id).collect::<Vec<_>>()).await
+    }
+
+    async fn query(&self, node: NodeId, task: Task) -> Result<v1::VolumeTaskResult, VolumeError> {
+        timeout(QUERY_TIMEOUT, self.call(node, task, &|_| {})).await.unwrap_or_else(|_| {
+            let (node, why) = (self.store.snapshot().node_name(node), "did not respond in time".to_owned());
+            Err(VolumeError::Unreachable { node, why })
+        })
+    }
+
+    /// The backups that any cluster has saved of a service, latest first. An empty name lists all backups.
+    pub async fn list(
+        &self,
+        service: &str,
+        slot: Option<u32>,
+        near: Option<NodeId>,
+    ) -> Result<Vec<v1::VolumeBackup>, VolumeError> {
+        let task = Task::ListBackups(v1::ListVolumeBackups { service: service.to_owned(), slot });
+        Ok(self.query(self.reader(near).await?, task).await?.backups)
+    }
+
+    /// The volumes of one node.
+    pub async fn of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
+        Ok(self.query(node, Task::ListVolumes(v1::ListNodeVolumes::default())).await?.volumes)
+    }
+
+    /// Checks that the node has no volume with this name.
+    pub async fn check_absent(&self, node: NodeId, volume: &str) -> Result<(), VolumeError> {
+        let found =
+            self.query(node, Task::ListVolumes(v1::ListNodeVolumes { name: volume.to_owned() })).await?;
+        match found.volumes.into_iter().find(|one| one.name == volume) {
+            Some(one) => {
+                Err(VolumeError::Exists { node: self.store.snapshot().node_name(node), volume: one.name })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes a volume that no replica needs. Replicas may run on the node again once their stale copies there are
+    /// completely deleted.
+    pub async fn remove(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
+        let state = self.store.snapshot();
         let users = state.volume_users(node);
         if let Some((service, slot)) = users.get(&volume).and_then(|users| users.first()) {
             let service = state.service(*service);
             let replica = service.map(|service| state.slot_name(service, *slot)).unwrap_or_default();
-            return Err(VolumeError::InUse { volume, node: name, replica });
+            return Err(VolumeError::InUse { volume, node: state.node_name(node), replica });
         }
-        let former: Vec<_> = state.former_copies_on(node);
-        let former = former.into_iter().filter(|(.., volumes)| volumes.contains(&volume)).collect();
-        let task = v1::volume_task::Task::RemoveVolume(v1::RemoveNodeVolume { name: volume });
-        let task = v1::VolumeTask { repository: None, task: Some(task) };
-        self.streams.run(node, &name, task, &|_| {}).await?;
-        self.forget_copies(node, &name, former).await
+        self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone() })).await?;
+        let mut former = state.former_copies_on(node);
+        former.retain(|(.., volumes)| volumes.contains(&volume));
+        if !former.is_empty() {
+            let left = self.of_node(node).await?;
+            former.retain(|(.., volumes)| !left.iter().any(|one| volumes.contains(&one.name)));
+        }
+        let forget = |(service, slot, _)| change((service, slot), VolumeChange::FormerCopyDeleted { node });
+        let effects =
+            former.into_iter().map(forget).chain([VolumeEffect::VolumeDeleted { node, volume }]).collect();
+        self.decide(|planner| Ok(Some(planner.record(effects)))).await.map(drop)
     }
-
-    /// Lets replicas run on the node again once their stale copies there have been completely deleted.
-    async fn forget_copies(
-        &self,
-        node: NodeId,
-        name: &str,
-        former: Vec<(ServiceId, Slot, Vec<String>)>,
-    ) -> Result<(), VolumeError> {
-        if former.is_empty() {
-            return Ok(());
-        }
-        let left = self.of_node(node, name).await?;
-        let is_left = |volume: &String| left.iter().any(|one| one.name == *volume);
-        for (service, slot, _) in former.into_iter().filter(|(.., volumes)| !volumes.iter().any(is_left)) {
-            let state = self.store.snapshot();
-            let Some(service) = state.service(service) else { continue };
-            let replica = Replica::new(&state, service, slot);
-            self.record(&replica, VolumeChange::FormerCopyDeleted { node }).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Formats an instance ID for an agent; empty if there is none.
-fn id_text(instance: Option<InstanceId>) -> String {
-    instance.map(|id| id.to_string()).unwrap_or_default()
-}
-
-/// Truncates a string that is written to the Raft log.
-fn shortened(text: &str) -> String {
-    text[..text.floor_char_boundary(MAX_REASON)].to_owned()
 }

@@ -322,6 +322,8 @@ fn backup() -> BackupPolicy {
         cron: "0 3 * * *".into(),
         time_zone: "Europe/Berlin".into(),
         volumes: Vec::new(),
+        exclude: Vec::new(),
+        timeout: Some(Duration::from_secs(90)),
         keep: BackupKeep { last: 1, daily: 2, weekly: 3, monthly: 4 },
         method: BackupMethod::Dump { dump: words("dump"), load: words("load") },
         on_node_loss: Some(NodeLossRestore {

@@ -48,7 +48,7 @@ fn read_section(
     report: &mut DiagnosticReport,
 ) -> Option<BackupPolicy> {
     let section = field.section(keys::BACKUP, report)?;
-    for key in ["schedule", "time_zone", "keep", "on_node_loss"] {
+    for key in ["schedule", "time_zone", "keep", "on_node_loss", "exclude", "timeout"] {
         if let Some(field) = section.get(key) {
             let spec_field = if key == "schedule" { "cron" } else { key };
             origins.add(format!("spec.backup.{spec_field}"), &field.path, field.node.at);
@@ -62,10 +62,13 @@ fn read_section(
         origins.add(format!("spec.backup.volumes[{}]", names.len()), &item.path, item.node.at);
         names.extend(volumes::name_of(&item, declared, report));
     }
+    let patterns = section.get("exclude").map(|field| field.one_or_more()).unwrap_or_default();
     Some(BackupPolicy {
         cron: text("schedule", report),
         time_zone: text("time_zone", report),
         volumes: names,
+        exclude: patterns.iter().filter_map(|item| item.text(report)).collect(),
+        timeout: section.get("timeout").and_then(|field| field.duration(report)),
         keep: section.get("keep").and_then(|field| keep(&field, report)).unwrap_or_default(),
         method: method(field, &section, report)?,
         on_node_loss: section.get("on_node_loss").and_then(|field| node_loss(&field, report)),

@@ -246,6 +246,7 @@ pub const EXTENSION: KeyTable = &[
 pub const MONITORING: KeyTable = &[("interval", Read)];
 pub const BACKUP: KeyTable = &[
     ("dump", Read),
+    ("exclude", Read),
     ("fence", Read),
     ("hold", Read),
     ("keep", Read),
@@ -255,6 +256,7 @@ pub const BACKUP: KeyTable = &[
     ("schedule", Read),
     ("stop", Read),
     ("time_zone", Read),
+    ("timeout", Read),
     ("volumes", Read),
 ];
 pub const NODE_LOSS: KeyTable = &[("max_age", Read), ("restore_after", Read)];

@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::{
     convert::duration_from_wire,
-    v1::{Volume, VolumeBackup},
+    v1::{Volume, VolumeBackup, VolumeTaskStatus},
 };
 
 use super::{Column, TableRow, column, json, text, wide};
@@ -58,6 +58,7 @@ impl TableRow for VolumeBackup {
         wide("ADDED"),
         wide("TOOK"),
         wide("VOLUMES"),
+        wide("CLUSTER"),
     ];
 
     fn cells(&self, now: Timestamp) -> Vec<String> {
@@ -72,6 +73,7 @@ impl TableRow for VolumeBackup {
             text::bytes(self.added_bytes),
             took.map(text::duration).unwrap_or_default(),
             self.volumes.join(","),
+            self.cluster_id.clone(),
         ]
     }
 
@@ -81,6 +83,44 @@ impl TableRow for VolumeBackup {
 
     fn json(&self) -> Value {
         json::of_message("VolumeBackup", self)
+    }
+}
+
+impl TableRow for VolumeTaskStatus {
+    const COLUMNS: &'static [Column] = &[
+        column("ID"),
+        column("KIND"),
+        column("TARGET"),
+        column("NODE"),
+        column("STATE"),
+        column("AGE"),
+        wide("DEADLINE"),
+        column("MESSAGE"),
+    ];
+
+    fn cells(&self, now: Timestamp) -> Vec<String> {
+        let progress = self.progress.map(|one| match one.total_bytes {
+            0 => text::bytes(one.done_bytes),
+            total => format!("{} of {}", text::bytes(one.done_bytes), text::bytes(total)),
+        });
+        vec![
+            self.id.clone(),
+            self.kind.clone(),
+            self.target.clone(),
+            self.node.clone(),
+            self.state.clone(),
+            text::age(self.created_at.as_ref(), now),
+            text::instant(self.deadline.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
+            progress.unwrap_or_else(|| self.message.clone()),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.id.clone()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("VolumeTaskStatus", self)
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! Invariant: a backup, restore or copy is retried only if it definitely did not start.
 
-use std::time::SystemTime;
-
 use skein_proto::v1;
 use tonic::Streaming;
 
@@ -33,31 +31,43 @@ impl ApiClient {
     pub async fn back_up_volumes(
         &self,
         target: &str,
+        fresh_start: bool,
     ) -> Result<Streaming<v1::CreateVolumeBackupResponse>, Failure> {
-        let request = v1::CreateVolumeBackupRequest { target: target.to_owned() };
+        let request = v1::CreateVolumeBackupRequest { target: target.to_owned(), fresh_start };
         call!(self, RetrySafety::WhenNotDone, volumes.create_volume_backup(request))
     }
 
     /// Returns the backups of a replica, of a service, or all if `target` is empty.
-    pub async fn volume_backups(&self, target: &str) -> Result<Vec<v1::VolumeBackup>, Failure> {
-        let request = v1::ListVolumeBackupsRequest { target: target.to_owned() };
-        Ok(call!(self, RetrySafety::WhenNotDone, volumes.list_volume_backups(request))?.backups)
+    pub async fn volume_backups(
+        &self,
+        target: &str,
+        all_clusters: bool,
+    ) -> Result<v1::ListVolumeBackupsResponse, Failure> {
+        let request = v1::ListVolumeBackupsRequest { target: target.to_owned(), all_clusters };
+        call!(self, RetrySafety::WhenNotDone, volumes.list_volume_backups(request))
     }
 
-    /// Restores a replica's latest backup as of `at`, or the backup whose ID starts with `backup`.
+    pub async fn volume_tasks(&self) -> Result<Vec<v1::VolumeTaskStatus>, Failure> {
+        Ok(call!(self, RetrySafety::Read, volumes.list_volume_tasks(v1::ListVolumeTasksRequest {}))?.tasks)
+    }
+
+    pub async fn cancel_volume_task(&self, id: &str) -> Result<v1::VolumeTaskStatus, Failure> {
+        let request = v1::CancelVolumeTaskRequest { id: id.to_owned() };
+        Ok(call!(self, RetrySafety::Resumable, volumes.cancel_volume_task(request))?.task.unwrap_or_default())
+    }
+
+    pub async fn verify_volume_backups(&self) -> Result<Streaming<v1::VerifyVolumeBackupsResponse>, Failure> {
+        call!(
+            self,
+            RetrySafety::WhenNotDone,
+            volumes.verify_volume_backups(v1::VerifyVolumeBackupsRequest {})
+        )
+    }
+
     pub async fn restore_volumes(
         &self,
-        replica: &str,
-        node: &str,
-        at: Option<SystemTime>,
-        backup: &str,
+        request: v1::RestoreVolumeBackupRequest,
     ) -> Result<Streaming<v1::RestoreVolumeBackupResponse>, Failure> {
-        let request = v1::RestoreVolumeBackupRequest {
-            replica: replica.to_owned(),
-            node: node.to_owned(),
-            at: at.map(prost_types::Timestamp::from),
-            backup_id: backup.to_owned(),
-        };
         call!(self, RetrySafety::WhenNotDone, volumes.restore_volume_backup(request))
     }
 

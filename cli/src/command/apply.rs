@@ -124,7 +124,7 @@ pub async fn deploy(
     let changed = files::set_secrets(app, &stack).await?;
     files::renew_etags(app, &changed.rolled_out, &mut etags).await?;
     files::create_configs(app, &missing.configs).await?;
-    let mut goals = Vec::new();
+    let (mut goals, mut backed_up) = (Vec::new(), Vec::new());
     for service in &stack.services {
         let etag = etags.get(&service.spec.name).map_or("", String::as_str);
         let answer = app.api.apply_at(ServiceSpec::from(&service.spec), etag).await?;
@@ -132,7 +132,11 @@ pub async fn deploy(
         report_reverted_changes(app, &known, Some(&applied));
         app.print_done(&applied, &format!("{} {}", service.spec.name, verb(answer.result())))?;
         goals.push(WaitGoal::running(&applied));
+        if service.spec.backup.is_some() && answer.result() == ApplyResult::Created {
+            backed_up.push(service.spec.name.as_str());
+        }
     }
+    super::volume::warn_of_unrestored(app, &backed_up).await;
     if options.prune {
         for service in surplus(app, &stack).await? {
             let deleted = app.api.delete_service(&service.id).await?;

@@ -2,25 +2,24 @@
 //!
 //! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
 
-use std::time::SystemTime;
+mod meter;
+mod restore;
+
+use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::suggest;
-use skein_output::{
-    text,
-    volume::{replica, short_id},
-};
-use skein_proto::{
-    convert::duration_from_wire,
-    v1::{
-        CopyVolumeRequest, Volume, VolumeCopied, VolumeProgress, copy_volume_response::News as CopyNews,
-        create_volume_backup_response::News as BackupNews,
-        restore_volume_backup_response::News as RestoreNews,
-    },
+use skein_output::{text, volume::short_id};
+use skein_proto::v1::{
+    CopyVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
+    create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
 };
 
-use super::logs::parse_since;
-use crate::{app::App, completion, failure::Failure, terminal::Terminal};
+use self::{meter::ProgressMeter, restore::RestoreArgs};
+use crate::{app::App, completion, failure::Failure};
+
+/// How long a deployment waits for the list of backups.
+const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// List, copy, back up and restore volumes
 ///
@@ -34,6 +33,9 @@ pub enum VolumeSubcommand {
     Backup(BackupArgs),
     Backups(BackupsArgs),
     Restore(RestoreArgs),
+    Verify(VerifyArgs),
+    Tasks(TasksArgs),
+    Cancel(CancelArgs),
 }
 
 /// List the volumes on all nodes
@@ -102,6 +104,9 @@ pub struct BackupArgs {
     /// Service, or a replica such as db.1
     #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
+    /// Back up new volumes even though backups of earlier data exist; retention then also deletes those
+    #[arg(long)]
+    pub fresh_start: bool,
 }
 
 /// List volume backups, optionally for one service or replica
@@ -111,36 +116,33 @@ pub struct BackupsArgs {
     /// Service, or a replica such as db.1
     #[arg(default_value = "", hide_default_value = true, add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
+    /// Include the backups that other clusters have saved in the same location
+    #[arg(long)]
+    pub all_clusters: bool,
 }
 
-/// Restore a replica's volumes from a backup, on the same node or another node
-///
-/// The replica is stopped during the restore. The previous contents of the volumes are kept on the node; skein volume
-/// ls shows where.
+/// List running and recent backups, restores, copies, prunes and verifications
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein volume restore shop_db.1                             restore the latest backup
-  skein volume restore shop_db.1 --at 2026-01-31T12:00:00Z   restore the latest backup as of that time
-  skein volume restore shop_db.1 --to n3                     restore on n3 after losing the original node
-  skein volume restore shop_db.1 --cancel                    cancel a failed restore and use the volumes as they are")]
-pub struct RestoreArgs {
-    /// Replica to restore, such as db.1
-    #[arg(add = ArgValueCompleter::new(completion::instances))]
-    pub replica: String,
-    /// Node to restore the volumes on; the replica moves with them
-    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
-    pub to: Option<String>,
-    /// Use the latest backup as of a timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
-    #[arg(long, value_name = "TIME", value_parser = parse_since)]
-    pub at: Option<SystemTime>,
-    /// Use the backup with this ID or ID prefix
-    #[arg(long, value_name = "ID", conflicts_with = "at")]
-    pub backup: Option<String>,
-    /// Cancel a failed restore and run the replica with the volumes in their current state
-    #[arg(long, conflicts_with_all = ["to", "at", "backup"])]
-    pub cancel: bool,
+#[command(after_help = "Example:\n  skein volume tasks")]
+pub struct TasksArgs {}
+
+/// Cancel a task
+///
+/// A replica that was stopped or paused for the task resumes, unless a restore may already have changed its data.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume cancel 3k7q")]
+pub struct CancelArgs {
+    /// Task ID or ID prefix, as shown by skein volume tasks
+    pub id: String,
 }
+
+/// Check that the backups can be restored
+///
+/// Checks that no backup lacks data, and reads back a sample of each replica's latest backup. The masters also do this
+/// once a day.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume verify")]
+pub struct VerifyArgs {}
 
 /// # Errors
 /// When the command fails.
@@ -154,13 +156,16 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
             app.report(&format!("{} removed from {}\n", volume.name, volume.node))
         }
         VolumeSubcommand::Copy(args) => copy(app, args).await,
-        VolumeSubcommand::Backup(args) => back_up(app, &args.target).await,
-        VolumeSubcommand::Backups(args) => app.print_list(&app.api.volume_backups(&args.target).await?),
-        VolumeSubcommand::Restore(args) if args.cancel => {
-            app.api.release_volumes(&args.replica).await?;
-            app.report(&format!("{} will use its volumes as they are\n", args.replica))
+        VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
+        VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
+        VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
+        VolumeSubcommand::Verify(_) => verify(app).await,
+        VolumeSubcommand::Tasks(_) => app.print_list(&app.api.volume_tasks().await?),
+        VolumeSubcommand::Cancel(args) => {
+            let task = app.api.cancel_volume_task(&args.id).await?;
+            let already = if task.state == "canceled" { "" } else { "has already " };
+            app.print_done(&task, &format!("{} of {} {already}{}", task.kind, task.target, task.state))
         }
-        VolumeSubcommand::Restore(args) => restore(app, &args).await,
     }
 }
 
@@ -234,8 +239,8 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
     Err(ended_early(&format!("{look}; if the volume is missing, retry the command")))
 }
 
-async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
-    let mut answers = app.api.back_up_volumes(target).await?;
+async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), Failure> {
+    let mut answers = app.api.back_up_volumes(target, fresh_start).await?;
     app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
     let (mut meter, mut failures, mut count) = (ProgressMeter::new(&app.terminal), Vec::new(), 0);
     while let Some(answer) = answers.message().await? {
@@ -248,6 +253,7 @@ async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
                 let (size, added) = (text::bytes(backup.size_bytes), text::bytes(backup.added_bytes));
                 let sentence = format!("{name} backed up: {size} ({added} new) as {}", short_id(&backup));
                 app.print_done(&backup, &sentence)?;
+                warn(app, &backup.warnings);
             }
             Some(BackupNews::Error(error)) => {
                 count += 1;
@@ -268,115 +274,52 @@ async fn back_up(app: &App, target: &str) -> Result<(), Failure> {
     }
 }
 
-async fn restore(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
-    let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    let (to, backup) = (text(&args.to), text(&args.backup));
-    let mut answers = app.api.restore_volumes(&args.replica, &to, args.at, &backup).await?;
-    app.on_interrupt(format!(
-        "the restore continues in the background; next: skein explain instance {}",
-        args.replica
-    ));
+async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
+    let listed = app.api.volume_backups(&args.target, args.all_clusters).await?;
+    app.print_list(&listed.backups)?;
+    if listed.other_clusters_backups > 0 {
+        let count = listed.other_clusters_backups;
+        app.terminal
+            .note(&format!("Backups of other clusters: {count}. Add --all-clusters -o wide to list them."));
+    }
+    warn(app, &listed.warnings);
+    Ok(())
+}
+
+/// Warns about replicas of these services that have new volumes although backups exist. An unavailable repository does
+/// not fail a deployment: the masters check again before each backup.
+pub async fn warn_of_unrestored(app: &App, services: &[&str]) {
+    if services.is_empty() {
+        return;
+    }
+    let listing = app.api.volume_backups(if let [only] = services { only } else { "" }, false);
+    if let Ok(Ok(mut listed)) = tokio::time::timeout(LISTED_WITHIN, listing).await {
+        listed.warnings.retain(|text| services.iter().any(|name| text.starts_with(&format!("{name}."))));
+        warn(app, &listed.warnings);
+    }
+}
+
+fn warn(app: &App, warnings: &[String]) {
+    warnings.iter().for_each(|text| app.terminal.print_stderr(&format!("warning: {text}")));
+}
+
+async fn verify(app: &App) -> Result<(), Failure> {
+    let mut answers = app.api.verify_volume_backups().await?;
+    app.on_interrupt("the verification continues in the background; next: skein volume tasks".to_owned());
     let mut meter = ProgressMeter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
-            Some(RestoreNews::Backup(backup)) => {
-                let at =
-                    text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
-                let name = replica(&backup);
-                app.terminal
-                    .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
-            }
-            Some(RestoreNews::Progress(progress)) => meter.show(&args.replica, &progress),
-            Some(RestoreNews::Restored(restored)) => {
+            Some(VerifyNews::Progress(progress)) => meter.show("verifying", &progress),
+            Some(VerifyNews::SampledBackups(count)) => {
                 meter.clear();
-                for volume in &restored.moved_aside {
-                    app.terminal.note(&format!("The replaced data is in volume {volume}."));
-                }
-                return app.report(&format!("{} restored on {}\n", args.replica, restored.node));
+                return app.report(&format!("no corrupt backup found; backups sampled: {count}\n"));
             }
             None => {}
         }
     }
-    Err(ended_early(&format!("skein events --subject {}", args.replica)))
+    Err(ended_early("skein volume tasks"))
 }
 
 fn ended_early(next: &str) -> Failure {
     Failure::Failed(format!("the result is unknown because the leader changed\nnext: {next}"))
-}
-
-/// Shows a task's progress: as one updating line on a terminal, and otherwise as one line per 10%.
-struct ProgressMeter<'a> {
-    terminal: &'a Terminal,
-    tenth: u64,
-    is_drawn: bool,
-}
-
-impl<'a> ProgressMeter<'a> {
-    const fn new(terminal: &'a Terminal) -> Self {
-        Self { terminal, tenth: 0, is_drawn: false }
-    }
-
-    fn show(&mut self, name: &str, progress: &VolumeProgress) {
-        let line = format!("{name}: {}", format_progress(progress));
-        if self.terminal.quiet {
-            return;
-        }
-        if self.terminal.err_is_terminal {
-            self.is_drawn = true;
-            return self.terminal.print_stderr_raw(&format!("\r{line}\x1b[K"));
-        }
-        let tenth = progress.done_bytes.saturating_mul(10).checked_div(progress.total_bytes).unwrap_or(0);
-        if tenth != self.tenth {
-            self.tenth = tenth;
-            self.terminal.note(&line);
-        }
-    }
-
-    fn clear(&mut self) {
-        self.tenth = 0;
-        if std::mem::take(&mut self.is_drawn) {
-            self.terminal.print_stderr_raw("\r\x1b[K");
-        }
-    }
-}
-
-/// `1.2G of 7.3G, 85M/s, 72s left`
-fn format_progress(progress: &VolumeProgress) -> String {
-    let VolumeProgress { done_bytes: done, total_bytes: total, .. } = *progress;
-    let elapsed = progress.elapsed.and_then(|elapsed| duration_from_wire("elapsed", elapsed).ok());
-    let per_second = elapsed.map_or(0, |elapsed| {
-        let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-        done.saturating_mul(1_000).checked_div(millis).unwrap_or(0)
-    });
-    let mut text = text::bytes(done);
-    if total > 0 {
-        text.push_str(&format!(" of {}", text::bytes(total)));
-    }
-    if per_second > 0 {
-        text.push_str(&format!(", {}/s", text::bytes(per_second)));
-        if total > done {
-            let left = std::time::Duration::from_secs((total - done).div_ceil(per_second));
-            text.push_str(&format!(", {} left", text::duration(left)));
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_has_speed_and_remaining_time() {
-        let progress = |done_bytes, total_bytes, seconds| VolumeProgress {
-            done_bytes,
-            total_bytes,
-            done_files: 1,
-            elapsed: Some(prost_types::Duration { seconds, nanos: 0 }),
-        };
-        assert_eq!(format_progress(&progress(512 << 20, 2 << 30, 4)), "512M of 2G, 128M/s, 12s left");
-        assert_eq!(format_progress(&progress(1 << 20, 0, 1)), "1M, 1M/s");
-        assert_eq!(format_progress(&progress(0, 1 << 30, 0)), "0B of 1G");
-        assert_eq!(format_progress(&progress(1 << 30, 1 << 30, 2)), "1G of 1G, 512M/s");
-    }
 }

@@ -42,6 +42,36 @@ impl VolumeService for FakeMasterServer {
     type CopyVolumeStream = VolumeRpcStream<v1::CopyVolumeResponse>;
     type CreateVolumeBackupStream = VolumeRpcStream<v1::CreateVolumeBackupResponse>;
     type RestoreVolumeBackupStream = VolumeRpcStream<v1::RestoreVolumeBackupResponse>;
+    type VerifyVolumeBackupsStream = VolumeRpcStream<v1::VerifyVolumeBackupsResponse>;
+
+    /// Responds like a master of version 0.2.
+    async fn list_volume_tasks(
+        &self,
+        _: Request<v1::ListVolumeTasksRequest>,
+    ) -> VolumeRpcResult<v1::ListVolumeTasksResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn cancel_volume_task(
+        &self,
+        request: Request<v1::CancelVolumeTaskRequest>,
+    ) -> VolumeRpcResult<v1::CancelVolumeTaskResponse> {
+        let state = if request.into_inner().id == "old" { "succeeded" } else { "canceled" }.to_owned();
+        let task = v1::VolumeTaskStatus {
+            kind: "backup".to_owned(),
+            target: "db.1".to_owned(),
+            state,
+            ..Default::default()
+        };
+        Ok(Response::new(v1::CancelVolumeTaskResponse { task: Some(task) }))
+    }
+
+    async fn verify_volume_backups(
+        &self,
+        _: Request<v1::VerifyVolumeBackupsRequest>,
+    ) -> VolumeRpcResult<Self::VerifyVolumeBackupsStream> {
+        answers(Vec::new())
+    }
 
     async fn list_volumes(
         &self,
@@ -115,7 +145,10 @@ impl VolumeService for FakeMasterServer {
         request: Request<v1::ListVolumeBackupsRequest>,
     ) -> VolumeRpcResult<v1::ListVolumeBackupsResponse> {
         drop(self.call("list_volume_backups", request.into_inner().target)?);
-        Ok(Response::new(v1::ListVolumeBackupsResponse { backups: vec![backup(1), backup(0)] }))
+        Ok(Response::new(v1::ListVolumeBackupsResponse {
+            backups: vec![backup(1), backup(0)],
+            ..Default::default()
+        }))
     }
 
     /// Without a node, the masters never report completion.
@@ -123,13 +156,13 @@ impl VolumeService for FakeMasterServer {
         &self,
         request: Request<v1::RestoreVolumeBackupRequest>,
     ) -> VolumeRpcResult<Self::RestoreVolumeBackupStream> {
-        let v1::RestoreVolumeBackupRequest { replica, node, at, backup_id } = request.into_inner();
+        let v1::RestoreVolumeBackupRequest { replica, node, at, backup_id, .. } = request.into_inner();
         let at = at.map(|at| at.seconds);
         drop(self.call("restore_volume_backup", format!("{replica} {node} {at:?} {backup_id}"))?);
         let mut all = vec![RestoreNews::Backup(backup(1))];
         if !node.is_empty() {
             let moved_aside = vec!["data.before".to_owned()];
-            all.push(RestoreNews::Restored(v1::VolumesRestored { node, moved_aside }));
+            all.push(RestoreNews::Restored(v1::VolumesRestored { node, moved_aside, notes: Vec::new() }));
         }
         answers(all.into_iter().map(|news| v1::RestoreVolumeBackupResponse { news: Some(news) }).collect())
     }
@@ -214,9 +247,27 @@ async fn a_restore_takes_a_time_or_an_id() {
         The replaced data is in volume data.before.\n";
     assert_eq!(ended.err, expected);
     let ended = skein(&[&a], "volume restore db.1 --backup 4f1c").await;
-    assert_eq!((ended.code, ended.err.contains("next: skein events --subject db.1")), (1, true), "{ended:?}");
+    assert_eq!((ended.code, ended.err.contains("next: skein volume tasks")), (1, true), "{ended:?}");
     let ended = skein(&[&a], "volume restore db.1 --cancel").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 will use its volumes as they are\n"));
     let keys: Vec<String> = world.lock().unwrap().calls.iter().map(|call| call.key.clone()).collect();
     assert_eq!(keys, ["db.1 n3 Some(1769860800) ", "db.1  None 4f1c", "db.1"]);
+}
+
+#[tokio::test]
+async fn a_trial_restore_never_becomes_a_real_one() {
+    let world = world();
+    let a = serve("a", &world).await;
+    for options in ["--into trial", "--path a", "--into="] {
+        assert_ne!(skein(&[&a], &format!("volume restore db.1 --to n1 {options}")).await.code, 0);
+    }
+    assert!(world.lock().unwrap().calls.iter().all(|call| call.method != "restore_volume_backup"));
+}
+
+#[tokio::test]
+async fn cancel_and_verify_report_only_what_happened() {
+    let a = serve("a", &world()).await;
+    assert_eq!(skein(&[&a], "volume cancel new").await.out, "backup of db.1 canceled\n");
+    assert_eq!(skein(&[&a], "volume cancel old").await.out, "backup of db.1 has already succeeded\n");
+    assert_eq!(skein(&[&a], "volume verify").await.code, 1);
 }

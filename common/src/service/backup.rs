@@ -18,6 +18,7 @@ use crate::{Timestamp, Violations};
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
 const MAX_LINE: usize = 256;
+const MAX_EXCLUDES: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,6 +29,12 @@ pub struct BackupPolicy {
     pub time_zone: String,
     /// Sources of mounts of the container; empty = all its local volumes.
     pub volumes: Vec<String>,
+    /// Files that are not backed up, in gitignore syntax and relative to each volume.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
+    /// How long saving a backup may take; `None` = [`Self::MAX_TIMEOUT`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Duration>,
     pub keep: BackupKeep,
     pub method: BackupMethod,
     /// Lets a replica resume from its last backup when its node is lost; `None` = it waits for its node.
@@ -87,6 +94,9 @@ impl Default for NodeLossRestore {
 }
 
 impl BackupPolicy {
+    /// A prune keeps unused data for 23 hours, because a backup in progress may refer to it.
+    pub const MAX_TIMEOUT: Duration = Duration::from_hours(22);
+
     fn calendar(&self) -> Option<Result<CronCalendar, CalendarError>> {
         let schedule = Schedule { time_zone: self.time_zone.clone(), ..Schedule::new(self.cron.clone()) };
         (!self.cron.is_empty()).then(|| CronCalendar::of(&schedule))
@@ -163,6 +173,17 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
             "spec.backup.on_node_loss",
             "requires a schedule: without one, the last backup may be stale",
         );
+    }
+    if policy.timeout.is_some_and(|timeout| timeout.as_secs() == 0 || timeout > BackupPolicy::MAX_TIMEOUT) {
+        found.add("spec.backup.timeout", "must be between 1s and 22h");
+    }
+    let is_pattern = |text: &String| (1..=MAX_LINE).contains(&text.len()) && !text.contains(char::is_control);
+    if policy.exclude.len() > MAX_EXCLUDES || !policy.exclude.iter().all(is_pattern) {
+        let text =
+            format!("must be at most {MAX_EXCLUDES} patterns, each one line of 1 to {MAX_LINE} characters");
+        found.add("spec.backup.exclude", text);
+    } else if !policy.exclude.is_empty() && matches!(policy.method, BackupMethod::Dump { .. }) {
+        found.add("spec.backup.exclude", "cannot be combined with dump, which does not read volumes");
     }
     check_volumes(spec, policy, found);
     check_programs(&policy.method, found);
@@ -243,6 +264,10 @@ mod tests {
             (BackupPolicy { volumes: words("data"), ..method(dump("psql")) }, vec!["spec.backup.volumes"]),
             (method(dump("")), vec!["spec.backup.load"]),
             (method(BackupMethod::Hold(Vec::new())), vec!["spec.backup.hold"]),
+            (BackupPolicy { exclude: words("*.tmp /cache"), ..none() }, vec![]),
+            (BackupPolicy { exclude: vec!["a\nb".to_owned()], ..none() }, vec!["spec.backup.exclude"]),
+            (BackupPolicy { exclude: words("a"), ..method(dump("psql")) }, vec!["spec.backup.exclude"]),
+            (BackupPolicy { timeout: Some(Duration::ZERO), ..none() }, vec!["spec.backup.timeout"]),
             (keep(0), vec!["spec.backup.keep"]),
             (keep(1_001), vec!["spec.backup.keep"]),
         ] {

@@ -17,5 +17,6 @@ pub mod spec_warnings;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod volume_backups;
+pub mod volume_tasks;
 
 pub use orchestrator::{PlanScope, PlannerOutput, plan};

@@ -4,7 +4,7 @@
 //! Invariant: this module is pure. A replica moves only if its service opts in, its node has been down long enough, and
 //! its latest backup is recent enough. Replicas that move at the same time all fit on their new nodes.
 //!
-//! See `liveness` for when a node is down, and `volumes` in the `master` crate for the restore.
+//! See `liveness` for when a node is down, and `volume_tasks` for the restore.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
         slot: waiting.instance.slot,
         home: waiting.home.id,
         since: waiting.home.liveness_at,
-        target: target(&mut scheduler, waiting),
+        target: target(state, &mut scheduler, waiting),
     });
     decided.collect()
 }
@@ -94,16 +94,43 @@ fn after_restores(state: &ClusterState) -> Scheduler<'_> {
     scheduler
 }
 
-fn target<'a>(scheduler: &mut Scheduler<'a>, waiting: &RestoreCandidate<'a>) -> Result<NodeId, String> {
+fn target<'a>(
+    state: &ClusterState,
+    scheduler: &mut Scheduler<'a>,
+    waiting: &RestoreCandidate<'a>,
+) -> Result<NodeId, String> {
     let RestoreCandidate { service, policy, instance, home, known } = waiting;
     let last = known.last.ok_or("the instance has no backup")?;
     if !policy.allows_restore_from(home.liveness_at, last) {
         return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
+    place(state, scheduler, service, instance.slot)
+}
+
+/// Chooses a node for a replica that a user restores away from its current one.
+///
+/// # Errors
+/// Why no node is suitable.
+pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result<NodeId, String> {
+    place(state, &mut after_restores(state), service, slot)
+}
+
+fn place<'a>(
+    state: &ClusterState,
+    scheduler: &mut Scheduler<'a>,
+    service: &'a Service,
+    slot: Slot,
+) -> Result<NodeId, String> {
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
-    let needs_empty = matches!(policy.method, BackupMethod::Dump { .. });
-    let former_copies = if needs_empty { known.former_copies.clone() } else { BTreeSet::new() };
-    let item = PlacementItem { former_copies, ..PlacementItem::new(instance.id) };
+    let needs_empty =
+        service.spec.backup.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
+    let mut former_copies = if needs_empty { state.former_copies(service.id, slot) } else { BTreeSet::new() };
+    // The restore would overwrite the data of a replica whose volumes have the same names.
+    let names = state.volume_names(service, slot);
+    let collides = |other: &Slot| state.volume_names(service, *other).iter().any(|name| names.contains(name));
+    let slots = state.known_slots(service.id).into_iter().filter(collides);
+    former_copies.extend(slots.filter_map(|other| state.data_node(service.id, other)));
+    let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
     match scheduler
         .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })
         .pop()

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the result is a pure function of the state, so a new leader catches up on missed backups.
 //!
-//! See `volumes` in the `master` crate for how backups are taken and how many run concurrently.
+//! See `volume_tasks` for how backups are taken and how many run concurrently.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,7 @@ pub enum VolumeError {
     NoSecret { name: String, what: &'static str },
     #[error("{node} {why}")]
     Unreachable { node: String, why: String },
-    #[error("the agent on {node} runs an older version that does not support volumes: upgrade the agent")]
+    #[error("the agent on {node} runs an older version that does not support this: upgrade the agent")]
     OldAgent { node: String },
     #[error("{node}: {reason}")]
     Failed {
@@ -36,41 +36,15 @@ pub enum VolumeError {
     #[error("no connected node can read the backups; run skein node ls to check node status")]
     NoReader,
     #[error(
-        "the volumes of {name} are being backed up or restored: wait until that finishes, then run the \
-         command again"
-    )]
-    Busy { name: String },
-    #[error(
         "{name} is not ready, so its backup commands cannot run; run skein service ps {service} for details"
     )]
     NotReady { name: String, service: String },
-    #[error(
-        "the last restore of {name} has not succeeded, so its volumes may be incomplete: retry skein volume \
-         restore {name}, or add --cancel"
-    )]
-    Incomplete { name: String },
     #[error("{name} has no local volumes")]
     NoVolumes { name: String },
     #[error("{name} has not run on any node yet: choose a node with --to NODE")]
     NoNode { name: String },
     #[error("backup not found for {name}; run skein volume backups {name} to list its backups")]
     NoBackup { name: String },
-    #[error(
-        "this backup of {name} is the output of a dump command, but its service has no command to load it: \
-         set dump and load in x-skein.backup"
-    )]
-    NoLoader { name: String },
-    #[error(
-        "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
-         volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
-    )]
-    FormerCopy { name: String, node: String },
-    #[error("the latest backup of {name} is older than x-skein.backup.on_node_loss allows")]
-    TooOld { name: String },
-    #[error("{node} is back online")]
-    CameBack { node: String },
-    #[error("{name} did not stop in time; run skein service ps {service} for details")]
-    NotStopped { name: String, service: String },
     #[error("{name} cannot be restored while a recovery is in progress: {why}")]
     RecoveryOpen { name: String, why: String },
     #[error("volume {volume} on {node} holds data for {replica}: remove the service first")]
@@ -81,10 +55,15 @@ pub enum VolumeError {
     )]
     Exists { node: String, volume: String },
     #[error(
-        "{error}. Could not delete the copy's temporary data ({reason}); it remains in the repository until \
-         old backups are pruned"
+        "{name} has no matching backup in this cluster, but cluster {cluster} has one: add --from-cluster {cluster} \
+         to restore it"
     )]
-    CopyNotDeleted { error: Box<VolumeError>, reason: Box<VolumeError> },
+    OtherCluster { name: String, cluster: String },
+    #[error("no volume task has a unique ID that starts with {0}; run skein volume tasks to list them")]
+    NoTask(String),
+    /// The planner has rejected or ended a task.
+    #[error("{0}")]
+    Rejected(String),
     #[error("failed to record the volume operation: {0}")]
     NotRecorded(String),
     #[error("this master is no longer the leader; the next leader will resume the operation")]
@@ -93,7 +72,6 @@ pub enum VolumeError {
 
 pub(super) fn parts(error: &VolumeError) -> ErrorParts {
     let (code, reason) = match error {
-        VolumeError::CopyNotDeleted { error, .. } => return parts(error),
         VolumeError::Exists { .. } => (Code::AlreadyExists, "ALREADY_EXISTS"),
         VolumeError::NoRepository | VolumeError::NoClusterKey | VolumeError::NoSecret { .. } => {
             (Code::FailedPrecondition, "NO_REPOSITORY")
@@ -101,21 +79,16 @@ pub(super) fn parts(error: &VolumeError) -> ErrorParts {
         VolumeError::Unreachable { .. } | VolumeError::NoReader => (Code::Unavailable, "NODE_UNREACHABLE"),
         VolumeError::Lost { .. } => (Code::Unavailable, "VOLUME_TASK_LOST"),
         VolumeError::Failed { .. } => (Code::FailedPrecondition, "VOLUME_TASK_FAILED"),
-        VolumeError::NoBackup { .. } => (Code::NotFound, "NO_BACKUP"),
+        VolumeError::NoTask(_) => (Code::NotFound, "NOT_FOUND"),
+        VolumeError::NoBackup { .. } | VolumeError::OtherCluster { .. } => (Code::NotFound, "NO_BACKUP"),
         VolumeError::Stopping => (Code::Unavailable, "STOPPING"),
         VolumeError::OldAgent { .. }
-        | VolumeError::Busy { .. }
-        | VolumeError::Incomplete { .. }
         | VolumeError::NotReady { .. }
         | VolumeError::NoVolumes { .. }
         | VolumeError::NoNode { .. }
-        | VolumeError::NoLoader { .. }
-        | VolumeError::FormerCopy { .. }
-        | VolumeError::TooOld { .. }
-        | VolumeError::CameBack { .. }
-        | VolumeError::NotStopped { .. }
         | VolumeError::RecoveryOpen { .. }
         | VolumeError::InUse { .. }
+        | VolumeError::Rejected(_)
         | VolumeError::NotRecorded(_) => (Code::FailedPrecondition, "VOLUME_NOT_READY"),
     };
     ErrorParts::new(code, reason)

@@ -35,12 +35,13 @@ fn s3(
     let pair = secret(state, security, name, WHAT)?;
     let (id, secret) =
         pair.split_once(':').ok_or_else(|| VolumeError::NoSecret { name: name.to_owned(), what: WHAT })?;
+    let (secret, session_token) = secret.split_once(':').unwrap_or((secret, ""));
     Ok(v1::S3Access {
         endpoint: config.s3_endpoint.clone().unwrap_or_default(),
         region: config.s3_region.clone().unwrap_or_default(),
         access_key_id: id.to_owned(),
         secret_access_key: secret.to_owned(),
-        ..Default::default()
+        session_token: session_token.to_owned(),
     })
 }
 

@@ -33,6 +33,7 @@ mod routes;
 mod scheduled_jobs;
 mod service;
 mod volume_backups;
+mod volume_tasks;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -131,6 +132,7 @@ impl ApplyContext<'_> {
             CommandKind::Access(command) => access::apply(self, command),
             CommandKind::Recovery(command) => recovery::apply(self, command),
             CommandKind::Volumes(command) => volume_backups::apply(self, command),
+            CommandKind::VolumeTask(update) => volume_tasks::apply(self, update),
         }
     }
 
@@ -141,6 +143,13 @@ impl ApplyContext<'_> {
         }
         service.address = self.state.address_for(&service);
         owners::record(self.state, &service);
+        let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
+        if self.state.tracks_volumes()
+            && service.spec.has_local_volumes()
+            && mounts != Some(&service.spec.container.mounts)
+        {
+            self.state.inherit_volumes(&service);
+        }
         let service = Arc::new(service);
         self.state.put_service(service.clone());
         self.changes.push(StateChange::Service { service, deleted: false });

@@ -248,6 +248,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::RecordDemand { .. }
         | CommandKind::PoolSteps { .. }
         | CommandKind::Alerts(_)
+        | CommandKind::VolumeTask(_)
         | CommandKind::Volumes(_) => RequiredPermission::Internal,
     }
 }

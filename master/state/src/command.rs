@@ -38,7 +38,7 @@ use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
 use crate::{
     access::AccessCommand, alerts::AlertPass, feature_level::FeatureLevel, owners::NameKind,
-    volume_backups::VolumeCommand,
+    volume_backups::VolumeCommand, volume_tasks::VolumeUpdate,
 };
 
 pub use self::{
@@ -282,6 +282,8 @@ pub enum CommandKind {
     /// Changes a replica's backup records. Masters of the previous release exit when they encounter this kind, so it is
     /// proposed only for services with a backup policy, or when the settings specify a backup location.
     Volumes(VolumeCommand),
+    /// Advances a volume task.
+    VolumeTask(VolumeUpdate),
 }
 
 impl Actor {

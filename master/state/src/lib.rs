@@ -26,6 +26,7 @@ pub mod state;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod volume_backups;
+pub mod volume_tasks;
 
 pub use apply::{MAX_EVENTS, progress};
 pub use command::{Command, CommandKind, CommandOutcome, Rejection};

@@ -111,7 +111,8 @@ impl RecoveryComparison {
     #[must_use]
     pub fn new(state: &ClusterState, connected: &BTreeSet<NodeId>, held: &[HeldInstance]) -> Self {
         let mut found = Self::default();
-        let recorded = |one: &&HeldInstance| state.instance(one.id);
+        // An instance that was still pending in the backup is adopted like an unknown one.
+        let recorded = |one: &&HeldInstance| state.instance(one.id).filter(|known| known.node.is_some());
         let present: BTreeSet<InstanceId> =
             held.iter().filter(|one| one.is_wanted()).filter_map(|one| Some(recorded(&one)?.id)).collect();
         let running = held.iter().filter(|one| one.runs());

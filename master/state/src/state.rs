@@ -15,6 +15,7 @@ mod past_objects;
 mod read;
 mod snapshot_format;
 pub mod volume;
+mod volume_identity;
 pub(crate) mod written_objects;
 
 use std::{net::Ipv4Addr, sync::Arc};
@@ -36,6 +37,7 @@ use skein_common::{
 pub use self::autoscale::{
     AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
 };
+pub use self::volume_identity::VolumeRecord;
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::scaling_decision::ForeseenNeed;
 use crate::{
@@ -45,6 +47,7 @@ use crate::{
     feature_level::FeatureLevel,
     owners::OwnerTable,
     volume_backups::ReplicaBackups,
+    volume_tasks::VolumeTasks,
 };
 
 /// The state that all masters replicate.
@@ -72,6 +75,9 @@ pub struct ClusterState {
     pub(crate) homes: OrdMap<(ServiceId, Slot), NodeId>,
     /// Backups of the volumes of replicas that have any, or should have.
     pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
+    /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
+    pub(crate) retained_volumes: OrdSet<VolumeRecord>,
+    pub(crate) volume_tasks: VolumeTasks,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
     pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,

@@ -18,7 +18,8 @@ const RETRY_AT_LEAST_EVERY: Duration = Duration::from_hours(6);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaBackups {
-    /// When the last successful backup started.
+    /// When the latest backup that the replica's data descends from started. `None` = its volumes are new, so they must
+    /// not supersede existing backups.
     pub last: Option<Timestamp>,
     /// The failures since then.
     pub failure: Option<BackupFailure>,

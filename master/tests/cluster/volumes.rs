@@ -1,5 +1,8 @@
 //! Backups and copies of volumes: scripted agents save and restore, while the leader stops, moves and starts replicas.
 
+#[path = "volumes/tasks.rs"]
+mod tasks;
+
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex},
@@ -15,7 +18,7 @@ use skein_common::{
 use skein_master::server::{Master, MasterConfig, MasterHandle};
 use skein_master_planner::{liveness::LivenessConfig, testing::replicated};
 use skein_master_state::{
-    Command, CommandKind,
+    Command, CommandKind, FeatureLevel,
     command::{Actor, RecoveryCommand},
 };
 use skein_proto::{
@@ -57,7 +60,7 @@ struct FakeBackupRepository {
     problem: Option<(&'static str, &'static str)>,
     /// The failing task modifies volumes before it fails.
     changes: bool,
-    /// Tasks that save a copy block while a test holds the write lock.
+    /// Tasks that save a copy or restore a backup block while a test holds the write lock.
     copying: Arc<RwLock<()>>,
 }
 
@@ -69,17 +72,23 @@ async fn start() -> (MasterHandle, TempDir) {
 }
 
 async fn start_with(liveness: LivenessConfig) -> (MasterHandle, TempDir) {
+    let (master, folder, _) = start_at(liveness, FeatureLevel::NEWEST).await;
+    (master, folder)
+}
+
+async fn start_at(liveness: LivenessConfig, level: FeatureLevel) -> (MasterHandle, TempDir, MasterConfig) {
     let folder = tempfile::tempdir().unwrap();
-    let config = restartable("m1", folder.path());
+    let mut config = MasterConfig { liveness, ..restartable("m1", folder.path()) };
+    config.version.level = level;
     let bound = Master::bind(config.clone()).await.unwrap();
     let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
     let master = bound.with_initial_masters(masters).start().await.unwrap();
     until("a cluster", async || master.store().snapshot().cluster_id()).await;
     master.halt().await;
     ClusterKey::generate().save(&folder.path().join("cluster.key")).unwrap();
-    let master = Master::start(MasterConfig { liveness, ..config }).await.unwrap();
+    let master = Master::start(config.clone()).await.unwrap();
     until("a leader", async || master.store().linearize().await.ok()).await;
-    (master, folder)
+    (master, folder, config)
 }
 
 fn channel(master: &MasterHandle) -> Channel {
@@ -143,7 +152,7 @@ async fn serve(address: SocketAddr, stream_id: String, node: String, repository:
     let task = orders.message().await.unwrap().unwrap().task.unwrap();
     let progress = v1::VolumeProgress { done_bytes: 512, total_bytes: 1024, ..Default::default() };
     said.send(v1::ServeVolumeTaskRequest { progress: Some(progress), ..Default::default() }).await.unwrap();
-    if kind(&task) == "save copy" {
+    if ["save copy", "restore"].contains(&kind(&task)) {
         let copying = repository.lock().unwrap().copying.clone();
         drop(copying.read().await);
     }
@@ -266,7 +275,7 @@ async fn ready(master: &MasterHandle) -> String {
 }
 
 async fn back_up(volumes: &mut VolumeServiceClient<Channel>) -> Result<Vec<BackupNews>, tonic::Status> {
-    let request = v1::CreateVolumeBackupRequest { target: "db".to_owned() };
+    let request = v1::CreateVolumeBackupRequest { target: "db".to_owned(), fresh_start: false };
     let mut answers = volumes.create_volume_backup(request).await?.into_inner();
     let mut news = Vec::new();
     while let Some(answer) = within_timeout("news of a backup", answers.message()).await? {
@@ -319,7 +328,8 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     assert!(refused.message().contains("holds data for db.1"), "{refused}");
 
     let moved_aside = vec!["data.before".to_owned()];
-    let restored = RestoreNews::Restored(v1::VolumesRestored { node: other.clone(), moved_aside });
+    let restored =
+        RestoreNews::Restored(v1::VolumesRestored { node: other.clone(), moved_aside, notes: Vec::new() });
     assert_eq!(restore(&mut volumes, &other).await.unwrap().last(), Some(&restored));
     assert_eq!(ready(&master).await, other);
 
@@ -426,7 +436,7 @@ async fn volume_copy_cleans_up_the_repository() {
         ("new".to_owned(), "n2".to_owned(), Some(1024))
     );
     let kinds = || repository.lock().unwrap().kinds();
-    let copied = ["volumes n2", "save copy n1", "restore copy n2", "delete copy n1", "prune n1"];
+    let copied = ["volumes n2", "open n1", "save copy n1", "restore copy n2", "delete copy n2", "prune n2"];
     until("the end of the work", async || (kinds() == copied).then_some(())).await;
     let saved = v1::SaveVolumeCopy { volume: "data".to_owned(), while_used: true };
     let written = v1::RestoreVolumeCopy {
@@ -436,27 +446,27 @@ async fn volume_copy_cleans_up_the_repository() {
     };
     let tasks = std::mem::take(&mut repository.lock().unwrap().tasks);
     let tasks: Vec<_> = tasks.into_iter().filter_map(|(_, task)| task.task).collect();
-    assert_eq!(tasks[1..3], [Task::SaveCopy(saved), Task::RestoreCopy(written)]);
+    assert_eq!(tasks[2..4], [Task::SaveCopy(saved), Task::RestoreCopy(written)]);
 
     // The copy is also deleted after a failure, and when the caller disconnects.
     repository.lock().unwrap().problem = Some(("restore copy", "disk full"));
     let refused = copy(&mut volumes, "", "new").await.unwrap_err();
     assert_eq!(refused.message(), "n1: disk full");
-    assert_eq!(kinds(), ["volumes n1", "save copy n1", "restore copy n1", "delete copy n1"]);
+    assert_eq!(kinds(), ["volumes n1", "open n1", "save copy n1", "restore copy n1", "delete copy n1"]);
     repository.lock().unwrap().problem = Some(("delete copy", "no route"));
     let news = copy(&mut volumes, "n2", "new").await.unwrap();
     let left = matches!(news.last(), Some(CopyNews::Copied(copied)) if copied.not_deleted == "n2: no route");
     assert!(left, "{news:?}");
-    assert_eq!(kinds()[7..], ["delete copy n1", "delete copy n2"], "another node tries it, too");
+    assert_eq!(kinds()[9..], ["delete copy n2"]);
     repository.lock().unwrap().problem = None;
     drop(volumes.copy_volume(copy_request("", "new")).await.unwrap());
-    until("the end of the copy", async || (kinds().len() == 13).then_some(())).await;
-    assert_eq!(kinds()[12], "delete copy n1");
+    until("the end of the copy", async || (kinds().len() == 15).then_some(())).await;
+    assert_eq!(kinds()[14], "delete copy n1");
     master.halt().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backup_is_rejected_while_a_copy_reads_the_volume() {
+async fn backup_is_queued_while_a_copy_reads_the_volume() {
     let (master, _folder) = start().await;
     let (repository, channel) = (SharedFakeRepository::default(), channel(&master));
     agent(&master, 1, &repository).await;
@@ -471,12 +481,11 @@ async fn backup_is_rejected_while_a_copy_reads_the_volume() {
     let mut next =
         async || within_timeout("news of a copy", copy.message()).await.unwrap().unwrap().news.unwrap();
     assert!(matches!(next().await, CopyNews::Saved(_)));
-    let news = back_up(&mut volumes).await.unwrap();
-    let [BackupNews::Error(error)] = news.as_slice() else { panic!("{news:?}") };
-    assert!(error.starts_with("the volumes of db.1 are being backed up or restored"), "{error}");
+    let backup = tokio::spawn(async move { back_up(&mut volumes).await });
+    assert!(tasks::task_in(&master, "queued").await.message.starts_with("waiting for task"));
     drop(copying);
     while !matches!(next().await, CopyNews::Copied(_)) {}
-    let news = back_up(&mut volumes).await.unwrap();
+    let news = backup.await.unwrap().unwrap();
     assert!(matches!(news.last(), Some(BackupNews::Backup(_))), "{news:?}");
     master.halt().await;
 }
@@ -498,7 +507,7 @@ async fn scheduled_stop_backup_stops_and_restarts_the_replica() {
     };
     until("a backup", async || known().0.last).await;
     until("the end of the work", async || {
-        (repository.lock().unwrap().kinds() == ["backup n1", "prune n1"]).then_some(())
+        (repository.lock().unwrap().kinds() == ["open n1", "list n1", "backup n1", "prune n1"]).then_some(())
     })
     .await;
     assert_eq!(ready(&master).await, "n1");

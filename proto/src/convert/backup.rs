@@ -10,6 +10,8 @@ pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) 
         cron: wire.cron,
         time_zone: wire.time_zone,
         volumes: wire.volumes,
+        exclude: wire.exclude,
+        timeout: door.duration("spec.backup.timeout", wire.timeout),
         keep: wire.keep.map(BackupKeep::from).unwrap_or_default(),
         method: match wire.method {
             None => BackupMethod::Copy,
@@ -44,6 +46,8 @@ impl From<&BackupPolicy> for v1::BackupPolicy {
             cron: policy.cron.clone(),
             time_zone: policy.time_zone.clone(),
             volumes: policy.volumes.clone(),
+            exclude: policy.exclude.clone(),
+            timeout: policy.timeout.map(duration_to_wire),
             keep: Some(v1::BackupKeep { last, daily, weekly, monthly }),
             method: match policy.method.clone() {
                 BackupMethod::Copy => None,
@@ -79,7 +83,12 @@ mod tests {
             BackupMethod::Pause,
             BackupMethod::Stop,
         ] {
-            let policy = BackupPolicy { method, volumes: words("data"), ..BackupPolicy::default() };
+            let policy = BackupPolicy {
+                method,
+                volumes: words("data"),
+                exclude: words("*.tmp"),
+                ..BackupPolicy::default()
+            };
             assert_eq!(back(v1::BackupPolicy::from(&policy)), policy);
         }
         assert_eq!(back(v1::BackupPolicy::default()), BackupPolicy::default());

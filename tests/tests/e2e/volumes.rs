@@ -89,7 +89,9 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     reads(&cluster, "one").await?;
     cluster.skein(&["volume", "backup", "shop_db.1"]).await?;
     write(&cluster, "two").await?;
-    cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
+    cluster.skein(&["volume", "restore", "shop_db.1", "--into", "trial"]).await?;
+    reads(&cluster, "two").await?;
+    cluster.skein(&["volume", "restore", "shop_db.1", "--path", "note"]).await?;
     reads(&cluster, "one").await?;
 
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;
@@ -99,7 +101,7 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     cluster.agents[lost].machine.power_off().await?;
     cluster.node_down(&old).await?;
     let other = if old == "n1" { "n2" } else { "n1" };
-    cluster.skein(&["volume", "restore", "shop_db.1", "--to", other]).await?;
+    cluster.skein(&["volume", "restore", "--node", &old]).await?;
     reads(&cluster, "one").await?;
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;
     ensure!(placed.iter().all(|one| one.node_name == other), "{placed:?}");

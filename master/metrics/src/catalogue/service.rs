@@ -18,6 +18,11 @@ use super::{
 };
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
+    if let Some(task) = facts.state.volume_tasks().last_verification() {
+        let none = MetricLabels::default();
+        samples.put_bool("skein_volume_verification_failed", &none, !task.problem.is_empty());
+        samples.count("skein_volume_verification_timestamp_seconds", &none, task.deadline.unix_ms() / 1_000);
+    }
     for service in facts.state.services().filter(|service| !service.deleting) {
         let labels = service_labels(facts.state, service.id);
         let counts = count(facts.state, service);
@@ -47,11 +52,20 @@ fn write_backups(
     service: &Service,
     labels: &MetricLabels,
 ) {
+    if service.spec.backup.is_none() && !service.spec.has_local_volumes() {
+        return;
+    }
+    let live = state.instances_of(service.id).filter(|instance| instance.is_live());
+    let known: Vec<_> = live.map(|instance| state.backups_of(service.id, instance.slot)).collect();
+    if known.iter().any(|one| *one != Default::default()) {
+        let has_failed = known.iter().any(|one| one.incomplete || one.failed_restore.is_some());
+        samples.put_bool("skein_service_restore_failed", labels, has_failed);
+    }
     let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
         return;
     };
-    let live = state.instances_of(service.id).filter(|instance| instance.is_live());
-    let known: Vec<_> = live.map(|instance| state.backups_of(service.id, instance.slot)).collect();
+    let is_suspended = known.iter().any(|one| one.last.is_none() && one.failure.is_some());
+    samples.put_bool("skein_service_backup_suspended", labels, is_suspended);
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;
     let last = known.iter().map(|one| one.last).min().flatten();
     samples.known("skein_service_backup_last_success_timestamp_seconds", labels, last.map(seconds));

@@ -26,6 +26,7 @@ use skein_master_state::{
     CommandKind, FeatureLevel,
     alerts::{AlertChange, AlertPass, AlertStep},
     volume_backups::{VolumeChange, VolumeCommand},
+    volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
 };
 
 use super::{
@@ -58,6 +59,7 @@ fn busy() -> (Cluster, InstanceCounters) {
         let (service, slot) = (web, Slot::Number(slot));
         cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot, change }));
     }
+    fail_verification(&mut cluster);
     cluster.create(testing::global("sidecar"));
     let mut job = testing::spec("job");
     job.mode = ServiceMode::Job { completions: 2, parallelism: 0 };
@@ -338,4 +340,21 @@ fn instance_counters_do_not_count_twice() {
     let before = tally.of(web);
     tally.update_from_state(&cluster.state);
     assert_eq!(tally.of(web), before);
+}
+
+fn fail_verification(cluster: &mut testing::Cluster) {
+    let task = VolumeTask {
+        id: skein_common::VolumeTaskId::from_random(1),
+        version: 1,
+        work: VolumeWork::Verify,
+        target: String::new(),
+        stack: String::new(),
+        node: cluster.node("n1"),
+        step: TaskStep::Failed,
+        attempts: 0,
+        created_at: cluster.now,
+        deadline: cluster.now,
+        problem: "a pack is missing".to_owned(),
+    };
+    cluster.accept(CommandKind::VolumeTask(VolumeUpdate { task: Some(task.into()), ..Default::default() }));
 }

@@ -75,7 +75,13 @@ pub(super) fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
         return;
     }
     if step.state.spec_of(instance).is_some_and(|spec| spec.has_local_volumes()) {
-        step.state.homes.insert(key, node);
+        // A recovery can adopt an instance that was restored on another node after the state was saved.
+        let former = step.state.homes.insert(key, node).filter(|_| step.state.tracks_volumes());
+        if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
+            let copies = &mut std::sync::Arc::make_mut(known).former_copies;
+            copies.insert(former);
+            copies.remove(&node);
+        }
     }
 }
 

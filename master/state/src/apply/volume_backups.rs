@@ -77,6 +77,7 @@ fn follow(
         }
         VolumeChange::Release { home } => {
             let home = home.filter(|node| step.state.node(*node).is_some());
+            step.state.settle_retained(service, slot, home);
             let known = ReplicaBackups { incomplete: false, unread: None, ..known };
             let known = match home {
                 Some(node) => settle(step, service, slot, known, node),
@@ -86,6 +87,9 @@ fn follow(
         }
         VolumeChange::Loaded { problem } => {
             loaded(step, service, &name, problem);
+            if problem.is_empty() {
+                step.state.settle_retained(service, slot, None);
+            }
             ReplicaBackups { incomplete: !problem.is_empty(), unread: None, ..known }
         }
         VolumeChange::FormerCopyDeleted { node } => {
@@ -160,7 +164,7 @@ fn loaded(step: &mut ApplyContext<'_>, service: &Service, name: &str, problem: &
     step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
 }
 
-fn put(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups) {
+pub(super) fn put(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups) {
     if next == ReplicaBackups::default() {
         step.state.backups.remove(&(service, slot));
     } else {
@@ -168,7 +172,11 @@ fn put(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot, next: Replic
     }
 }
 
-fn failure(step: &ApplyContext<'_>, before: Option<&BackupFailure>, reason: &str) -> BackupFailure {
+pub(super) fn failure(
+    step: &ApplyContext<'_>,
+    before: Option<&BackupFailure>,
+    reason: &str,
+) -> BackupFailure {
     let at = step.state.time;
     BackupFailure {
         since: before.map_or(at, |before| before.since),

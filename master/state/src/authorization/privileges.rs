@@ -220,7 +220,7 @@ fn harmless_parts(spec: &ServiceSpec) {
     } = spec.balance;
     let JobPolicy { backoff_limit: _, active_deadline: _, ttl_after_finished: _, gang: _ } = spec.job;
     if let Some(policy) = spec.backup.as_deref() {
-        let BackupPolicy { cron: _, time_zone: _, volumes: _, keep: _, method: _, on_node_loss: _, unfenced: _ } = policy;
+        let BackupPolicy { cron: _, time_zone: _, volumes: _, keep: _, method: _, on_node_loss: _, unfenced: _, exclude: _, timeout: _ } = policy;
     }
     for Route { tls, host: _, path: _, port: _, listen: _, request_timeout: _ } in &spec.routes {
         let (None | Some(RouteTls { certificate: _, key: _, redirect_from: _ })) = tls;

@@ -126,6 +126,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::Recovery(_)
         | CommandKind::Volumes(_)
         | CommandKind::CompareStates { replaced: _ } => FeatureLevel::SECOND,
+        CommandKind::VolumeTask(_) => FeatureLevel::THIRD,
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::ScaleService { id: _, expected: _, replicas: _, stops } => second_if(*stops),
@@ -183,6 +184,9 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         stdin_open: _, cap_add: _, cap_drop: _, groups: _, extra_hosts: _, dns: _, dns_search: _, dns_options: _,
         sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _,
     } = container;
+    if backup.as_ref().is_some_and(|policy| !policy.exclude.is_empty() || policy.timeout.is_some()) {
+        return FeatureLevel::THIRD;
+    }
     let is_secret = |mount: &ConfigMount| mount.secret;
     second_if(backup.is_some() || !removed_environment.is_empty() || ports.len() > FIRST_PORTS || configs.iter().any(is_secret))
 }

@@ -51,6 +51,7 @@ impl CommandKind {
             | Self::Alerts(_)
             | Self::Access(_)
             | Self::Recovery(_)
+            | Self::VolumeTask(_)
             | Self::Volumes(_) => false,
         }
     }

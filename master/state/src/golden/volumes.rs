@@ -1,6 +1,6 @@
 //! Volume backup commands, and a state with every kind of volume backup data.
 
-use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
+use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
 use super::golden;
 use crate::{
@@ -9,6 +9,9 @@ use crate::{
     invariant,
     testing::{Cluster, EPOCH, replicated},
     volume_backups::{StopCause, VolumeChange, VolumeCommand},
+    volume_tasks::{
+        BackupSource, CopyWork, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork,
+    },
 };
 
 fn changes() -> Vec<VolumeChange> {
@@ -77,4 +80,75 @@ fn a_state_loads() {
         |cause: &StopCause| matches!(cause, StopCause::Restore { problem, .. } if problem == "disk full");
     assert!(known.stopped_for.as_ref().is_some_and(problem));
     assert_ne!(loaded.time(), Timestamp::default());
+}
+
+fn task_updates(service: ServiceId, node: NodeId) -> Vec<CommandKind> {
+    let (slot, text) = (Slot::Number(1), || "data".to_owned());
+    let backup = || BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] };
+    let works = [
+        VolumeWork::Backup { service, slot, fresh_start: true },
+        VolumeWork::Restore(RestoreWork {
+            service,
+            slot,
+            backup: Some(backup()),
+            volumes: vec![text()],
+            path: text(),
+            lost: Some(node),
+        }),
+        VolumeWork::Copy(CopyWork {
+            from: node,
+            volume: text(),
+            to: node,
+            new_volume: text(),
+            while_used: true,
+            snapshot: text(),
+        }),
+        VolumeWork::Prune { service: Some(service) },
+        VolumeWork::Verify,
+        VolumeWork::Extract {
+            backup: backup(),
+            volumes: vec![text()],
+            service: text(),
+            slot: 1,
+            path: text(),
+        },
+    ];
+    let effects = vec![
+        VolumeEffect::Replica(VolumeCommand { service, slot, change: VolumeChange::BackedUp { at: EPOCH } }),
+        VolumeEffect::RestoreAborted { service, slot, reason: text() },
+        VolumeEffect::RestoreDismissed { service, slot },
+        VolumeEffect::Skipped { service, message: text() },
+        VolumeEffect::VolumeDeleted { node, volume: text() },
+    ];
+    let update = |(sequence, work)| {
+        let id = VolumeTaskId::from_random(sequence + 1);
+        let task = VolumeTask {
+            id,
+            version: 1,
+            work,
+            target: text(),
+            stack: text(),
+            node,
+            step: TaskStep::Succeeded,
+            attempts: 1,
+            created_at: EPOCH,
+            deadline: EPOCH,
+            problem: text(),
+        };
+        CommandKind::VolumeTask(VolumeUpdate { sequence, task: Some(task.into()), effects: effects.clone() })
+    };
+    (0..).zip(works).map(update).collect()
+}
+
+#[test]
+fn tasks_load() {
+    let mut cluster = Cluster::new(1);
+    let updates = task_updates(cluster.create(replicated("db", 1)), cluster.node("n1"));
+    let expected: Vec<_> = updates.into_iter().map(|kind| Command::by(Actor::User, kind)).collect();
+    let bytes = golden("volume_commands", 3, &rmp_serde::to_vec_named(&expected).expect("encodes"));
+    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    expected.into_iter().for_each(|command| drop(cluster.accept(command.kind)));
+    let bytes = golden("volume_state", 2, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
+    let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
+    assert_eq!((loaded.volume_tasks(), loaded.retained_volumes.len()), (cluster.state.volume_tasks(), 1));
 }

@@ -194,3 +194,17 @@ fn rescheduled_instance_takes_over_its_slot() {
     assert_eq!(live, [after.id]);
     assert!(restored.state.instance(before.id).is_none(), "it would start beside the newer one");
 }
+
+#[test]
+fn an_instance_that_was_pending_in_the_backup_is_adopted() {
+    let mut cluster = Cluster::new(1);
+    let web = cluster.create(replicated("web", 1));
+    cluster.settle();
+    let running = cluster.live(web)[0].clone();
+    let mut restored = restore(&cluster, &cluster);
+    let observed = ObservedState::first(cluster.now);
+    restored.state.put_instance(Arc::new(Instance { node: None, observed, ..Instance::clone(&running) }));
+    let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
+    restored.accept(CommandKind::Recovery(comparison.finish()));
+    assert_eq!(restored.state.instance(running.id).and_then(|one| one.node), running.node);
+}

@@ -102,6 +102,7 @@ impl ClusterState {
 
     pub(crate) fn drop_service(&mut self, id: ServiceId) -> Option<Arc<Service>> {
         let service = self.services.remove(&id)?;
+        self.retain_volumes(&service);
         self.forget_homes(|owner, _| owner == id);
         self.forget_backups(|owner, _| owner == id);
         self.forget_demand(id, |_| true);
@@ -205,6 +206,7 @@ impl ClusterState {
 
     /// Assigns the local volumes of one node to another.
     pub(crate) fn move_homes(&mut self, from: NodeId, to: NodeId) {
+        self.lose_volumes(from, Some(to));
         let moved = self.slots_at_home(from);
         self.homes.extend(moved.into_iter().map(|key| (key, to)));
         let copies = self.backups.iter().filter(|(_, known)| known.former_copies.contains(&from));
@@ -214,7 +216,7 @@ impl ClusterState {
         }
     }
 
-    fn slots_at_home(&self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+    pub(super) fn slots_at_home(&self, node: NodeId) -> Vec<(ServiceId, Slot)> {
         self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
     }
 
@@ -232,6 +234,7 @@ impl ClusterState {
         for slot in self.slots_at_home(id) {
             self.note_former_copy(slot, id);
         }
+        self.lose_volumes(id, None);
         self.forget_homes(|_, home| home == id);
         self.forget_backups(|_, slot| slot == Slot::Node(id));
         self.index.nodes_by_name.remove(&node.description.name);

@@ -16,13 +16,16 @@ use skein_common::{
     service::{Generation, ServiceSpec},
 };
 
-use super::{ClusterSettings, ClusterState, DemandHistory, RecordedRequest, Service, WrittenObjects};
+use super::{
+    ClusterSettings, ClusterState, DemandHistory, RecordedRequest, Service, VolumeRecord, WrittenObjects,
+};
 use crate::{
     access::AccessState,
     alerts::AlertingState,
     feature_level::FeatureLevel,
     owners::{NameKind, Owner},
     volume_backups::ReplicaBackups,
+    volume_tasks::VolumeTask,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -60,6 +63,12 @@ pub(super) struct Stored {
     level: FeatureLevel,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     backups: Vec<(ServiceId, Slot, Arc<ReplicaBackups>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    retained_volumes: Vec<VolumeRecord>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    volume_tasks: Vec<Arc<VolumeTask>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    volume_sequence: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -98,6 +107,9 @@ impl From<ClusterState> for Stored {
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
+            retained_volumes: state.retained_volumes.iter().cloned().collect(),
+            volume_tasks: state.volume_tasks.all().cloned().collect(),
+            volume_sequence: Some(state.volume_tasks.sequence).filter(|sequence| *sequence > 0),
         }
     }
 }
@@ -126,6 +138,9 @@ impl From<Stored> for ClusterState {
         stored.instances.into_iter().for_each(|instance| state.put_instance(instance));
         state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
         state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
+        state.retained_volumes.extend(stored.retained_volumes);
+        state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
+        state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();
         let demand = stored.demand.into_iter();
         state.demand.extend(demand.map(|(service, demand)| ((service, demand.metric.clone()), demand)));
         state.events.extend(stored.events.into_iter().map(|event| (event.sequence, event)));

@@ -16,7 +16,10 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::volume_backups::{ReplicaBackups, StopCause};
+use crate::{
+    volume_backups::{ReplicaBackups, StopCause},
+    volume_tasks::VolumeTasks,
+};
 
 /// The local volumes of one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +33,11 @@ pub struct SlotVolumes {
 }
 
 impl ClusterState {
+    #[must_use]
+    pub const fn volume_tasks(&self) -> &VolumeTasks {
+        &self.volume_tasks
+    }
+
     /// All slots whose data is on this node only, ordered by name.
     #[must_use]
     pub fn volumes_on(&self, node: NodeId) -> Vec<SlotVolumes> {
@@ -129,7 +137,7 @@ impl ClusterState {
         self.backups.iter().filter(move |(_, known)| waits(known)).map(|(key, _)| *key)
     }
 
-    fn local_volumes(
+    pub(super) fn local_volumes(
         &self,
         service: &Service,
         slot: Slot,

@@ -49,6 +49,7 @@ async fn back_up_volumes(page: &mut ManualPage, master: &Machine) -> Result<()> 
     write(master, "one").await?;
     let listed = page.follow("Take a backup manually", master).await?;
     ensure!(listed.contains("shop_data"), "{listed}");
+    page.follow("Verify backups", master).await?;
     write(master, "two").await?;
     let backups = master.run("skein volume backups shop_db.1 -o json").await?;
     let backups: serde_json::Value = serde_json::from_str(&backups)?;
@@ -91,6 +92,8 @@ pub async fn a_cluster_is_rebuilt_from_backups_alone() -> Result<()> {
     volumes.follow("When a node is lost", &new).await?;
     page.follow(STEPS, &new).await?;
     ready(&new, "shop_web", 1).await?;
+    reads(&new, "one").await?;
+    tokio::try_join!(new.reboot(), node.reboot())?;
     reads(&new, "one").await?;
     volumes.finish()?;
     page.finish()?;

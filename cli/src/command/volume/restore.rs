@@ -1,0 +1,156 @@
+//! `skein volume restore`: restores one replica, or all replicas of a lost node.
+
+use std::{collections::BTreeSet, time::SystemTime};
+
+use clap::builder::NonEmptyStringValueParser;
+use clap_complete::ArgValueCompleter;
+use skein_output::{
+    text,
+    volume::{replica, short_id},
+};
+use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
+
+use super::{ProgressMeter, ended_early};
+use crate::{app::App, command::logs::parse_since, completion, failure::Failure};
+
+/// Restore a replica's volumes from a backup, on the same node or another node
+///
+/// The replica is stopped during the restore. The previous contents of the volumes are kept on the node; skein volume
+/// ls shows where.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein volume restore shop_db.1                             restore the latest backup
+  skein volume restore shop_db.1 --at 2026-01-31T12:00:00Z   restore the latest backup as of that time
+  skein volume restore shop_db.1 --to n3                     restore on n3 after losing the original node
+  skein volume restore --node n1                             restore everything that was on the lost node n1
+  skein volume restore shop_db.1 --into trial                restore into a new volume
+  skein volume restore test_db.1 --from shop_db.1            restore into another service
+  skein volume restore shop_db.1 --path conf/app.ini         restore one file
+  skein volume restore shop_db.1 --cancel                    cancel a failed restore and use the volumes as they are")]
+pub struct RestoreArgs {
+    /// Replica to restore, such as db.1
+    #[arg(required_unless_present = "node", add = ArgValueCompleter::new(completion::instances))]
+    pub replica: Option<String>,
+    /// Restore all replicas of this lost node on other nodes
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    #[arg(conflicts_with_all = ["replica", "backup", "from", "into", "path", "volume"])]
+    pub node: Option<String>,
+    /// Node to restore the volumes on; the replica moves with them
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    pub to: Option<String>,
+    /// Use the latest backup as of a timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub at: Option<SystemTime>,
+    /// Use the backup with this ID or ID prefix
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    pub backup: Option<String>,
+    /// Use a backup of another replica
+    #[arg(long, value_name = "REPLICA", value_parser = NonEmptyStringValueParser::new())]
+    pub from: Option<String>,
+    /// Use a backup of another cluster; skein volume backups --all-clusters -o wide shows the IDs
+    #[arg(long, value_name = "ID")]
+    pub from_cluster: Option<String>,
+    /// Restore into a new volume, without affecting the replica
+    #[arg(long, value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
+    pub into: Option<String>,
+    /// Restore only this file or directory, relative to the volume
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    pub path: Option<String>,
+    /// Restore only this volume of the backup
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    pub volume: Option<String>,
+    /// Cancel a failed restore and run the replica with the volumes in their current state
+    #[arg(long, conflicts_with_all = ["to", "at", "backup", "node", "from", "from_cluster", "into", "path", "volume"])]
+    pub cancel: bool,
+}
+
+pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
+    let target = args.replica.as_deref().unwrap_or_default();
+    if args.cancel {
+        app.api.release_volumes(target).await?;
+        return app.report(&format!("{target} will use its volumes as they are\n"));
+    }
+    if [&args.node, &args.from, &args.from_cluster, &args.into, &args.path, &args.volume]
+        .iter()
+        .any(|one| one.is_some())
+    {
+        // A master of version 0.2 would ignore these options and replace all of the replica's data. It fails this call.
+        app.api.volume_tasks().await?;
+    }
+    match &args.node {
+        Some(node) => restore_node(app, args, node).await,
+        None => restore(app, args, target).await,
+    }
+}
+
+async fn replicas_on(app: &App, node: &str) -> Result<BTreeSet<String>, Failure> {
+    Ok(app.api.node(node).await?.local_volumes.into_iter().map(|volume| volume.instance_name).collect())
+}
+
+/// Replicas that share a volume move together, so one without a backup may leave the node with another one.
+async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
+    if app.api.node(node).await?.liveness() == skein_proto::v1::Liveness::Ready {
+        return Err(Failure::Failed(format!(
+            "{node} is up, and its volumes are newer than their backups\nnext: skein volume restore REPLICA --to NODE"
+        )));
+    }
+    let (all, mut failures) = (replicas_on(app, node).await?, Vec::new());
+    let mut left = all.clone();
+    for name in &all {
+        if left.contains(name) {
+            failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
+            left = replicas_on(app, node).await?;
+        }
+    }
+    failures.retain(|(name, failure)| left.contains(*name) || !failure.is_not_found());
+    for (name, failure) in &failures {
+        app.terminal.print_stderr(&format!("failed to restore {name}: {failure}"));
+    }
+    match failures.len() {
+        0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
+        count => Err(Failure::Failed(format!("{count} of {} replicas were not restored", all.len()))),
+    }
+}
+
+async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Failure> {
+    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+    let request = RestoreVolumeBackupRequest {
+        replica: target.to_owned(),
+        node: text(&args.to),
+        at: args.at.map(Into::into),
+        backup_id: text(&args.backup),
+        from_replica: text(&args.from),
+        from_cluster: text(&args.from_cluster),
+        new_volume: text(&args.into),
+        path: text(&args.path),
+        volume: text(&args.volume),
+        to_any_node: args.node.is_some(),
+    };
+    let mut answers = app.api.restore_volumes(request).await?;
+    app.on_interrupt("the restore continues in the background; next: skein volume tasks".to_owned());
+    let mut meter = ProgressMeter::new(&app.terminal);
+    while let Some(answer) = answers.message().await? {
+        match answer.news {
+            Some(RestoreNews::Backup(backup)) => {
+                let at =
+                    text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
+                let name = replica(&backup);
+                app.terminal
+                    .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
+            }
+            Some(RestoreNews::Progress(progress)) => meter.show(target, &progress),
+            Some(RestoreNews::Restored(restored)) => {
+                meter.clear();
+                for volume in &restored.moved_aside {
+                    app.terminal.note(&format!("The replaced data is in volume {volume}."));
+                }
+                restored.notes.iter().for_each(|note| app.terminal.print_stderr(note));
+                let name = args.into.as_deref().unwrap_or(target);
+                return app.report(&format!("{name} restored on {}\n", restored.node));
+            }
+            None => {}
+        }
+    }
+    Err(ended_early("skein volume tasks"))
+}

@@ -1,0 +1,345 @@
+//! Decides every transition of every volume task. The leader and the simulation both run this code: they commit the
+//! update that it returns, call an agent if the update says so, and pass back the result.
+//!
+//! Invariant: this module is pure. Every step has a deadline, and every way to finish a task either releases the
+//! replicas that it stopped or records why their data may be incomplete.
+//!
+//! See `docs/design/replica-backups.md` for the steps and the rationale.
+
+mod backup;
+pub mod catalog;
+mod orphans;
+mod restore;
+mod schedule;
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use skein_common::{
+    NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Liveness, service::BackupPolicy,
+};
+use skein_master_state::{
+    ClusterState,
+    volume_backups::{VolumeChange, VolumeCommand},
+    volume_tasks::{CopyWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+};
+
+use self::catalog::Snapshot;
+pub use self::restore::{sharers, target_volumes};
+
+/// How often a step is sent to an agent whose connection is lost each time.
+const ATTEMPTS: u32 = 3;
+/// Maximum length of a message in the Raft log.
+const MAX_MESSAGE: usize = 1024;
+
+pub type ReplicaKey = (ServiceId, Slot);
+
+/// Everything that decisions about volume tasks depend on.
+#[derive(Debug, Clone)]
+pub struct VolumePlanner {
+    pub state: Arc<ClusterState>,
+    /// The state's tasks, or the leader's own while masters of version 0.2 cannot replicate them.
+    pub tasks: VolumeTasks,
+    /// The connected agents, and whether each runs version 0.3 or later.
+    pub agents: BTreeMap<NodeId, bool>,
+    /// The tasks for which this leader is waiting on an agent.
+    pub calls: BTreeSet<VolumeTaskId>,
+    pub now: Timestamp,
+}
+
+/// An update to commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transition {
+    pub update: VolumeUpdate,
+    /// Once the update is committed, send the task's step to its node. Any earlier call for the task is canceled
+    /// in either case.
+    pub calls_agent: bool,
+}
+
+/// How a call to an agent ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepResult {
+    Done { snapshots: Vec<Snapshot>, warnings: Vec<String> },
+    Failed { reason: String, unchanged: bool },
+}
+
+impl VolumePlanner {
+    /// The next transition of an existing task, or of a replica that no task looks after. `id` names a new task.
+    #[must_use]
+    pub fn next(&self, id: VolumeTaskId) -> Option<Transition> {
+        let mut active: Vec<_> = self.tasks.active().collect();
+        active.sort_by_key(|task| (!is_restore(task), task.created_at));
+        self.adopt_orphan(id).or_else(|| active.into_iter().find_map(|task| self.advance(task)))
+    }
+
+    /// Queues a task.
+    ///
+    /// # Errors
+    /// Why the task cannot run.
+    pub fn submit(&self, id: VolumeTaskId, work: VolumeWork, node: NodeId) -> Result<Transition, String> {
+        let task = self.new_task(id, work, node);
+        if let VolumeWork::Restore(restore) = &task.work {
+            self.check_restore(&task, restore)?;
+        }
+        Ok(self.enter(&task, TaskStep::Queued, Vec::new()))
+    }
+
+    /// Handles an agent's response to the task in this version. A lost connection is not a response: `next` retries.
+    #[must_use]
+    pub fn report(&self, id: VolumeTaskId, version: u32, result: StepResult) -> Option<Transition> {
+        let task = self.tasks.get(id).filter(|task| task.version == version && task.is_active())?;
+        let (snapshots, warnings) = match (result, &task.work, task.step) {
+            (_, VolumeWork::Copy(_), TaskStep::Deleting) => return Some(self.finish_copy(task)),
+            (StepResult::Done { snapshots, warnings }, ..) => (snapshots, warnings),
+            (StepResult::Failed { reason, unchanged }, ..) => {
+                // An earlier attempt may have changed the data.
+                return Some(self.abort(task, TaskStep::Failed, &reason, unchanged && task.attempts <= 1));
+            }
+        };
+        if let Some(reason) = self.obstacle(task) {
+            return Some(self.fail(task, &reason));
+        }
+        let mut next = match (&task.work, task.step) {
+            (VolumeWork::Backup { service, slot, fresh_start }, _) => {
+                self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
+            }
+            (VolumeWork::Restore(restore), _) => self.continue_restore(task, restore, &snapshots),
+            (VolumeWork::Copy(_), TaskStep::Opening) => self.enter(task, TaskStep::Saving, Vec::new()),
+            (VolumeWork::Copy(copy), TaskStep::Saving) => {
+                let snapshot = snapshots.first().map(|saved| saved.id.clone()).unwrap_or_default();
+                let work = VolumeWork::Copy(CopyWork { snapshot, ..copy.clone() });
+                self.enter(
+                    &VolumeTask { work, node: copy.to, ..VolumeTask::clone(task) },
+                    TaskStep::Writing,
+                    Vec::new(),
+                )
+            }
+            // The node that has just responded is the most likely to be reachable.
+            (VolumeWork::Copy(_), _) => self.enter(task, TaskStep::Deleting, Vec::new()),
+            _ => self.enter(task, TaskStep::Succeeded, Vec::new()),
+        };
+        if let Some((service, _)) = task.work.replica().filter(|_| !warnings.is_empty()) {
+            let message = format!("{} of {}: {}", task.work.name(), task.target, warnings.join("; "));
+            next.update.effects.push(VolumeEffect::Skipped { service, message: shortened(&message) });
+        }
+        Some(next)
+    }
+
+    #[must_use]
+    pub fn cancel(&self, id: VolumeTaskId, reason: &str) -> Option<Transition> {
+        let task = self.tasks.get(id).filter(|task| task.is_active())?;
+        Some(self.abort(task, TaskStep::Canceled, reason, task.attempts == 0))
+    }
+
+    /// An update that does not belong to a task.
+    #[must_use]
+    pub const fn record(&self, effects: Vec<VolumeEffect>) -> Transition {
+        Transition {
+            update: VolumeUpdate { sequence: self.tasks.sequence, task: None, effects },
+            calls_agent: false,
+        }
+    }
+
+    fn advance(&self, task: &VolumeTask) -> Option<Transition> {
+        if let Some(reason) = self.obstacle(task) {
+            return Some(self.fail(task, &reason));
+        }
+        if task.deadline <= self.now {
+            let limit = self.limit(task, task.step).as_secs();
+            return Some(self.fail(task, &format!("timed out after {limit}s while {}", task.step.name())));
+        }
+        match (task.step, &task.work) {
+            (TaskStep::Queued, _) => self.start(task),
+            (TaskStep::Stopping, _) if !self.held_by(task).into_iter().all(|one| self.has_stopped(one)) => {
+                None
+            }
+            (TaskStep::Stopping, VolumeWork::Restore(restore)) => {
+                Some(self.continue_restore(task, restore, &[]))
+            }
+            (TaskStep::Stopping, _) => Some(self.enter(task, TaskStep::Saving, Vec::new())),
+            (TaskStep::Starting, work) => {
+                self.is_ready(work.replica()?).then(|| self.enter(task, TaskStep::Loading, Vec::new()))
+            }
+            _ if self.calls.contains(&task.id) || !self.agents.contains_key(&task.node) => None,
+            _ if task.attempts >= ATTEMPTS => {
+                let node = self.state.node_name(task.node);
+                Some(self.fail(task, &format!("the connection to {node} was lost {ATTEMPTS} times")))
+            }
+            _ => {
+                let next = self.put(VolumeTask { attempts: task.attempts + 1, ..task.clone() }, Vec::new());
+                Some(Transition { calls_agent: true, ..next })
+            }
+        }
+    }
+
+    /// Why the task cannot continue.
+    fn obstacle(&self, task: &VolumeTask) -> Option<String> {
+        let liveness = |node| self.state.node(node).map(|node| node.liveness);
+        let is_removed = |(id, _)| self.state.service(id).is_none_or(|service| service.deleting);
+        if task.work.replica().is_some_and(is_removed) {
+            return Some("its service was removed".to_owned());
+        }
+        if liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
+            return Some(format!("{} is down", self.state.node_name(task.node)));
+        }
+        let VolumeWork::Restore(restore) = &task.work else { return None };
+        let back = restore
+            .lost
+            .filter(|lost| liveness(*lost) == Some(Liveness::Ready) && task.step < TaskStep::Starting);
+        back.map(|node| format!("{} is back online", self.state.node_name(node)))
+    }
+
+    fn start(&self, task: &VolumeTask) -> Option<Transition> {
+        if let Some(other) = self.blocker(task) {
+            let is_preempted = is_restore(task) && matches!(other.work, VolumeWork::Backup { .. });
+            return self.cancel(other.id, "a restore replaces its data").filter(|_| is_preempted);
+        }
+        Some(match &task.work {
+            VolumeWork::Backup { service, slot, .. } => self.start_backup(task, (*service, *slot)),
+            VolumeWork::Restore(restore) => self.continue_restore(task, restore, &[]),
+            VolumeWork::Extract { .. } => self.enter(task, TaskStep::Writing, Vec::new()),
+            VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
+            VolumeWork::Prune { .. } => self.enter(task, TaskStep::Deleting, Vec::new()),
+            VolumeWork::Verify => self.enter(task, TaskStep::Verifying, Vec::new()),
+        })
+    }
+
+    fn fail(&self, task: &VolumeTask, reason: &str) -> Transition {
+        self.abort(task, TaskStep::Failed, reason, task.attempts == 0)
+    }
+
+    /// `unchanged` = no agent has changed any data in the current step.
+    fn abort(&self, task: &VolumeTask, outcome: TaskStep, reason: &str, unchanged: bool) -> Transition {
+        let failed = VolumeTask { problem: shortened(reason), ..task.clone() };
+        let mut effects = match (&task.work, task.step) {
+            (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(
+                task,
+                (*service, *slot),
+                VolumeChange::BackupFailed { reason: shortened(reason) },
+            ),
+            (VolumeWork::Restore(restore), _) => self.abort_restore(&failed, restore, unchanged),
+            (VolumeWork::Copy(copy), TaskStep::Writing) if outcome == TaskStep::Failed => {
+                return self.enter(&VolumeTask { node: copy.from, ..failed }, TaskStep::Deleting, Vec::new());
+            }
+            (VolumeWork::Copy(_), TaskStep::Deleting) => return self.finish_copy(task),
+            _ => Vec::new(),
+        };
+        effects.retain(
+            |one| !matches!(one, VolumeEffect::Replica(one) if self.state.service(one.service).is_none()),
+        );
+        self.enter(&failed, outcome, effects)
+    }
+
+    /// The outcome does not depend on whether the uploaded content was deleted, because a prune also deletes it.
+    fn finish_copy(&self, task: &VolumeTask) -> Transition {
+        self.enter(
+            task,
+            if task.problem.is_empty() { TaskStep::Succeeded } else { TaskStep::Failed },
+            Vec::new(),
+        )
+    }
+
+    fn new_task(&self, id: VolumeTaskId, work: VolumeWork, node: NodeId) -> VolumeTask {
+        let service = match &work {
+            VolumeWork::Prune { service } => service.and_then(|id| self.state.service(id)),
+            VolumeWork::Extract { service, .. } => self.state.service_by_name(service),
+            _ => work.replica().and_then(|(id, _)| self.state.service(id)),
+        };
+        let target = match (&work, service, work.replica()) {
+            (VolumeWork::Extract { volumes, .. }, ..) => volumes.join(","),
+            (VolumeWork::Copy(copy), ..) => copy.volume.clone(),
+            (_, Some(service), Some((_, slot))) => self.state.slot_name(service, slot),
+            (_, Some(service), None) => service.spec.name.clone(),
+            (_, None, _) => "repository".to_owned(),
+        };
+        let stack = service.map(|service| service.spec.stack().to_owned()).unwrap_or_default();
+        let (step, created_at, deadline, problem) = (TaskStep::Queued, self.now, self.now, String::new());
+        VolumeTask {
+            id,
+            version: 0,
+            work,
+            target,
+            stack,
+            node,
+            step,
+            attempts: 0,
+            created_at,
+            deadline,
+            problem,
+        }
+    }
+
+    fn enter(&self, task: &VolumeTask, step: TaskStep, effects: Vec<VolumeEffect>) -> Transition {
+        let calls_agent = step.needs_agent() && self.agents.contains_key(&task.node);
+        let (attempts, deadline) = (u32::from(calls_agent), self.now + self.limit(task, step));
+        Transition {
+            calls_agent,
+            ..self.put(VolumeTask { step, attempts, deadline, ..task.clone() }, effects)
+        }
+    }
+
+    fn put(&self, task: VolumeTask, effects: Vec<VolumeEffect>) -> Transition {
+        let mut next = self.record(effects);
+        next.update.task = Some(Arc::new(VolumeTask { version: task.version + 1, ..task }));
+        next
+    }
+
+    /// How long a step may take, including its retries.
+    fn limit(&self, task: &VolumeTask, step: TaskStep) -> Duration {
+        match step {
+            TaskStep::Opening => Duration::from_mins(5),
+            TaskStep::Stopping => {
+                let services =
+                    self.replicas_of(task).into_iter().filter_map(|(id, _)| self.state.service(id));
+                let grace = services.map(|service| service.spec.container.stop_grace).max();
+                grace.unwrap_or_default() + Duration::from_mins(2)
+            }
+            TaskStep::Saving => {
+                let timeout = task.work.replica().and_then(|(id, _)| self.policy(id)?.timeout);
+                timeout.unwrap_or(BackupPolicy::MAX_TIMEOUT)
+            }
+            TaskStep::Starting => Duration::from_hours(1),
+            TaskStep::Deleting | TaskStep::Verifying => Duration::from_hours(12),
+            TaskStep::Queued | TaskStep::Writing | TaskStep::Loading => Duration::from_hours(48),
+            TaskStep::Succeeded | TaskStep::Failed | TaskStep::Canceled => Duration::ZERO,
+        }
+    }
+
+    fn policy(&self, service: ServiceId) -> Option<&BackupPolicy> {
+        self.state.service(service)?.spec.backup.as_deref()
+    }
+
+    fn is_ready(&self, (service, slot): ReplicaKey) -> bool {
+        self.state.instances_in(service, slot).any(|one| one.is_live() && one.is_ready())
+    }
+
+    /// An instance that was lost counts again once its node is back, until its agent has removed it.
+    fn has_stopped(&self, (service, slot): ReplicaKey) -> bool {
+        let is_up = |node| self.state.node(node).is_some_and(|node| node.liveness != Liveness::Down);
+        !self
+            .state
+            .instances_in(service, slot)
+            .any(|one| one.occupies().is_some_and(|node| !one.lost || is_up(node)))
+    }
+}
+
+const fn is_restore(task: &VolumeTask) -> bool {
+    matches!(task.work, VolumeWork::Restore(_) | VolumeWork::Extract { .. })
+}
+
+/// An effect on the backup record of a replica.
+#[must_use]
+pub const fn change((service, slot): ReplicaKey, change: VolumeChange) -> VolumeEffect {
+    VolumeEffect::Replica(VolumeCommand { service, slot, change })
+}
+
+fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_MESSAGE)].to_owned()
+}

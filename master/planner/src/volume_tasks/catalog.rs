@@ -1,0 +1,101 @@
+//! The backups in the repository: whose they are, which one to restore, and which ones new volumes must not supersede.
+
+use skein_common::{Timestamp, instance::Slot};
+use skein_master_state::{ClusterState, volume_tasks::BackupSource};
+
+use super::ReplicaKey;
+
+/// A backup, as an agent lists it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Snapshot {
+    pub id: String,
+    pub created_at: Timestamp,
+    /// Empty if version 0.2 saved the backup, in which case `stack` is also unknown.
+    pub cluster: String,
+    pub stack: String,
+    pub service: String,
+    /// 0 for a global service, whose replicas are distinguished by `node`.
+    pub slot: u32,
+    pub node: String,
+    /// Empty if the backup is the output of a command.
+    pub volumes: Vec<String>,
+}
+
+impl Snapshot {
+    /// Backups without a cluster ID belong to every cluster, as they did in version 0.2.
+    #[must_use]
+    pub fn is_local(&self, state: &ClusterState) -> bool {
+        self.cluster.is_empty() || state.cluster_id().is_some_and(|id| id.to_string() == self.cluster)
+    }
+
+    /// A backup that does not record its stack belongs to the service that already had its name, or else to the stack
+    /// that the name starts with.
+    #[must_use]
+    pub fn is_of_stack(&self, state: &ClusterState, stack: &str) -> bool {
+        if !self.cluster.is_empty() {
+            return self.stack == stack;
+        }
+        match state.service_by_name(&self.service).filter(|service| service.created_at <= self.created_at) {
+            Some(service) => service.spec.stack() == stack,
+            None => {
+                stack.is_empty() || self.service.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
+            }
+        }
+    }
+
+    /// Whether it is a backup of a replica with this name and stack, in any cluster.
+    #[must_use]
+    pub fn is_of_replica(&self, state: &ClusterState, (service, slot): ReplicaKey) -> bool {
+        let is_slot = match slot {
+            Slot::Number(number) => self.slot == number,
+            Slot::Node(node) => self.slot == 0 && self.node == state.node_name(node),
+        };
+        let spec = state.service(service).map(|service| &service.spec);
+        is_slot && spec.is_some_and(|spec| spec.name == self.service && self.is_of_stack(state, spec.stack()))
+    }
+
+    #[must_use]
+    pub fn source(&self) -> BackupSource {
+        BackupSource { id: self.id.clone(), created_at: Some(self.created_at), volumes: self.volumes.clone() }
+    }
+}
+
+/// The latest backup up to a time, or the only backup whose ID has a prefix.
+pub fn choose<'a>(
+    snapshots: impl Iterator<Item = &'a Snapshot>,
+    prefix: &str,
+    at: Option<Timestamp>,
+) -> Option<&'a Snapshot> {
+    let found =
+        snapshots.filter(|one| one.id.starts_with(prefix) && at.is_none_or(|at| one.created_at <= at));
+    let found: Vec<_> = found.collect();
+    let is_ambiguous = !prefix.is_empty() && found.len() > 1;
+    found.into_iter().max_by_key(|one| one.created_at).filter(|_| !is_ambiguous)
+}
+
+/// Explains what to do if the replica has new volumes although backups of earlier ones exist. A backup of the new volumes
+/// would become the latest one, and retention would then delete the others.
+#[must_use]
+pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapshot]) -> Option<String> {
+    let (service, slot) = replica;
+    if state.backups_of(service, slot).last.is_some() {
+        return None;
+    }
+    let own = snapshots.iter().filter(|one| one.is_of_replica(state, replica));
+    let latest = own.max_by_key(|one| (one.is_local(state), one.created_at))?;
+    // An agent may have saved these very volumes without the masters learning of it.
+    let node = state.data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
+    let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
+    if latest.is_local(state) && there.any(|one| one.created_at < latest.created_at) {
+        return None;
+    }
+    let name = state.slot_name(state.service(service)?, slot);
+    let flag =
+        if latest.is_local(state) { String::new() } else { format!(" --from-cluster {}", latest.cluster) };
+    Some(format!(
+        "{name} has new volumes, but a backup of its earlier data from {} exists. It is not backed up until you \
+         restore that with skein volume restore {name}{flag}, or keep the new data with skein volume backup {name} \
+         --fresh-start",
+        latest.created_at
+    ))
+}

@@ -1,0 +1,285 @@
+//! The steps of a restore: stop every replica that uses the volumes, write them, and release the replicas on the node
+//! that has the new data. A dump is instead loaded by the running replica, which first moves if necessary.
+//!
+//! Invariant: after a failure, a replica resumes only if its data is known to be unchanged.
+
+use skein_common::{NodeId, instance::Slot, service::BackupMethod};
+use skein_master_state::{
+    ClusterState,
+    state::Service,
+    volume_backups::{StopCause, VolumeChange},
+    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+};
+
+use super::{
+    ReplicaKey, Transition, VolumePlanner,
+    catalog::{Snapshot, choose},
+    change,
+};
+
+/// The replica's volumes that receive the volumes of a backup: by name, else by name without the stack's prefix, else
+/// the only one.
+///
+/// # Errors
+/// Names a volume that has no counterpart.
+pub fn target_volumes(
+    state: &ClusterState,
+    service: &Service,
+    slot: Slot,
+    backup: &Snapshot,
+) -> Result<Vec<String>, String> {
+    let own = state.volume_names(service, slot);
+    if backup.volumes.is_empty() {
+        return Ok(own);
+    }
+    let target = |name: &String| {
+        let renamed = name.strip_prefix(&backup.stack).map(|rest| format!("{}{rest}", service.spec.stack()));
+        let named = own
+            .iter()
+            .find(|one| *one == name)
+            .or_else(|| own.iter().find(|one| Some(*one) == renamed.as_ref()));
+        let only = own.first().filter(|_| own.len() == 1 && backup.volumes.len() == 1);
+        named.or(only).cloned().ok_or_else(|| {
+            format!(
+                "{} does not mount the backup's volume {name}: select a volume with --volume",
+                service.spec.name
+            )
+        })
+    };
+    backup.volumes.iter().map(target).collect()
+}
+
+/// The other replicas that mount a volume which the restore replaces, or leaves behind as a stale copy.
+#[must_use]
+pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> Vec<ReplicaKey> {
+    let (home, stale) =
+        (state.data_node(restore.service, restore.slot), state.former_copies(restore.service, restore.slot));
+    let is_affected = |service, slot| match (state.data_node(service, slot), slot) {
+        (Some(node), _) if node == target => true,
+        (_, Slot::Node(_)) => false,
+        (Some(node), _) if Some(node) == home => true,
+        _ if slot != restore.slot || !restore.path.is_empty() => false,
+        // It had the same data before a node was lost, or has none yet.
+        (Some(node), _) => stale.contains(&node) || !stale.is_disjoint(&state.former_copies(service, slot)),
+        (None, _) => true,
+    };
+    let mut found = Vec::new();
+    for service in state.services().filter(|service| service.spec.has_local_volumes()) {
+        let mounts =
+            |slot| state.volume_names(service, slot).iter().any(|name| restore.volumes.contains(name));
+        let slots = state.known_slots(service.id).into_iter();
+        found.extend(
+            slots
+                .filter(|slot| is_affected(service.id, *slot) && mounts(*slot))
+                .map(|slot| (service.id, slot)),
+        );
+    }
+    found.retain(|other| *other != (restore.service, restore.slot));
+    found
+}
+
+impl VolumePlanner {
+    /// Lets a replica run with the data that a failed restore has left, along with the replicas that share it.
+    ///
+    /// # Errors
+    /// A restore is still in progress.
+    pub fn accept_data(&self, replica: ReplicaKey) -> Result<Transition, String> {
+        self.check_not_restoring(&[replica], None)?;
+        let known = self.state.backups_of(replica.0, replica.1);
+        let is_same = |cause: &StopCause| !cause.is_under_way() && Some(cause) == known.stopped_for.as_ref();
+        let stopped = self.state.stopped_slots().filter(|(.., cause)| is_same(cause));
+        let mut replicas: Vec<_> = stopped.map(|(service, slot, _)| (service, slot)).collect();
+        replicas.extend(Some(replica).filter(|_| known.stopped_for.is_none()));
+        let effects = replicas.into_iter().flat_map(|(service, slot)| {
+            [
+                VolumeEffect::RestoreDismissed { service, slot },
+                change((service, slot), VolumeChange::Release { home: None }),
+            ]
+        });
+        Ok(self.record(effects.collect()))
+    }
+
+    pub(super) fn check_not_restoring(
+        &self,
+        replicas: &[ReplicaKey],
+        own: Option<&VolumeTask>,
+    ) -> Result<(), String> {
+        let others = self.tasks.active().filter(|other| own.is_none_or(|own| own.id != other.id));
+        let mut restores = others.filter(|other| matches!(other.work, VolumeWork::Restore(_)));
+        match restores.find(|other| self.replicas_of(other).iter().any(|one| replicas.contains(one))) {
+            Some(other) => Err(format!(
+                "{} is being restored: wait, or run skein volume cancel {}",
+                other.target, other.id
+            )),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn check_restore(&self, task: &VolumeTask, restore: &RestoreWork) -> Result<(), String> {
+        self.check_not_restoring(&self.replicas_of(task), Some(task))?;
+        let (name, node) = (&task.target, self.state.node_name(task.node));
+        let known = self.state.backups_of(restore.service, restore.slot);
+        let moves = self.state.data_node(restore.service, restore.slot) != Some(task.node);
+        let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
+        if !restore.path.is_empty() && (moves || is_dump || known.lacks_data()) {
+            return Err(format!(
+                "a single path cannot be restored from a dump, or unless {node} has the complete volumes of {name}"
+            ));
+        }
+        if is_dump
+            && !self
+                .policy(restore.service)
+                .is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }))
+        {
+            return Err(format!(
+                "this backup is the output of a dump command, but the service of {name} has no command to load it: \
+                 set dump and load in x-skein.backup"
+            ));
+        }
+        if is_dump && moves && known.former_copies.contains(&task.node) {
+            return Err(format!(
+                "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
+                 volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
+            ));
+        }
+        let has_own_data = |(service, slot): &ReplicaKey| {
+            let is_other_volume =
+                matches!(slot, Slot::Number(_)) && (*slot != restore.slot || restore.lost.is_some());
+            moves && is_other_volume && self.state.data_node(*service, *slot) == Some(task.node)
+        };
+        let other = sharers(&self.state, restore, task.node).into_iter().find(has_own_data);
+        match other.and_then(|(id, slot)| Some(self.state.slot_name(self.state.service(id)?, slot))) {
+            Some(other) => Err(format!(
+                "{other} keeps its data in a volume with the same name on {node}: choose another node with --to NODE"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The transition after the current step has completed.
+    pub(super) fn continue_restore(
+        &self,
+        task: &VolumeTask,
+        restore: &RestoreWork,
+        snapshots: &[Snapshot],
+    ) -> Transition {
+        let replica = (restore.service, restore.slot);
+        let Some(backup) = &restore.backup else {
+            return match task.step {
+                TaskStep::Queued => self.enter(task, TaskStep::Opening, Vec::new()),
+                _ => self
+                    .choose_latest(task, restore, snapshots)
+                    .unwrap_or_else(|reason| self.fail(task, &reason)),
+            };
+        };
+        let (step, mut effects) = match task.step {
+            TaskStep::Queued => return self.start_restore(task, restore, backup),
+            TaskStep::Stopping if backup.volumes.is_empty() => {
+                (TaskStep::Starting, self.release(task, restore))
+            }
+            TaskStep::Stopping => return self.enter(task, TaskStep::Writing, Vec::new()),
+            TaskStep::Writing => (TaskStep::Succeeded, self.release(task, restore)),
+            _ => {
+                (TaskStep::Succeeded, vec![change(replica, VolumeChange::Loaded { problem: String::new() })])
+            }
+        };
+        let descends = backup.created_at.filter(|_| restore.path.is_empty());
+        let descends = descends.max(self.state.backups_of(restore.service, restore.slot).last);
+        effects.extend(descends.map(|at| change(replica, VolumeChange::BackedUp { at })));
+        self.enter(task, step, effects)
+    }
+
+    /// The backup that the state records may be missing, for example after the repository's location has changed.
+    fn choose_latest(
+        &self,
+        task: &VolumeTask,
+        restore: &RestoreWork,
+        snapshots: &[Snapshot],
+    ) -> Result<Transition, String> {
+        let (state, replica) = (&*self.state, (restore.service, restore.slot));
+        let own = snapshots.iter().filter(|one| one.is_local(state) && one.is_of_replica(state, replica));
+        let (latest, service) = choose(own, "", None)
+            .zip(state.service(restore.service))
+            .ok_or("the repository has no backup of it")?;
+        let since = restore.lost.and_then(|lost| state.node(lost)).map_or(self.now, |node| node.liveness_at);
+        if !self.policy(service.id).is_some_and(|policy| policy.allows_restore_from(since, latest.created_at))
+        {
+            return Err("its latest backup is older than x-skein.backup.on_node_loss allows".to_owned());
+        }
+        let volumes = target_volumes(state, service, restore.slot, latest)?;
+        let work =
+            VolumeWork::Restore(RestoreWork { backup: Some(latest.source()), volumes, ..restore.clone() });
+        Ok(self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Queued, Vec::new()))
+    }
+
+    fn start_restore(&self, task: &VolumeTask, restore: &RestoreWork, backup: &BackupSource) -> Transition {
+        if let Err(reason) = self.check_restore(task, restore) {
+            return self.fail(task, &reason);
+        }
+        let (service, slot, is_dump) = (restore.service, restore.slot, backup.volumes.is_empty());
+        if is_dump
+            && self.state.data_node(service, slot) == Some(task.node)
+            && self.state.stopped_for(service, slot).is_none()
+        {
+            return self.enter(task, TaskStep::Loading, Vec::new());
+        }
+        let stop = |replica| {
+            let volumes =
+                if is_dump && replica == (service, slot) { Vec::new() } else { restore.volumes.clone() };
+            let (backup, node, lost, problem) = (backup.id.clone(), task.node, restore.lost, String::new());
+            change(
+                replica,
+                VolumeChange::Stop { cause: StopCause::Restore { backup, volumes, node, lost, problem } },
+            )
+        };
+        self.enter(task, TaskStep::Stopping, self.replicas_of(task).into_iter().map(stop).collect())
+    }
+
+    /// A sharer stays stopped if it has further volumes that are elsewhere or incomplete.
+    fn release(&self, task: &VolumeTask, restore: &RestoreWork) -> Vec<VolumeEffect> {
+        let release = |replica @ (service, slot): ReplicaKey| {
+            let names =
+                self.state.service(service).map(|one| self.state.volume_names(one, slot)).unwrap_or_default();
+            let is_elsewhere = self.state.data_node(service, slot).is_some_and(|node| node != task.node);
+            let is_at_risk = Some(replica) != task.work.replica()
+                && (is_elsewhere || self.state.lacks_data(service, slot));
+            match names.iter().find(|name| is_at_risk && !restore.volumes.contains(name)) {
+                Some(name) => {
+                    let (other, node) = (&task.target, self.state.node_name(task.node));
+                    let reason = format!(
+                        "the volume that it shares with {other} was restored on {node}, but {name} was not"
+                    );
+                    vec![change(replica, VolumeChange::RestoreFailed { reason, unchanged: false })]
+                }
+                None => vec![
+                    change(replica, VolumeChange::Release { home: Some(task.node) }),
+                    VolumeEffect::RestoreDismissed { service, slot },
+                ],
+            }
+        };
+        self.held_by(task).into_iter().flat_map(release).collect()
+    }
+
+    pub(super) fn abort_restore(
+        &self,
+        task: &VolumeTask,
+        restore: &RestoreWork,
+        unchanged: bool,
+    ) -> Vec<VolumeEffect> {
+        let (service, slot, reason) = (restore.service, restore.slot, task.problem.clone());
+        match task.step {
+            TaskStep::Stopping | TaskStep::Writing => {
+                let fail = |(service, slot)| {
+                    let unchanged = unchanged || self.state.data_node(service, slot) != Some(task.node);
+                    change((service, slot), VolumeChange::RestoreFailed { reason: reason.clone(), unchanged })
+                };
+                self.held_by(task).into_iter().map(fail).collect()
+            }
+            TaskStep::Starting | TaskStep::Loading if !unchanged || self.state.lacks_data(service, slot) => {
+                vec![change((service, slot), VolumeChange::Loaded { problem: reason })]
+            }
+            _ if restore.lost.is_some() => vec![change((service, slot), VolumeChange::NotMoved { reason })],
+            _ => vec![VolumeEffect::RestoreAborted { service, slot, reason }],
+        }
+    }
+}

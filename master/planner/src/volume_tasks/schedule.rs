@@ -1,0 +1,184 @@
+//! Decides which tasks the masters start automatically, and which tasks may run concurrently.
+//!
+//! Invariant: a restore never waits for a backup, a prune or a verification.
+
+use std::time::Duration;
+
+use skein_common::{NodeId, Timestamp, VolumeTaskId, node::Liveness};
+use skein_master_state::{
+    state::Service,
+    volume_backups::VolumeChange,
+    volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+};
+
+use super::{ReplicaKey, Transition, VolumePlanner, change, is_restore, sharers, shortened};
+use crate::{node_loss::lost_replicas, volume_backups::due};
+
+/// Maximum number of concurrent scheduled backups. They share the repository and its network bandwidth.
+const SCHEDULED_BACKUPS: usize = 4;
+/// An agent runs this many backups and copies, and one restore. Further tasks wait here, before they stop a replica.
+const PER_NODE: usize = 2;
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
+
+impl VolumePlanner {
+    /// Starts the most urgent task that is due. `id` names it.
+    #[must_use]
+    pub fn next_due(&self, id: VolumeTaskId) -> Option<Transition> {
+        if self.state.recovery().is_some() {
+            return None;
+        }
+        self.fail_over(id).or_else(|| {
+            let (work, node) = self.due_backup().or_else(|| self.due_maintenance())?;
+            self.submit(id, work, node).ok()
+        })
+    }
+
+    /// The running task that a queued task is waiting for.
+    #[must_use]
+    pub fn blocker(&self, task: &VolumeTask) -> Option<&VolumeTask> {
+        let running =
+            || self.tasks.active().map(AsRef::as_ref).filter(|other| other.step != TaskStep::Queued);
+        if task.work.is_maintenance() {
+            return running().find(|other| other.work.is_maintenance());
+        }
+        let replicas = self.replicas_of(task);
+        let peers = || {
+            running().filter(|other| !other.work.is_maintenance() && is_restore(other) == is_restore(task))
+        };
+        running()
+            .find(|other| self.replicas_of(other).iter().any(|one| replicas.contains(one)))
+            // Opening creates a missing repository, which only one task may do.
+            .or_else(|| peers().find(|other| !is_restore(task) && other.step == TaskStep::Opening))
+            .or_else(|| {
+                peers()
+                    .filter(|other| other.node == task.node && other.step != TaskStep::Starting)
+                    .nth(if is_restore(task) { 0 } else { PER_NODE - 1 })
+            })
+    }
+
+    /// The replicas whose data the task reads or writes.
+    pub(super) fn replicas_of(&self, task: &VolumeTask) -> Vec<ReplicaKey> {
+        let others = match &task.work {
+            VolumeWork::Restore(restore) => sharers(&self.state, restore, task.node),
+            VolumeWork::Copy(copy) if task.step <= TaskStep::Saving => {
+                self.state.volume_users(copy.from).remove(&copy.volume).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        };
+        task.work.replica().into_iter().chain(others).collect()
+    }
+
+    fn fail_over(&self, id: VolumeTaskId) -> Option<Transition> {
+        lost_replicas(&self.state, self.now).into_iter().find_map(|lost| {
+            let (service, slot) = (lost.service, lost.slot);
+            self.check_not_restoring(&[(service, slot)], None).ok()?;
+            let volumes = self.state.volume_names(self.state.service(service)?, slot);
+            let work = RestoreWork {
+                service,
+                slot,
+                backup: None,
+                volumes,
+                path: String::new(),
+                lost: Some(lost.home),
+            };
+            // The scheduler reserves capacity for a restore only once it has stopped its replica.
+            let is_starting = |node| {
+                self.tasks
+                    .active()
+                    .any(|one| is_restore(one) && one.node == node && one.step < TaskStep::Stopping)
+            };
+            if lost.target.as_ref().is_ok_and(|node| !self.agents.contains_key(node) || is_starting(*node)) {
+                return None;
+            }
+            let started = lost.target.and_then(|node| self.submit(id, VolumeWork::Restore(work), node));
+            Some(started.unwrap_or_else(|reason| {
+                self.record(vec![change(
+                    (service, slot),
+                    VolumeChange::NotMoved { reason: shortened(&reason) },
+                )])
+            }))
+        })
+    }
+
+    fn due_backup(&self) -> Option<(VolumeWork, NodeId)> {
+        let busy = || self.tasks.active().filter(|task| !task.work.is_maintenance());
+        if busy().count() >= SCHEDULED_BACKUPS {
+            return None;
+        }
+        let is_free = |node| self.agents.contains_key(&node) && busy().all(|task| task.node != node);
+        let due = due(&self.state, self.now).into_iter().find(|due| is_free(due.node))?;
+        Some((VolumeWork::Backup { service: due.service, slot: due.slot, fresh_start: false }, due.node))
+    }
+
+    fn due_maintenance(&self) -> Option<(VolumeWork, NodeId)> {
+        if self.tasks.active().any(|task| task.work.is_maintenance()) {
+            return None;
+        }
+        self.state.settings().config.volume_backups.location.as_ref()?;
+        let prune = self.state.services().find_map(|service| self.due_prune(service));
+        prune.or_else(|| self.due_prune_of_copies()).or_else(|| self.due_verification())
+    }
+
+    fn last_run(&self, work: &VolumeWork) -> Option<&VolumeTask> {
+        self.tasks
+            .all()
+            .filter(|task| task.work == *work)
+            .max_by_key(|task| task.created_at)
+            .map(AsRef::as_ref)
+    }
+
+    /// The latest backup of a service, with a node that can reach the repository. An agent of version 0.2 is not
+    /// eligible, because it would also prune the backups of other clusters.
+    fn latest_backup(&self, service: &Service) -> Option<(Timestamp, NodeId)> {
+        if service.deleting || (service.spec.backup.is_none() && !service.spec.has_local_volumes()) {
+            return None;
+        }
+        let of_slot =
+            |slot| self.state.backups_of(service.id, slot).last.zip(self.state.data_node(service.id, slot));
+        self.state
+            .known_slots(service.id)
+            .into_iter()
+            .filter_map(of_slot)
+            .filter(|(_, node)| self.can_maintain(*node))
+            .max()
+    }
+
+    fn can_maintain(&self, node: NodeId) -> bool {
+        self.agents.get(&node) == Some(&true)
+            && self.state.node(node).is_some_and(|node| node.liveness == Liveness::Ready)
+    }
+
+    /// Once a day, after a backup, and not while a replica may still need one of the old backups.
+    fn due_prune(&self, service: &Service) -> Option<(VolumeWork, NodeId)> {
+        service.spec.backup.as_ref().filter(|policy| !policy.cron.is_empty())?;
+        let (work, (at, node)) =
+            (VolumeWork::Prune { service: Some(service.id) }, self.latest_backup(service)?);
+        // An hour less than a day, so that a nightly backup does not miss the prune by seconds.
+        let since = self.last_run(&work).map_or(service.created_at, |last| last.created_at + (DAY - HOUR));
+        let is_waiting = self.state.instances_of(service.id).filter(|one| one.is_live()).any(|one| {
+            let known = self.state.backups_of(service.id, one.slot);
+            known.lacks_data() || (known.last.is_none() && known.failure.is_some())
+        });
+        (at.min(self.now) >= since && !is_waiting).then_some((work, node))
+    }
+
+    /// A cluster may copy volumes without having a backup schedule.
+    fn due_prune_of_copies(&self) -> Option<(VolumeWork, NodeId)> {
+        let recent = || self.tasks.all().filter(|task| !task.is_active() && self.now < task.deadline + DAY);
+        let copy =
+            recent().find(|task| matches!(task.work, VolumeWork::Copy(_)) && self.can_maintain(task.node))?;
+        let is_done = recent().any(|task| matches!(task.work, VolumeWork::Prune { .. }));
+        (!is_done).then_some((VolumeWork::Prune { service: None }, copy.node))
+    }
+
+    /// Daily, and hourly after a failure. Services in their first hour do not count: each backup checks itself.
+    fn due_verification(&self) -> Option<(VolumeWork, NodeId)> {
+        let next = |last: &VolumeTask| last.deadline + if last.step == TaskStep::Failed { HOUR } else { DAY };
+        if self.last_run(&VolumeWork::Verify).is_some_and(|last| self.now < next(last)) {
+            return None;
+        }
+        let services = self.state.services().filter(|service| service.created_at + HOUR <= self.now);
+        Some((VolumeWork::Verify, services.filter_map(|service| self.latest_backup(service)).max()?.1))
+    }
+}

@@ -1,0 +1,219 @@
+//! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
+
+use skein_common::{
+    ClusterId,
+    cluster::ClusterConfig,
+    service::{BackupMethod, Mount, MountKind, MountOptions, ServiceSpec},
+};
+use skein_master_state::{CommandKind, FeatureLevel, volume_tasks::RestoreWork};
+
+use super::{
+    catalog::{choose, unrestored},
+    *,
+};
+use crate::testing::{Cluster, EPOCH, Planning as _, replicated};
+
+pub const SLOT: Slot = Slot::Number(1);
+
+pub fn with_volumes(name: &str, volumes: &[&str]) -> ServiceSpec {
+    let mount = |name: &&str| Mount {
+        kind: MountKind::Volume,
+        source: (*name).to_owned(),
+        target: format!("/{name}"),
+        read_only: false,
+        options: MountOptions::default(),
+    };
+    let mut spec = replicated(name, 1);
+    spec.container.mounts = volumes.iter().map(mount).collect();
+    spec
+}
+
+pub fn set_location(cluster: &mut Cluster) {
+    let mut config = ClusterConfig::default();
+    config.volume_backups.location = Some("/backup".to_owned());
+    cluster.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+}
+
+fn snapshot() -> Snapshot {
+    let (id, service, volumes) = ("b".to_owned(), "db".to_owned(), vec!["data".to_owned()]);
+    Snapshot { id, created_at: EPOCH, service, slot: 1, volumes, ..Snapshot::default() }
+}
+
+/// A leader whose agents respond only when the test says so.
+struct Leader(Cluster);
+
+impl Leader {
+    fn new() -> Self {
+        let mut cluster = Cluster::new(3);
+        cluster
+            .accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level: FeatureLevel::THIRD });
+        set_location(&mut cluster);
+        Self(cluster)
+    }
+
+    fn planner(&self) -> VolumePlanner {
+        let (state, tasks) = (Arc::new(self.0.state.clone()), self.0.state.volume_tasks().clone());
+        let (agents, calls) =
+            (state.nodes().map(|node| (node.id, true)).collect(), tasks.all().map(|task| task.id).collect());
+        VolumePlanner { state, tasks, agents, calls, now: self.0.now }
+    }
+
+    /// Returns the tasks that are active once everything waits for an agent.
+    fn settle(&mut self) -> Vec<String> {
+        loop {
+            self.0.settle();
+            let (id, planner) = (VolumeTaskId::from_random(self.0.bits()), self.planner());
+            let Some(next) = planner.next(id).or_else(|| planner.next_due(id)) else {
+                let describe = |task: &Arc<VolumeTask>| format!("{} {}", task.work.name(), task.step.name());
+                let mut active: Vec<_> = planner.tasks.active().map(describe).collect();
+                active.sort();
+                return active;
+            };
+            self.0.accept(CommandKind::VolumeTask(next.update));
+        }
+    }
+
+    fn complete(&mut self, step: TaskStep) -> Vec<String> {
+        let planner = self.planner();
+        let task = planner.tasks.active().find(|task| task.step == step).unwrap();
+        let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new() };
+        self.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
+        self.settle()
+    }
+
+    fn deploy(&mut self, spec: ServiceSpec) -> ServiceId {
+        let id = self.0.create(spec);
+        self.settle();
+        id
+    }
+
+    fn submit(&mut self, work: VolumeWork, node: NodeId) -> Result<Vec<String>, String> {
+        let next = self.planner().submit(VolumeTaskId::from_random(self.0.bits()), work, node)?;
+        self.0.accept(CommandKind::VolumeTask(next.update));
+        Ok(self.settle())
+    }
+
+    fn restore(&mut self, service: ServiceId, node: NodeId) -> Result<Vec<String>, String> {
+        let (backup, volumes, path) = (Some(snapshot().source()), snapshot().volumes, String::new());
+        self.submit(
+            VolumeWork::Restore(RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None }),
+            node,
+        )
+    }
+
+    fn runs_on(&self, service: ServiceId) -> Option<NodeId> {
+        self.0.live(service)[0].node
+    }
+}
+
+fn nightly(name: &str, volume: &str) -> ServiceSpec {
+    let (cron, timeout) = ("@daily".to_owned(), Some(Duration::from_mins(1)));
+    let policy = BackupPolicy { cron, timeout, method: BackupMethod::Stop, ..BackupPolicy::default() };
+    ServiceSpec { backup: Some(Box::new(policy)), ..with_volumes(name, &[volume]) }
+}
+
+#[test]
+fn a_replica_is_stopped_only_between_opening_and_the_deadline() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    assert!(leader.runs_on(db).is_some());
+    assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
+    assert!(leader.runs_on(db).is_none());
+    leader.0.pass(Duration::from_mins(1));
+    assert!(leader.settle().is_empty() && leader.runs_on(db).is_some());
+    assert_eq!(
+        leader.0.state.backups_of(db, SLOT).failure.unwrap().reason,
+        "timed out after 60s while saving"
+    );
+}
+
+#[test]
+fn one_task_creates_the_repository_and_none_delays_a_restore() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    let home = leader.runs_on(db).unwrap();
+    leader.deploy(nightly("slow", "logs"));
+    assert_eq!(leader.settle(), ["backup opening", "backup queued"]);
+    leader.complete(TaskStep::Opening);
+    leader.complete(TaskStep::Saving);
+    leader.complete(TaskStep::Opening);
+    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false }, home).unwrap();
+    assert_eq!(leader.restore(db, home).unwrap(), ["backup saving", "prune deleting", "restore writing"]);
+    assert!(leader.restore(db, home).unwrap_err().contains("skein volume cancel"));
+}
+
+#[test]
+fn a_restore_moves_the_volume_for_current_and_future_services() {
+    let mut leader = Leader::new();
+    let (old, new) = (leader.0.node("n1"), leader.0.node("n2"));
+    let (backup, volumes, service) = (snapshot().source(), snapshot().volumes, "db".to_owned());
+    leader
+        .submit(VolumeWork::Extract { backup, volumes, service, slot: 1, path: String::new() }, old)
+        .unwrap();
+    leader.complete(TaskStep::Writing);
+    let specs = [
+        with_volumes("db", &["data"]),
+        with_volumes("web", &["data"]),
+        with_volumes("both", &["data", "logs"]),
+    ];
+    let ids = specs.clone().map(|spec| leader.deploy(spec));
+    assert_eq!(ids.map(|id| leader.runs_on(id)), [Some(old); 3], "restored before the first start");
+    leader.restore(ids[0], new).unwrap();
+    leader.complete(TaskStep::Writing);
+    assert_eq!(ids.map(|id| leader.runs_on(id)), [Some(new), Some(new), None]);
+    ids.into_iter().for_each(|id| drop(leader.0.accept(CommandKind::DeleteService { id, expected: None })));
+    leader.settle();
+    let ids = specs.map(|spec| leader.deploy(spec));
+    assert_eq!(ids.map(|id| leader.runs_on(id)), [Some(new), Some(new), None]);
+    assert_eq!(unrestored(&leader.0.state, (ids[0], SLOT), &[snapshot()]), None);
+}
+
+#[test]
+fn a_restore_never_overwrites_another_replica() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(ServiceSpec { mode: replicated("db", 2).mode, ..with_volumes("db", &["data"]) });
+    let refused = leader.restore(db, leader.0.state.home(db, Slot::Number(2)).unwrap()).unwrap_err();
+    assert!(refused.starts_with("db.2 keeps its data"), "{refused}");
+}
+
+#[test]
+fn backups_are_verified_daily() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(with_volumes("db", &["data"]));
+    leader.restore(db, leader.runs_on(db).unwrap()).unwrap();
+    leader.complete(TaskStep::Writing);
+    for _ in 0..3 {
+        leader.0.pass(Duration::from_hours(1));
+        assert_eq!(leader.settle(), ["verify verifying"]);
+        leader.complete(TaskStep::Verifying);
+        leader.0.pass(Duration::from_hours(23));
+        assert!(leader.settle().is_empty());
+    }
+    assert_eq!(leader.planner().tasks.all().count(), 2, "only the latest verification is kept");
+}
+
+#[test]
+fn a_backup_belongs_to_its_cluster_and_stack() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(with_volumes("db", &["data"]));
+    let (state, foreign) = (&leader.0.state, Snapshot { cluster: "other".to_owned(), ..snapshot() });
+    assert!(snapshot().is_local(state) && !foreign.is_local(state));
+    assert!(!Snapshot { stack: "bank".to_owned(), ..foreign.clone() }.is_of_replica(state, (db, SLOT)));
+    assert!(unrestored(state, (db, SLOT), &[foreign]).unwrap().contains("db.1 --from-cluster other"));
+    let untagged = Snapshot { service: "bank_db".to_owned(), ..snapshot() };
+    assert_eq!(["bank", "ban", "shop"].map(|stack| untagged.is_of_stack(state, stack)), [true, false, false]);
+}
+
+#[test]
+fn a_backup_is_chosen_by_time_or_id() {
+    let backup =
+        |id: &str, ms| Snapshot { id: id.to_owned(), created_at: Timestamp::from_unix_ms(ms), ..snapshot() };
+    let backups = [backup("abc", 30), backup("abd", 20), backup("x", 10)];
+    let chosen =
+        |id, at: Option<u64>| choose(backups.iter(), id, at.map(Timestamp::from_unix_ms)).map(|one| &*one.id);
+    assert_eq!(chosen("", None), Some("abc"));
+    assert_eq!(chosen("", Some(29)), Some("abd"));
+    assert_eq!(chosen("", Some(9)), None);
+    assert_eq!(chosen("x", None), Some("x"));
+    assert_eq!(chosen("ab", None), None, "the prefix is ambiguous");
+}

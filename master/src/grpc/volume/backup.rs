@@ -1,0 +1,100 @@
+//! Takes, lists and verifies volume backups for a caller.
+
+use skein_master_planner::volume_tasks::catalog::unrestored;
+use skein_master_state::{
+    ClusterState,
+    volume_tasks::{TaskStep, VolumeWork},
+};
+use skein_proto::v1::{
+    self, create_volume_backup_response::News, verify_volume_backups_response::News as VerifyNews,
+};
+
+use super::{
+    VolumeResponseStream,
+    replica::{BackupSelector, authorize_replicas, replicas},
+    required, respond,
+};
+use crate::{
+    leadership::LeaderServices,
+    status::CallError,
+    volumes::{VolumeError, snapshot},
+};
+
+/// Backs up the replicas one at a time.
+pub(super) async fn back_up(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    request: v1::CreateVolumeBackupRequest,
+) -> Result<VolumeResponseStream<v1::CreateVolumeBackupResponse>, CallError> {
+    let v1::CreateVolumeBackupRequest { target, fresh_start } = request;
+    required(&[("target", &target)])?;
+    let replicas = replicas(state, &target)?;
+    authorize_replicas(state, &replicas)?;
+    leader.volumes.check()?;
+    let (volumes, state) = (leader.volumes.clone(), state.clone());
+    Ok(respond(leader, replicas.len(), async move |caller| {
+        for replica in replicas {
+            let (node, (service, slot), name) =
+                (replica.node(&state), replica.key(), || replica.name.clone());
+            let response = |news| {
+                let node = node.map(|node| state.node_name(node)).unwrap_or_default();
+                v1::CreateVolumeBackupResponse { replica: name(), node, news: Some(news) }
+            };
+            let saving = async {
+                if replica.service.spec.backup.is_none() && !replica.service.spec.has_local_volumes() {
+                    return Err(VolumeError::NoVolumes { name: name() });
+                }
+                let node =
+                    volumes.reach(&[node.ok_or_else(|| VolumeError::NoNode { name: name() })?]).await?;
+                let on_progress = |_, progress| caller.progress(response(News::Progress(progress)));
+                let done = volumes
+                    .execute(VolumeWork::Backup { service, slot, fresh_start }, node, on_progress)
+                    .await?;
+                Ok(done.of(TaskStep::Saving)?.backups.pop().unwrap_or_default())
+            };
+            let news = saving.await.map_or_else(|error| News::Error(error.to_string()), News::Backup);
+            caller.result(Ok(response(news)));
+        }
+    }))
+}
+
+pub(super) async fn list(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    request: v1::ListVolumeBackupsRequest,
+) -> Result<v1::ListVolumeBackupsResponse, CallError> {
+    let selector = BackupSelector::parse(state, &request.target);
+    let replicas = replicas(state, &request.target).unwrap_or_default();
+    let near = replicas.iter().find_map(|replica| replica.node(state));
+    let mut backups = leader.volumes.list(&selector.service, selector.slot, near).await?;
+    backups.retain(|backup| selector.admits(state, &snapshot(backup)));
+    let snapshots: Vec<_> = backups.iter().map(snapshot).collect();
+    // A service that was just deployed has got its instances, and perhaps its first backup, in the meantime.
+    let state = leader.volumes.planner().state;
+    let services =
+        state.services().filter(|one| snapshots.iter().any(|backup| backup.service == one.spec.name));
+    let slots = services.flat_map(|one| state.known_slots(one.id).into_iter().map(|slot| (one.id, slot)));
+    let warnings = slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).collect();
+    backups.retain(|backup| request.all_clusters || snapshot(backup).is_local(&state));
+    let other_clusters_backups = u32::try_from(snapshots.len() - backups.len()).unwrap_or(u32::MAX);
+    Ok(v1::ListVolumeBackupsResponse { backups, warnings, other_clusters_backups })
+}
+
+pub(super) async fn verify(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    _: v1::VerifyVolumeBackupsRequest,
+) -> Result<VolumeResponseStream<v1::VerifyVolumeBackupsResponse>, CallError> {
+    let volumes = leader.volumes.clone();
+    let succeeded = state.volume_tasks().all().filter(|task| task.step == TaskStep::Succeeded);
+    let near = succeeded.max_by_key(|task| task.deadline).map(|task| task.node);
+    let node = volumes.reader(near).await?;
+    Ok(respond(leader, 1, async move |caller| {
+        let response = |news| v1::VerifyVolumeBackupsResponse { news: Some(news) };
+        let on_progress = |_, progress| caller.progress(response(VerifyNews::Progress(progress)));
+        let done = volumes.execute(VolumeWork::Verify, node, on_progress).await;
+        caller.result(done.and_then(|done| done.of(TaskStep::Verifying)).map(|done| {
+            response(VerifyNews::SampledBackups(u32::try_from(done.backups.len()).unwrap_or(u32::MAX)))
+        }));
+    }))
+}

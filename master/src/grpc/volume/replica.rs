@@ -1,0 +1,151 @@
+//! Resolves the names of replicas, and decides whose replicas and backups the caller may access.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use skein_common::{
+    NodeId,
+    access::{Caller, Role, User},
+    instance::Slot,
+};
+use skein_master_planner::volume_tasks::{ReplicaKey, catalog::Snapshot};
+use skein_master_state::{ClusterState, Rejection, authorization, command::ObjectKind, state::Service};
+
+use super::read;
+use crate::{current_call, status::CallError, volumes::VolumeError};
+
+/// One replica of a service.
+#[derive(Debug, Clone)]
+pub(super) struct Replica {
+    pub service: Arc<Service>,
+    pub slot: Slot,
+    /// The display name, such as `db.1`.
+    pub name: String,
+}
+
+impl Replica {
+    pub fn new(state: &ClusterState, service: &Arc<Service>, slot: Slot) -> Self {
+        Self { service: service.clone(), slot, name: state.slot_name(service, slot) }
+    }
+
+    pub fn key(&self) -> ReplicaKey {
+        (self.service.id, self.slot)
+    }
+
+    /// The node that has its volumes.
+    pub fn node(&self, state: &ClusterState) -> Option<NodeId> {
+        state.data_node(self.service.id, self.slot)
+    }
+}
+
+/// Selects backups by the name of a service or replica, which need not exist any more.
+#[derive(Debug)]
+pub(super) struct BackupSelector {
+    pub service: String,
+    pub slot: Option<u32>,
+    /// Distinguishes the replicas of a global service.
+    node: Option<String>,
+}
+
+impl BackupSelector {
+    pub fn parse(state: &ClusterState, target: &str) -> Self {
+        let name = |text: &str| {
+            read::service(state, text).map_or_else(|_| text.to_owned(), |one| one.spec.name.clone())
+        };
+        match target.rsplit_once('.').filter(|_| read::service(state, target).is_err()) {
+            Some((service, suffix)) => {
+                let is_global = read::service(state, service).is_ok_and(|one| one.spec.mode.is_per_node());
+                let slot = suffix.parse().ok().filter(|_| !is_global);
+                Self {
+                    service: name(service),
+                    slot: slot.or(Some(0)),
+                    node: slot.is_none().then(|| suffix.to_owned()),
+                }
+            }
+            None => Self { service: name(target), slot: None, node: None },
+        }
+    }
+
+    /// Applies what the agent cannot: the node, and the caller's stacks.
+    pub fn admits(&self, state: &ClusterState, backup: &Snapshot) -> bool {
+        let is_allowed = deployer().is_none_or(|user| {
+            let current = state.service_by_name(&backup.service).map(|service| service.spec.stack());
+            let mut stacks =
+                current.into_iter().chain([backup.stack.as_str()]).filter(|stack| !stack.is_empty());
+            stacks.any(|stack| user.deploys(Some(stack)) && backup.is_of_stack(state, stack))
+        });
+        is_allowed && self.node.as_ref().is_none_or(|node| *node == backup.node)
+    }
+}
+
+/// The caller, if it is confined to its stacks.
+pub(super) fn deployer() -> Option<Arc<User>> {
+    match current_call::caller() {
+        Caller::User(user) if user.role == Role::Deployer => Some(user),
+        _ => None,
+    }
+}
+
+/// The replica that a name such as `db.1` refers to, or a service's only replica.
+pub(super) fn replica(state: &ClusterState, name: &str) -> Result<Replica, CallError> {
+    let unknown = || Rejection::NotFound { kind: ObjectKind::Instance, id: name.to_owned() };
+    if let Ok(service) = read::service(state, name) {
+        let only = (service.spec.replicas() == Some(1)).then_some(Slot::Number(1)).ok_or_else(unknown)?;
+        return Ok(Replica::new(state, &service, only));
+    }
+    let (service, slot) = name.rsplit_once('.').ok_or_else(unknown)?;
+    let service = read::service(state, service)?;
+    let slot = if service.spec.mode.is_per_node() {
+        Slot::Node(read::node(state, slot)?.id)
+    } else {
+        Slot::Number(slot.parse::<u32>().ok().filter(|number| *number > 0).ok_or_else(unknown)?)
+    };
+    Ok(Replica::new(state, &service, slot))
+}
+
+/// All replicas of a service that are meant to run, or the named one.
+pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica>, CallError> {
+    let Ok(service) = read::service(state, target) else { return Ok(vec![replica(state, target)?]) };
+    let live = state.instances_of(service.id).filter(|instance| instance.is_live());
+    let slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
+    if slots.is_empty() {
+        return Err(VolumeError::NoVolumes { name: target.to_owned() }.into());
+    }
+    Ok(slots.into_iter().map(|slot| Replica::new(state, &service, slot)).collect())
+}
+
+pub(super) fn authorize_replicas<'a>(
+    state: &ClusterState,
+    replicas: impl IntoIterator<Item = &'a Replica>,
+) -> Result<(), CallError> {
+    for replica in replicas {
+        current_call::record_changed_object(|| replica.name.clone());
+        authorization::authorize_backup(&current_call::caller(), state, replica.service.id)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::current_call::{CallContext, run_in_call_context};
+
+    #[tokio::test]
+    async fn a_deployer_has_access_only_to_the_backups_of_its_stacks() {
+        let state = ClusterState::default();
+        let admits = |stack: &str| {
+            let (cluster, service, stack) = ("c".to_owned(), "shop_db".to_owned(), stack.to_owned());
+            BackupSelector::parse(&state, "shop_db.1")
+                .admits(&state, &Snapshot { cluster, service, stack, ..Snapshot::default() })
+        };
+        for (role, expected) in [(Role::Deployer, [true, false, false]), (Role::Operator, [true; 3])] {
+            let user = User {
+                name: "ann".to_owned(),
+                role,
+                stacks: ["shop".to_owned()].into(),
+                privileges: BTreeSet::new(),
+            };
+            let call = CallContext::new(Caller::User(Arc::new(user)));
+            assert_eq!(run_in_call_context(call, async { ["shop", "bank", ""].map(admits) }).await, expected);
+        }
+    }
+}

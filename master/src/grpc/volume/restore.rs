@@ -1,0 +1,295 @@
+//! `RestoreVolumeBackup`: selects the backup, the node and the volumes, and submits the task.
+//!
+//! Invariant: a deployer restores only backups of its own stacks, and only into volumes of its own services.
+
+use std::sync::Arc;
+
+use skein_common::{
+    NodeId,
+    access::Role,
+    instance::Slot,
+    node::{Availability, Liveness, Node},
+};
+use skein_master_planner::{
+    node_loss::other_node,
+    volume_tasks::{
+        catalog::{Snapshot, choose},
+        sharers, target_volumes,
+    },
+};
+use skein_master_state::{
+    ClusterState, FeatureLevel,
+    authorization::{AuthorizationDenied, authorize_restore},
+    volume_tasks::{RestoreWork, TaskStep, VolumeWork},
+};
+use skein_proto::{
+    convert::timestamp_from_wire,
+    v1::{self, RestoreVolumeBackupRequest, restore_volume_backup_response::News},
+};
+
+use super::{
+    VolumeResponseStream, check_volume_name, invalid, read,
+    replica::{BackupSelector, Replica, authorize_replicas, deployer, replica},
+    required, respond,
+};
+use crate::{
+    current_call,
+    leadership::LeaderServices,
+    status::CallError,
+    volumes::{VolumeError, snapshot},
+};
+
+const MAX_PATH: usize = 4096;
+
+pub(super) async fn restore(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    mut request: RestoreVolumeBackupRequest,
+) -> Result<VolumeResponseStream<v1::RestoreVolumeBackupResponse>, CallError> {
+    required(&[("replica", &request.replica)])?;
+    request.path = relative_path(&request.path)?;
+    let service = BackupSelector::parse(state, &request.replica).service;
+    let is_undeployed = state.service_by_name(&service).is_none() && !request.node.is_empty();
+    let replica = (!is_undeployed).then(|| replica(state, &request.replica)).transpose()?;
+    let replaced = replica.as_ref().filter(|_| request.new_volume.is_empty());
+    if let Some(user) = deployer().filter(|_| replaced.is_none() || !request.from_cluster.is_empty()) {
+        return Err(AuthorizationDenied::Role { caller: user.name.clone(), role: Role::Operator }.into());
+    }
+    authorize_replicas(state, replaced)?;
+    let node = target_node(state, &request, replica.as_ref())?;
+    replaced.map(|replica| check_node(replica, &node)).transpose()?;
+    leader.volumes.reach(&[node.id]).await?;
+    let (wire, backup) = select(leader, state, &request, replica.as_ref(), node.id).await?;
+    let (work, others) = match replaced {
+        Some(replica) => replace(state, replica, &backup, &request, node.id)?,
+        None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
+    };
+    if !matches!(&work, VolumeWork::Restore(one) if one.path.is_empty() && (backup.volumes.is_empty() || one.volumes == backup.volumes))
+    {
+        check_upgraded(leader, state, &node)?;
+    }
+    let last = if backup.volumes.is_empty() { TaskStep::Loading } else { TaskStep::Writing };
+    let volumes = leader.volumes.clone();
+    Ok(respond(leader, 2, async move |caller| {
+        let response = |news| v1::RestoreVolumeBackupResponse { news: Some(news) };
+        caller.result(Ok(response(News::Backup(wire))));
+        let done = volumes
+            .execute(work, node.id, |_, progress| caller.progress(response(News::Progress(progress))))
+            .await;
+        caller.result(done.and_then(|done| done.of(last)).map(|written| {
+            let (state, node) = (volumes.planner().state, node.description.name.clone());
+            let notes = others.iter().map(|other| match state.stopped_for(other.service.id, other.slot) {
+                Some(cause) => format!("{} stays stopped: {cause}", other.name),
+                None => {
+                    format!("{} shares the volume, and also uses the restored data on {node}", other.name)
+                }
+            });
+            let notes = notes.chain(written.backups.into_iter().flat_map(|backup| backup.warnings)).collect();
+            response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
+        }));
+    }))
+}
+
+fn relative_path(path: &str) -> Result<String, CallError> {
+    let parts: Vec<_> = path.split('/').filter(|part| !["", "."].contains(part)).collect();
+    if parts.contains(&"..")
+        || path.contains('\0')
+        || path.len() > MAX_PATH
+        || parts.is_empty() != path.is_empty()
+    {
+        return Err(invalid("path", "must name a file or directory inside the volume"));
+    }
+    Ok(parts.join("/"))
+}
+
+fn target_node(
+    state: &ClusterState,
+    request: &RestoreVolumeBackupRequest,
+    replica: Option<&Replica>,
+) -> Result<Arc<Node>, CallError> {
+    let node = match replica.filter(|_| request.node.is_empty()) {
+        Some(one) if request.to_any_node => {
+            Some(other_node(state, &one.service, one.slot).map_err(VolumeError::Rejected)?)
+        }
+        Some(one) => one.node(state),
+        None => return Ok(read::node(state, &request.node)?),
+    };
+    let node = node.and_then(|node| state.node(node)).cloned();
+    Ok(node.ok_or_else(|| VolumeError::NoNode { name: request.replica.clone() })?)
+}
+
+/// Returns the backup, and the part of it to restore. This also shows that the repository is readable before anything
+/// is stopped.
+async fn select(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    request: &RestoreVolumeBackupRequest,
+    replica: Option<&Replica>,
+    node: NodeId,
+) -> Result<(v1::VolumeBackup, Snapshot), CallError> {
+    let at = request
+        .at
+        .map(|at| timestamp_from_wire("at", at))
+        .transpose()
+        .map_err(|_| invalid("at", "is not a valid time"))?;
+    let (name, owner) = match request.from_replica.as_str() {
+        "" => (replica.map_or(&request.replica, |one| &one.name).clone(), replica),
+        other => (other.to_owned(), None),
+    };
+    let selector = BackupSelector::parse(state, &name);
+    if selector.service.is_empty() {
+        return Err(VolumeError::NoBackup { name }.into());
+    }
+    let listed = leader.volumes.list(&selector.service, selector.slot.or(Some(1)), Some(node)).await?;
+    let is_eligible = |one: &Snapshot| {
+        selector.admits(state, one) && owner.is_none_or(|owner| one.is_of_replica(state, owner.key()))
+    };
+    let found: Vec<_> = listed.iter().map(snapshot).filter(is_eligible).collect();
+    let of_cluster = found.iter().filter(|one| match request.from_cluster.as_str() {
+        "" => one.is_local(state),
+        cluster => one.cluster == cluster,
+    });
+    let chosen = choose(of_cluster, &request.backup_id, at);
+    let Some(wire) = listed.iter().find(|one| chosen.is_some_and(|chosen| chosen.id == one.id)) else {
+        return Err(match choose(found.iter().filter(|one| !one.is_local(state)), &request.backup_id, at) {
+            Some(other) => VolumeError::OtherCluster { name, cluster: other.cluster.clone() }.into(),
+            None => VolumeError::NoBackup { name }.into(),
+        });
+    };
+    let mut backup = snapshot(wire);
+    backup.volumes.retain(|name| request.volume.is_empty() || *name == request.volume);
+    let needs_one = [&request.volume, &request.path, &request.new_volume].iter().any(|text| !text.is_empty());
+    if wire.volumes.is_empty() && (needs_one || replica.is_none()) {
+        return Err(VolumeError::Rejected(format!(
+            "this backup is a dump, which only a running service can load as a whole: deploy one, then run skein \
+             volume restore REPLICA --from {name}"
+        )).into());
+    }
+    if needs_one && backup.volumes.len() != 1 {
+        return Err(invalid(
+            "volume",
+            format!("must be one of the backup's volumes: {}", wire.volumes.join(", ")),
+        ));
+    }
+    Ok((wire.clone(), backup))
+}
+
+/// Returns the task that replaces the replica's data, and the replicas that share it.
+fn replace(
+    state: &ClusterState,
+    replica: &Replica,
+    backup: &Snapshot,
+    request: &RestoreVolumeBackupRequest,
+    node: NodeId,
+) -> Result<(VolumeWork, Vec<Replica>), CallError> {
+    let (service, slot) = replica.key();
+    let is_in_place = replica.node(state) == Some(node);
+    let volumes = target_volumes(state, &replica.service, slot, backup).map_err(VolumeError::Rejected)?;
+    let is_partial =
+        !request.volume.is_empty() && volumes.len() < state.saved_volumes(&replica.service, slot, node).len();
+    if is_partial && (!is_in_place || state.lacks_data(service, slot)) {
+        return Err(invalid("volume", format!("{} needs all of its volumes restored", replica.name)));
+    }
+    let work = RestoreWork {
+        service,
+        slot,
+        backup: Some(backup.source()),
+        volumes,
+        path: request.path.clone(),
+        lost: None,
+    };
+    let others =
+        sharers(state, &work, node).into_iter().filter(|_| !(is_in_place && backup.volumes.is_empty()));
+    let others: Vec<_> =
+        others.filter_map(|(id, slot)| Some(Replica::new(state, state.service(id)?, slot))).collect();
+    authorize_replicas(state, &others)?;
+    let written = if backup.volumes.is_empty() { &[][..] } else { &work.volumes };
+    authorize_restore(&current_call::caller(), state, service, written)?;
+    others.iter().chain([replica]).try_for_each(|one| check_recovery(state, one, backup))?;
+    Ok((VolumeWork::Restore(work), others))
+}
+
+/// Returns the task that restores into new volumes.
+async fn extract(
+    leader: &LeaderServices,
+    service: String,
+    backup: &Snapshot,
+    request: &RestoreVolumeBackupRequest,
+    node: NodeId,
+) -> Result<VolumeWork, CallError> {
+    let volumes =
+        if request.new_volume.is_empty() { backup.volumes.clone() } else { vec![request.new_volume.clone()] };
+    for volume in &volumes {
+        check_volume_name("new_volume", volume)?;
+        current_call::record_changed_object(|| format!("volume {volume}"));
+        leader.volumes.check_absent(node, volume).await?;
+    }
+    Ok(VolumeWork::Extract {
+        backup: backup.source(),
+        volumes,
+        service,
+        slot: backup.slot,
+        path: request.path.clone(),
+    })
+}
+
+/// A master or agent of version 0.2 would restore whole volumes under their original names.
+fn check_upgraded(leader: &LeaderServices, state: &ClusterState, node: &Node) -> Result<(), VolumeError> {
+    if state.level() < FeatureLevel::THIRD {
+        let why = "restoring a path or into another volume requires all masters to run 0.3; see skein cluster status";
+        return Err(VolumeError::Rejected(why.to_owned()));
+    }
+    let old = || VolumeError::OldAgent { node: node.description.name.clone() };
+    leader.volumes.is_current(node.id).then_some(()).ok_or_else(old)
+}
+
+/// Rejects a node on which the replica could not run afterwards.
+fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
+    let why = match (node.liveness, node.availability) {
+        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => {
+            "already has its own replica of this service"
+        }
+        (Liveness::Down, _) => "is unreachable: choose another node with --to NODE",
+        (_, Availability::Active) => return Ok(()),
+        _ => "is not accepting instances: run skein node activate, or choose another node with --to NODE",
+    };
+    Err(VolumeError::Unreachable { node: node.description.name.clone(), why: why.to_owned() })
+}
+
+/// No instance starts or stops while a recovery is open, so a restore that needs this would block until the user acts.
+fn check_recovery(state: &ClusterState, replica: &Replica, backup: &Snapshot) -> Result<(), VolumeError> {
+    if state.recovery().is_none() {
+        return Ok(());
+    }
+    let holders = state.instances_in(replica.service.id, replica.slot).filter(|one| !one.lost);
+    let holder = holders.filter_map(|one| one.occupies()).next();
+    let why = match holder.map(|node| state.node_name(node)) {
+        Some(node) => format!(
+            "it ran on {node} when the cluster backup was taken. If that machine is lost, run skein node rm \
+             {node} --force. Otherwise, run skein recovery finish first"
+        ),
+        None if backup.volumes.is_empty() => {
+            let id = backup.id.get(..8).unwrap_or(&backup.id);
+            format!(
+                "this backup must be loaded by a command in the replica's container. Run skein recovery \
+                 finish, then retry with --backup {id}"
+            )
+        }
+        None => return Ok(()),
+    };
+    Err(VolumeError::RecoveryOpen { name: replica.name.clone(), why })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_stays_inside_the_volume() {
+        for (path, expected) in
+            [("", Some("")), ("/a//b/./", Some("a/b")), ("..a", Some("..a")), ("a/../..", None), ("/", None)]
+        {
+            assert_eq!(relative_path(path).ok().as_deref(), expected, "{path}");
+        }
+    }
+}

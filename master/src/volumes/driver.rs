@@ -1,0 +1,273 @@
+//! The leader's loop for volume tasks: it commits the planner's transitions, calls agents, and feeds their results back.
+//!
+//! Invariant: an agent is called only after the transition is committed, and only the call for a task's current
+//! version stays open. Closing a call cancels the agent's work.
+
+use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
+
+use skein_common::{NodeId, VolumeTaskId};
+use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
+use skein_master_state::{
+    Command, CommandKind, FeatureLevel,
+    command::Actor,
+    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+};
+use skein_proto::v1;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{LeaderVolumes, VolumeError, step};
+
+/// Interval between checks of deadlines and schedules, and the delay before a step is retried.
+const TICK: Duration = Duration::from_secs(1);
+/// Interval between checks while a task waits for a replica or an agent.
+const BUSY_TICK: Duration = Duration::from_millis(100);
+/// Interval between checks of schedules while the state is unchanged.
+const IDLE: Duration = Duration::from_secs(10);
+
+type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
+
+/// A step that an agent is performing. Dropping it cancels the call.
+#[derive(Debug)]
+pub(super) struct AgentCall {
+    version: u32,
+    progress: Option<v1::VolumeProgress>,
+    /// Kept until the transition that it causes is committed.
+    result: Option<StepResult>,
+    _cancel: DropGuard,
+}
+
+#[derive(Debug)]
+pub(super) enum TaskNews {
+    Progress(TaskStep, v1::VolumeProgress),
+    Response(TaskStep, CallResult),
+    Finished(Arc<VolumeTask>),
+}
+
+/// The agents' responses for each step of a task that succeeded.
+#[derive(Debug, Default)]
+pub struct TaskOutcome(BTreeMap<TaskStep, CallResult>);
+
+impl TaskOutcome {
+    /// # Errors
+    /// The step failed, but was not essential to the task.
+    pub fn of(&self, step: TaskStep) -> CallResult {
+        self.0.get(&step).cloned().unwrap_or_else(|| Ok(v1::VolumeTaskResult::default()))
+    }
+}
+
+fn new_id() -> VolumeTaskId {
+    VolumeTaskId::from_random(rand::random())
+}
+
+impl LeaderVolumes {
+    /// Runs until `stop`.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let driving = async {
+            let mut scheduled = (Instant::now(), self.store.snapshot().revision());
+            loop {
+                let revision = self.store.snapshot().revision();
+                let schedules = scheduled.0.elapsed() >= if revision == scheduled.1 { IDLE } else { TICK };
+                if schedules {
+                    scheduled = (Instant::now(), revision);
+                }
+                if let Err(error) = self.advance(schedules).await {
+                    tracing::info!(error = &error as &dyn Error, "cannot advance a volume task; retrying");
+                    sleep(TICK).await;
+                }
+                let is_waiting = self
+                    .planner()
+                    .tasks
+                    .active()
+                    .any(|task| matches!(task.step, TaskStep::Stopping | TaskStep::Starting));
+                tokio::select! {
+                    () = self.wake.notified() => {}
+                    () = sleep(if is_waiting { BUSY_TICK } else { TICK }) => {}
+                }
+            }
+        };
+        stop.run_until_cancelled(driving).await;
+    }
+
+    async fn advance(self: &Arc<Self>, schedules: bool) -> Result<(), VolumeError> {
+        let next = |planner: &VolumePlanner| {
+            let report = |(id, call): (&VolumeTaskId, &AgentCall)| {
+                planner.report(*id, call.version, call.result.clone()?)
+            };
+            let reported = self.calls.lock().iter().find_map(report);
+            let next = reported.or_else(|| planner.next(new_id()));
+            Ok(next.or_else(|| schedules.then(|| planner.next_due(new_id()))?))
+        };
+        while self.decide(next).await? {}
+        Ok(())
+    }
+
+    /// The current input for decisions.
+    #[must_use]
+    pub fn planner(&self) -> VolumePlanner {
+        let state = self.store.snapshot();
+        let mut tasks = state.volume_tasks().clone();
+        let own = self.unreplicated.lock().clone();
+        if tasks.sequence == 0 {
+            tasks = own;
+        } else {
+            // The feature level was raised while these were running. Their next transition replicates them.
+            own.active()
+                .filter(|task| state.volume_tasks().get(task.id).is_none())
+                .for_each(|task| tasks.put(task.clone()));
+        }
+        let agents =
+            self.streams.sessions.nodes().into_iter().map(|node| (node, self.is_current(node))).collect();
+        let calls = self.calls.lock().keys().copied().collect();
+        VolumePlanner { state, tasks, agents, calls, now: self.store.now() }
+    }
+
+    #[must_use]
+    pub fn progress(&self, id: VolumeTaskId) -> Option<v1::VolumeProgress> {
+        self.calls.lock().get(&id)?.progress
+    }
+
+    /// Commits the transition that `decide` returns. Returns whether there was one.
+    pub async fn decide(
+        self: &Arc<Self>,
+        decide: impl FnOnce(&VolumePlanner) -> Result<Option<Transition>, String> + Send,
+    ) -> Result<bool, VolumeError> {
+        let _deciding = self.deciding.lock().await;
+        self.close_finished();
+        let Some(next) = decide(&self.planner()).map_err(VolumeError::Rejected)? else { return Ok(false) };
+        let task = next.update.task.clone();
+        self.commit(next.update).await?;
+        self.close_finished();
+        match task {
+            Some(task) if next.calls_agent => self.start_call(task),
+            Some(task) => log_outcome(&task, &self.store.snapshot().node_name(task.node)),
+            None => {}
+        }
+        self.wake.notify_one();
+        Ok(true)
+    }
+
+    /// Masters of version 0.2 apply only the effects on replicas. If this leader fails, the next one finds the stopped
+    /// replicas without a task, and adopts them.
+    async fn commit(&self, update: VolumeUpdate) -> Result<(), VolumeError> {
+        let (task, level) = (update.task.clone(), self.store.snapshot().level());
+        if level >= FeatureLevel::THIRD {
+            self.propose(CommandKind::VolumeTask(update)).await?;
+        } else {
+            for effect in update.effects {
+                if let VolumeEffect::Replica(command) = effect {
+                    self.propose(CommandKind::Volumes(command)).await?;
+                }
+            }
+        }
+        let mut own = self.unreplicated.lock();
+        if let Some(task) = task.filter(|task| level < FeatureLevel::THIRD || own.get(task.id).is_some()) {
+            own.put(task);
+        }
+        Ok(())
+    }
+
+    async fn propose(&self, kind: CommandKind) -> Result<(), VolumeError> {
+        let recorded = self.store.propose(Command::by(Actor::Controller("volumes".to_owned()), kind)).await;
+        let recorded = recorded.map_err(|error| VolumeError::NotRecorded(error.to_string()))?;
+        // Wait until the change is applied locally, so that the next decision sees it.
+        let mut changed = self.store.changed();
+        let _is_closing = changed.wait_for(|applied| *applied >= recorded.revision).await.is_err();
+        recorded.outcome.map(drop).map_err(|refused| VolumeError::NotRecorded(refused.to_string()))
+    }
+
+    /// Cancels outdated calls, and notifies the followers of finished tasks.
+    fn close_finished(&self) {
+        let tasks = self.planner().tasks;
+        self.calls.lock().retain(|id, call| tasks.get(*id).is_some_and(|task| task.version == call.version));
+        self.followers.lock().retain(|id, follower| match tasks.get(*id).filter(|task| !task.is_active()) {
+            Some(task) => {
+                let _gone = follower.send(TaskNews::Finished(task.clone()));
+                false
+            }
+            None => !follower.is_closed(),
+        });
+    }
+
+    fn start_call(self: &Arc<Self>, task: Arc<VolumeTask>) {
+        let (this, cancel) = (self.clone(), CancellationToken::new());
+        let call = AgentCall {
+            version: task.version,
+            progress: None,
+            result: None,
+            _cancel: cancel.clone().drop_guard(),
+        };
+        self.calls.lock().insert(task.id, call);
+        self.streams.tasks.spawn_until_end(async move {
+            cancel.run_until_cancelled(this.follow_call(&task)).await;
+        });
+    }
+
+    async fn follow_call(&self, task: &VolumeTask) {
+        let tell = |news| self.followers.lock().get(&task.id).map(|follower| follower.send(news).is_ok());
+        let on_progress = |progress| {
+            self.calls.lock().entry(task.id).and_modify(|call| call.progress = Some(progress));
+            tell(TaskNews::Progress(task.step, progress));
+        };
+        let response = self.perform(task, &on_progress).await;
+        let result = step::result(task, &response);
+        tell(TaskNews::Response(task.step, response));
+        if result.is_none() {
+            sleep(TICK).await;
+        }
+        let mut calls = self.calls.lock();
+        match calls.get_mut(&task.id).filter(|call| call.version == task.version) {
+            Some(call) if result.is_some() => call.result = result,
+            Some(_) => drop(calls.remove(&task.id)),
+            None => {}
+        }
+        self.wake.notify_one();
+    }
+
+    /// Submits a task and waits until it has finished. The task continues if this future is dropped.
+    pub async fn execute(
+        self: &Arc<Self>,
+        work: VolumeWork,
+        node: NodeId,
+        on_progress: impl Fn(TaskStep, v1::VolumeProgress) + Send,
+    ) -> Result<TaskOutcome, VolumeError> {
+        let (id, (follower, mut news)) = (new_id(), mpsc::unbounded_channel());
+        self.followers.lock().insert(id, follower);
+        self.decide(|planner| planner.submit(id, work, node).map(Some)).await?;
+        let mut outcome = TaskOutcome::default();
+        loop {
+            match news.recv().await.ok_or(VolumeError::Stopping)? {
+                TaskNews::Progress(step, progress) => on_progress(step, progress),
+                TaskNews::Response(step, response) => drop(outcome.0.insert(step, response)),
+                TaskNews::Finished(task) if task.step == TaskStep::Succeeded => return Ok(outcome),
+                TaskNews::Finished(task) => {
+                    // The error of a call has a more specific status code.
+                    let cause = outcome
+                        .0
+                        .into_values()
+                        .find_map(Result::err)
+                        .filter(|_| task.step == TaskStep::Failed);
+                    return Err(cause.unwrap_or_else(|| VolumeError::Rejected(task.problem.clone())));
+                }
+            }
+        }
+    }
+}
+
+fn log_outcome(task: &VolumeTask, node: &str) {
+    let (replica, error) = (&task.target, &task.problem);
+    match (task.step, &task.work) {
+        (TaskStep::Succeeded, VolumeWork::Backup { .. }) => {
+            tracing::info!(replica, node, "volumes backed up")
+        }
+        // Only users start these, and they receive the error.
+        (_, VolumeWork::Copy(_) | VolumeWork::Extract { .. }) => {}
+        (TaskStep::Failed, work) => {
+            tracing::warn!(subject = replica, task = work.name(), error, "a volume task failed")
+        }
+        _ => {}
+    }
+}

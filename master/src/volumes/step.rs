@@ -1,0 +1,222 @@
+//! Translates the step of a volume task into a request to its agent, and the response into the planner's input.
+//!
+//! Invariant: an agent of version 0.2 never receives a restore whose fields it would ignore.
+
+use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
+use skein_master_planner::volume_tasks::{ReplicaKey, StepResult, VolumePlanner, catalog::Snapshot};
+use skein_master_state::{
+    ClusterState,
+    state::Service,
+    volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+};
+use skein_proto::{
+    convert::{timestamp_from_wire, timestamp_to_wire},
+    v1::{self, back_up_volumes::Consistency, volume_task::Task},
+};
+
+use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository};
+
+/// How much of each replica's latest backup a verification reads back.
+const SAMPLE_BYTES: u64 = 64 << 20;
+
+impl LeaderVolumes {
+    pub(super) async fn call(
+        &self,
+        node: NodeId,
+        task: Task,
+        on_progress: OnProgress<'_>,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        let state = self.store.snapshot();
+        let name = state.node_name(node);
+        self.streams.check(node, &name)?;
+        let is_new = match &task {
+            Task::Restore(one) => one.only_new || !one.path.is_empty() || one.targets != one.volumes,
+            other => matches!(other, Task::Prune(_) | Task::Verify(_)),
+        };
+        if is_new && !self.is_current(node) {
+            return Err(VolumeError::OldAgent { node: name });
+        }
+        let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_));
+        let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
+        self.streams.run(node, &name, v1::VolumeTask { repository, task: Some(task) }, on_progress).await
+    }
+
+    pub(super) async fn perform(
+        &self,
+        task: &VolumeTask,
+        on_progress: OnProgress<'_>,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        if task.step != TaskStep::Opening {
+            return self.call(task.node, request(&self.planner(), task)?, on_progress).await;
+        }
+        // A restore needs only read access, and an agent of version 0.2 can open a repository only by listing it.
+        let opens = self.is_current(task.node) && !matches!(task.work, VolumeWork::Restore(_));
+        if opens {
+            self.call(task.node, Task::Open(v1::OpenVolumeRepository {}), &|_| {}).await?;
+        }
+        let state = self.store.snapshot();
+        // Listing reads every snapshot, and a backup needs the list only if its volumes are new.
+        match task.work.replica().filter(|(id, slot)| !opens || state.backups_of(*id, *slot).last.is_none()) {
+            Some(replica) => {
+                let (service, slot) = (service(&state, replica)?.spec.name.clone(), Some(number(replica.1)));
+                self.call(task.node, Task::ListBackups(v1::ListVolumeBackups { service, slot }), &|_| {})
+                    .await
+            }
+            None => Ok(v1::VolumeTaskResult::default()),
+        }
+    }
+}
+
+/// `None` = the outcome is unknown.
+pub(super) fn result(
+    task: &VolumeTask,
+    response: &Result<v1::VolumeTaskResult, VolumeError>,
+) -> Option<StepResult> {
+    Some(match response {
+        Ok(done) if done.backups.is_empty() && task.step == TaskStep::Saving => {
+            StepResult::Failed { reason: "the agent reported no backup".to_owned(), unchanged: true }
+        }
+        Ok(done) => {
+            let transferred = done.backups.first().filter(|_| task.step != TaskStep::Opening);
+            let warnings = transferred.map(|backup| backup.warnings.clone()).unwrap_or_default();
+            StepResult::Done { snapshots: done.backups.iter().map(snapshot).collect(), warnings }
+        }
+        Err(VolumeError::Lost { .. } | VolumeError::Unreachable { .. } | VolumeError::Stopping) => {
+            return None;
+        }
+        Err(error) => {
+            let unchanged = !matches!(error, VolumeError::Failed { unchanged: false, .. });
+            StepResult::Failed { reason: error.to_string(), unchanged }
+        }
+    })
+}
+
+#[must_use]
+pub fn snapshot(backup: &v1::VolumeBackup) -> Snapshot {
+    let v1::VolumeBackup { id, created_at, cluster_id, stack, service, slot, node, volumes, .. } =
+        backup.clone();
+    let created_at = created_at.and_then(|at| timestamp_from_wire("created_at", at).ok()).unwrap_or_default();
+    Snapshot { id, created_at, cluster: cluster_id, stack, service, slot, node, volumes }
+}
+
+fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeError> {
+    let state = &*planner.state;
+    let (backup_id, volumes) =
+        task.work.source().map(|one| (one.id.clone(), one.volumes.clone())).unwrap_or_default();
+    let restore =
+        v1::RestoreVolumes { backup_id, volumes, restore_id: task.id.to_string(), ..Default::default() };
+    Ok(match (task.work.clone(), task.step) {
+        (VolumeWork::Backup { service, slot, .. }, _) => Task::BackUp(back_up(state, task, (service, slot))?),
+        (VolumeWork::Restore(work), TaskStep::Loading) => {
+            let replica = (work.service, work.slot);
+            let policy = service(state, replica)?.spec.backup.as_deref();
+            let Some(BackupMethod::Dump { load, .. }) = policy.map(|policy| &policy.method) else {
+                return Err(VolumeError::Rejected(format!("{} no longer has a load command", task.target)));
+            };
+            let load = Some(v1::ContainerProgram { command: load.clone() });
+            Task::Restore(v1::RestoreVolumes {
+                load,
+                instance_id: ready_instance(state, task, replica)?,
+                ..restore
+            })
+        }
+        (VolumeWork::Restore(work), _) => {
+            Task::Restore(v1::RestoreVolumes { targets: work.volumes, path: work.path, ..restore })
+        }
+        (VolumeWork::Extract { volumes, path, .. }, _) => {
+            Task::Restore(v1::RestoreVolumes { targets: volumes, path, only_new: true, ..restore })
+        }
+        (VolumeWork::Copy(copy), TaskStep::Saving) => {
+            Task::SaveCopy(v1::SaveVolumeCopy { volume: copy.volume, while_used: copy.while_used })
+        }
+        (VolumeWork::Copy(copy), TaskStep::Writing) => Task::RestoreCopy(v1::RestoreVolumeCopy {
+            backup_id: copy.snapshot,
+            source: copy.volume,
+            volume: copy.new_volume,
+        }),
+        (VolumeWork::Copy(copy), _) => Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id: copy.snapshot }),
+        (VolumeWork::Prune { service }, _) => {
+            Task::Prune(service.and_then(|id| prune(planner, state.service(id)?)).unwrap_or_default())
+        }
+        (VolumeWork::Verify, _) => {
+            Task::Verify(v1::VerifyVolumeBackups { scope: scope(state, None), sample_bytes: SAMPLE_BYTES })
+        }
+    })
+}
+
+fn back_up(
+    state: &ClusterState,
+    task: &VolumeTask,
+    replica: ReplicaKey,
+) -> Result<v1::BackUpVolumes, VolumeError> {
+    let service = service(state, replica)?;
+    let policy = service.spec.backup.as_deref().cloned().unwrap_or_default();
+    let consistency = match policy.method {
+        BackupMethod::Copy | BackupMethod::Stop => None,
+        BackupMethod::Dump { dump, .. } => Some(Consistency::Dump(v1::ContainerProgram { command: dump })),
+        BackupMethod::Hold(command) => Some(Consistency::Hold(v1::ContainerProgram { command })),
+        BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
+    };
+    let instance = ready_instance(state, task, replica);
+    Ok(v1::BackUpVolumes {
+        instance_id: if consistency.is_some() { instance? } else { instance.unwrap_or_default() },
+        service: service.spec.name.clone(),
+        slot: number(replica.1),
+        volumes: state.saved_volumes(service, replica.1, task.node),
+        consistency,
+        stack: task.stack.clone(),
+        excludes: policy.exclude,
+    })
+}
+
+fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBackups> {
+    let keep = service.spec.backup.as_ref()?.keep;
+    Some(v1::PruneVolumeBackups {
+        service: service.spec.name.clone(),
+        keep_last: keep.last,
+        keep_daily: keep.daily,
+        keep_weekly: keep.weekly,
+        keep_monthly: keep.monthly,
+        // Older backups without a cluster ID may belong to another cluster.
+        scope: scope(&planner.state, Some(service.created_at)),
+        protected_ids: planner
+            .tasks
+            .active()
+            .filter_map(|task| Some(task.work.source()?.id.clone()))
+            .collect(),
+    })
+}
+
+fn scope(state: &ClusterState, untagged_since: Option<Timestamp>) -> Option<v1::VolumeBackupScope> {
+    Some(v1::VolumeBackupScope {
+        cluster_id: state.cluster_id()?.to_string(),
+        untagged_since: untagged_since.map(timestamp_to_wire),
+    })
+}
+
+fn service(state: &ClusterState, (id, _): ReplicaKey) -> Result<&Service, VolumeError> {
+    state
+        .service(id)
+        .map(AsRef::as_ref)
+        .ok_or_else(|| VolumeError::Rejected("its service was removed".to_owned()))
+}
+
+fn ready_instance(
+    state: &ClusterState,
+    task: &VolumeTask,
+    replica: ReplicaKey,
+) -> Result<String, VolumeError> {
+    let ready = state.instances_in(replica.0, replica.1).filter(|one| one.is_live() && one.is_ready());
+    let (name, service) = (task.target.clone(), service(state, replica)?.spec.name.clone());
+    ready
+        .max_by_key(|one| one.created_revision)
+        .map(|one| one.id.to_string())
+        .ok_or(VolumeError::NotReady { name, service })
+}
+
+const fn number(slot: Slot) -> u32 {
+    match slot {
+        Slot::Number(number) => number,
+        Slot::Node(_) => 0,
+    }
+}

@@ -1,0 +1,101 @@
+//! Applies the transitions of volume tasks.
+//!
+//! Invariant: an update takes effect completely or not at all.
+
+use std::sync::Arc;
+
+use skein_common::event::{EventSeverity, EventSubject};
+
+use super::{ApplyCommandResult, ApplyContext, precondition, volume_backups};
+use crate::{
+    command::{CommandOutcome, Precondition, Rejection},
+    state::VolumeRecord,
+    volume_backups::ReplicaBackups,
+    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+};
+
+pub(super) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> ApplyCommandResult {
+    if update.sequence != step.state.volume_tasks.sequence {
+        return Err(precondition(Precondition::Busy, "another volume task was updated in the meantime"));
+    }
+    let before = step.state.clone();
+    if let Err(rejection) = update.effects.iter().try_for_each(|effect| apply_effect(step, effect)) {
+        *step.state = before;
+        step.changes.clear();
+        return Err(rejection);
+    }
+    step.state.volume_tasks.sequence += 1;
+    if let Some(task) = &update.task {
+        conclude(step, task);
+        step.state.volume_tasks.put(task.clone());
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<(), Rejection> {
+    match effect {
+        VolumeEffect::Replica(command) => drop(volume_backups::apply(step, command)?),
+        VolumeEffect::RestoreAborted { service, slot, reason } => {
+            let Some(service) = step.state.service(*service).cloned() else { return Ok(()) };
+            let name = step.state.slot_name(&service, *slot);
+            let message = format!("failed to restore {name}: {reason}; its data is unchanged");
+            step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", &service, message);
+            let known = step.state.backups_of(service.id, *slot);
+            let failed_restore = Some(volume_backups::failure(step, known.failed_restore.as_ref(), reason));
+            volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
+        }
+        VolumeEffect::RestoreDismissed { service, slot } => {
+            let known = step.state.backups_of(*service, *slot);
+            let last = known.last.filter(|_| !known.lacks_data());
+            volume_backups::put(
+                step,
+                *service,
+                *slot,
+                ReplicaBackups { last, failed_restore: None, ..known },
+            );
+        }
+        VolumeEffect::Skipped { service, message } => {
+            if let Some(service) = step.state.service(*service).cloned() {
+                step.service_event(EventSeverity::Warning, "VolumeFilesSkipped", &service, message.clone());
+            }
+        }
+        VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
+    }
+    Ok(())
+}
+
+/// Records the outcome of a task that does not belong to a replica.
+fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
+    match (&task.work, task.step) {
+        (VolumeWork::Extract { backup, volumes, service, slot, path }, TaskStep::Succeeded) => {
+            let (home, last) = (Some(task.node), backup.created_at.filter(|_| path.is_empty()));
+            for volume in volumes {
+                let (volume, service) = (volume.clone(), service.clone());
+                step.state.retain_restored(VolumeRecord {
+                    volume,
+                    slot: *slot,
+                    service,
+                    home,
+                    last,
+                    ..Default::default()
+                });
+            }
+        }
+        (work, TaskStep::Failed) if work.replica().is_none() => {
+            let message = format!("failed to {} {}: {}", work.name(), task.target, task.problem);
+            step.event(EventSeverity::Warning, "VolumeTaskFailed", EventSubject::Cluster, message);
+        }
+        _ => {}
+    }
+}
+
+/// The tasks in a restored state may have finished long ago, so they must not run again.
+pub(super) fn cancel_all(step: &mut ApplyContext<'_>) {
+    for task in step.state.volume_tasks.clone().active() {
+        let (problem, deadline) =
+            ("the cluster state was restored from a backup".to_owned(), step.state.time);
+        let task = VolumeTask { step: TaskStep::Canceled, problem, deadline, ..VolumeTask::clone(task) };
+        step.state.volume_tasks.put(Arc::new(task));
+        step.state.volume_tasks.sequence += 1;
+    }
+}

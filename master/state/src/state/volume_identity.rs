@@ -1,0 +1,266 @@
+//! The identity of volumes. A volume's node, its stale copies and the link to its backups outlive the service that
+//! mounted it, and pass to each service that mounts it later.
+//!
+//! Invariant: a volume is identified by its name and its slot, because each replica has its own. Nothing is recorded
+//! below [`FeatureLevel::THIRD`], where masters of version 0.2 must arrive at the same state.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
+
+use super::{ClusterState, Service};
+use crate::{
+    feature_level::FeatureLevel,
+    volume_backups::{ReplicaBackups, StopCause},
+    volume_tasks::TaskStep,
+};
+
+/// What is known about a volume, independently of a service ID.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeRecord {
+    pub volume: String,
+    /// 0 for a global service.
+    pub slot: u32,
+    /// The name of the service that mounted it.
+    pub service: String,
+    /// The node with the current data; `None` = the data is lost.
+    pub home: Option<NodeId>,
+    pub former_copies: BTreeSet<NodeId>,
+    /// The service's latest backup that this data descends from.
+    pub last: Option<Timestamp>,
+    /// A restore may have replaced only part of the data.
+    pub incomplete: bool,
+}
+
+impl VolumeRecord {
+    fn lose_data(&mut self) {
+        (self.home, self.last, self.incomplete) = (None, None, false);
+    }
+
+    fn move_to(&mut self, node: NodeId) {
+        self.former_copies.extend(self.home.replace(node));
+        self.former_copies.remove(&node);
+        self.incomplete = false;
+    }
+
+    fn replica_slot(&self) -> Option<Slot> {
+        if self.slot == 0 { self.home.map(Slot::Node) } else { Some(Slot::Number(self.slot)) }
+    }
+}
+
+impl ClusterState {
+    pub(crate) fn tracks_volumes(&self) -> bool {
+        self.level >= FeatureLevel::THIRD
+    }
+
+    /// The names of all local volumes of a slot. Placeholders refer to its node, or to any node if it has none.
+    #[must_use]
+    pub fn volume_names(&self, service: &Service, slot: Slot) -> Vec<String> {
+        let node = self.data_node(service.id, slot).or_else(|| self.nodes.keys().next().copied());
+        node.map(|node| self.local_volumes(service, slot, node, |_| true)).unwrap_or_default()
+    }
+
+    /// The node on which the slot runs, or else the one that has its volumes.
+    #[must_use]
+    pub fn data_node(&self, service: ServiceId, slot: Slot) -> Option<NodeId> {
+        if let Slot::Node(node) = slot {
+            return Some(node);
+        }
+        let placed = self.instances_in(service, slot).filter(|one| one.is_live() && one.node.is_some());
+        let latest = placed.max_by_key(|one| (one.is_ready(), one.created_revision));
+        latest.and_then(|one| one.node).or_else(|| self.home(service, slot))
+    }
+
+    /// The slots of a service that have an instance, a node or a backup record.
+    #[must_use]
+    pub fn known_slots(&self, id: ServiceId) -> BTreeSet<Slot> {
+        let (first, is_own) = ((id, Slot::Number(0)), |key: &(ServiceId, Slot)| key.0 == id);
+        let homes = self.homes.range(first..).map(|(key, _)| *key).take_while(is_own);
+        let records = self.backups.range(first..).map(|(key, _)| *key).take_while(is_own);
+        homes.chain(records).map(|(_, slot)| slot).chain(self.instances_of(id).map(|one| one.slot)).collect()
+    }
+
+    fn volume_records(&self, service: &Service, slot: Slot) -> Vec<VolumeRecord> {
+        let known = self.backups_of(service.id, slot);
+        let home = self.data_node(service.id, slot);
+        let is_written =
+            matches!(known.stopped_for, Some(StopCause::Restore { node, .. }) if Some(node) == home);
+        let mut loads = self.volume_tasks.active().filter(|task| task.step == TaskStep::Loading);
+        let is_loaded = loads.any(|task| task.work.replica() == Some((service.id, slot)));
+        let record = |volume| VolumeRecord {
+            volume,
+            slot: if let Slot::Number(number) = slot { number } else { 0 },
+            service: service.spec.name.clone(),
+            home,
+            former_copies: known.former_copies.clone(),
+            last: known.last,
+            incomplete: known.lacks_data() || is_written || is_loaded,
+        };
+        self.volume_names(service, slot).into_iter().map(record).collect()
+    }
+
+    fn retain(&mut self, record: VolumeRecord) {
+        if record.home.is_some() || !record.former_copies.is_empty() {
+            self.retained_volumes.insert(record);
+        }
+    }
+
+    fn change_retained(
+        &mut self,
+        is_affected: impl Fn(&VolumeRecord) -> bool,
+        change: impl Fn(&mut VolumeRecord),
+    ) {
+        let affected: Vec<_> = self.retained_volumes.iter().filter(|one| is_affected(one)).cloned().collect();
+        for mut record in affected {
+            self.retained_volumes.remove(&record);
+            change(&mut record);
+            self.retain(record);
+        }
+    }
+
+    /// Keeps the records of a service that is being deleted. The runs of a schedule are too numerous for that.
+    pub(super) fn retain_volumes(&mut self, service: &Service) {
+        if self.tracks_volumes() && service.owner.is_none() && service.spec.has_local_volumes() {
+            for slot in self.known_slots(service.id) {
+                self.volume_records(service, slot).into_iter().for_each(|record| self.retain(record));
+            }
+        }
+    }
+
+    /// Records a volume that was restored before a service mounts it. Earlier copies become stale.
+    pub(crate) fn retain_restored(&mut self, record: VolumeRecord) {
+        if let Some(node) = record.home.filter(|node| self.nodes.contains_key(node)) {
+            let is_same =
+                |old: &VolumeRecord| old.slot > 0 && (&old.volume, old.slot) == (&record.volume, record.slot);
+            self.change_retained(is_same, |old| old.move_to(node));
+            self.retain(record);
+        }
+    }
+
+    /// Passes what is known about the volumes of a new or changed service to its slots.
+    pub(crate) fn inherit_volumes(&mut self, service: &Service) {
+        let is_mounted = |record: &VolumeRecord| {
+            let slot =
+                record.replica_slot().filter(|_| (record.slot == 0) == service.spec.mode.is_per_node());
+            let node = record.home.or_else(|| self.nodes.keys().next().copied());
+            let names = slot.zip(node).map(|(slot, node)| self.local_volumes(service, slot, node, |_| true));
+            names.is_some_and(|names| names.contains(&record.volume))
+        };
+        // Running services without backups may use one name for unrelated data on several nodes, such as a cache.
+        let running =
+            self.backups.iter().filter(|((id, _), _)| *id != service.id).flat_map(|((id, slot), known)| {
+                let records = self.service(*id).map(|other| self.volume_records(other, *slot));
+                records.into_iter().flatten().map(|record| (record, known.stopped_for.clone()))
+            });
+        let retained = self.retained_volumes.iter().map(|record| (record.clone(), None));
+        let mut found: Vec<_> = running.chain(retained).filter(|(record, _)| is_mounted(record)).collect();
+        found.sort_by_key(|(record, _)| record.service != service.spec.name);
+        let slots: BTreeSet<_> = found.iter().filter_map(|(record, _)| record.replica_slot()).collect();
+        for slot in slots {
+            if self.home(service.id, slot).is_none() && !self.backups.contains_key(&(service.id, slot)) {
+                let of_slot = found.iter().filter(|(record, _)| record.replica_slot() == Some(slot));
+                self.inherit_slot(service, slot, of_slot.cloned().collect());
+            }
+        }
+    }
+
+    /// `found` has the records of the slot's volumes, with those of a service with the same name first.
+    fn inherit_slot(
+        &mut self,
+        service: &Service,
+        slot: Slot,
+        mut found: Vec<(VolumeRecord, Option<StopCause>)>,
+    ) {
+        // A constraint that excludes the volume's node is a request for another volume.
+        let is_allowed = |id: &NodeId| {
+            self.node(*id).is_some_and(|node| node.satisfies(&service.spec.placement.constraints))
+        };
+        let home = found.iter().filter_map(|(record, _)| record.home).find(is_allowed);
+        let copies = found.iter().flat_map(|(record, _)| &record.former_copies);
+        let former_copies = copies.copied().filter(|node| Some(*node) != home).collect();
+        let mut known = ReplicaBackups { former_copies, ..ReplicaBackups::default() };
+        found.retain(|(record, _)| record.home == home || record.home.is_none());
+        let own = || found.iter().map(|(record, _)| record).filter(|one| one.service == service.spec.name);
+        let is_written =
+            |cause: &&StopCause| matches!(cause, StopCause::Restore { volumes, .. } if !volumes.is_empty());
+        known.stopped_for = found.iter().filter_map(|(_, cause)| cause.as_ref()).find(is_written).cloned();
+        if let Some(node) = home {
+            if matches!(slot, Slot::Number(_)) {
+                self.homes.insert((service.id, slot), node);
+            }
+            let saved = Some(self.saved_volumes(service, slot, node)).filter(|saved| !saved.is_empty());
+            let volumes = saved.unwrap_or_else(|| self.volume_names(service, slot));
+            let last =
+                |name: &String| own().filter(|one| one.volume == *name).filter_map(|one| one.last).max();
+            known.last = volumes.iter().map(last).min().flatten();
+            known.incomplete = found.iter().any(|(record, _)| record.incomplete);
+            // A dump is loaded by a running container, which `incomplete` keeps from receiving traffic.
+            if known.incomplete && !self.saved_volumes(service, slot, node).is_empty() {
+                let (backup, problem) = (String::new(), "an earlier restore did not finish".to_owned());
+                known.stopped_for.get_or_insert(StopCause::Restore {
+                    backup,
+                    volumes,
+                    node,
+                    lost: None,
+                    problem,
+                });
+            }
+        }
+        own().for_each(|record| drop(self.retained_volumes.remove(record)));
+        if known != ReplicaBackups::default() {
+            self.backups.insert((service.id, slot), Arc::new(known));
+        }
+    }
+
+    /// Follows a slot whose data is about to be declared complete, on the node `to` or where it is.
+    pub(crate) fn settle_retained(&mut self, service: &Service, slot: Slot, to: Option<NodeId>) {
+        let (from, names) = (self.data_node(service.id, slot), self.volume_names(service, slot));
+        if let Some(node) = to.or(from) {
+            let is_same =
+                |one: &VolumeRecord| one.replica_slot() == Some(slot) && names.contains(&one.volume);
+            self.change_retained(|one| is_same(one) && one.home == from, |one| one.move_to(node));
+        }
+    }
+
+    pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
+        self.change_retained(
+            |one| one.volume == volume,
+            |one| {
+                one.former_copies.remove(&node);
+                if one.home == Some(node) {
+                    one.lose_data();
+                }
+            },
+        );
+    }
+
+    /// The node is removed, or is replaced by a `successor` whose disk may be empty. The volumes that its slots use
+    /// from now on are not known to descend from their backups.
+    pub(super) fn lose_volumes(&mut self, node: NodeId, successor: Option<NodeId>) {
+        if !self.tracks_volumes() {
+            return;
+        }
+        for key in self.slots_at_home(node) {
+            if let Some(known) = self.backups.get_mut(&key) {
+                Arc::make_mut(known).last = None;
+            }
+        }
+        self.change_retained(
+            |one| one.former_copies.contains(&node),
+            |one| one.former_copies.extend(successor),
+        );
+        self.change_retained(
+            |one| one.home == Some(node),
+            |one| {
+                if successor.is_some() {
+                    (one.home, one.last) = (successor, None);
+                } else {
+                    one.former_copies.extend(one.last.map(|_| node).filter(|_| one.slot > 0));
+                    one.lose_data();
+                }
+            },
+        );
+    }
+}

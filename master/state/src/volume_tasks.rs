@@ -1,0 +1,285 @@
+//! Volume tasks: backups, restores, copies and repository maintenance, as replicated state machines.
+//!
+//! Invariant: a task's step and its effects on replicas change in one command, so a leader can fail between any two
+//! commands. An update is rejected if another one was committed after it was decided.
+//!
+//! See `volume_tasks` in `master/planner` for the transitions.
+
+use std::{sync::Arc, time::Duration};
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+
+use crate::volume_backups::VolumeCommand;
+
+/// The number of finished backups, restores and copies that are kept.
+const HISTORY: usize = 100;
+/// Longer than the interval between prunes, which is measured from the previous one.
+const PRUNES_KEPT_FOR: Duration = Duration::from_hours(48);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeTask {
+    pub id: VolumeTaskId,
+    /// Increases with each update.
+    pub version: u32,
+    pub work: VolumeWork,
+    /// The name of the replica, volume or service.
+    pub target: String,
+    /// The stack whose deployers may see and cancel the task; empty = none.
+    pub stack: String,
+    /// The node that runs the current step.
+    pub node: NodeId,
+    pub step: TaskStep,
+    /// How often the current step was sent to an agent. It is committed before the agent is called.
+    pub attempts: u32,
+    pub created_at: Timestamp,
+    /// When the current step times out, or when the task finished.
+    pub deadline: Timestamp,
+    /// Why the task failed; empty = it has not.
+    pub problem: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeWork {
+    Backup {
+        service: ServiceId,
+        slot: Slot,
+        /// The user has confirmed that new volumes supersede the existing backups.
+        fresh_start: bool,
+    },
+    Restore(RestoreWork),
+    /// Restores a backup into volumes that do not exist yet.
+    Extract {
+        backup: BackupSource,
+        volumes: Vec<String>,
+        /// The name of the service that is expected to mount them.
+        service: String,
+        slot: u32,
+        path: String,
+    },
+    Copy(CopyWork),
+    Prune {
+        /// `None` = only what copies have left behind.
+        service: Option<ServiceId>,
+    },
+    Verify,
+}
+
+/// Replaces the data of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreWork {
+    pub service: ServiceId,
+    pub slot: Slot,
+    /// `None` until the task has found the latest one.
+    pub backup: Option<BackupSource>,
+    /// The volumes that receive the data, in the order of the backup's volumes.
+    pub volumes: Vec<String>,
+    /// The only file or directory to restore; empty = everything.
+    pub path: String,
+    /// Set if the masters started the restore because this node is lost.
+    pub lost: Option<NodeId>,
+}
+
+/// The backup that a task reads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    pub id: String,
+    pub created_at: Option<Timestamp>,
+    /// Empty if the backup is the output of a command.
+    pub volumes: Vec<String>,
+}
+
+/// Copies a volume to a new one through the repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyWork {
+    pub from: NodeId,
+    pub volume: String,
+    pub to: NodeId,
+    pub new_volume: String,
+    /// Copy even while a running container uses the volume.
+    pub while_used: bool,
+    /// The ID of the uploaded content, once it is saved.
+    pub snapshot: String,
+}
+
+/// A task takes a subset of these steps, in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TaskStep {
+    Queued,
+    /// An agent opens the repository and lists the replica's backups.
+    Opening,
+    /// Waits until the replicas have stopped.
+    Stopping,
+    Saving,
+    Writing,
+    /// Waits until the replica can run its `load` command.
+    Starting,
+    Loading,
+    /// An agent deletes old backups, or the uploaded content of a copy.
+    Deleting,
+    Verifying,
+    Succeeded,
+    Failed,
+    Canceled,
+}
+
+impl TaskStep {
+    /// Whether an agent performs the step.
+    #[must_use]
+    pub const fn needs_agent(self) -> bool {
+        use TaskStep::{Deleting, Loading, Opening, Saving, Verifying, Writing};
+        matches!(self, Opening | Saving | Writing | Loading | Deleting | Verifying)
+    }
+
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Opening => "opening",
+            Self::Stopping => "stopping",
+            Self::Saving => "saving",
+            Self::Writing => "writing",
+            Self::Starting => "starting",
+            Self::Loading => "loading",
+            Self::Deleting => "deleting",
+            Self::Verifying => "verifying",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Canceled => "canceled",
+        }
+    }
+}
+
+impl VolumeWork {
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Backup { .. } => "backup",
+            Self::Restore(_) | Self::Extract { .. } => "restore",
+            Self::Copy(_) => "copy",
+            Self::Prune { .. } => "prune",
+            Self::Verify => "verify",
+        }
+    }
+
+    /// The replica that is backed up or restored.
+    #[must_use]
+    pub const fn replica(&self) -> Option<(ServiceId, Slot)> {
+        match self {
+            Self::Backup { service, slot, .. } | Self::Restore(RestoreWork { service, slot, .. }) => {
+                Some((*service, *slot))
+            }
+            _ => None,
+        }
+    }
+
+    /// The backup that is restored.
+    #[must_use]
+    pub const fn source(&self) -> Option<&BackupSource> {
+        match self {
+            Self::Restore(restore) => restore.backup.as_ref(),
+            Self::Extract { backup, .. } => Some(backup),
+            _ => None,
+        }
+    }
+
+    #[must_use]
+    pub const fn is_maintenance(&self) -> bool {
+        matches!(self, Self::Prune { .. } | Self::Verify)
+    }
+}
+
+impl VolumeTask {
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.step < TaskStep::Succeeded
+    }
+}
+
+/// One atomic transition.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct VolumeUpdate {
+    /// The [`VolumeTasks::sequence`] that the update is based on.
+    pub sequence: u64,
+    pub task: Option<Arc<VolumeTask>>,
+    pub effects: Vec<VolumeEffect>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeEffect {
+    /// The only effect that masters of version 0.2 can apply.
+    Replica(VolumeCommand),
+    /// A restore failed without stopping the replica or changing its data.
+    RestoreAborted {
+        service: ServiceId,
+        slot: Slot,
+        reason: String,
+    },
+    /// Clears the record of a failed restore. If the replica still lacks data, that data no longer counts as a
+    /// successor of its backups.
+    RestoreDismissed {
+        service: ServiceId,
+        slot: Slot,
+    },
+    /// A backup or restore succeeded, but skipped files or attributes.
+    Skipped {
+        service: ServiceId,
+        message: String,
+    },
+    VolumeDeleted {
+        node: NodeId,
+        volume: String,
+    },
+}
+
+/// The active tasks, and a bounded history.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VolumeTasks {
+    /// The number of updates so far. It rejects updates that are duplicated, late, or from a deposed leader.
+    pub sequence: u64,
+    pub(crate) tasks: OrdMap<VolumeTaskId, Arc<VolumeTask>>,
+}
+
+impl VolumeTasks {
+    #[must_use]
+    pub fn get(&self, id: VolumeTaskId) -> Option<&Arc<VolumeTask>> {
+        self.tasks.get(&id)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Arc<VolumeTask>> {
+        self.tasks.values()
+    }
+
+    pub fn active(&self) -> impl Iterator<Item = &Arc<VolumeTask>> {
+        self.all().filter(|task| task.is_active())
+    }
+
+    /// The latest verification that has a result.
+    #[must_use]
+    pub fn last_verification(&self) -> Option<&Arc<VolumeTask>> {
+        let done = self.all().filter(|task| matches!(task.step, TaskStep::Succeeded | TaskStep::Failed));
+        done.filter(|task| task.work == VolumeWork::Verify).max_by_key(|task| task.deadline)
+    }
+
+    /// Stores a task. The history keeps the latest maintenance task with each outcome, because schedules and metrics
+    /// are derived from it.
+    pub fn put(&mut self, task: Arc<VolumeTask>) {
+        if !task.is_active() {
+            let finished = self.all().filter(|old| !old.is_active());
+            let (maintenance, mut others): (Vec<_>, Vec<_>) =
+                finished.partition(|old| old.work.is_maintenance());
+            others.sort_by_key(|old| old.deadline);
+            let superseded = maintenance.into_iter().filter(|old| {
+                let is_expired =
+                    old.work != VolumeWork::Verify && old.deadline + PRUNES_KEPT_FOR < task.deadline;
+                is_expired || (old.work == task.work && old.step == task.step)
+            });
+            let evicted = others.into_iter().rev().skip(HISTORY - 1).chain(superseded);
+            for id in evicted.map(|old| old.id).collect::<Vec<_>>() {
+                self.tasks.remove(&id);
+            }
+        }
+        self.tasks.insert(task.id, task);
+    }
+}
