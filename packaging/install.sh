@@ -60,4 +60,5 @@ if has_systemd; then
     for unit in $units; do systemctl try-restart "$unit"; done
 fi
 echo "Installed: $programs in $prefix/bin, settings in /etc/skein."
-echo "Next: systemctl enable --now skein-master skein-agent"
+echo "To create a cluster, run as root: skein init"
+echo "To join one, run the 'skein join' command that 'skein init' or 'skein cluster join-token' prints."

@@ -48,6 +48,7 @@ use crate::{
     logs::LogPusher,
     metrics,
     names::{ContainerAddresses, NameServer, NamesConfig},
+    node_checks::NodeChecks,
     runtime::{ContainerResolver, ContainerRuntime},
     secrets_directory::SecretsDirectory,
     session::{Session, SessionComponents, SessionConfig},
@@ -88,6 +89,8 @@ pub struct AgentConfig {
     pub proxy: Option<ProxyConfig>,
     /// `None` = containers reach services by their published ports only.
     pub names: Option<NamesConfig>,
+    /// Whether this node probes other nodes and responds to their probes.
+    pub peer_probes: bool,
     /// Where `/metrics` is served.
     pub metrics: Option<SocketAddr>,
     /// The usage of the image disk, in percent, above which unused images that the agent pulled are removed; `None` =
@@ -128,7 +131,7 @@ impl StartAgentError {
 pub enum AgentFailure {
     #[error("an agent task exited unexpectedly; see the log for the panic")]
     TaskDied,
-    /// The cluster rejected the token, so the agent cannot join.
+    /// The cluster rejected the token or the identity, so the agent cannot join.
     #[error("{0}")]
     TokenRefused(String),
 }
@@ -266,6 +269,20 @@ fn spawn_engine_monitor(
     engine
 }
 
+fn spawn_checks(
+    config: &AgentConfig,
+    node: NodeId,
+    tracker: &TaskTracker,
+    stop: &CancellationToken,
+) -> NodeChecks {
+    let checks = NodeChecks::default();
+    if config.peer_probes {
+        let probing = checks.clone().run_probes(node, config.address.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(probing).boxed());
+    }
+    checks
+}
+
 /// Closes the sockets inherited from the previous run if this run has no balancer or no name server to serve them.
 fn close_unserved(sockets: &SocketStore, has_balancer: bool, has_names: bool) {
     for (part, is_served) in [(ListeningPart::Balancer, has_balancer), (ListeningPart::NameServer, has_names)]
@@ -312,11 +329,12 @@ fn spawn_components(
     let names = config.names.filter(|_| config.proxy.is_some());
     let names = names.and_then(|names| Some((names, ServiceNames::open(node)?)));
     close_unserved(&sockets, config.proxy.is_some(), names.is_some());
+    let checks = spawn_checks(&config, node, &tracker, &stop);
     if let Some((config, names)) = &names {
         runtime.resolve_with(ContainerResolver::Expected);
         let clients = ContainerAddresses::new(handle.addresses());
         let server = NameServer::new(*config, names.clone(), clients, Arc::clone(&runtime), sockets.clone());
-        tracker.spawn(server.run(stop.clone()).instrument(span.clone()).boxed());
+        tracker.spawn(server.run(checks.clone(), stop.clone()).instrument(span.clone()).boxed());
     }
     let balancer = config.proxy.map(|proxy| {
         let (balancer, balancer_handle) = Balancer::new(proxy, stop.clone());
@@ -336,6 +354,7 @@ fn spawn_components(
     let parts = SessionComponents {
         worker: handle.clone(),
         engine,
+        checks,
         usage,
         heard: None,
         monitoring,

@@ -171,6 +171,9 @@ struct RawAgentSettings {
     /// (disables service names and virtual IPs); agents on the same machine need different addresses [default: bridge]
     #[arg(long, env = "SKEIN_AGENT_DNS_ADDRESS", value_name = "ADDRESS")]
     dns_address: Option<String>,
+    /// Whether this node and the others test their connections to each other [default: true]
+    #[arg(long, env = "SKEIN_AGENT_PEER_PROBES", value_name = "BOOL")]
+    peer_probes: Option<bool>,
     /// Address on which to serve /metrics for Prometheus, such as 127.0.0.1:7060 or 0.0.0.0:7060. The endpoint has no
     /// authentication and exposes service names and metrics [default: disabled]
     #[arg(long, env = "SKEIN_AGENT_METRICS_ADDRESS", value_name = "ADDRESS:PORT")]
@@ -231,11 +234,11 @@ impl RunAgentArgs {
     fn config(mut self) -> Result<AgentRunConfig, ConfigError> {
         let join = self.settings.join.filter(|join| !join.is_empty());
         self.settings.join = join.or_else(|| std::env::var(POOL_JOIN).ok().filter(|join| !join.is_empty()));
-        let settings = match self.config {
+        let settings = match self.config.clone() {
             Some(file) => self.settings.or(settings::read(file)?),
             None => self.settings,
         };
-        settings.check()
+        settings.check().map_err(|error| error.with_file(self.config))
     }
 }
 
@@ -260,6 +263,7 @@ impl RawAgentSettings {
             ingress_address: self.ingress_address.or(other.ingress_address),
             proxy_threads: self.proxy_threads.or(other.proxy_threads),
             dns_address: self.dns_address.or(other.dns_address),
+            peer_probes: self.peer_probes.or(other.peer_probes),
             metrics_address: self.metrics_address.or(other.metrics_address),
             access_log: self.access_log.or(other.access_log),
             image_disk_limit: self.image_disk_limit.or(other.image_disk_limit),
@@ -322,6 +326,7 @@ impl RawAgentSettings {
             generic,
             proxy,
             names,
+            peer_probes: self.peer_probes.unwrap_or(true),
             metrics: self.metrics_address,
             access_log: access_log(self.access_log.as_deref()),
             image_disk_limit,

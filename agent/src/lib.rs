@@ -19,6 +19,7 @@ mod leader_streams;
 mod logs;
 pub mod metrics;
 pub mod names;
+mod node_checks;
 mod prober;
 pub mod runtime;
 pub mod secrets_directory;

@@ -22,7 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::container_addresses::{ContainerAddresses, ServiceByAddress};
 use self::server::DnsListener;
-use crate::runtime::{ContainerResolver, ContainerRuntime};
+use crate::{
+    node_checks::NodeChecks,
+    runtime::{ContainerResolver, ContainerRuntime},
+};
 
 /// The bridge of the containers' network. Containers reach the node at its address.
 const BRIDGE: &str = "docker0";
@@ -59,12 +62,13 @@ impl NameServer {
     }
 
     /// Runs until `stop` is cancelled. Containers are configured to use the server only once it listens.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self, checks: NodeChecks, stop: CancellationToken) {
         let mut trouble = String::new();
         loop {
             match self.listen() {
                 Ok((address, server)) => {
                     tracing::info!(%address, "name server started");
+                    checks.set_name_server_error("");
                     self.runtime.resolve_with(ContainerResolver::Agent(address));
                     server.run(stop).await;
                     return;
@@ -81,6 +85,7 @@ impl NameServer {
                     if text != trouble {
                         let error = &error as &dyn std::error::Error;
                         tracing::warn!(error, "failed to start the name server; retrying");
+                        checks.set_name_server_error(&text);
                         trouble = text;
                     }
                 }

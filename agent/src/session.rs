@@ -19,9 +19,11 @@ use std::{
 
 use rand::RngExt;
 use skein_common::{ClusterId, NodeId, node::NodeDescription};
+use skein_os::systemd;
 use skein_proto::{ProtocolRange, convert::Hello};
 use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
+use tonic_types::StatusExt as _;
 
 pub(crate) use self::stream::SessionComponents;
 use self::{
@@ -36,6 +38,10 @@ use crate::{
 
 /// The timeout for querying the engine's version, which happens before each Hello until the version is known.
 const VERSION_LIMIT: Duration = Duration::from_secs(1);
+
+/// After this many rejections as a copy of a running node, the agent exits. It would otherwise take over the node as
+/// soon as the original reconnects. A single rejection can result from late messages of this agent's previous run.
+const DUPLICATE_REJECTIONS: u32 = 3;
 
 /// The node's identity and settings, as a session needs them.
 pub(crate) struct SessionConfig {
@@ -92,6 +98,7 @@ impl Session {
     async fn sessions(&mut self) {
         // If a Hello omitted running instances, the masters would replace them.
         let mut holdings = self.parts.worker.holdings();
+        let mut duplicates = 0;
         while holdings.wait_for(|holdings| holdings.complete).await.is_ok() {
             // The masters take a Hello to mean that the node can run instances, so wait for the engine. An existing
             // session stays open and reports an unresponsive engine.
@@ -103,7 +110,16 @@ impl Session {
                 time::sleep(wait).await;
             }
             let end = self.session(&address).await;
-            self.connection.send_if_modified(|connection| connection.leader.take().is_some());
+            let was_connected =
+                self.connection.send_if_modified(|connection| connection.leader.take().is_some());
+            if was_connected {
+                duplicates = 0;
+            }
+            if !matches!(&end, DisconnectReason::Redirected { leader, .. } if !leader.is_empty()) {
+                systemd::status(&format!("not connected: {address}: {}", format_error_chain(&end)));
+            } else if was_connected {
+                systemd::status("not connected: the leader has changed");
+            }
             match &end {
                 DisconnectReason::Redirected { leader, masters } => {
                     self.dialer.redirected(leader, masters.clone());
@@ -113,6 +129,15 @@ impl Session {
                 DisconnectReason::Credentials(error @ CredentialsError::Token(_)) => {
                     let _is_first = self.refusal.set(error.to_string());
                     return;
+                }
+                DisconnectReason::Refused(status) if is_duplicate(status) => {
+                    duplicates += 1;
+                    if duplicates == DUPLICATE_REJECTIONS {
+                        let _is_first = self.refusal.set(status.message().to_owned());
+                        return;
+                    }
+                    self.dialer.redirected(&address, Vec::new());
+                    continue;
                 }
                 DisconnectReason::Ending => return,
                 _ => self.dialer.failed(),
@@ -145,6 +170,7 @@ impl Session {
         };
         let welcome = stream.welcome();
         tracing::info!(leader = address, term = welcome.term, "connected to the leader");
+        systemd::status(&format!("{} at {address}", systemd::CONNECTED));
         self.condition.clear();
         self.dialer.welcomed(welcome.masters.clone());
         self.credentials.record_accepted_session(&welcome.masters, master.trust.successor());
@@ -248,6 +274,10 @@ impl Session {
         }
         self.condition = condition;
     }
+}
+
+fn is_duplicate(status: &tonic::Status) -> bool {
+    status.get_details_error_info().is_some_and(|info| info.reason == "DUPLICATE_NODE")
 }
 
 /// Formats an error and its causes on one line.

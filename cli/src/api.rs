@@ -80,6 +80,7 @@ macro_rules! pages {
 
 mod backups;
 mod keys;
+mod machines;
 mod owners;
 mod secrets;
 mod users;

@@ -14,11 +14,15 @@ pub mod config;
 mod container_stream;
 pub mod context;
 pub mod cp;
+pub mod doctor;
 pub mod events;
 pub mod exec;
 pub mod explain;
+pub mod init;
 pub mod instance;
 pub mod job;
+pub mod join;
+pub mod leave;
 pub mod login;
 pub mod logs;
 pub mod manual;
@@ -99,6 +103,10 @@ pub enum Command {
     Balance(balance::BalanceArgs),
     #[command(subcommand)]
     Autoscale(autoscale::AutoscaleCommand),
+    Init(init::InitArgs),
+    Join(join::JoinArgs),
+    Leave(leave::LeaveArgs),
+    Doctor(doctor::DoctorArgs),
     Up(up::UpArgs),
     Down(up::DownArgs),
     Login(login::LoginArgs),
@@ -162,6 +170,10 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         // These commands have already run, because they do not need a master.
         Command::Context(_)
         | Command::Logout(_)
+        | Command::Init(_)
+        | Command::Join(_)
+        | Command::Leave(_)
+        | Command::Doctor(_)
         | Command::Up(_)
         | Command::Down(_)
         | Command::Completions(_)

@@ -27,6 +27,8 @@ pub enum Failure {
     File(Vec<Diagnostic>),
     /// No master responded.
     Unreachable(Vec<FailedMasterAttempt>),
+    /// No master responded at the addresses in a join token.
+    JoinUnreachable(Vec<FailedMasterAttempt>),
     /// The master that responded does not belong to a cluster yet.
     NotFormed { address: String, name: String },
     /// Masters responded, but none could complete the request within the timeout.
@@ -245,10 +247,15 @@ impl fmt::Display for Failure {
                 let lines: Vec<String> = found.iter().map(ToString::to_string).collect();
                 f.write_str(&lines.join("\n"))
             }
-            Self::Unreachable(attempts) => {
+            Self::Unreachable(attempts) | Self::JoinUnreachable(attempts) => {
                 f.write_str("no master is reachable")?;
                 for attempt in attempts {
                     write!(f, "\n  {attempt}")?;
+                }
+                if matches!(self, Self::JoinUnreachable(_)) {
+                    return f.write_str(
+                        "\nnext: run skein doctor on a master, and check that no firewall blocks this port",
+                    );
                 }
                 f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \
                     context --help")
@@ -292,7 +299,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) | Self::File(_) => EXIT_USAGE,
-            Self::Unreachable(_) => EXIT_UNREACHABLE,
+            Self::Unreachable(_) | Self::JoinUnreachable(_) => EXIT_UNREACHABLE,
             Self::NotConverged(_) => EXIT_NOT_CONVERGED,
             Self::Changes => EXIT_CHANGES,
             Self::Command(code) => *code,

@@ -17,6 +17,7 @@ mod docker_compat;
 mod failure;
 mod files;
 mod formation;
+mod host;
 mod live;
 mod masters;
 mod names;

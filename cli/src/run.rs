@@ -8,11 +8,13 @@ use crate::{
     api::ApiClient,
     app::App,
     args::{Cli, GlobalOptions, OVERVIEW},
-    command::{self, Command, cluster, completions, context, login, manual, simulate, up},
+    command::{
+        self, Command, cluster, completions, context, doctor, init, join, leave, login, manual, simulate, up,
+    },
     contexts, docker_compat,
     failure::{EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
     formation,
-    masters::FailoverClient,
+    masters::{FailoverClient, NoticeCallback},
     target,
     terminal::Terminal,
 };
@@ -59,10 +61,21 @@ pub async fn run() -> u8 {
             finish(ended, &terminal)
         }
         Command::Down(args) => finish(up::down(&terminal, &environment, &args).await, &terminal),
+        Command::Init(args) => {
+            finish(Box::pin(init::run(&terminal, cli.global.timeout, &args.machine)).await, &terminal)
+        }
+        Command::Join(args) => {
+            finish(Box::pin(join::run(&terminal, cli.global.timeout, &args)).await, &terminal)
+        }
         command => {
             let terminal = Rc::new(terminal);
             match connect(&cli.global, &command, environment, &terminal) {
-                Ok(app) => with_cluster(&app, command).await,
+                Ok(app) => match command {
+                    // These also work when the cluster is unreachable or not formed.
+                    Command::Leave(args) => finish(Box::pin(leave::run(app, &args)).await, &terminal),
+                    Command::Doctor(_) => finish(Box::pin(doctor::run(&app)).await, &terminal),
+                    command => with_cluster(&app, command).await,
+                },
                 Err(failure) => finish(Err(failure), &terminal),
             }
         }
@@ -147,7 +160,12 @@ fn connect(
     };
     let speaker = Rc::clone(terminal);
     let notice = Box::new(move |text: &str| speaker.note(&format!("skein: {text}")));
-    let masters = FailoverClient::new(target.addresses, target.access, global.timeout, notice);
+    let (timeout, notice): (_, NoticeCallback) = match command {
+        Command::Doctor(_) => (global.timeout.min(doctor::CALL_TIMEOUT), Box::new(|_| {})),
+        Command::Leave(_) => (global.timeout, Box::new(|_| {})),
+        _ => (global.timeout, notice),
+    };
+    let masters = FailoverClient::new(target.addresses, target.access, timeout, notice);
     let api = ApiClient::new(masters, global.stale);
     let context = global.context.clone();
     let folder = env::current_dir().unwrap_or_default();

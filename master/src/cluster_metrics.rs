@@ -44,7 +44,7 @@ impl ClusterMetrics {
     #[must_use]
     pub fn samples(&self, now: Timestamp) -> Vec<Sample> {
         let state = self.store.snapshot();
-        let Measurements { usage, load, history } = &self.measurements;
+        let Measurements { usage, load, conditions, history } = &self.measurements;
         let recent = load.recent(load::KEEP);
         let load =
             LoadSums::of(recent.iter().map(|(node, reports)| (*node, reports.iter().map(AsRef::as_ref))));
@@ -58,6 +58,7 @@ impl ClusterMetrics {
             load: &load,
             sessions: &self.sessions.nodes(),
             held: &self.heard.held(),
+            degraded: &conditions.degraded(&state),
             tally: &tally,
             planner: &history.planner.read(),
             series: history.facts(),

@@ -241,11 +241,12 @@ impl MasterInvocation {
                 return Err(settings::write_manual(CommandLine::command(), folder));
             }
         };
+        let file = run.config.clone();
         let settings = match run.config {
             Some(file) => run.settings.or(settings::read(file)?),
             None => run.settings,
         };
-        settings.check().map(|config| Self::Run(Box::new(config)))
+        settings.check().map(|config| Self::Run(Box::new(config))).map_err(|error| error.with_file(file))
     }
 }
 
@@ -381,7 +382,8 @@ impl Settings {
         });
         if create && (join.is_some() || self.insecure == Some(true)) {
             wrong.push(
-                "new: cannot be combined with --join or --insecure, because it creates a secured cluster"
+                "new: creates a secured cluster, so it cannot be combined with `join` or `insecure`; to join a \
+                 cluster, remove `new`"
                     .to_owned(),
             );
         }

@@ -21,6 +21,7 @@ pub mod leadership;
 pub mod listener;
 pub mod load;
 pub mod measurements;
+pub mod node_conditions;
 pub mod notify;
 pub mod outbox;
 pub mod pool_join_tokens;

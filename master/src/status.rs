@@ -149,6 +149,11 @@ pub enum SessionError {
     OtherCluster { ours: String, theirs: String },
     #[error("incarnation {theirs} is older than {known}: another agent with this node id has started since")]
     OldIncarnation { theirs: u64, known: u64 },
+    #[error(
+        "another machine is running with a copy of this agent's data directory, as after cloning a VM: on the \
+         copy, run skein leave --force, then skein join"
+    )]
+    DuplicateNode,
     #[error("the agent has seen a leader in term {theirs}, which is later than {ours}")]
     OldTerm { theirs: u64, ours: u64 },
     #[error("a newer session for this node took over")]
@@ -433,6 +438,7 @@ fn session(error: &SessionError) -> ErrorParts {
         SessionError::OtherProtocol { .. } => (Code::FailedPrecondition, "OTHER_PROTOCOL"),
         SessionError::OtherCluster { .. } => (Code::FailedPrecondition, "OTHER_CLUSTER"),
         SessionError::OldIncarnation { .. } => (Code::FailedPrecondition, "OLD_INCARNATION"),
+        SessionError::DuplicateNode => (Code::FailedPrecondition, "DUPLICATE_NODE"),
         SessionError::OldTerm { .. } => (Code::Unavailable, "OLD_TERM"),
         SessionError::Replaced => (Code::Aborted, "SESSION_REPLACED"),
         SessionError::NodeRemoved => (Code::NotFound, "NODE_REMOVED"),

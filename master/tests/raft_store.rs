@@ -260,7 +260,7 @@ async fn conflicting_member_addresses_are_rejected() {
     let mut moved = cluster.member(1);
     moved.cluster_address = "127.0.0.1:1".to_owned();
     let refused = cluster.store(0).add_master(moved).await.unwrap_err().to_string();
-    assert!(refused.contains("remove it first"), "{refused}");
+    assert!(refused.contains("give the new master another name"), "{refused}");
     let mut known = cluster.member(1);
     known.api_address = "127.0.0.1:4711".to_owned();
     cluster.store(0).add_master(known).await.unwrap();

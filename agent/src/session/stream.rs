@@ -33,6 +33,7 @@ use crate::{
     credentials::CredentialsError,
     exec::ExecServer,
     logs::LogPusher,
+    node_checks::NodeChecks,
     usage::UsageReport,
     volume_tasks::VolumeTaskServer,
     worker::{JoinError, WorkerHandle},
@@ -105,6 +106,7 @@ pub(crate) struct SessionComponents {
     pub(crate) worker: WorkerHandle,
     /// Whether the container engine is responsive.
     pub(crate) engine: watch::Receiver<bool>,
+    pub(crate) checks: NodeChecks,
     pub(crate) usage: watch::Receiver<UsageReport>,
     /// The term of the last leader that received the usage history.
     pub(crate) heard: Option<u64>,
@@ -390,9 +392,10 @@ impl SessionLoop<'_> {
         let balancer = self.parts.balancer.as_ref();
         let load = balancer.map(|balancer| (&balancer.meter().report(now())).into());
         let engine_silent = !*self.parts.engine.borrow();
+        let checks = Some(self.parts.checks.report());
         let usage = &mut self.parts.usage;
         if !usage.has_changed().unwrap_or(false) {
-            return v1::Heartbeat { load, engine_silent, ..v1::Heartbeat::default() };
+            return v1::Heartbeat { load, engine_silent, checks, ..v1::Heartbeat::default() };
         }
         let usage = usage.borrow_and_update();
         v1::Heartbeat {
@@ -400,12 +403,17 @@ impl SessionLoop<'_> {
             instances: usage.instances.iter().map(v1::InstanceUsage::from).collect(),
             load,
             engine_silent,
+            checks,
         }
     }
 
     async fn receive(&mut self, wire: v1::SessionResponse) -> Result<(), DisconnectReason> {
         match wire.message.ok_or(InvalidMessage::Missing { field: "message" })? {
-            Message::Heartbeat(v1::HeartbeatAnswer { term }) => self.check_term(term),
+            Message::Heartbeat(v1::HeartbeatAnswer { term, probes }) => {
+                self.check_term(term)?;
+                self.parts.checks.request_probes(probes);
+                Ok(())
+            }
             Message::Set(part) => match self.sets.take(part) {
                 Some(set) => self.assign(set.try_into()?).await,
                 None => Ok(()),

@@ -120,6 +120,13 @@ impl JoinService for MockKeyRegistry {
         })
     }
 
+    async fn check_join(
+        &self,
+        _: Request<v1::CheckJoinRequest>,
+    ) -> Result<Response<v1::CheckJoinResponse>, Status> {
+        Err(Status::unimplemented("agents do not call it"))
+    }
+
     async fn join_master(
         &self,
         _: Request<v1::JoinMasterRequest>,

@@ -146,7 +146,12 @@ async fn new_leader_receives_the_usage_history() {
                 break host.at;
             }
             Some(_) => {
-                session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 3 })).await;
+                session
+                    .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer {
+                        term: 3,
+                        probes: Vec::new(),
+                    }))
+                    .await;
             }
             None => panic!("the session ended before anything was measured"),
         }
@@ -158,7 +163,12 @@ async fn new_leader_receives_the_usage_history() {
         match session.next().await {
             Some(session_request::Message::History(history)) => break history,
             Some(_) => {
-                session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 4 })).await;
+                session
+                    .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer {
+                        term: 4,
+                        probes: Vec::new(),
+                    }))
+                    .await;
             }
             None => panic!("the session ended before the past was told"),
         }
@@ -234,7 +244,9 @@ async fn deposed_leader_is_rejected() {
 
     // A session must keep the same term.
     session.welcome(6, CALM).await;
-    session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 5 })).await;
+    session
+        .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 5, probes: Vec::new() }))
+        .await;
     session.wait_ended().await;
     let (_, hello) = master.accept_hello().await;
     assert_eq!(hello.term, 6);
@@ -272,7 +284,9 @@ async fn session_closes_when_the_master_misses_heartbeats() {
     for _ in 0..5 {
         // Skip any other messages.
         while !matches!(session.next().await.expect("a heartbeat"), session_request::Message::Heartbeat(_)) {}
-        session.send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 1 })).await;
+        session
+            .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer { term: 1, probes: Vec::new() }))
+            .await;
     }
     // The master stops responding.
     session.wait_ended().await;

@@ -356,6 +356,7 @@ pub fn config(masters: &[&MockMasterHandle], folder: &Path) -> AgentConfig {
         generic: Vec::new(),
         proxy: None,
         names: None,
+        peer_probes: false,
         metrics: None,
         access_log: None,
         image_disk_limit: None,

@@ -7,6 +7,7 @@ pub mod access;
 pub mod alert;
 pub mod backup;
 pub mod chart;
+pub mod check;
 pub mod config;
 pub mod event;
 pub mod instance;

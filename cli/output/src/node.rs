@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_proto::v1::{Liveness, Node, NodeDescription};
+use skein_proto::v1::{Liveness, Node, NodeCondition, NodeDescription};
 
 use super::{Column, TableRow, column, json, text, wide};
 
@@ -56,6 +56,40 @@ impl TableRow for Node {
 
     fn json(&self) -> Value {
         json::of_message("Node", self)
+    }
+}
+
+/// A node with the conditions that the leader reports for it.
+pub struct NodeWithConditions {
+    pub node: Node,
+    pub conditions: Vec<NodeCondition>,
+}
+
+impl TableRow for NodeWithConditions {
+    const COLUMNS: &'static [Column] = Node::COLUMNS;
+
+    fn cells(&self, now: Timestamp) -> Vec<String> {
+        let mut cells = self.node.cells(now);
+        if let (Liveness::Ready, [_name, _id, state, .., message]) = (self.node.liveness(), &mut cells[..]) {
+            if self.conditions.iter().any(|condition| condition.breaks_traffic) {
+                *state = "degraded".to_owned();
+            }
+            *message = self.conditions.iter().map(|one| one.message.as_str()).collect::<Vec<_>>().join("; ");
+        }
+        cells
+    }
+
+    fn name(&self) -> String {
+        self.node.name()
+    }
+
+    fn json(&self) -> Value {
+        let mut node = self.node.json();
+        if !self.conditions.is_empty() {
+            node["conditions"] =
+                self.conditions.iter().map(|one| json::of_message("NodeCondition", one)).collect();
+        }
+        node
     }
 }
 

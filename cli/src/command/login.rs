@@ -64,7 +64,7 @@ impl LoginArgs {
             TokenPurpose::Join => {
                 return Err(Failure::Usage(
                     "this is a join token, which adds a machine to the cluster\n\
-                     next: skein-agent run --join skj_...@HOST:PORT"
+                     next: skein join skj_...@HOST:PORT"
                         .to_owned(),
                 ));
             }
@@ -205,7 +205,7 @@ mod tests {
         for (typed, said) in [
             (login.clone(), "this is not a complete login"),
             (format!("{}@m1", &login[..70]), "incomplete token"),
-            (format!("{}@m1", text(TokenPurpose::Join)), "skein-agent run --join"),
+            (format!("{}@m1", text(TokenPurpose::Join)), "skein join"),
             (format!("{}@m1", text(TokenPurpose::Api)), "SKEIN_TOKEN"),
             (format!("{login}@"), "HOST:PORT"),
             ("registry.example".to_owned(), "docker login"),

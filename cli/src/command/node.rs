@@ -38,7 +38,8 @@ Examples:
   skein node ls -o wide          also show platform, versions and labels
   skein node ls --watch
 
-CPU and MEMORY show reserved / allocatable resources."
+CPU and MEMORY show reserved / allocatable resources.
+A degraded node is up, but some of its traffic fails; skein doctor shows how to fix it."
 )]
 pub struct LsArgs {
     /// Watch for changes and update the list
@@ -176,7 +177,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             live::list(app, args.watch, RefreshTrigger::Nodes, || async {
                 let mut nodes = app.api.nodes().await?;
                 nodes.sort_by(|a, b| name(a).cmp(name(b)));
-                Ok(nodes)
+                Ok(app.api.with_conditions(nodes).await)
             })
             .await
         }
@@ -191,7 +192,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
         }
         NodeCommand::Inspect(args) => {
             let found = each(app, &args.nodes, |node| async move { app.api.node(&node).await }).await?;
-            match found.as_slice() {
+            match app.api.with_conditions(found).await.as_slice() {
                 [node] => app.print_one(node),
                 nodes => app.print_list(nodes),
             }

@@ -164,18 +164,8 @@ async fn new_tokens_are_printed_with_the_command_that_uses_them() {
              SKEIN_CLUSTER_PIN=0707\n",
         ),
         ("token create anna -o name", "skt_1\n", ""),
-        (
-            "cluster join-token node --node n4 --uses 1 -q",
-            "skein-agent run --name n4 --join skj_1@m1:7070,m2:7070 --advertise-address ADDRESS --data-dir \
-             /var/lib/skein/agent\n",
-            "",
-        ),
-        (
-            "cluster join-token master -q",
-            "skein-master run --name NAME --address ADDRESS --join skj_1@m1:7070,m2:7070 --data-dir \
-             /var/lib/skein/master\n",
-            "",
-        ),
+        ("cluster join-token node --node n4 --uses 1 -q", "skein join skj_1@m1:7070,m2:7070\n", ""),
+        ("cluster join-token master -q", "skein join skj_1@m1:7070,m2:7070\n", ""),
         ("token rm 00070e151c23", "00070e151c23 removed\n", ""),
         ("user rm anna", "anna removed\n", ""),
     ] {

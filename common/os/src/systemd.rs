@@ -39,6 +39,17 @@ pub fn ready() {
     }
 }
 
+/// How an agent's status starts while it has a session. `skein join` and `skein doctor` read it.
+pub const CONNECTED: &str = "connected to the leader";
+
+/// Sets the line that `systemctl status` shows. Failures are ignored, because the log has the same information.
+pub fn status(text: &str) {
+    if let Some(manager) = ServiceManager::of_process() {
+        // A line break would start another assignment.
+        let _ = manager.send(&format!("STATUS={}", text.replace(char::is_control, " ")), &[]);
+    }
+}
+
 /// The service manager that started this process.
 #[derive(Debug, Clone)]
 pub struct ServiceManager {

@@ -214,11 +214,14 @@ fn open_files(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     std::fs::create_dir_all(folder).map_err(unusable)?;
     // Open the log first, because that locks the directory.
     let (log, closed) = LogStore::open(&folder.join("log"), options.log, options.fatal.clone())?;
-    let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
     let snapshots = SnapshotDirectory::open(&folder.join("snapshots"))?;
     let (machine, published) = StateMachine::open(snapshots.clone(), options.fatal.clone())?;
     // A vote also counts as data: a master that voted during bootstrap may have no entries yet.
     let has_data = log.reader().term_and_next_index() != (0, 0) || published.applied.borrow().0 > 0;
+    if !has_data {
+        Identity::discard_if_renamed(folder, &options.me.name)?;
+    }
+    let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
     let is_copy = has_data && directory_stamp::is_copy(folder).map_err(unusable)?;
     let admission = ConsensusAdmission::new(has_data && !is_copy, !options.initial_masters.is_empty());
     Ok(OpenedStorage { log, closed, identity, snapshots, machine, published, admission, is_copy })

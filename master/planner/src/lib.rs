@@ -12,6 +12,7 @@ pub mod node_pools;
 pub mod orchestrator;
 #[cfg(test)]
 mod properties;
+pub mod reachability;
 pub mod scheduler;
 pub mod spec_warnings;
 #[cfg(any(test, feature = "testing"))]

@@ -59,6 +59,36 @@ impl Api {
 
 #[tonic::async_trait]
 impl JoinService for Api {
+    async fn check_join(&self, request: Request<v1::CheckJoinRequest>) -> RpcResult<v1::CheckJoinResponse> {
+        self.cluster_key()?;
+        let v1::CheckJoinRequest { token: text, name } = request.into_inner();
+        let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();
+        self.holds_in_latest_state(|state| state.access().tokens.contains_key(&digest)).await;
+        let (state, now) = (self.store.snapshot(), self.store.now());
+        let mut response =
+            v1::CheckJoinResponse { name, now: Some(timestamp_to_wire(now)), ..Default::default() };
+        let valid = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
+        match valid.map(|token| &token.kind) {
+            Some(TokenKind::Master) => {
+                response.set_kind(v1::TokenKind::Master);
+                let members = self.store.status().members.into_iter();
+                response.masters = members.map(|member| (member.name, member.cluster_address)).collect();
+            }
+            Some(TokenKind::Node { name, .. }) => {
+                response.set_kind(v1::TokenKind::Node);
+                if !name.is_empty() {
+                    response.name.clone_from(name);
+                }
+            }
+            _ => return Err(CallError::from(AccessError::InvalidToken).into()),
+        }
+        if let Some(node) = state.node_by_name(&response.name) {
+            (response.node_id, response.node_address) =
+                (node.id.to_string(), node.description.address.clone());
+        }
+        Ok(Response::new(response))
+    }
+
     async fn join_node(&self, request: Request<v1::JoinNodeRequest>) -> RpcResult<v1::JoinNodeResponse> {
         self.cluster_key()?;
         let key = match request.extensions().get::<Peer>().map(|peer| peer.kind) {

@@ -10,11 +10,12 @@ use skein_master_state::{
     command::Precondition,
     state::{NodeOccupancy, StateChange, volume},
 };
-use skein_proto::v1::{self, node_service_server::NodeService};
+use skein_proto::v1::{self, node_service_client::NodeServiceClient, node_service_server::NodeService};
 use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult, decode,
+    forward_to_leader::ServedBy,
     page::PageRequest,
     read, view,
     watch::{SnapshotObjects, Topic, change_type},
@@ -43,6 +44,21 @@ impl NodeService for Api {
             next_page_token: page.next_token,
             revision: state.revision().0,
         }))
+    }
+
+    async fn list_node_conditions(
+        &self,
+        request: Request<v1::ListNodeConditionsRequest>,
+    ) -> RpcResult<v1::ListNodeConditionsResponse> {
+        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
+            NodeServiceClient::new(leader).list_node_conditions(request).await
+        });
+        Ok(match answer.await? {
+            ServedBy::There(answer) => answer,
+            ServedBy::Here(leader) => {
+                Response::new(leader.measurements.conditions.list(&self.store.snapshot()))
+            }
+        })
     }
 
     async fn update_node(

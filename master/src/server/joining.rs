@@ -11,6 +11,7 @@ use std::{
 };
 
 use skein_master_consensus::store::MemberNode;
+use skein_os::systemd;
 use skein_proto::v1::{
     self, cluster_service_client::ClusterServiceClient, join_service_client::JoinServiceClient,
 };
@@ -218,11 +219,13 @@ pub(super) async fn request_membership(me: MemberNode, others: Vec<String>, trus
             match added {
                 Ok(_) => {
                     tracing::info!("this master has joined the cluster");
+                    systemd::status("");
                     return;
                 }
                 Err(status) if said != status.message() => {
                     said = status.message().to_owned();
                     tracing::info!(reason = said, "not a member of the cluster yet; retrying");
+                    systemd::status(&format!("not a member of the cluster: {said}"));
                 }
                 Err(_) => {}
             }

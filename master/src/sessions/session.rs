@@ -128,6 +128,11 @@ pub async fn serve(
     if let Some(node) = node.filter(|node| *node != hello.node_id) {
         return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
     }
+    let heartbeat = context.liveness.heartbeat(context.store.snapshot().node_count());
+    let conditions = &context.receivers.measurements.conditions;
+    if conditions.detect_duplicate(hello.node_id, hello.incarnation, heartbeat).await {
+        return Err(SessionError::DuplicateNode.into());
+    }
     register(&context, &hello).await?;
     let mut session = Session::enter(context, outbox, &hello)?;
     session.open(hello).await?;
@@ -405,7 +410,11 @@ impl<'a> Session<'a> {
                 &self.context.store.snapshot(),
             );
         }
-        self.send(Message::Heartbeat(v1::HeartbeatAnswer { term: self.context.term })).await
+        let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.entry.mailbox.incarnation));
+        let record =
+            |checks| self.entry.measurements.conditions.record(agent, checks, &store.snapshot(), store.now());
+        let probes = wire.checks.as_ref().map(record).unwrap_or_default();
+        self.send(Message::Heartbeat(v1::HeartbeatAnswer { term: self.context.term, probes })).await
     }
 
     /// Stores what the agent measured before this master became the leader.

@@ -185,6 +185,7 @@ impl AgentMachine {
             generic: Vec::new(),
             proxy: None,
             names: None,
+            peer_probes: false,
             metrics: None,
             access_log: None,
             image_disk_limit: None,

@@ -29,6 +29,7 @@ mod routes;
 #[path = "../../../agent/volumes/tests/process/s3_server.rs"]
 mod s3_server;
 mod security;
+mod setup;
 mod stack;
 mod transition;
 mod up;
@@ -97,12 +98,14 @@ fn main() -> ExitCode {
         security::roles_are_enforced_and_calls_are_audited,
         security::standard_clients_need_only_the_certificate_and_a_token,
         security::killed_processes_rejoin_but_a_removed_node_needs_a_new_token,
+        setup::three_installs_one_init_and_two_joins_form_a_cluster,
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         transition::tls_migration_and_key_rotation_work_under_traffic,
         up::up_starts_a_secured_cluster_and_down_stops_it,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ];
     tests.extend(tests![packages::lintian_accepts_the_package].into_iter().map(slow));
+    tests.extend(tests![setup::setup_mistakes_are_rejected_or_explained].into_iter().map(slow));
     for case in ChaosCase::value_variants().iter().copied() {
         for seed in chaos::SEEDS {
             let name = format!("chaos::{case}::seed_{seed}");

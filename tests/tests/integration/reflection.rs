@@ -232,6 +232,7 @@ async fn nodes(caller: &mut CoverageClient) -> Result<()> {
         .all_see(vec![
             ("NodeService/GetNode", json!({ "node": "n1" }), json!({ "node": named })),
             ("NodeService/ListNodes", json!({}), json!({ "nodes": [named] })),
+            ("NodeService/ListNodeConditions", json!({}), json!({ "conditions": null })),
             ("NodeService/WatchNodes", json!({}), json!({ "snapshot": {} })),
         ])
         .await?;

@@ -1,10 +1,10 @@
 //! `skein cluster join-token`: prints the command that starts a new node or master.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use skein_proto::{
     convert::duration_to_wire,
-    v1::{CreateTokenRequest, TokenKind},
+    v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
 };
 
 use crate::{app::App, command::token::print_new, failure::Failure};
@@ -16,7 +16,7 @@ pub enum JoinTokenCommand {
     Master(MasterArgs),
 }
 
-/// Print the command that starts the agent on a new node
+/// Print the command that joins a new node
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -35,7 +35,7 @@ pub struct NodeArgs {
     pub valid_for: Option<Duration>,
 }
 
-/// Print the command that starts a new master
+/// Print the command that joins a new master
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein cluster join-token master")]
 pub struct MasterArgs {
@@ -50,17 +50,15 @@ pub async fn run(app: &App, args: JoinTokenCommand) -> Result<(), Failure> {
     let valid_for = |duration: Option<Duration>| duration.map(duration_to_wire);
     match args {
         JoinTokenCommand::Node(NodeArgs { uses, node, valid_for: life }) => {
-            let node = node.unwrap_or_default();
             let request = CreateTokenRequest {
                 kind: TokenKind::Node.into(),
                 uses: uses.unwrap_or_default(),
-                node_name: node.clone(),
+                node_name: node.unwrap_or_default(),
                 valid_for: valid_for(life),
                 ..Default::default()
             };
             let created = app.api.create_token(request).await?;
-            let about = "run this on the new node, replacing ADDRESS with the address that other nodes use to reach it";
-            print_new(app, &created, about, |token| node_line(token, &node))
+            print_command(app, &created, "node")
         }
         JoinTokenCommand::Master(MasterArgs { valid_for: life }) => {
             let request = CreateTokenRequest {
@@ -69,20 +67,20 @@ pub async fn run(app: &App, args: JoinTokenCommand) -> Result<(), Failure> {
                 ..Default::default()
             };
             let created = app.api.create_token(request).await?;
-            let about = "run this on the new master, replacing NAME with its name and ADDRESS with the address that \
-                 others use to reach it";
-            print_new(app, &created, about, master_line)
+            print_command(app, &created, "master")
         }
     }
 }
 
-fn node_line(token: &str, name: &str) -> String {
-    let name = if name.is_empty() { String::new() } else { format!("--name {name} ") };
-    format!(
-        "skein-agent run {name}--join {token} --advertise-address ADDRESS --data-dir /var/lib/skein/agent"
-    )
-}
-
-fn master_line(token: &str) -> String {
-    format!("skein-master run --name NAME --address ADDRESS --join {token} --data-dir /var/lib/skein/master")
+fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result<(), Failure> {
+    if let [only] = &created.api_addresses[..]
+        && only.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
+    {
+        app.terminal.note(&format!(
+            "warning: other machines cannot reach {only}; docs/install.md shows how to change the address"
+        ));
+    }
+    print_new(app, created, &format!("run this as root on the new {role}"), |token| {
+        format!("skein join {token}")
+    })
 }

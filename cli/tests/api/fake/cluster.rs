@@ -26,6 +26,13 @@ impl NodeService for FakeMasterServer {
         Ok(Response::new(v1::ListNodesResponse { nodes: world.nodes.clone(), ..Default::default() }))
     }
 
+    async fn list_node_conditions(
+        &self,
+        _: Request<v1::ListNodeConditionsRequest>,
+    ) -> FakeResult<v1::ListNodeConditionsResponse> {
+        Err(Status::unimplemented("as in version 0.2"))
+    }
+
     async fn update_node(
         &self,
         request: Request<v1::UpdateNodeRequest>,

@@ -1,9 +1,9 @@
 //! This member's identity: its name, its Raft ID, and the formation that it belongs to.
 //!
-//! Invariant: the identity is written once and never changes, with two exceptions. A member that is waiting to be added
-//! learns its formation on first contact, or from the initial masters that it is started with. A recovered master gets
-//! a new formation (`recover.rs`). Peers from another formation are rejected, so a mistyped address in a flag cannot
-//! merge two clusters.
+//! Invariant: the identity is written once and never changes, with three exceptions. A member without Raft data can be
+//! renamed. A member that is waiting to be added learns its formation on first contact, or from the initial masters
+//! that it is started with. A recovered master gets a new formation (`recover.rs`). Peers from another formation are
+//! rejected, so a mistyped address in a flag cannot merge two clusters.
 //!
 //! The formation is distinct from the cluster id in labels (`ClusterId`), which is part of the replicated state.
 
@@ -110,6 +110,16 @@ impl Identity {
             write(folder, &stored).map_err(|source| IdentityError::Io { file, source })?;
         }
         Ok(Self::new(folder, stored))
+    }
+
+    /// Discards an identity with another name. Only for a master without a vote or a log, which has promised nothing
+    /// under that name.
+    pub fn discard_if_renamed(folder: &Path, name: &str) -> Result<(), IdentityError> {
+        let file = folder.join(FILE);
+        if read(&file)?.is_some_and(|stored| stored.name != name) {
+            fs::remove_file(&file).map_err(|source| IdentityError::Io { file, source })?;
+        }
+        Ok(())
     }
 
     /// Reads the identity in `folder` without checking its name; `None` if there is none.

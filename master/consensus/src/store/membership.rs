@@ -235,7 +235,10 @@ impl StoreInner {
         );
         let name = &master.name;
         let refusal = if there.is_some() {
-            format!("{name} is already a member with different addresses: remove it first")
+            format!(
+                "{name} is already a member and is running at {}: give the new master another name",
+                known.cluster_address
+            )
         } else if here.is_none() {
             format!("{name} is unreachable at {}: start it there first", master.cluster_address)
         } else {

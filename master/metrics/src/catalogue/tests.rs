@@ -213,6 +213,7 @@ fn samples() -> Vec<Sample> {
         load: &load,
         sessions: &BTreeSet::from([node]),
         held: &BTreeSet::new(),
+        degraded: &BTreeSet::new(),
         tally: &tally,
         planner: &planner,
         series: StoreFacts::default(),

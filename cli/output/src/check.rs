@@ -1,0 +1,78 @@
+//! The results of `skein doctor`.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+use skein_common::Timestamp;
+
+use super::{Column, TableRow, column, text};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckStatus {
+    Ok,
+    Skipped,
+    Warning,
+    Failed,
+}
+
+#[derive(Debug, Clone)]
+pub struct CheckResult {
+    pub status: CheckStatus,
+    pub check: &'static str,
+    pub message: String,
+    pub remedy: String,
+}
+
+impl CheckStatus {
+    pub fn of(
+        self,
+        check: &'static str,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> CheckResult {
+        let remedy = if self == Self::Ok { String::new() } else { remedy.into() };
+        CheckResult { status: self, check, message: message.into(), remedy }
+    }
+
+    /// Returns this status if there is a problem, and otherwise `Ok`.
+    #[must_use]
+    pub const fn when(self, has_problem: bool) -> Self {
+        if has_problem { self } else { Self::Ok }
+    }
+
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Skipped => "skipped",
+            Self::Warning => "warning",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl fmt::Display for CheckResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:<9}{:<12}{}", self.status.word(), self.check, text::printable(&self.message))?;
+        if !self.remedy.is_empty() {
+            write!(f, "\n{:21}next: {}", "", text::printable(&self.remedy))?;
+        }
+        Ok(())
+    }
+}
+
+impl TableRow for CheckResult {
+    const COLUMNS: &'static [Column] =
+        &[column("STATUS"), column("CHECK"), column("MESSAGE"), column("REMEDY")];
+
+    fn cells(&self, _: Timestamp) -> Vec<String> {
+        vec![self.status.word().to_owned(), self.name(), self.message.clone(), self.remedy.clone()]
+    }
+
+    fn name(&self) -> String {
+        self.check.to_owned()
+    }
+
+    fn json(&self) -> Value {
+        json!({ "status": self.status.word(), "check": self.check, "message": self.message, "remedy": self.remedy })
+    }
+}

@@ -1,0 +1,39 @@
+//! API calls for joining machines and for their conditions.
+
+use std::{collections::HashMap, time::Duration};
+
+use skein_output::node::NodeWithConditions;
+use skein_proto::v1::{self, join_service_client::JoinServiceClient};
+use tokio::time::timeout;
+
+use super::{ApiClient, nodes};
+use crate::{failure::Failure, masters::RetrySafety};
+
+const CONDITIONS_WITHIN: Duration = Duration::from_secs(3);
+
+impl ApiClient {
+    pub async fn check_join(&self, token: String, name: String) -> Result<v1::CheckJoinResponse, Failure> {
+        let join = JoinServiceClient::new;
+        call!(self, RetrySafety::Read, join.check_join(v1::CheckJoinRequest { token, name }))
+    }
+
+    pub async fn node_conditions(&self) -> Result<v1::ListNodeConditionsResponse, Failure> {
+        call!(self, RetrySafety::Read, nodes.list_node_conditions(v1::ListNodeConditionsRequest {}))
+    }
+
+    /// Adds the conditions if they are available. Only a leader has them, and only since version 0.3.
+    pub async fn with_conditions(&self, nodes: Vec<v1::Node>) -> Vec<NodeWithConditions> {
+        let mut by_node: HashMap<_, Vec<_>> = HashMap::new();
+        if self.consistency != i32::from(v1::Consistency::Stale)
+            && let Ok(Ok(report)) = timeout(CONDITIONS_WITHIN, self.node_conditions()).await
+        {
+            for condition in report.conditions {
+                by_node.entry(condition.node_id.clone()).or_default().push(condition);
+            }
+        }
+        nodes
+            .into_iter()
+            .map(|node| NodeWithConditions { conditions: by_node.remove(&node.id).unwrap_or_default(), node })
+            .collect()
+    }
+}

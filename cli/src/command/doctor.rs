@@ -1,0 +1,219 @@
+//! `skein doctor`: checks this machine and the cluster, and prints how to fix each problem.
+//!
+//! Invariant: it changes nothing, and a check that could not run is reported as skipped, never as passed.
+
+use std::{collections::HashMap, time::Duration};
+
+use skein_output::{
+    OutputFormat,
+    check::{
+        CheckResult,
+        CheckStatus::{self, Failed, Skipped, Warning},
+    },
+    node::name,
+    text,
+};
+use skein_proto::v1::{GetStatusResponse, Liveness, MemberRole, Node};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    app::App,
+    failure::Failure,
+    host::{
+        address,
+        checks::{self, MachineRoles},
+        name_check,
+        unit::{Installation, PackagedUnit},
+    },
+    masters::DEFAULT_PORT,
+};
+
+/// The timeout of API calls. A diagnosis should not wait long for a cluster that is down.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Enough for the nodes of a small new cluster to probe each other.
+const PROBES_WITHIN: Duration = Duration::from_secs(20);
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// Check this machine and the cluster, and show how to fix problems
+///
+/// As root, checks Docker, disk space, file limits, the clock, the firewall, the systemd units and name resolution in
+/// containers. On a master or with a login, also checks the masters, the nodes and the connections between them. Exits
+/// with code 1 if a check fails; warnings do not affect the exit code.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein doctor\n  skein doctor -o json")]
+pub struct DoctorArgs {}
+
+/// # Errors
+/// When a check fails.
+pub async fn run(app: &App) -> Result<(), Failure> {
+    let is_text = matches!(app.format, OutputFormat::Table | OutputFormat::Wide);
+    let print = |results: &[CheckResult]| {
+        let is_shown = |result: &&CheckResult| {
+            is_text && (!app.terminal.quiet || matches!(result.status, Warning | Failed))
+        };
+        results.iter().filter(is_shown).try_for_each(|result| app.report(&format!("{result}\n")))
+    };
+    let mut results = machine().await;
+    print(&results)?;
+    let printed = results.len();
+    if let Err(failure) = cluster(app, &mut results).await {
+        let is_default = app.api.masters.addresses() == [format!("127.0.0.1:{DEFAULT_PORT}")];
+        let checked_machine = results.iter().any(|result| result.status != Skipped);
+        let text = failure.to_string();
+        let (cause, next) = text.split_once("\nnext: ").unwrap_or((&text, ""));
+        results.push(if is_default && checked_machine && matches!(failure, Failure::Unreachable(_)) {
+            Skipped.of(
+                "cluster",
+                "no master runs here, and you are not logged in",
+                "run skein doctor on a master",
+            )
+        } else {
+            Failed.of("cluster", cause.replace("\n ", ":"), next)
+        });
+    }
+    print(&results[printed..])?;
+    if !is_text {
+        app.print_list(&results)?;
+    }
+    match results.iter().filter(|result| result.status == Failed).count() {
+        0 => Ok(()),
+        count => Err(Failure::Failed(format!("{} failed", text::count(count, "check")))),
+    }
+}
+
+async fn machine() -> Vec<CheckResult> {
+    if !Installation::exists() {
+        return vec![Skipped.of("machine", "the Skein package is not installed here", "")];
+    }
+    if !rustix::process::geteuid().is_root() {
+        return vec![Skipped.of("machine", "checking this machine requires root", "sudo skein doctor")];
+    }
+    let host = match Installation::read() {
+        Ok(host) => host,
+        Err(failure) => return vec![Failed.of("settings", failure.to_string(), "correct the file")],
+    };
+    let is_enabled = |unit: &PackagedUnit| unit.property("UnitFileState") == "enabled";
+    let roles = MachineRoles {
+        master: host.has_master() || is_enabled(&host.master),
+        node: host.has_node() || is_enabled(&host.agent),
+    };
+    if !roles.master && !roles.node {
+        let mut results = checks::prerequisites(&host, MachineRoles { master: true, node: true }).await;
+        results.push(Skipped.of(
+            "units",
+            "this machine is not in a cluster",
+            "skein init, or skein join TOKEN",
+        ));
+        return results;
+    }
+    let mut results = checks::prerequisites(&host, roles).await;
+    for unit in roles.units(&host) {
+        let (name, status) = (&unit.name, unit.property("StatusText"));
+        results.push(if !unit.is_active() {
+            Failed.of(
+                "units",
+                format!("{name} is not running; it last logged: {}", unit.last_message()),
+                format!("fix the cause, if any, then run systemctl start {name}"),
+            )
+        } else if (*name == host.agent.name || !status.is_empty()) && !unit.is_connected() {
+            Failed.of("units", format!("{name}: {}", unit.last_message()), format!("journalctl -u {name}"))
+        } else if !is_enabled(unit) {
+            Warning.of("units", format!("{name} does not start at boot"), format!("systemctl enable {name}"))
+        } else {
+            CheckStatus::Ok.of("units", text::with_reason(&format!("{name} is running"), &status), "")
+        });
+    }
+    if roles.node {
+        results.push(name_check::check(&host).await);
+    }
+    results
+}
+
+async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failure> {
+    let status = app.api.status().await?;
+    results.extend(masters(&status).await);
+    let nodes = app.api.nodes().await?;
+    let (up, down): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.liveness() == Liveness::Ready);
+    let summary = format!("{} of {} up", up.len(), text::count(nodes.len(), "node"));
+    results.push(Warning.when(nodes.is_empty()).of("nodes", summary, "skein cluster join-token node"));
+    for node in down {
+        let remedy =
+            format!("run skein doctor on that machine; if it is gone, run skein node rm {}", name(node));
+        results.push(Failed.of("nodes", format!("{}: {}", name(node), node.liveness_reason), remedy));
+    }
+    conditions(app, &up, results).await
+}
+
+async fn masters(status: &GetStatusResponse) -> Vec<CheckResult> {
+    let voters = status.members.iter().filter(|member| member.role() == MemberRole::Voter).count();
+    let summary = format!(
+        "{}, tolerating {}",
+        text::count(voters, "voter"),
+        text::count(voters.saturating_sub(1) / 2, "failure")
+    );
+    let mut results = vec![if status.leader.is_empty() {
+        Failed.of(
+            "masters",
+            "there is no leader",
+            "start a majority of the masters, and allow port 7071 between them",
+        )
+    } else {
+        Warning.when(voters < 3).of("masters", summary, "run three masters: skein cluster join-token master")
+    }];
+    for member in &status.members {
+        let (name, at) = (&member.name, &member.api_address);
+        let connects = async || matches!(timeout(CALL_TIMEOUT, TcpStream::connect(at)).await, Ok(Ok(_)));
+        let misses_heartbeats = status.leader == status.name && member.round_trip.is_none();
+        if *name != status.name && (misses_heartbeats || !connects().await) {
+            results.push(Failed.of(
+                "masters",
+                format!("{name} at {at} is unreachable"),
+                "run skein doctor there, and allow ports 7070 and 7071",
+            ));
+        } else if member.role() != MemberRole::Voter {
+            results.push(Warning.of("masters", format!("{name} is not a voter yet"), "skein cluster status"));
+        } else if address::is_loopback(address::host_of(at)) {
+            results.push(Warning.of(
+                "masters",
+                format!("other machines cannot reach {name} at {at}"),
+                "change its address; see docs/install.md",
+            ));
+        }
+    }
+    results
+}
+
+async fn conditions(app: &App, nodes: &[&Node], results: &mut Vec<CheckResult>) -> Result<(), Failure> {
+    let started = Instant::now();
+    let report = loop {
+        let report = app.api.node_conditions().await?;
+        // A node that has just connected starts probing with its first heartbeat.
+        let expects_more = (report.probing_nodes as usize) < nodes.len() && started.elapsed() < CALL_TIMEOUT;
+        if (report.pending_nodes == 0 && !expects_more) || started.elapsed() >= PROBES_WITHIN {
+            break report;
+        }
+        sleep(POLL_EVERY).await;
+    };
+    let names: HashMap<_, _> = nodes.iter().map(|node| (&node.id, name(node))).collect();
+    for condition in &report.conditions {
+        let Some(name) = names.get(&condition.node_id) else { continue };
+        let status = if condition.breaks_traffic { Failed } else { Warning };
+        results.push(status.of("nodes", format!("{name}: {}", condition.message), &condition.remedy));
+    }
+    let finished = report.probing_nodes.saturating_sub(report.pending_nodes) as usize;
+    if finished < nodes.len() {
+        let message =
+            format!("only {finished} of {} have probed all others", text::count(nodes.len(), "node"));
+        results.push(Skipped.of(
+            "network",
+            message,
+            "retry later; agents before version 0.3 or with peer-probes off do not probe",
+        ));
+    } else if nodes.len() > 1 && !report.conditions.iter().any(|condition| condition.breaks_traffic) {
+        results.push(CheckStatus::Ok.of("network", "every node that is up reaches every other", ""));
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! `skein init`: makes this machine the first master and node of a new cluster.
+
+use std::time::Duration;
+
+use skein_proto::v1::{CreateTokenRequest, TokenKind};
+
+use crate::{
+    failure::Failure,
+    host::{
+        address,
+        checks::MachineRoles,
+        setup::{MachineArgs, MachineSetup, join_token},
+        unit::Installation,
+    },
+    terminal::Terminal,
+};
+
+/// Create a cluster with this machine as its first master and node
+///
+/// Checks the machine, writes the settings in /etc/skein, enables the systemd units, and waits until they are ready.
+/// Requires root and the Skein package. It is safe to repeat, and skein leave undoes it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein init
+  skein init --address 10.0.0.1     choose one of several addresses
+  skein init --master-only          do not run containers on this machine")]
+pub struct InitArgs {
+    #[command(flatten)]
+    pub machine: MachineArgs,
+}
+
+/// # Errors
+/// When a check fails, or the machine is not ready in time.
+pub async fn run(terminal: &Terminal, timeout: Duration, args: &MachineArgs) -> Result<(), Failure> {
+    let mut host = Installation::lock()?;
+    let is_new = !host.has_master();
+    if is_new && host.has_node() {
+        return Err(Failure::Usage(
+            "this machine is already a node of a cluster\n\
+             next: run skein join with a master token to make it a master there, or run skein leave first"
+                .to_owned(),
+        ));
+    }
+    let key = host.master.data_dir().join("cluster.key");
+    if !is_new && !key.exists() && !key.with_file_name("tls-only").exists() {
+        return Err(Failure::Usage(
+            "this machine is already a master of a plaintext cluster\nnext: skein cluster status".to_owned(),
+        ));
+    }
+    let name = args.name(&host)?;
+    let address = args.address(&host).map_or_else(|| address::choose(terminal), Ok)?;
+    let roles = MachineRoles { master: true, node: !args.master_only };
+    let setup = MachineSetup { terminal, args, timeout, roles, name, address, token: None };
+    setup.run(&mut host, Vec::new()).await?;
+    if address::is_loopback(&setup.address) {
+        terminal.note("other machines cannot join, because this is a loopback address");
+    } else if is_new && !terminal.quiet {
+        for (kind, purpose) in [
+            (
+                TokenKind::Master,
+                "To tolerate the loss of a master, run this on two more machines within an hour:",
+            ),
+            (
+                TokenKind::Node,
+                "To add nodes that only run containers, run this on each of them within a day:",
+            ),
+        ] {
+            let request =
+                CreateTokenRequest { kind: kind.into(), note: "skein init".to_owned(), ..Default::default() };
+            let token = join_token(&host.master_api(timeout), request).await?;
+            terminal.print_line(&format!("\n{purpose}\n  skein join {token}"))?;
+        }
+        terminal.note(&format!("\nKeep a copy of {}: restoring a backup requires it.", key.display()));
+    } else {
+        terminal.note("to add machines: skein cluster join-token master, or skein cluster join-token node");
+    }
+    terminal.note("next: skein stack deploy -c compose.yaml NAME");
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! `skein leave`: removes this machine from its cluster, and undoes `skein init` or `skein join`.
+//!
+//! Invariant: volumes are never deleted, and a master's data is deleted only after the other masters have removed it.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use skein_output::{node::name, text};
+use skein_proto::v1::{Availability, Liveness, MemberRole, Node};
+use tokio::time::timeout;
+
+use crate::{
+    app::App,
+    failure::Failure,
+    host::{
+        address,
+        docker::DockerEndpoint,
+        unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, execute},
+    },
+    progress::{self, WaitArgs, WaitGoal},
+};
+
+/// How long to look for the cluster before treating it as unavailable.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Remove this machine from its cluster
+///
+/// Drains and removes the node, removes the master, disables the systemd units, and deletes Skein's containers and
+/// data on this machine. Volumes are kept. Requires root. On a machine without a master, draining and removing the node
+/// requires a login; without one, the command prints what to run on a master.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein leave
+  skein leave --force     leave immediately, even as the last master")]
+pub struct LeaveArgs {
+    /// Leave without draining, even if the cluster is unreachable, or loses its last master or local volumes
+    #[arg(long, short)]
+    pub force: bool,
+    /// Maximum time to wait for the drain before exiting with code 2
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
+    pub wait_timeout: Duration,
+}
+
+/// The standing of this machine's master in its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MasterStanding {
+    NotMember,
+    Member,
+    Last,
+    Unknown,
+}
+
+/// # Errors
+/// When leaving would harm the cluster and is not forced, or a step fails.
+pub async fn run(mut app: App, args: &LeaveArgs) -> Result<(), Failure> {
+    let mut host = Installation::lock()?;
+    let was_member = host.has_master() || host.has_node();
+    let mut standing = MasterStanding::NotMember;
+    if host.has_master() {
+        app.api = host.master_api(app.api.masters.patience());
+        standing = master_standing(&app).await;
+    }
+    let node = own_node(&app, &host).await;
+    if !args.force {
+        check(&host, standing, node.as_ref()).await.map_err(Failure::Failed)?;
+    }
+    leave_as_node(&app, &host, node.filter(|_| standing != MasterStanding::Last), standing, args).await?;
+    leave_as_master(&app, &host, standing, args.force).await?;
+    host.master.settings.unset(&["address", "join", "initial-masters"]);
+    host.master.settings.set("name", PACKAGED_NAME);
+    host.master.settings.set("new", true);
+    host.master.save()?;
+    host.agent.settings.unset(&["name", "masters"]);
+    host.agent.settings.set("join", "local");
+    host.agent.settings.set("advertise-address", PACKAGED_ADDRESS);
+    host.agent.save()?;
+    app.report(if was_member {
+        "this machine has left the cluster\n"
+    } else {
+        "this machine is not in a cluster\n"
+    })
+}
+
+async fn master_standing(app: &App) -> MasterStanding {
+    let Ok(Ok(status)) = timeout(LOOKUP_TIMEOUT, app.api.status()).await else {
+        return MasterStanding::Unknown;
+    };
+    let (own, others): (Vec<_>, Vec<_>) =
+        status.members.iter().partition(|member| member.name == status.name);
+    if own.is_empty() {
+        return MasterStanding::NotMember;
+    }
+    if others.iter().all(|member| member.role() != MemberRole::Voter) {
+        return MasterStanding::Last;
+    }
+    // Only a linearizable read shows that there is a quorum.
+    match timeout(LOOKUP_TIMEOUT, app.api.cluster_config()).await {
+        Ok(Ok(_)) => MasterStanding::Member,
+        _ => MasterStanding::Unknown,
+    }
+}
+
+/// A cloned machine has the ID of the original, whose node it must not remove.
+async fn own_node(app: &App, host: &Installation) -> Option<Node> {
+    let node = timeout(LOOKUP_TIMEOUT, app.api.node(&host.node_id()?)).await.ok()?.ok()?;
+    address::is_local(&node.description.as_ref()?.address).then_some(node)
+}
+
+async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node>) -> Result<(), String> {
+    match (standing, node, host.node_id()) {
+        (MasterStanding::Last, ..) => Err("this is the only master, so leaving dissolves the cluster\n\
+             next: join another master first, or run skein leave --force"
+            .to_owned()),
+        (MasterStanding::Unknown, ..) => Err("this master is stopped or has no quorum\n\
+             next: skein doctor, or skein leave --force"
+            .to_owned()),
+        (_, Some(node), _) if !node.local_volumes.is_empty() => {
+            let volumes: Vec<_> = node.local_volumes.iter().map(|volume| volume.name.as_str()).collect();
+            Err(format!(
+                "this node has the only copy of these volumes: {}\n\
+                 next: move them (see skein volume --help), or abandon them with skein leave --force",
+                volumes.join(", ")
+            ))
+        }
+        (_, None, Some(id)) if host.has_node() => {
+            match DockerEndpoint::of(&host.agent.settings).containers(&id, false).await?.len() {
+                0 => Ok(()),
+                count => Err(format!(
+                    "this node runs {}, and cannot be drained from here\n\
+                     next: first run skein node drain {} on a master, or run skein leave --force",
+                    text::count(count, "container"),
+                    host.agent.settings.get("name").unwrap_or(&id)
+                )),
+            }
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn leave_as_node(
+    app: &App,
+    host: &Installation,
+    node: Option<Node>,
+    standing: MasterStanding,
+    args: &LeaveArgs,
+) -> Result<(), Failure> {
+    if let Some(node) = node.as_ref().filter(|node| !args.force && node.liveness() == Liveness::Ready) {
+        app.terminal.note(&format!("draining {}", name(node)));
+        app.api.set_availability(&node.id, Availability::Drained, None).await?;
+        let goal = WaitGoal::Drained { id: node.id.clone(), name: name(node).to_owned() };
+        progress::wait(app, vec![goal], &WaitArgs { detach: false, wait_timeout: args.wait_timeout }).await?;
+    }
+    host.agent.stop()?;
+    let Some(id) = host.node_id() else { return Ok(()) };
+    let docker = DockerEndpoint::of(&host.agent.settings);
+    let removal =
+        async { try_join_all(docker.containers(&id, true).await?.iter().map(|id| docker.remove(id))).await };
+    tolerate(app, args.force, removal.await.map_err(Failure::Failed))?;
+    let is_removed = node.is_some() && tolerate(app, args.force, app.api.delete_node(&id, true).await)?;
+    if !is_removed && host.has_node() && standing != MasterStanding::Last {
+        let name = host.agent.settings.get("name").unwrap_or(&id);
+        app.terminal.print_stderr(&format!(
+            "if the cluster lists {name} as down afterward, run this on a master: skein node rm {name}"
+        ));
+    }
+    let data_dir = host.agent.data_dir().display().to_string();
+    let mut arguments = vec!["uninstall", "--data-dir", &data_dir];
+    arguments
+        .extend(host.agent.settings.get("secrets-dir").into_iter().flat_map(|path| ["--secrets-dir", path]));
+    tolerate(app, args.force, execute("skein-agent", &arguments))?;
+    host.agent.clear_data(false).map(drop)
+}
+
+async fn leave_as_master(
+    app: &App,
+    host: &Installation,
+    standing: MasterStanding,
+    force: bool,
+) -> Result<(), Failure> {
+    let name = host.master.settings.get("name").unwrap_or_default();
+    let is_removed =
+        standing == MasterStanding::Member && tolerate(app, force, app.api.remove_master(name).await)?;
+    host.master.stop()?;
+    if host.has_master()
+        && let Some(kept) = host.master.clear_data(!is_removed)?
+    {
+        app.terminal.print_stderr(&format!(
+            "the master's data, including the cluster key, is kept in {}",
+            kept.display()
+        ));
+        if standing != MasterStanding::Last {
+            app.terminal.print_stderr(&format!(
+                "if skein cluster status still lists this machine's address, run this on a master: \
+                 skein cluster remove-master {name}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the step succeeded. With `force`, a failure is only a warning.
+fn tolerate<T>(app: &App, force: bool, result: Result<T, Failure>) -> Result<bool, Failure> {
+    match result {
+        Err(failure) if force => {
+            app.terminal.print_stderr(&format!("warning: {failure}"));
+            Ok(false)
+        }
+        result => result.map(|_| true),
+    }
+}

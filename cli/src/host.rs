@@ -1,0 +1,11 @@
+//! The machine that the CLI runs on: the package's settings, units and data directories, and Docker.
+//!
+//! Invariant: only `init`, `join`, `leave` and `doctor` use this module. All other commands use only the API.
+
+pub mod address;
+pub mod checks;
+pub mod docker;
+pub mod name_check;
+pub mod settings_file;
+pub mod setup;
+pub mod unit;

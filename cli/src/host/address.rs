@@ -1,0 +1,111 @@
+//! Finds the address at which other machines reach this one.
+//!
+//! Invariant: if several addresses are possible, the user chooses. A guess could put unencrypted traffic on a public
+//! network.
+
+use std::{
+    io::{self, IsTerminal as _},
+    net::{IpAddr, Ipv4Addr, ToSocketAddrs as _, UdpSocket},
+};
+
+use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags};
+
+use crate::{failure::Failure, terminal::Terminal};
+
+/// The IPv4 addresses of the interfaces that are up. Instance ports are bound only to IPv4.
+pub fn interfaces() -> Vec<(String, Ipv4Addr)> {
+    let up = getifaddrs().into_iter().flatten().filter(|found| found.flags.contains(InterfaceFlags::IFF_UP));
+    up.filter_map(|found| Some((found.interface_name, found.address?.as_sockaddr_in()?.ip()))).collect()
+}
+
+/// Excludes the loopback interface, which also holds service addresses, and the bridges of containers and VMs.
+fn is_candidate(interface: &str, address: Ipv4Addr) -> bool {
+    let is_network = interface
+        .strip_prefix("br-")
+        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let is_internal = ["lo:", "docker", "virbr", "lxcbr", "lxdbr", "cni", "podman"]
+        .iter()
+        .any(|prefix| interface.starts_with(prefix));
+    !(interface == "lo" || is_network || is_internal || address.is_link_local())
+}
+
+/// Returns the only candidate, or prompts for one.
+pub fn choose(terminal: &Terminal) -> Result<String, Failure> {
+    let mut found = interfaces();
+    found.retain(|(interface, address)| is_candidate(interface, *address));
+    let list: String = (1..)
+        .zip(&found)
+        .map(|(number, (name, address))| format!("\n  {number}) {address} on {name}"))
+        .collect();
+    let problem = match &found[..] {
+        [(_, only)] => return Ok(only.to_string()),
+        [] => "this machine has no IPv4 address; a single-machine cluster can use 127.0.0.1".to_owned(),
+        _ => format!("this machine has several addresses; prefer one on a private network:{list}"),
+    };
+    while !found.is_empty() && io::stdin().is_terminal() && terminal.err_is_terminal {
+        terminal.print_stderr_raw(&format!("{problem}\nWhich one should other machines use? "));
+        let Some(Ok(typed)) = io::stdin().lines().next() else { break };
+        for (number, (_, address)) in (1..).zip(&found) {
+            if [number.to_string(), address.to_string()].contains(&typed.trim().to_owned()) {
+                return Ok(address.to_string());
+            }
+        }
+    }
+    Err(Failure::Usage(format!("{problem}\nnext: repeat the command with --address ADDRESS")))
+}
+
+/// The source address of the route to `HOST:PORT`. No packet is sent.
+pub fn toward(peer: &str) -> Option<String> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip().to_string())
+}
+
+/// Does not test with `bind`, which accepts any address where `ip_nonlocal_bind` is set, as is common with keepalived.
+pub fn is_local(host: &str) -> bool {
+    let own = getifaddrs().into_iter().flatten().filter_map(|found| found.address);
+    let own = own.filter_map(|at| {
+        at.as_sockaddr_in().map(|at| at.ip().into()).or(at.as_sockaddr_in6().map(|at| at.ip().into()))
+    });
+    let own: Vec<IpAddr> = own.collect();
+    (host, 0)
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .any(|at| at.ip().is_loopback() || own.contains(&at.ip()))
+}
+
+pub fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Parses `--address`: an IP address, or the name of an interface.
+pub fn parse(text: &str) -> Result<String, &'static str> {
+    let interface =
+        || interfaces().into_iter().find(|(name, _)| name == text).map(|(_, address)| address.into());
+    let found: Option<IpAddr> = text.parse().ok().or_else(interface);
+    let usable = found.filter(|address| !address.is_unspecified() && !address.is_multicast());
+    usable
+        .map(|address| address.to_string())
+        .ok_or("expected one of this machine's IP addresses, without a port, or an interface name")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interfaces_that_other_machines_cannot_reach_are_not_offered() {
+        let names =
+            ["lo", "lo:1a2b", "docker0", "docker_gwbridge", "br-0123456789ab", "br-lan", "eth0", "wg0"];
+        let offered: Vec<_> =
+            names.into_iter().filter(|name| is_candidate(name, [10, 0, 0, 1].into())).collect();
+        assert_eq!(offered, ["br-lan", "eth0", "wg0"]);
+        assert!(!is_candidate("eth0", [169, 254, 0, 1].into()));
+        assert!(parse("0.0.0.0").is_err());
+    }
+}

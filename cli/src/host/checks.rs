@@ -1,0 +1,214 @@
+//! Checks whether this machine can run a master or an agent.
+//!
+//! Invariant: checks change nothing. A check fails only if Skein cannot work; anything uncertain is a warning.
+
+use std::{fs, net::TcpListener, path::Path, time::Duration};
+
+use serde_json::Value;
+use skein_output::{
+    check::{
+        CheckResult,
+        CheckStatus::{self, Failed, Skipped, Warning},
+    },
+    text,
+};
+
+use super::{
+    docker::DockerEndpoint,
+    unit::{Installation, PackagedUnit, execute},
+};
+
+const OLDEST_DOCKER: (u32, u32) = (20, 10);
+const MIN_FREE_BYTES: u64 = 128 << 20;
+const LOW_FREE_BYTES: u64 = 1 << 30;
+const MIN_OPEN_FILES: u64 = 65_536;
+const MAX_SKEW: Duration = Duration::from_secs(10);
+const ENABLE_NTP: &str = "enable NTP on every machine, for example with timedatectl set-ntp true";
+
+#[derive(Debug, Clone, Copy)]
+pub struct MachineRoles {
+    pub master: bool,
+    pub node: bool,
+}
+
+impl MachineRoles {
+    pub fn units(self, host: &Installation) -> impl Iterator<Item = &PackagedUnit> {
+        self.master.then_some(&host.master).into_iter().chain(self.node.then_some(&host.agent))
+    }
+}
+
+/// The checks that do not need a running daemon.
+pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<CheckResult> {
+    let mut results = Vec::new();
+    if roles.node {
+        match DockerEndpoint::of(&host.agent.settings).get("/info").await {
+            Ok(info) => {
+                results.extend(docker(&info));
+                results.extend(info["DockerRootDir"].as_str().map(|root| disk(Path::new(root))));
+            }
+            Err(error) => results.push(Failed.of(
+                "docker",
+                error,
+                "install Docker, then run systemctl enable --now docker",
+            )),
+        }
+    }
+    results.extend(roles.units(host).map(|unit| disk(&unit.data_dir())));
+    results.extend(roles.units(host).filter_map(open_files));
+    results.extend([time_sync(), firewall(roles)]);
+    results
+}
+
+fn docker(info: &Value) -> Vec<CheckResult> {
+    let field = |name: &str| info[name].as_str().unwrap_or("unknown");
+    let mut numbers = field("ServerVersion").split('.').map(|number| number.parse::<u32>().ok());
+    let is_old =
+        numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < OLDEST_DOCKER);
+    let has = |mode: &str| info["SecurityOptions"].to_string().contains(&format!("name={mode}"));
+    let modes: String =
+        ["userns", "selinux"].iter().filter(|mode| has(mode)).map(|mode| format!(", {mode}")).collect();
+    let summary = format!(
+        "version {}, {} storage, {} cgroup driver{modes}",
+        field("ServerVersion"),
+        field("Driver"),
+        field("CgroupDriver")
+    );
+    let mut results = vec![Failed.when(is_old).of("docker", summary, "upgrade to Docker 20.10 or later")];
+    if has("rootless") {
+        results.push(Warning.of(
+            "docker",
+            "rootless mode is untested",
+            "use a Docker daemon that runs as root",
+        ));
+    }
+    if info["IPv4Forwarding"] == false {
+        results.push(Failed.of(
+            "docker",
+            "IP forwarding is off, so other nodes cannot reach containers",
+            "sysctl -w net.ipv4.ip_forward=1",
+        ));
+    }
+    if info["Swarm"]["LocalNodeState"] == "active" {
+        results.push(Warning.of(
+            "docker",
+            "swarm mode is active and receives the traffic on its published ports",
+            "run docker swarm leave after the migration",
+        ));
+    }
+    results
+}
+
+fn disk(directory: &Path) -> CheckResult {
+    let Some(space) = directory.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) else {
+        return Skipped.of("disk", format!("cannot measure {}", directory.display()), "");
+    };
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    let status = if free < MIN_FREE_BYTES { Failed } else { Warning.when(free < LOW_FREE_BYTES) };
+    status.of(
+        "disk",
+        format!("{} free for {}", text::bytes(free), directory.display()),
+        "free up space, or enlarge the disk",
+    )
+}
+
+fn open_files(unit: &PackagedUnit) -> Option<CheckResult> {
+    // In a container, systemd may be unable to grant the configured limit.
+    let limits = fs::read_to_string(format!("/proc/{}/limits", unit.property("MainPID"))).unwrap_or_default();
+    let actual = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok());
+    let limit: u64 = actual.or_else(|| unit.property("LimitNOFILE").parse().ok())?;
+    let remedy = format!(
+        "set LimitNOFILE=1048576 with systemctl edit {}; in a container, raise the container's limit",
+        unit.name
+    );
+    Some(Warning.when(limit < MIN_OPEN_FILES).of(
+        "open-files",
+        format!("{} can open {limit} files", unit.name),
+        remedy,
+    ))
+}
+
+fn time_sync() -> CheckResult {
+    match execute("timedatectl", &["show", "--value", "--property", "NTPSynchronized"]).as_deref() {
+        Ok("yes") => CheckStatus::Ok.of("clock", "synchronized", ""),
+        Ok(_) => Warning.of("clock", "not synchronized with a time server", ENABLE_NTP),
+        Err(_) => Skipped.of("clock", "timedatectl is not available", ""),
+    }
+}
+
+pub fn clock_skew(skew: Duration) -> CheckResult {
+    Warning.when(skew > MAX_SKEW).of(
+        "clock",
+        format!("differs from the cluster's by {}", text::duration(skew)),
+        ENABLE_NTP,
+    )
+}
+
+/// Only detects a firewall. The probes between nodes show whether its rules are sufficient.
+fn firewall(roles: MachineRoles) -> CheckResult {
+    let listings = [execute("iptables", &["-S", "INPUT"]), execute("nft", &["list", "chains"])];
+    if listings.iter().all(Result::is_err) {
+        return Skipped.of("firewall", "neither iptables nor nft is available", "");
+    }
+    if !listings.iter().flatten().any(|rules| filters_input(rules)) {
+        return CheckStatus::Ok.of("firewall", "found no local rules that block incoming traffic", "");
+    }
+    let master = roles.master.then_some("TCP 7070 and 7071 from the cluster's machines");
+    let node = roles.node.then_some(
+        "20000-32000 and 32768-65535 from other nodes, published ports, and all traffic from docker0",
+    );
+    let ports: Vec<_> = master.into_iter().chain(node).collect();
+    Warning.of(
+        "firewall",
+        "incoming traffic is filtered",
+        format!("make sure that it allows {}", ports.join(", ")),
+    )
+}
+
+fn filters_input(rules: &str) -> bool {
+    rules.lines().any(|rule| {
+        ["-P INPUT DROP", "-j DROP", "-j REJECT", "table inet firewalld"]
+            .iter()
+            .any(|part| rule.contains(part))
+            || (rule.contains("hook input") && rule.contains("policy drop"))
+    })
+}
+
+pub fn free_port(address: &str, port: u16) -> Option<CheckResult> {
+    let error = TcpListener::bind((address, port)).err()?;
+    let message = format!("cannot listen on port {port} of {address}: {}", error.kind());
+    Some(Failed.of(
+        "ports",
+        message,
+        "find the process with ss -ltnp; if skein up started it, run skein down",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_engines_that_cannot_work_fail() {
+        for (info, status) in [
+            (json!({ "ServerVersion": "20.10.24+dfsg1" }), CheckStatus::Ok),
+            (json!({ "ServerVersion": "29.0.1", "Swarm": { "LocalNodeState": "active" } }), Warning),
+            (json!({ "ServerVersion": "dev" }), CheckStatus::Ok),
+            (json!({ "ServerVersion": "19.03.15" }), Failed),
+            (json!({ "SecurityOptions": ["name=seccomp,profile=builtin", "name=rootless"] }), Warning),
+            (json!({ "IPv4Forwarding": false }), Failed),
+        ] {
+            assert_eq!(docker(&info).pop().unwrap().status, status, "{info}");
+        }
+    }
+
+    #[test]
+    fn the_rules_of_docker_are_not_a_firewall() {
+        assert!(!filters_input("-P INPUT ACCEPT\ntype filter hook forward priority filter; policy drop;"));
+        assert!(filters_input("-P INPUT DROP\n-A INPUT -j ufw-before-input"));
+        assert!(filters_input("type filter hook input priority filter; policy drop;"));
+    }
+}

@@ -1,0 +1,73 @@
+//! Checks whether containers reach the agent's name server.
+//!
+//! The query is sent from a running container's network namespace, so it passes the same firewall rules as the
+//! container's own queries, and needs no tool in the image.
+
+use std::{
+    fs::File,
+    io,
+    net::{Ipv4Addr, UdpSocket},
+    os::fd::AsFd as _,
+    thread,
+    time::Duration,
+};
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use skein_output::check::{
+    CheckResult,
+    CheckStatus::{self, Failed, Skipped},
+};
+
+use super::{address, docker::DockerEndpoint, unit::Installation};
+
+/// A query for the A record of `doctor`. The agent never forwards a single-label name.
+const QUERY: &[u8] = b"sk\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x06doctor\x00\x00\x01\x00\x01";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub async fn check(host: &Installation) -> CheckResult {
+    let server = match host.agent.settings.get("dns-address").unwrap_or("bridge") {
+        "bridge" => address::interfaces().into_iter().find(|(name, _)| name == "docker0").map(|(_, at)| at),
+        other => other.parse().ok(),
+    };
+    let Some(server) = server else { return Skipped.of("names", "this node has no name server", "") };
+    let Some(namespace) = container_namespace(host, server).await else {
+        return Skipped.of("names", "no running container uses this node's name server yet", "");
+    };
+    // Entering a namespace affects the whole thread.
+    let result = thread::spawn(move || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).map(|()| query(server))
+    });
+    match result.join() {
+        Ok(Ok(Ok(()))) => {
+            CheckStatus::Ok.of("names", format!("the name server at {server} responds to containers"), "")
+        }
+        Ok(Ok(Err(_))) => Failed.of(
+            "names",
+            format!("containers get no response from the name server at {server}"),
+            "check that the agent is running, and that the firewall allows all traffic from docker0",
+        ),
+        _ => Skipped.of("names", "cannot enter a container's network namespace", ""),
+    }
+}
+
+async fn container_namespace(host: &Installation, server: Ipv4Addr) -> Option<File> {
+    let docker = DockerEndpoint::of(&host.agent.settings);
+    for id in docker.containers(&host.node_id()?, false).await.ok()? {
+        let container = docker.get(&format!("/containers/{id}/json")).await.unwrap_or_default();
+        if container["HostConfig"]["Dns"][0].as_str() == Some(&server.to_string())
+            && container["NetworkSettings"]["Networks"]["bridge"].is_object()
+            && let Ok(namespace) = File::open(format!("/proc/{}/ns/net", container["State"]["Pid"]))
+        {
+            return Some(namespace);
+        }
+    }
+    None
+}
+
+fn query(server: Ipv4Addr) -> io::Result<()> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.connect((server, 53))?;
+    socket.send(QUERY)?;
+    socket.recv(&mut [0; 512]).map(drop)
+}

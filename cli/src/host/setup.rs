@@ -1,0 +1,258 @@
+//! The steps that `skein init` and `skein join` share: check, configure, start, and wait until ready.
+//!
+//! Invariant: nothing changes before the checks pass, and every step is idempotent, so repeating an interrupted command
+//! finishes it. Afterward the settings contain no token and no `new`, so a master that loses its data cannot bootstrap
+//! a second cluster.
+
+use std::{fs, time::Duration};
+
+use skein_os::settings::check_name;
+use skein_output::{
+    check::{CheckResult, CheckStatus},
+    text,
+};
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{CreateTokenRequest, MemberRole, TokenKind},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    address,
+    checks::{self, MachineRoles},
+    unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, PackagedUnit},
+};
+use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, terminal::Terminal};
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+const OWN_TOKEN_LIFE: Duration = Duration::from_mins(10);
+
+#[derive(Debug, clap::Args)]
+pub struct MachineArgs {
+    /// IP address or interface at which other machines reach this one [default: detected]
+    #[arg(long, alias = "advertise-addr", value_parser = address::parse)]
+    pub address: Option<String>,
+    /// Name of this machine, unique in the cluster [default: the hostname]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Run only a master, which does not need Docker
+    #[arg(long)]
+    pub master_only: bool,
+    /// Continue even if a check of this machine fails
+    #[arg(long)]
+    pub ignore_checks: bool,
+}
+
+impl MachineArgs {
+    /// The name from the flag, the settings or the hostname.
+    pub fn name(&self, host: &Installation) -> Result<String, Failure> {
+        let hostname = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let master =
+            host.master.settings.get("name").filter(|name| host.has_master() || *name != PACKAGED_NAME);
+        let node = host.agent.settings.get("name").or(host.has_node().then_some(hostname.trim()));
+        let name = self.name.as_deref().or(node).or(master).unwrap_or(hostname.trim());
+        let mut wrong = Vec::new();
+        check_name("--name", name, &mut wrong);
+        wrong.pop().map_or_else(|| Ok(name.to_owned()), |error| Err(Failure::Usage(error)))
+    }
+
+    /// The address from the flag or the settings.
+    pub fn address(&self, host: &Installation) -> Option<String> {
+        let node =
+            host.agent.settings.get("advertise-address").filter(|address| *address != PACKAGED_ADDRESS);
+        self.address.as_deref().or(node).or(master_address(host)).map(str::to_owned)
+    }
+}
+
+fn master_address(host: &Installation) -> Option<&str> {
+    let get = |key| host.master.settings.get(key);
+    let api = get("advertise-api-address").or(get("api-address")).map(address::host_of);
+    get("address").or(api).or(host.has_master().then_some(PACKAGED_ADDRESS))
+}
+
+pub struct MachineSetup<'a> {
+    pub terminal: &'a Terminal,
+    pub args: &'a MachineArgs,
+    pub timeout: Duration,
+    pub roles: MachineRoles,
+    pub name: String,
+    pub address: String,
+    /// `None` creates a cluster, unless the machine already has data.
+    pub token: Option<&'a str>,
+}
+
+impl MachineSetup<'_> {
+    /// `results` are the caller's own checks.
+    pub async fn run(&self, host: &mut Installation, results: Vec<CheckResult>) -> Result<(), Failure> {
+        self.check_master(host)?;
+        self.terminal.note(&format!("checking {} at {}", self.name, self.address));
+        self.check_machine(host, results).await?;
+        if self.roles.master {
+            self.start_master(host).await?;
+        }
+        if self.roles.node {
+            self.start_agent(host).await?;
+        }
+        let roles = match (self.roles.master, self.roles.node) {
+            (true, true) => "a master and a node",
+            (true, false) => "a master",
+            (false, _) => "a node",
+        };
+        Ok(self.terminal.print_line(&format!("{} is ready as {roles} at {}", self.name, self.address))?)
+    }
+
+    fn check_master(&self, host: &Installation) -> Result<(), Failure> {
+        if host.has_master() {
+            let name = host.master.settings.get("name").unwrap_or_default();
+            let address = master_address(host).unwrap_or_default();
+            let differs =
+                |flag: &Option<String>, current| flag.as_deref().is_some_and(|given| given != current);
+            if self.roles.master && (differs(&self.args.name, name) || differs(&self.args.address, address)) {
+                return Err(Failure::Usage(format!(
+                    "this machine is already the master {name} at {address}\n\
+                     next: run skein leave to start over, or change the address as described in docs/install.md"
+                )));
+            }
+        } else if self.roles.master && !address::is_local(&self.address) {
+            return Err(Failure::Usage(format!(
+                "{} is not an address of this machine\nnext: pass one from ip -brief address as --address",
+                self.address
+            )));
+        }
+        Ok(())
+    }
+
+    async fn check_machine(&self, host: &Installation, mut results: Vec<CheckResult>) -> Result<(), Failure> {
+        results.extend(checks::prerequisites(host, self.roles).await);
+        if self.roles.master && !host.has_master() && host.master.property("MainPID") == "0" {
+            for (key, port) in [("api-address", DEFAULT_PORT), ("cluster-address", DEFAULT_PORT + 1)] {
+                if host.master.settings.get(key).is_none() {
+                    results.extend(checks::free_port(&self.address, port));
+                }
+            }
+        }
+        if !address::is_local(&self.address) {
+            let message = format!("{} is not an address of this machine", self.address);
+            let remedy = "pass another --address, unless NAT forwards this one; on a cloned VM, run skein leave --force first";
+            results.push(CheckStatus::Failed.of("address", message, remedy));
+        }
+        results.retain(|result| matches!(result.status, CheckStatus::Warning | CheckStatus::Failed));
+        for result in &results {
+            self.terminal.print_stderr(&result.to_string());
+        }
+        if !self.args.ignore_checks && results.iter().any(|result| result.status == CheckStatus::Failed) {
+            return Err(Failure::Failed(
+                "a check failed, so nothing was changed\n\
+                 next: fix it and repeat the command, or add --ignore-checks"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn start_master(&self, host: &mut Installation) -> Result<(), Failure> {
+        if !host.has_master() {
+            let data_dir = host.master.data_dir().display().to_string();
+            let name = self.master_name(host).to_owned();
+            let settings = &mut host.master.settings;
+            settings.set("name", name);
+            settings.set("address", self.address.as_str());
+            settings.set("data-dir", data_dir);
+            settings.unset(&["initial-masters", "insecure", "new", "join"]);
+            match self.token {
+                Some(token) => settings.set("join", token),
+                None => settings.set("new", true),
+            }
+        }
+        self.start(&mut host.master)?;
+        let api = host.master_api(EXPLAIN_AFTER);
+        let is_voter = async || {
+            api.status().await.is_ok_and(|status| {
+                let own = status.members.iter().find(|member| member.name == status.name);
+                let has_cluster = !status.leader.is_empty() && !status.cluster_id.is_empty();
+                has_cluster
+                    && own.is_some_and(|own| own.role() == MemberRole::Voter && !own.api_address.is_empty())
+            })
+        };
+        self.wait(
+            &host.master,
+            "is not a voter yet (the masters must reach each other on port 7071)",
+            is_voter,
+        )
+        .await?;
+        host.master.settings.unset(&["new", "join"]);
+        host.master.save().map(drop)
+    }
+
+    /// A master that was configured by hand keeps its name when it rejoins, even if the node has another one.
+    pub fn master_name<'a>(&'a self, host: &'a Installation) -> &'a str {
+        let settings = &host.master.settings;
+        let was_configured = self.args.name.is_none() && settings.get("address").is_some();
+        settings.get("name").filter(|_| was_configured).unwrap_or(&self.name)
+    }
+
+    async fn start_agent(&self, host: &mut Installation) -> Result<(), Failure> {
+        host.agent.settings.set("name", self.name.as_str());
+        host.agent.settings.set("advertise-address", self.address.as_str());
+        if !host.agent.is_connected() {
+            // `local` would not readmit a node that was removed.
+            if self.roles.master {
+                let request = CreateTokenRequest {
+                    kind: TokenKind::Node.into(),
+                    uses: 1,
+                    valid_for: Some(duration_to_wire(OWN_TOKEN_LIFE)),
+                    ..Default::default()
+                };
+                let token = join_token(&host.master_api(self.timeout), request).await?;
+                host.agent.settings.set("join", token);
+            } else if let Some(token) = self.token {
+                host.agent.settings.set("join", token);
+            }
+        }
+        self.start(&mut host.agent)?;
+        self.wait(&host.agent, "is not ready", async || host.agent.is_connected()).await?;
+        // The package's default, which a node that has joined ignores.
+        host.agent.settings.set("join", "local");
+        host.agent.save().map(drop)
+    }
+
+    fn start(&self, unit: &mut PackagedUnit) -> Result<(), Failure> {
+        if !unit.is_active() {
+            self.terminal.note(&format!("starting {} with {}", unit.name, unit.settings.path.display()));
+        }
+        unit.start()
+    }
+
+    async fn wait(
+        &self,
+        unit: &PackagedUnit,
+        pending: &str,
+        is_ready: impl AsyncFn() -> bool,
+    ) -> Result<(), Failure> {
+        let (started, mut explained) = (Instant::now(), false);
+        while !is_ready().await {
+            if !unit.is_active() {
+                return Err(unit.failure("exited"));
+            }
+            if started.elapsed() >= self.timeout {
+                return Err(unit.failure(pending));
+            }
+            if !explained && started.elapsed() >= EXPLAIN_AFTER {
+                self.terminal.note(&text::with_reason(
+                    &format!("waiting: {} {pending}", unit.name),
+                    &unit.property("StatusText"),
+                ));
+                explained = true;
+            }
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+}
+
+/// Creates a token and returns `TOKEN@HOST:PORT,...`.
+pub async fn join_token(api: &ApiClient, request: CreateTokenRequest) -> Result<String, Failure> {
+    let created = api.create_token(request).await?;
+    Ok(format!("{}@{}", created.token, created.api_addresses.join(",")))
+}
