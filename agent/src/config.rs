@@ -10,7 +10,7 @@ mod generic;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     num::NonZeroUsize,
     path::PathBuf,
 };
@@ -160,7 +160,7 @@ struct RawAgentSettings {
     #[arg(long, env = "SKEIN_AGENT_RESERVE_CPU", value_name = "CORES")]
     reserve_cpu: Option<CpuAmount>,
     /// Address on which to listen for published service ports; agents on the same machine need different addresses
-    /// [default: 0.0.0.0]
+    /// [default: ::, which is all IPv4 and IPv6 addresses]
     #[arg(long, env = "SKEIN_AGENT_INGRESS_ADDRESS", value_name = "ADDRESS")]
     ingress_address: Option<IpAddr>,
     /// Number of load balancer threads for published ports; 0 disables published ports on this node [default: one per
@@ -341,7 +341,7 @@ impl RawAgentSettings {
         if threads > MAX_PROXY_THREADS {
             wrong.push(format!("proxy-threads: {threads} exceeds the maximum of {MAX_PROXY_THREADS}"));
         }
-        let ingress = self.ingress_address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        let ingress = self.ingress_address.unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
         (threads > 0).then_some(ProxyConfig { ingress, threads })
     }
 

@@ -63,7 +63,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The settings of this node's balancer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyConfig {
-    /// The address that published ports listen on.
+    /// The address that published ports listen on; `::` includes all IPv4 addresses.
     pub ingress: IpAddr,
     pub threads: usize,
 }

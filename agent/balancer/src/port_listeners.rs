@@ -8,13 +8,14 @@
 
 use std::{
     io,
-    net::{SocketAddr, TcpListener as StdListener, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, UdpSocket},
     rc::Rc,
     sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use nix::libc::EAFNOSUPPORT;
 use skein_common::service::{BalanceMode, Protocol as PortProtocol};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -85,12 +86,12 @@ pub(crate) struct ListenerThreads {
 pub(crate) struct OpenPort {
     _listening: DropGuard,
     sockets: SocketStore,
-    key: SocketKey,
+    keys: Vec<SocketKey>,
 }
 
 impl Drop for OpenPort {
     fn drop(&mut self) {
-        self.sockets.release(self.key);
+        self.keys.iter().for_each(|key| self.sockets.release(*key));
     }
 }
 
@@ -162,17 +163,36 @@ impl ListenerThreads {
 
     /// Returns a socket for each thread, or more if the last run had more threads. The token is cancelled when the port
     /// is closed.
+    ///
+    /// `::` stands for all addresses of both families. Each family has its own sockets, so that IPv4 works on a machine
+    /// without IPv6, and IPv4 clients do not appear under mapped addresses.
     fn open(
         &self,
         protocol: PortProtocol,
         address: SocketAddr,
         bind: impl Fn(SocketAddr) -> io::Result<Socket>,
     ) -> io::Result<(Vec<Socket>, OpenPort, CancellationToken)> {
-        let key = SocketKey { part: ListeningPart::Balancer, protocol, address };
-        let sockets = self.sockets.open(key, self.orders.len(), bind)?;
+        let key = |address| SocketKey { part: ListeningPart::Balancer, protocol, address };
+        let open = |address| self.sockets.open(key(address), self.orders.len(), &bind);
+        let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
+        let required = if is_dual_stack { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address };
+        let (mut sockets, mut keys) = (open(required)?, vec![key(required)]);
+        if is_dual_stack {
+            match open(address) {
+                Ok(more) => {
+                    sockets.extend(more);
+                    keys.push(key(address));
+                }
+                Err(error) if error.raw_os_error() == Some(EAFNOSUPPORT) => {}
+                Err(error) => {
+                    let error = &error as &dyn std::error::Error;
+                    tracing::warn!(%address, error, "failed to listen on IPv6; the port accepts only IPv4 clients");
+                }
+            }
+        }
         let stop = self.stop.child_token();
         let _listening = stop.clone().drop_guard();
-        Ok((sockets, OpenPort { _listening, sockets: self.sockets.clone(), key }, stop))
+        Ok((sockets, OpenPort { _listening, sockets: self.sockets.clone(), keys }, stop))
     }
 }
 
@@ -184,6 +204,9 @@ fn ended() -> io::Error {
 /// It succeeds if another agent of the same user has the port, so agents on one machine need different addresses.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        socket.set_only_v6(true)?;
+    }
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
