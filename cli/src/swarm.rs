@@ -7,6 +7,7 @@
 mod container;
 mod deploy;
 mod json;
+mod losses;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,6 @@ use self::json::{NonEmptyMap, text};
 
 /// The label that `docker stack deploy` sets on all objects of a stack.
 const NAMESPACE: &str = "com.docker.stack.namespace";
-/// The label with the image as it was written, without the digest that Docker adds.
-const IMAGE: &str = "com.docker.stack.image";
 
 /// A stack of the Swarm.
 #[derive(Debug, PartialEq)]
@@ -38,7 +37,25 @@ struct SharedSections {
     volumes: NonEmptyMap,
     configs: NonEmptyMap,
     secrets: BTreeSet<String>,
+    /// The Swarm object behind each key of a section.
+    names: BTreeMap<(&'static str, String), String>,
     notes: Vec<String>,
+}
+
+impl SharedSections {
+    /// Returns the key of the object `name`. `data` and `shop_data` both prefer the key `data` in the stack `shop`.
+    fn key(&mut self, section: &'static str, preferred: &str, name: &str) -> String {
+        let mut key = preferred.to_owned();
+        while self.names.entry((section, key.clone())).or_insert_with(|| name.to_owned()) != name {
+            key.push_str("-2");
+        }
+        key
+    }
+}
+
+/// Declares an object that already exists.
+fn external(key: &str, name: &str) -> Json {
+    if key == name { json!({ "external": true }) } else { json!({ "external": true, "name": name }) }
 }
 
 /// The configs of the Swarm by name.
@@ -67,6 +84,7 @@ pub fn stacks(objects: &[Json]) -> Result<Vec<SwarmStack>, String> {
 fn stack(name: &str, mut services: Vec<&Json>, configs: &SwarmConfigs<'_>) -> SwarmStack {
     services.sort_by_key(|service| text(&service["Spec"]["Name"]));
     let mut shared = SharedSections::default();
+    shared.notes.extend(losses::of_stack(&services));
     let mut written = Map::new();
     for object in services {
         let key = short(name, text(&object["Spec"]["Name"]));
@@ -74,7 +92,7 @@ fn stack(name: &str, mut services: Vec<&Json>, configs: &SwarmConfigs<'_>) -> Sw
     }
     let mut document = NonEmptyMap::default();
     document.put("services", escaped(Json::Object(written)));
-    document.put("volumes", shared.volumes.into());
+    document.put("volumes", escaped(shared.volumes.into()));
     document.put("configs", escaped(shared.configs.into()));
     let secrets = shared.secrets.iter().map(|secret| (secret.clone(), json!({ "external": true })));
     document.put("secrets", Json::Object(secrets.collect()));
@@ -94,7 +112,9 @@ fn service(
 ) -> Json {
     let spec = &object["Spec"];
     let mut labels = labels(&spec["Labels"]);
-    let translation = foreign_labels::translate(&mut labels);
+    let mut translation = foreign_labels::translate(&mut labels);
+    translation.notes.extend(losses::of_service(object, translation.is_job()));
+    translation.extension.extend(deploy::job(&spec["Mode"]).map(|job| ("job".to_owned(), job)));
     shared.notes.extend(translation.notes.iter().map(|note| format!("{key}: {note}")));
     let mut service = container::keys(stack, spec, configs, shared);
     service.put("ports", deploy::ports(object));
@@ -119,27 +139,26 @@ fn short<'a>(stack: &str, name: &'a str) -> &'a str {
 }
 
 /// Declares a config, with its content if it is known. Returns the name for services.
-fn config<'a>(
-    stack: &str,
-    name: &'a str,
-    configs: &SwarmConfigs<'_>,
-    shared: &mut SharedSections,
-) -> &'a str {
+fn config(stack: &str, name: &str, configs: &SwarmConfigs<'_>, shared: &mut SharedSections) -> String {
     let known = configs.get(name);
     let content = known.and_then(|spec| String::from_utf8(STANDARD.decode(text(&spec["Data"])).ok()?).ok());
     let Some(content) = content else {
         shared.notes.push(format!(
             "config {name} is missing from the input or is not text; run skein config create {name} FILE"
         ));
-        shared.configs.put(name, json!({ "external": true }));
-        return name;
+        let key = shared.key("configs", name, name);
+        shared.configs.put(&key, external(&key, name));
+        return key;
     };
-    let key = short(stack, name);
+    let key = shared.key("configs", short(stack, name), name);
     let mut declared = NonEmptyMap::default();
     declared.put("content", Json::from(content));
     let driver = known.map(|spec| spec["Templating"]["Name"].clone()).unwrap_or_default();
     declared.put("template_driver", driver);
-    shared.configs.put(key, declared.into());
+    if known.is_some_and(|spec| !labels(&spec["Labels"]).is_empty()) {
+        shared.notes.push(format!("the labels of config {name} are not imported"));
+    }
+    shared.configs.put(&key, declared.into());
     key
 }
 

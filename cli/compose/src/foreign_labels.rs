@@ -4,11 +4,15 @@
 //! Invariant: there is no warning for a service that already has the equivalent setting. Container labels are not
 //! checked, because tools that read them from a node's container engine still find them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod proxies;
+mod traefik_rule;
+
+use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 use skein_common::service::ServiceSpec;
 
+use self::proxies::{LabelRoutes, of_caddy, of_traefik};
 use super::{StackService, diagnostic::DiagnosticReport};
 
 type Labels = BTreeMap<String, String>;
@@ -24,7 +28,7 @@ struct ForeignTool {
 /// The behavior that a tool's labels configure.
 enum LabelIntent {
     Routes(LabelRoutes),
-    Schedule { cron: String, skips_running: bool },
+    Schedule { cron: Option<String>, skips_running: bool, is_suspended: bool },
 }
 
 /// Labels of other tools, translated to Skein keys.
@@ -74,8 +78,9 @@ fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let missed = TOOLS.iter().filter(has_some).filter(|tool| !(tool.has_key)(spec));
     let missed = missed.filter(move |tool| !(is_off && tool.name == "Traefik"));
     missed.map(|tool| {
-        let (name, instead) = (tool.name, (tool.read)(&spec.labels).describe_replacement());
-        format!("{name} cannot read these labels, because Skein does not provide the Swarm API: use {instead} instead")
+        let intent = (tool.read)(&spec.labels);
+ let (name, caution, instead) = (tool.name, intent.caution(), intent.describe_replacement());
+        format!("{name} cannot read these labels, because Skein does not provide the Swarm API: {caution}use {instead} instead")
     })
 }
 
@@ -91,11 +96,14 @@ pub fn translate(labels: &mut Labels) -> LabelTranslation {
         let is_off =
             tool.name == "Traefik" && labels.get("traefik.enable").is_some_and(|value| value == "false");
         if is_off || meaning.put_into(&mut done) {
-            labels.retain(|label, _| !(tool.is_its)(label));
+            labels.retain(|label, _| !(tool.is_its)(label) || !(is_off || meaning.covers(label)));
+            let left = labels.keys().filter(|label| (tool.is_its)(label));
+            done.notes.extend(left.map(|label| format!("the label {label} is kept, but has no effect")));
         } else {
             done.notes.push(format!(
-                "Skein does not read {} labels: use {}",
+                "Skein does not read {} labels: {}use {}",
                 tool.name,
+                meaning.caution(),
                 meaning.describe_replacement()
             ));
         }
@@ -111,11 +119,23 @@ impl LabelTranslation {
 }
 
 impl LabelIntent {
+    /// Returns what to check before using the replacement, as the start of a sentence.
+    fn caution(&self) -> String {
+        match self {
+            Self::Routes(found) if !found.restrictions.is_empty() => format!(
+                "the service has no route, because routes cannot enforce {}; if it may be public without that, ",
+                found.restrictions.join(", ")
+            ),
+            _ => String::new(),
+        }
+    }
+
     /// Describes the equivalent Skein keys in one line.
     fn describe_replacement(&self) -> String {
         match self {
-            Self::Routes(found) => routes(found),
+            Self::Routes(found) => found.describe(),
             Self::Schedule { cron, .. } => {
+                let cron = cron.as_deref().unwrap_or("30 2 * * *");
                 format!(
                     "deploy: {{ mode: replicated-job, replicas: 1 }} and x-skein: {{ schedule: \"{cron}\" }}"
                 )
@@ -123,32 +143,34 @@ impl LabelIntent {
         }
     }
 
-    /// Adds the equivalent Skein keys, unless required information is missing.
+    /// Whether the Skein keys fully replace this label of the tool.
+    fn covers(&self, label: &str) -> bool {
+        match self {
+            Self::Routes(found) => !found.ignored.contains(label),
+            Self::Schedule { .. } => {
+                matches!(label.strip_prefix("swarm.cronjob."), Some("enable" | "schedule" | "skip-running"))
+            }
+        }
+    }
+
+    /// Adds the equivalent Skein keys, unless information is missing or they would open up access.
     fn put_into(&self, done: &mut LabelTranslation) -> bool {
         match self {
             Self::Routes(found) => {
-                let port = found.port.as_deref().and_then(|port| port.parse::<u16>().ok());
-                let Some(port) = port.filter(|_| !found.hosts.is_empty()) else { return false };
-                let route = |host: &String| match &found.path {
-                    Some(path) => json!({ "host": host, "path": path, "port": port }),
-                    None => json!({ "host": host, "port": port }),
-                };
-                done.extension.insert("routes".to_owned(), found.hosts.iter().map(route).collect());
-                if found.has_tls {
-                    let hosts: Vec<&str> = found.hosts.iter().map(String::as_str).collect();
-                    let hosts = hosts.join(", ");
-                    done.notes.push(format!(
-                        "{hosts} used TLS: add tls: CONFIG to each route, \
-                         where CONFIG holds the certificate"
-                    ));
-                }
+                let Some(routes) = found.to_json() else { return false };
+                done.extension.insert("routes".to_owned(), routes);
+                done.notes.extend(found.tls_note());
             }
-            Self::Schedule { cron, skips_running } => {
-                let schedule = if *skips_running {
-                    json!({ "cron": cron, "concurrency": "forbid" })
-                } else {
-                    json!(cron)
-                };
+            Self::Schedule { cron: None, .. } => return false,
+            Self::Schedule { cron: Some(cron), skips_running, is_suspended } => {
+                let mut schedule =
+                    if *skips_running || *is_suspended { json!({ "cron": cron }) } else { json!(cron) };
+                if *skips_running {
+                    schedule["concurrency"] = json!("forbid");
+                }
+                if *is_suspended {
+                    schedule["suspend"] = json!(true);
+                }
                 done.extension.insert("schedule".to_owned(), schedule);
             }
         }
@@ -156,65 +178,13 @@ impl LabelIntent {
     }
 }
 
-/// The requests that the labels route to a service, as far as they can be interpreted unambiguously.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct LabelRoutes {
-    hosts: BTreeSet<String>,
-    path: Option<String>,
-    port: Option<String>,
-    has_tls: bool,
-}
-
-fn routes(found: &LabelRoutes) -> String {
-    let port = found.port.as_deref().unwrap_or("PORT");
-    let path = found.path.as_ref().map(|path| format!(", path: {path}")).unwrap_or_default();
-    let tls = if found.has_tls { ", tls: CONFIG" } else { "" };
-    let route = |host: &str| format!("{{ host: {host}{path}, port: {port}{tls} }}");
-    let mut routes: Vec<String> = found.hosts.iter().map(|host| route(host)).collect();
-    if routes.is_empty() {
-        routes.push(route("HOST"));
-    }
-    format!("x-skein: {{ routes: [{}] }}", routes.join(", "))
-}
-
-fn of_traefik(labels: &Labels) -> LabelRoutes {
-    let mut found = LabelRoutes::default();
-    for (label, value) in labels {
-        if label.starts_with("traefik.http.routers.") && label.ends_with(".rule") {
-            found.hosts.extend(arguments(value, "Host("));
-            found.path = found.path.or_else(|| arguments(value, "PathPrefix(").into_iter().next());
-        } else if label.ends_with(".loadbalancer.server.port") {
-            found.port = Some(value.clone());
-        } else if label.starts_with("traefik.http.routers.") && label.contains(".tls") {
-            found.has_tls = true;
-        }
-    }
-    found
-}
-
-/// `` Host(`a`, `b`) `` → a, b.
-fn arguments(rule: &str, function: &str) -> Vec<String> {
-    let calls = rule.split(function).skip(1).filter_map(|rest| rest.split(')').next());
-    calls.flat_map(|inside| inside.split(['`', '"']).skip(1).step_by(2)).map(str::to_owned).collect()
-}
-
-/// Reads `caddy: shop.example` and `caddy.reverse_proxy: "{{upstreams 8080}}"`. Caddy serves https by default.
-fn of_caddy(labels: &Labels) -> LabelRoutes {
-    let hosts = labels.get("caddy").into_iter().flat_map(|hosts| hosts.split([',', ' ']));
-    let upstream = labels.get("caddy.reverse_proxy").and_then(|value| value.split("upstreams").nth(1));
-    let port = upstream.map(|rest| rest.trim_matches([' ', '}']).to_owned());
-    LabelRoutes {
-        hosts: hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect(),
-        path: None,
-        port: port.filter(|port| port.parse::<u16>().is_ok()),
-        has_tls: true,
-    }
-}
-
 fn of_cronjob(labels: &Labels) -> LabelIntent {
+    let get = |key| labels.get(&format!("swarm.cronjob.{key}")).map(String::as_str);
+    let is_true = |value: &str| ["1", "t", "true"].contains(&value.to_lowercase().as_str());
     LabelIntent::Schedule {
-        cron: labels.get("swarm.cronjob.schedule").map_or("30 2 * * *", String::as_str).to_owned(),
-        skips_running: labels.get("swarm.cronjob.skip-running").is_some_and(|value| value == "true"),
+        cron: get("schedule").map(str::to_owned),
+        skips_running: get("skip-running").is_some_and(is_true),
+        is_suspended: !get("enable").is_none_or(is_true),
     }
 }
 
@@ -280,6 +250,19 @@ mod tests {
                 json!({ "routes": [{ "host": "a.example", "port": 80 }] }),
                 "a.example used TLS",
             ),
+            (
+                &[host, port, ("traefik.http.services.a.loadbalancer.sticky.cookie", "true")],
+                1,
+                json!({ "routes": [{ "host": "a.example", "port": 80 }] }),
+                "sticky.cookie is kept",
+            ),
+            (&[("swarm.cronjob.enable", "true")], 1, json!({}), "does not read swarm-cronjob"),
+            (
+                &[("swarm.cronjob.schedule", "@daily"), ("swarm.cronjob.enable", "false")],
+                0,
+                json!({ "schedule": { "cron": "@daily", "suspend": true } }),
+                "",
+            ),
             (&[host, team], 2, json!({}), "does not read Traefik labels: use x-skein"),
             (&[host, ("traefik.enable", "false")], 0, json!({}), ""),
             (&[("swarm.cronjob.schedule", "@daily")], 0, json!({ "schedule": "@daily" }), ""),
@@ -306,5 +289,48 @@ mod tests {
         let mut job = spec(&[("swarm.cronjob.enable", "true")]);
         job.schedule = Some(Schedule::new("@daily"));
         assert_eq!(warnings(&job).count(), 0, "the file says it both ways");
+    }
+
+    #[test]
+    fn a_restriction_prevents_all_routes_of_the_service() {
+        let traefik = [
+            ("traefik.http.routers.a.rule", "Host(`a`)"),
+            ("traefik.http.services.a.loadbalancer.server.port", "80"),
+        ];
+        let caddy = [("caddy", "a"), ("caddy.reverse_proxy", "{{upstreams 80}}")];
+        for (public, restriction) in [
+            (traefik, ("traefik.http.routers.a.middlewares", "staff@file")),
+            (traefik, ("traefik.http.routers.a.entryPoints", "vpn")),
+            (traefik, ("traefik.http.routers.a.tls.options", "mtls")),
+            (traefik, ("traefik.http.routers.b.rule", "Host(`b`) && ClientIP(`10.0.0.0/8`)")),
+            (traefik, ("traefik.http.routers.a.rule", "Host(`a`) && !PathPrefix(`/admin`)")),
+            (traefik, ("traefik.frontend.auth.basic", "someone:hash")),
+            (caddy, ("caddy.basicauth.someone", "hash")),
+            (caddy, ("caddy.reverse_proxy", "/public/* {{upstreams 80}}")),
+            (caddy, ("caddy", "a:8443")),
+        ] {
+            assert!(translate(&mut spec(&public).labels).extension.contains_key("routes"));
+            let given = spec(&[public[0], public[1], restriction]).labels;
+            let mut labels = given.clone();
+            let done = translate(&mut labels);
+            assert!(done.extension.is_empty() && labels == given, "{restriction:?}");
+            assert!(done.notes[0].contains(&format!("cannot enforce {}", restriction.0)), "{:?}", done.notes);
+        }
+    }
+
+    #[test]
+    fn each_router_keeps_its_own_path_and_port() {
+        let mut service = spec(&[
+            ("traefik.http.routers.a.rule", "Host(`a`)"),
+            ("traefik.http.routers.a.service", "site"),
+            ("traefik.http.routers.b.rule", "Host(`b`) && PathPrefix(`/api`)"),
+            ("traefik.http.routers.b.service", "api@swarm"),
+            ("traefik.http.routers.b.middlewares", "gzip"),
+            ("traefik.http.middlewares.gzip.compress", "true"),
+            ("traefik.http.services.site.loadbalancer.server.port", "80"),
+            ("traefik.http.services.api.loadBalancer.server.port", "81"),
+        ]);
+        let routes = json!([{ "host": "a", "port": 80 }, { "host": "b", "path": "/api", "port": 81 }]);
+        assert_eq!(translate(&mut service.labels).extension["routes"], routes);
     }
 }

@@ -3,8 +3,8 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::{
-    IMAGE, SharedSections, SwarmConfigs, config,
-    json::{NonEmptyMap, duration, flag, items, number, text, texts},
+    SharedSections, SwarmConfigs, config, external,
+    json::{NonEmptyMap, duration, duration_or_zero, flag, items, networks, number, text, texts},
     labels, short,
 };
 
@@ -20,9 +20,8 @@ pub(super) fn keys(
     let template = &spec["TaskTemplate"];
     let container = &template["ContainerSpec"];
     let mut keys = NonEmptyMap::default();
-    let written = &spec["Labels"][IMAGE];
-    keys.put("image", if written.is_string() { written.clone() } else { container["Image"].clone() });
     for (key, from) in [
+        ("image", "Image"),
         ("entrypoint", "Command"),
         ("command", "Args"),
         ("hostname", "Hostname"),
@@ -37,7 +36,7 @@ pub(super) fn keys(
     keys.put("volumes", items(&container["Mounts"]).iter().map(|one| mount(stack, one, shared)).collect());
     let mounted = items(&container["Configs"]).iter().map(|one| {
         let key = config(stack, text(&one["ConfigName"]), configs, shared);
-        file(key, &one["File"])
+        file(&key, &one["File"])
     });
     keys.put("configs", mounted.collect());
     let secrets = items(&container["Secrets"]).iter().map(|one| {
@@ -48,7 +47,7 @@ pub(super) fn keys(
     keys.put("secrets", secrets.collect());
     keys.put("healthcheck", health_check(&container["Healthcheck"]));
     keys.put("stop_signal", container["StopSignal"].clone());
-    keys.put_unless("stop_grace_period", "10s", duration(&container["StopGracePeriod"]));
+    keys.put_unless("stop_grace_period", "10s", duration_or_zero(&container["StopGracePeriod"]));
     for (key, from) in
         [("init", "Init"), ("read_only", "ReadOnly"), ("tty", "TTY"), ("stdin_open", "OpenStdin")]
     {
@@ -68,7 +67,7 @@ pub(super) fn keys(
         .map(|one| (text(&one["Name"]).to_owned(), json!({ "soft": one["Soft"], "hard": one["Hard"] })));
     keys.put("ulimits", Json::Object(limits.collect()));
     keys.put("logging", logging(&template["LogDriver"]));
-    keys.put("networks", aliases(short(stack, text(&spec["Name"])), template, spec));
+    keys.put("networks", aliases(short(stack, text(&spec["Name"])), spec));
     keys
 }
 
@@ -85,7 +84,10 @@ fn mount(stack: &str, mount: &Json, shared: &mut SharedSections) -> Json {
     let (kind, source) = (text(&mount["Type"]), text(&mount["Source"]));
     let mut keys = NonEmptyMap::default();
     keys.put("type", mount["Type"].clone());
-    keys.put("source", Json::from(if kind == "volume" { volume(stack, mount, shared) } else { source }));
+    keys.put(
+        "source",
+        Json::from(if kind == "volume" { volume(stack, mount, shared) } else { source.to_owned() }),
+    );
     keys.put("target", mount["Target"].clone());
     keys.put("read_only", flag(&mount["ReadOnly"]));
     let mut bind = NonEmptyMap::default();
@@ -103,22 +105,13 @@ fn mount(stack: &str, mount: &Json, shared: &mut SharedSections) -> Json {
 }
 
 /// Declares a volume. Returns its name for services; empty for an anonymous one.
-fn volume<'a>(stack: &str, mount: &'a Json, shared: &mut SharedSections) -> &'a str {
+fn volume(stack: &str, mount: &Json, shared: &mut SharedSections) -> String {
     let source = text(&mount["Source"]);
     if source.is_empty() {
-        return source;
+        return String::new();
     }
     let options = &mount["VolumeOptions"];
-    // Docker labels a volume only if the stack creates it.
-    if !options["Labels"][super::NAMESPACE].is_string() {
-        shared.volumes.put(source, json!({ "external": true }));
-        return source;
-    }
-    let key = short(stack, source);
     let mut declared = Map::new();
-    if key == source {
-        declared.insert("name".to_owned(), json!(source));
-    }
     for (name, value) in [
         ("driver", options["DriverConfig"]["Name"].clone()),
         ("driver_opts", options["DriverConfig"]["Options"].clone()),
@@ -128,7 +121,23 @@ fn volume<'a>(stack: &str, mount: &'a Json, shared: &mut SharedSections) -> &'a 
             declared.insert(name.to_owned(), value);
         }
     }
-    shared.volumes.declare(key, declared);
+    // Docker labels a volume only if the stack creates it.
+    let of_stack = options["Labels"][super::NAMESPACE].is_string();
+    let key = shared.key("volumes", if of_stack { short(stack, source) } else { source }, source);
+    if of_stack || !declared.is_empty() {
+        if source != format!("{stack}_{key}") {
+            declared.insert("name".to_owned(), json!(source));
+        }
+        let is_different = |known: &Json| known["external"] != true && known.as_object() != Some(&declared);
+        if shared.volumes.get(&key).is_some_and(is_different) {
+            shared.notes.push(format!(
+                "volume {source} is mounted with different options; only the last are imported"
+            ));
+        }
+        shared.volumes.declare(&key, declared);
+    } else if shared.volumes.get(&key).is_none() {
+        shared.volumes.put(&key, external(&key, source));
+    }
     key
 }
 
@@ -145,8 +154,10 @@ fn file(source: &str, file: &Json) -> Json {
 }
 
 fn health_check(check: &Json) -> Json {
-    if texts(&check["Test"]).next() == Some("NONE") {
-        return json!({ "disable": true });
+    match texts(&check["Test"]).next() {
+        Some("NONE") => return json!({ "disable": true }),
+        None => return Json::Null,
+        Some(_) => {}
     }
     let mut keys = NonEmptyMap::default();
     keys.put("test", check["Test"].clone());
@@ -176,10 +187,8 @@ fn logging(driver: &Json) -> Json {
 }
 
 /// The service's network aliases, excluding its own name.
-fn aliases(key: &str, template: &Json, spec: &Json) -> Json {
-    // Older API versions put the networks next to the task template instead of inside it.
-    let networks = if template["Networks"].is_array() { &template["Networks"] } else { &spec["Networks"] };
-    let mut names: Vec<&str> = items(networks).iter().flat_map(|one| texts(&one["Aliases"])).collect();
+fn aliases(key: &str, spec: &Json) -> Json {
+    let mut names: Vec<&str> = networks(spec).iter().flat_map(|one| texts(&one["Aliases"])).collect();
     names.retain(|name| *name != key);
     names.sort_unstable();
     names.dedup();

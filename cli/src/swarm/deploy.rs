@@ -5,13 +5,17 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 use skein_compose::foreign_labels::LabelTranslation;
 
-use super::json::{NonEmptyMap, duration, items, number, size, text};
+use super::json::{NonEmptyMap, duration, duration_or_zero, items, number, size, text};
 
 pub(super) fn keys(spec: &Json, labels: BTreeMap<String, String>, translation: &LabelTranslation) -> Json {
     let template = &spec["TaskTemplate"];
     let mut keys = NonEmptyMap::default();
     let is_job = translation.is_job();
-    let (mode, replicas) = if is_job { ("replicated-job", Json::Null) } else { mode(&spec["Mode"]) };
+    let (mode, replicas) = match mode(&spec["Mode"]) {
+        ("replicated", _) if is_job => ("replicated-job", Json::Null),
+        ("global", _) if is_job => ("global-job", Json::Null),
+        other => other,
+    };
     keys.put_unless("mode", "replicated", Json::from(mode));
     keys.put("replicas", replicas);
     keys.put_unless("endpoint_mode", "vip", spec["EndpointSpec"]["Mode"].clone());
@@ -32,10 +36,18 @@ fn mode(mode: &Json) -> (&'static str, Json) {
     } else if mode["GlobalJob"].is_object() {
         ("global-job", Json::Null)
     } else if mode["ReplicatedJob"].is_object() {
-        ("replicated-job", mode["ReplicatedJob"]["TotalCompletions"].clone())
+        let job = &mode["ReplicatedJob"];
+        ("replicated-job", job.get("TotalCompletions").unwrap_or(&job["MaxConcurrent"]).clone())
     } else {
         ("replicated", mode["Replicated"]["Replicas"].clone())
     }
+}
+
+/// Returns `x-skein.job`. By default, Swarm runs one instance at a time and Skein runs all of them.
+pub(super) fn job(mode: &Json) -> Option<Json> {
+    let job = &mode["ReplicatedJob"];
+    let parallelism = job["MaxConcurrent"].as_u64().unwrap_or(1);
+    (parallelism < job["TotalCompletions"].as_u64()?).then(|| json!({ "parallelism": parallelism }))
 }
 
 fn resources(resources: &Json) -> Json {
@@ -66,7 +78,7 @@ fn cpus(billionths: &Json) -> Json {
 fn restart_policy(policy: &Json) -> Json {
     let mut keys = NonEmptyMap::default();
     keys.put_unless("condition", "any", policy["Condition"].clone());
-    keys.put_unless("delay", "5s", duration(&policy["Delay"]));
+    keys.put_unless("delay", "5s", duration_or_zero(&policy["Delay"]));
     keys.put("max_attempts", number(&policy["MaxAttempts"]));
     keys.put("window", duration(&policy["Window"]));
     keys.into()

@@ -12,6 +12,10 @@ impl NonEmptyMap {
         put_unless_empty(&mut self.0, key, value);
     }
 
+    pub fn get(&self, key: &str) -> Option<&Json> {
+        self.0.get(key)
+    }
+
     /// Inserts an entry even if it is empty.
     pub fn declare(&mut self, key: &str, value: Map<String, Json>) {
         self.0.insert(key.to_owned(), Json::Object(value));
@@ -60,6 +64,16 @@ pub fn number(value: &Json) -> Json {
 pub fn duration(value: &Json) -> Json {
     const UNITS: [(&str, u64); 4] = [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000), ("ns", 1)];
     in_units(value, &UNITS)
+}
+
+/// Like [`duration`], for a setting whose default is not zero.
+pub fn duration_or_zero(value: &Json) -> Json {
+    if value == 0 { Json::from("0s") } else { duration(value) }
+}
+
+/// Returns a service's networks. Older API versions put them next to the task template instead of inside it.
+pub fn networks(spec: &Json) -> &[Json] {
+    items(spec["TaskTemplate"].get("Networks").unwrap_or(&spec["Networks"]))
 }
 
 /// Returns bytes as a size in the largest unit that is exact.

@@ -34,7 +34,7 @@ fn web() -> Json {
         "Spec": {
             "Name": "shop_web",
             "Labels": {
-                "com.docker.stack.image": "nginx:1.27",
+                "com.docker.stack.image": "nginx:1.26",
                 "com.docker.stack.namespace": "shop",
                 "team": "web",
                 "traefik.http.routers.web.rule": "Host(`shop.example`)",
@@ -42,7 +42,7 @@ fn web() -> Json {
             },
             "TaskTemplate": {
                 "ContainerSpec": {
-                    "Image": "nginx:1.27@sha256:ffff",
+                    "Image": "nginx:1.27@sha256:ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff",
                     "Labels": { "com.docker.stack.namespace": "shop" },
                     "Args": ["nginx", "-g", "daemon off;"],
                     "Env": ["PRICE=5$", "EMPTY=", "REMOVED"],
@@ -87,7 +87,7 @@ fn web() -> Json {
 const AS_WRITTEN: &str = "
 services:
   web:
-    image: nginx:1.27
+    image: nginx:1.27@sha256:ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff
     command: [nginx, -g, daemon off;]
     environment: { PRICE: 5$$, EMPTY: '', REMOVED: }
     volumes: ['data:/data', '/srv/site:/site:ro']
@@ -119,8 +119,14 @@ fn imported_service_omits_docker_defaults() {
     let stack = only(&[web(), config]);
     let text = skein_output::yaml::render(&stack.document);
     assert_eq!(specs(&text, "shop"), specs(AS_WRITTEN, "shop"), "{text}");
-    assert_eq!(stack.notes, ["Swarm does not expose secret values; run skein secret set shop_key FILE"]);
-    for filled_in in ["restart_policy", "rollback_config", "monitor", "sha256", "com.docker", "traefik"] {
+    assert_eq!(
+        stack.notes,
+        [
+            "images are pinned to the digests that run; remove the digest when you change a tag",
+            "Swarm does not expose secret values; run skein secret set shop_key FILE"
+        ]
+    );
+    for filled_in in ["restart_policy", "rollback_config", "monitor", "1.26", "com.docker", "traefik"] {
         assert!(!text.contains(filled_in), "{filled_in}: {text}");
     }
 }
@@ -173,4 +179,78 @@ fn config_without_content_becomes_external_with_a_note() {
         "{:?}",
         stack.notes
     );
+}
+
+/// Sets a field of the spec. In a list, it changes the first item.
+fn with(mut service: Json, path: &str, value: Json) -> Json {
+    let mut field = &mut service["Spec"];
+    for name in path.split('.') {
+        field = if field.is_array() { &mut field[0][name] } else { &mut field[name] };
+    }
+    *field = value;
+    service
+}
+
+#[test]
+fn every_field_that_is_not_reported_affects_the_file() {
+    let mut other = with(web(), "Mode", json!({ "ReplicatedJob": { "TotalCompletions": 9 } }));
+    for list in [
+        "Networks",
+        "TaskTemplate.ContainerSpec.Ulimits",
+        "TaskTemplate.Resources.Reservations.GenericResources",
+    ] {
+        other = with(other, list, json!([{}]));
+    }
+    other["Endpoint"].take();
+    other["Spec"]["TaskTemplate"].as_object_mut().unwrap().remove("Networks");
+    let values = [json!(7), json!(true), json!("host"), json!(["a b"]), json!({ "a": "b" })];
+    for (prefix, fields) in losses::TRANSLATED {
+        for path in fields.split(' ').map(|field| format!("{prefix}{field}")) {
+            let matters = [web(), other.clone()].iter().any(|service| {
+                let file = |value: &Json| only(&[with(service.clone(), &path, value.clone())]).document;
+                values.iter().any(|value| file(value) != file(&Json::Null))
+            });
+            assert!(matters, "{path} is neither translated nor reported");
+        }
+    }
+}
+
+#[test]
+fn losses_are_reported_and_the_file_stays_valid() {
+    for (path, value, note) in [
+        (
+            "ContainerSpec.Mounts.Future",
+            json!("password"),
+            "web: TaskTemplate.ContainerSpec.Mounts.Future is not imported",
+        ),
+        ("ContainerSpec.Privileges.NoNewPrivileges", json!(true), "NoNewPrivileges is not imported"),
+        ("Resources.SwapBytes", json!(0), "SwapBytes is not imported"),
+        ("ContainerSpec.Healthcheck.Test", Json::Null, "health check"),
+        (
+            "ContainerSpec.Mounts",
+            json!([{ "Type": "volume", "Target": "/a", "VolumeOptions": { "DriverConfig": { "Name": "nfs" } } }]),
+            "anonymous volume",
+        ),
+        ("Networks", json!([{ "Target": "k2" }]), "host network"),
+        ("Networks", json!([{ "Target": "k2" }, { "Target": "k3" }]), "every service can reach"),
+    ] {
+        let stack = only(&[with(web(), &format!("TaskTemplate.{path}"), value)]);
+        assert!(stack.notes.iter().any(|found| found.contains(note)), "{path}: {:?}", stack.notes);
+        specs(&skein_output::yaml::render(&stack.document), "shop");
+    }
+}
+
+#[test]
+fn volume_options_zero_durations_and_similar_names_survive() {
+    let mut service = with(web(), "TaskTemplate.RestartPolicy.Delay", json!(0));
+    let container = &mut service["Spec"]["TaskTemplate"]["ContainerSpec"];
+    container["StopGracePeriod"] = json!(0);
+    container["Mounts"][1] = json!({ "Type": "volume", "Source": "data", "Target": "/share",
+        "VolumeOptions": { "DriverConfig": { "Options": { "o": "password=pa$word" } } } });
+    let stack = only(&[service]);
+    assert_eq!(stack.document["services"]["web"]["deploy"]["restart_policy"]["delay"], "0s");
+    let container = specs(&skein_output::yaml::render(&stack.document), "shop").remove(0).container;
+    assert!(container.stop_grace.is_zero());
+    assert_eq!([&container.mounts[0].source, &container.mounts[1].source], ["shop_data", "data"]);
+    assert_eq!(container.mounts[1].options.driver_options["o"], "password=pa$word");
 }

@@ -88,3 +88,13 @@ async fn variables_from_dotenv_are_reported() {
     assert!(ended.err.ends_with(".env, which docker stack deploy does not read\n"), "{}", ended.err);
     assert_eq!(ended.err.lines().count(), 1);
 }
+
+#[tokio::test]
+async fn import_creates_the_output_directory() {
+    let a = serve("a", &world()).await;
+    let folder = tempfile::tempdir().unwrap();
+    let input = r#"{"Spec": {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}}}}"#;
+    std::fs::write(folder.path().join("in.json"), input).unwrap();
+    let ended = run_in(folder.path(), &a, "stack import in.json --folder new/stacks").await;
+    assert!(folder.path().join("new/stacks/services.yaml").exists(), "{}", ended.err);
+}

@@ -4,7 +4,7 @@
 //! itself. See `swarm` for the conversion.
 
 use std::{
-    fs::OpenOptions,
+    fs::{self, OpenOptions},
     io::{self, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
 };
@@ -65,6 +65,8 @@ pub fn run(app: &App, args: &ImportArgs) -> Result<(), Failure> {
             "the input does not contain any services\nnext, on a manager: {PRINT_SERVICES}"
         )));
     }
+    fs::create_dir_all(app.folder.join(&args.folder))
+        .map_err(|error| Failure::Failed(format!("failed to create {}: {error}", args.folder.display())))?;
     for stack in &stacks {
         write(app, &args.folder, stack)?;
     }
