@@ -191,6 +191,10 @@ fn destination_name(
         if is_folder && is_content {
             return Ok(PathBuf::new());
         }
+        if let Some(name) = from.file_name() {
+            return Ok(name.into());
+        }
+        // The path ends with `..`.
         let real = fs::canonicalize(from).map_err(|error| failed(from, &error))?;
         return Ok(PathBuf::from(real.file_name().unwrap_or_default()));
     }
@@ -253,7 +257,8 @@ mod tests {
     fn destination_name_matches_docker_cp() {
         let folder = tempfile::tempdir().unwrap();
         let from = folder.path().join("site");
-        fs::create_dir(&from).unwrap();
+        // A link is copied under its own name.
+        std::os::unix::fs::symlink(folder.path(), &from).unwrap();
         let found = |exists, is_folder| ContainerPath { exists, is_folder, name: "srv".to_owned() };
         let name = |found: ContainerPath, kind, path| destination_name(&found, &from, kind, path).ok();
         let (file, all, content) = ((false, false), (false, true), (true, true));

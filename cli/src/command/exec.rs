@@ -87,7 +87,8 @@ pub(super) async fn run_attached(
     let credit = Semaphore::new(STDIN_WINDOW);
     let ended = tokio::select! {
         ended = output(&mut answers, &mut pipes.out, &credit) => ended,
-        never = input(&requests, &mut pipes.input, &credit) => match never {},
+        // Docker detaches from a main process at the end of the input, so unused input stays open.
+        never = input(&requests, &mut pipes.input, &credit), if interactive => match never {},
         never = resizes(&requests, tty) => match never {},
         code = termination_signal() => Err(Failure::Command(code)),
     };

@@ -68,6 +68,10 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
         let path = root.place(&path)?;
         match entry.header().entry_type() {
             EntryType::Directory => {
+                // Copying contents into an existing directory does not change its mode.
+                if path == to && to.is_dir() {
+                    continue;
+                }
                 // The destination's parent directory must exist.
                 match fs::create_dir(&path) {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
@@ -79,11 +83,15 @@ pub(super) fn unpack(from: impl Read, to: &Path, is_content: bool) -> io::Result
             }
             EntryType::Link => {
                 let linked = entry.link_name()?.ok_or(io::ErrorKind::InvalidData)?;
-                // An existing symlink at this path would be followed.
-                if path.is_symlink() {
+                let linked = root.place(&names(&linked)?)?;
+                if path.symlink_metadata().is_ok() {
                     fs::remove_file(&path)?;
                 }
-                fs::copy(root.place(&names(&linked)?)?, &path)?;
+                // Some file systems have no hard links. Copying a symlink would read a file of this machine.
+                match fs::hard_link(&linked, &path) {
+                    Err(_) if !linked.is_symlink() => drop(fs::copy(&linked, &path)?),
+                    result => result?,
+                }
             }
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse | EntryType::Symlink => {
                 size += entry.size();
@@ -151,6 +159,14 @@ mod tests {
 
     use super::*;
 
+    fn header(kind: EntryType) -> Header {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(0o755);
+        header.set_size(0);
+        header
+    }
+
     fn read(path: impl AsRef<Path>) -> String {
         fs::read_to_string(path).unwrap()
     }
@@ -203,13 +219,6 @@ mod tests {
         let (outside, to) = (folder.path().join("outside"), folder.path().join("to"));
         fs::create_dir(&outside).unwrap();
         let mut archive = Builder::new(Vec::new());
-        let header = |kind| {
-            let mut header = Header::new_gnu();
-            header.set_entry_type(kind);
-            header.set_mode(0o755);
-            header.set_size(0);
-            header
-        };
         archive.append_data(&mut header(EntryType::Directory), "site", io::empty()).unwrap();
         archive.append_link(&mut header(EntryType::Symlink), "site/out", &outside).unwrap();
         archive.append_data(&mut header(EntryType::Regular), "site/out/file", io::empty()).unwrap();
@@ -218,5 +227,22 @@ mod tests {
         assert!(refused.contains("points outside"), "{refused}");
         assert!(!outside.join("file").exists());
         assert!(names(Path::new("site/../../file")).is_err());
+    }
+
+    #[test]
+    fn links_stay_links_and_the_destination_keeps_its_mode() {
+        let to = tempfile::tempdir().unwrap();
+        fs::set_permissions(&to, fs::Permissions::from_mode(0o1777)).unwrap();
+        fs::write(to.path().join("local"), "private").unwrap();
+        let mut archive = Builder::new(Vec::new());
+        archive.append_data(&mut header(EntryType::Directory), "d", io::empty()).unwrap();
+        archive.append_link(&mut header(EntryType::Symlink), "d/a", "local").unwrap();
+        archive.append_link(&mut header(EntryType::Link), "d/b", "d/a").unwrap();
+        let packed = archive.into_inner().unwrap();
+        for _ in 0..2 {
+            unpack(packed.as_slice(), to.path(), true).unwrap();
+            assert_eq!(fs::read_link(to.path().join("b")).unwrap(), Path::new("local"));
+            assert_eq!(fs::metadata(&to).unwrap().permissions().mode() & 0o7777, 0o1777);
+        }
     }
 }
