@@ -16,6 +16,7 @@ mod difference;
 mod docker_compat;
 mod failure;
 mod files;
+mod first_deployment;
 mod formation;
 mod host;
 mod live;

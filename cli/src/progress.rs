@@ -18,6 +18,7 @@ use crate::{
     app::App,
     convergence::{GoalStatus, of_drained, of_removed, of_running},
     failure::{Failure, UnmetGoal, UnmetGoalReason},
+    first_deployment::FirstDeploymentMonitor,
     watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
@@ -84,6 +85,19 @@ pub struct WaitArgs {
 /// # Errors
 /// `NotConverged` after the timeout, or when the user must act first.
 pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<(), Failure> {
+    wait_and_monitor(app, goals, args, Some(Duration::ZERO)).await
+}
+
+/// Like [`wait`], but the instances of new services must also stay ready for `period`; `None` = each service's own.
+///
+/// # Errors
+/// As [`wait`].
+pub async fn wait_and_monitor(
+    app: &App,
+    goals: Vec<WaitGoal>,
+    args: &WaitArgs,
+    period: Option<Duration>,
+) -> Result<(), Failure> {
     if args.detach || goals.is_empty() {
         return Ok(());
     }
@@ -93,6 +107,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     ));
     let mut view = GoalTracker::new(app, goals);
     let began = Instant::now();
+    let mut monitor = FirstDeploymentMonitor::new(period, skein_os::clock::now());
     let deadline = began + args.wait_timeout;
     let mut printer = ProgressPrinter::new(app);
     // The watches must be complete first. Otherwise existing instances would look as if they were missing.
@@ -102,7 +117,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     }
     loop {
         let looked = Instant::now();
-        let standings = view.check_goals(app).await?;
+        let standings = view.check_goals(app, &mut monitor, began.elapsed()).await?;
         let reached = standings.iter().all(|standing| standing.reached) && !is_too_early(&standings, began);
         printer.show(&standings, reached);
         if reached {
@@ -192,7 +207,12 @@ impl<'a> GoalTracker<'a> {
         Self { goals, watch: ResumableWatch::new(&app.api.masters, subject), instances: BTreeMap::new() }
     }
 
-    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(
+        &self,
+        app: &App,
+        monitor: &mut FirstDeploymentMonitor,
+        elapsed: Duration,
+    ) -> Result<Vec<GoalStatus>, Failure> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
@@ -200,7 +220,9 @@ impl<'a> GoalTracker<'a> {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
-                    of_running(name, *generation, &service, &self.of_service(id))
+                    let instances = self.of_service(id);
+                    let status = of_running(name, *generation, &service, &instances);
+                    monitor.review(status, &service, &instances, elapsed)
                 }
                 WaitGoal::Removed { id, name } => {
                     let service = found(app.api.service(id).await)?;

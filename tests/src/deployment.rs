@@ -173,7 +173,9 @@ impl Deployment {
     }
 
     async fn run_skein(&self, masters: (&str, &str), arguments: &[&str]) -> Result<String> {
-        let output = process::run("skein", arguments, &[masters, ("NO_COLOR", "1")], &self.directory).await?;
+        // Monitoring would add five seconds to every first deployment.
+        let variables = [masters, ("NO_COLOR", "1"), ("SKEIN_WAIT_MONITOR", "0s")];
+        let output = process::run("skein", arguments, &variables, &self.directory).await?;
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         ensure!(output.status.success(), "skein {}: {}\n{out}\n{err}", arguments.join(" "), output.status);
         Ok(out.into_owned())

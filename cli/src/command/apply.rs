@@ -5,7 +5,7 @@
 
 pub mod files;
 
-use std::{collections::HashMap, path::PathBuf};
+use std::{collections::HashMap, path::PathBuf, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_proto::v1::{ApplyResult, Service, ServiceSpec, service_spec::Mode};
@@ -68,6 +68,9 @@ pub struct DeploymentOptions {
     /// Fail if the services have changed since skein plan printed this etag
     #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true)]
     pub plan_etag: String,
+    /// How long the instances of a new service must stay ready [default: its update_config.monitor]
+    #[arg(long, env = "SKEIN_WAIT_MONITOR", hide_env_values = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub wait_monitor: Option<Duration>,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -145,7 +148,7 @@ pub async fn deploy(
         }
     }
     files::roll_out_secrets(app, &changed.deferred).await?;
-    progress::wait(app, goals, &options.wait).await?;
+    progress::wait_and_monitor(app, goals, &options.wait, options.wait_monitor).await?;
     files::prune(app, &stack.name, &stack.configs, &stack.secrets).await
 }
 
