@@ -8,11 +8,12 @@
 //!
 //! See `master` for which instance may read which config, and `runtime` for the mounts.
 
+mod access;
+
 use std::{
     collections::BTreeSet,
     fs,
     io::{self, Write as _},
-    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -27,7 +28,7 @@ use tokio::{sync::watch, task, time::timeout};
 
 use crate::{
     connection::{LeaderSessionStatus, MasterTarget, connect},
-    runtime::{FileMount, RegistryLogin},
+    runtime::{EngineProfile, FileMount, RegistryLogin},
     secrets_directory::{SecretsDirectory, SecretsDirectoryError},
 };
 
@@ -90,11 +91,21 @@ impl MountedFiles {
         &self,
         instance: InstanceId,
         mounts: &[ConfigMount],
+        engine: &EngineProfile,
     ) -> Result<Vec<FileMount>, RuntimeError> {
         let mut files = Vec::new();
         for mount in mounts {
+            let mount = &access::with_node_ids(mount, engine.root_ids);
             // The file may become available later, so this does not count as a failure of the instance.
             let source = self.file(instance, mount).await.map_err(runtime_error)?;
+            if engine.selinux {
+                access::label_for_containers(&source).map_err(|error| {
+                    RuntimeError::Rejected(format!(
+                        "failed to set the SELinux label of {}: {error}",
+                        mount.config
+                    ))
+                })?;
+            }
             files.push(FileMount { source, target: mount.path() });
         }
         Ok(files)
@@ -219,12 +230,7 @@ impl MountedFilesInner {
         // complete file.
         let staged = StagedFile::create(folder.join(format!("{name}.made")), 0o600)?;
         staged.file().write_all(content)?;
-        let owner = (mount.uid, mount.gid);
-        let own = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
-        if owner != own {
-            chown(staged.path(), Some(mount.uid), Some(mount.gid))?;
-        }
-        staged.file().set_permissions(fs::Permissions::from_mode(mount.permissions()))?;
+        access::grant(staged.file(), folder, mount)?;
         staged.commit(&folder.join(name))
     }
 
@@ -302,7 +308,10 @@ mod tests {
             let (node, leader) = (NodeId::from_random(1), watch::channel(LeaderSessionStatus::default()).1);
             let files =
                 MountedFiles::new(Some(disk.path()), Some(SecretsDirectory::new(folder, node)), node, leader);
-            files.prepare_mounts(InstanceId::from_random(1), &[secret()]).await.unwrap_err()
+            files
+                .prepare_mounts(InstanceId::from_random(1), &[secret()], &EngineProfile::default())
+                .await
+                .unwrap_err()
         };
         let RuntimeError::MissingFile(text) = of(memory.path()).await else { panic!("it is retried") };
         assert!(text.starts_with("secret db_password") && text.contains("reboot"), "{text}");
@@ -310,5 +319,11 @@ mod tests {
             panic!("it is refused")
         };
         assert!(text.contains("/proc/secrets") && text.contains("--secrets-dir"), "{text}");
+    }
+
+    #[test]
+    fn remapped_users_get_a_separate_file_with_shifted_ids() {
+        let mount = access::with_node_ids(&ConfigMount { uid: 70, ..secret() }, (200_000, 300_000));
+        assert!(mount_file_name(ConfigId::from_random(1), &mount).contains("-200070-300000-"));
     }
 }

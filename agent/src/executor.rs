@@ -109,8 +109,11 @@ impl Executor {
                 with_timeout(PULL_LIMIT, self.pulled.pull(&*self.runtime, image, login.as_ref())).await
             }
             EngineAction::Create { assignment, attempt, image, exposed } => {
-                let files =
-                    self.files.prepare_mounts(assignment.instance, &assignment.container.configs).await?;
+                let engine = with_timeout(LOOK_LIMIT, self.runtime.profile()).await?;
+                let files = self
+                    .files
+                    .prepare_mounts(assignment.instance, &assignment.container.configs, &engine)
+                    .await?;
                 let exposed = assignment.is_named.then(|| exposed.clone());
                 let image = image.clone();
                 let config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };

@@ -292,6 +292,21 @@ pub struct ImageStore {
     pub images: Vec<StoredImage>,
 }
 
+/// The parts of the engine's configuration that the agent adapts to.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct EngineProfile {
+    /// The directory with volumes and container logs.
+    pub data_directory: PathBuf,
+    /// The directory with images and the containers' writable layers.
+    pub image_directory: PathBuf,
+    /// The cgroup to create containers in; `None` = the engine's default.
+    pub cgroup_parent: Option<&'static str>,
+    /// The node's user and group ids of a container's root user. They are 0 unless the engine remaps users.
+    pub root_ids: (u32, u32),
+    /// Whether containers can only read files that are labeled for them.
+    pub selinux: bool,
+}
+
 /// The name server for containers that do not configure their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ContainerResolver {
@@ -315,6 +330,11 @@ pub trait ContainerRuntime: VolumeRuntime {
 
     /// Returns a human-readable name and version, such as `docker 20.10.24`.
     async fn version(&self) -> Result<String, RuntimeError>;
+
+    /// Returns the configuration of the running engine.
+    async fn profile(&self) -> Result<EngineProfile, RuntimeError> {
+        Ok(EngineProfile::default())
+    }
 
     /// Returns the distinct owners of the containers on this engine.
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError>;

@@ -48,6 +48,8 @@ use crate::{
 const SAMPLES_AT_ONCE: usize = 4;
 /// A container that takes longer to sample is skipped in this round.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
+/// An unresponsive engine delays the host's sample by at most this long.
+const PROFILE_LIMIT: Duration = Duration::from_millis(500);
 /// The delay before the first round, and before the first sample of a new container.
 const SOON: Duration = Duration::from_secs(1);
 
@@ -218,8 +220,12 @@ impl UsageSampler {
 
     /// Samples the host. While a file system hangs, returns the previous reading with its original timestamp.
     async fn host(&mut self) -> HostReading {
+        let engine = time::timeout(PROFILE_LIMIT, self.runtime.profile()).await;
         let mut sampling = match std::mem::replace(&mut self.host, HostSamplerState::Lost) {
             HostSamplerState::Idle(mut sampler) => task::spawn_blocking(move || {
+                if let Ok(Ok(engine)) = engine {
+                    sampler.watch_engine(&[engine.data_directory, engine.image_directory]);
+                }
                 let reading = sampler.sample(now());
                 (sampler, reading)
             }),

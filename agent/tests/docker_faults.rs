@@ -405,6 +405,34 @@ async fn pull_times_out_only_without_progress() {
 }
 
 #[tokio::test]
+async fn a_repeated_byte_count_is_not_progress() {
+    let pull = async |bytes_per_step: u32| {
+        let step = move |number: u32| {
+            let detail = serde_json::json!({ "current": 1 + number * bytes_per_step });
+            let line = serde_json::json!({ "id": "a", "status": "Downloading", "progressDetail": detail });
+            (Duration::from_millis(100), format!("{line}\r\n").into_bytes())
+        };
+        let daemon =
+            healthy_but(move |_| ScriptedResponse::Stream((0..30).map(step).collect())).limited(TIGHT);
+        daemon.runtime().pull("web:1").await
+    };
+    let (stalled, slow) = tokio::join!(pull(0), pull(1));
+    assert!(stalled.expect_err("it is abandoned").to_string().contains("no progress"));
+    assert_eq!(slow, Ok(()));
+}
+
+#[tokio::test]
+async fn images_are_read_without_the_fields_that_the_agent_does_not_need() {
+    let daemon = healthy_but(|request| match request {
+        "GET /v1.41/images/web:1/json" => json(r#"{"Id":"sha256:1","RootFS":{},"Config":null}"#),
+        "GET /v1.41/info" => json("{}"),
+        _ => json(r#"[{"Id":"sha256:1","ImageID":"sha256:1","RepoTags":null}]"#),
+    });
+    assert_eq!(daemon.runtime().image_id("web:1").await, Ok(Some("sha256:1".to_owned())));
+    assert!(daemon.runtime().images().await.expect("a list").images[0].is_used);
+}
+
+#[tokio::test]
 async fn pull_uses_the_registry_credentials_of_the_node() {
     let denied = "pull access denied for web";
     let refusal =

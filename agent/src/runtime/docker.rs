@@ -12,6 +12,7 @@ mod call_error;
 mod cgroup;
 mod connection;
 mod container_stream;
+mod copy_limits;
 mod devices;
 mod events;
 mod exec;
@@ -23,6 +24,7 @@ mod log_config;
 mod login;
 mod logs;
 mod probe_exec;
+mod profile;
 mod pull;
 mod requirements;
 mod stats;
@@ -67,12 +69,13 @@ use self::exit_cause::ExitCauseCache;
 use self::log_config::DefaultLogCache;
 pub use self::login::DockerCredentialStore;
 use self::login::PullCredentials;
+use self::profile::EngineProfileCache;
 use self::pull::LastPullProgress;
 use self::volumes::PausedContainerIds;
 use super::{
     ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
-    ExecCommand, ExecCompletion, ImageStore, LogLine, LogQuery, MainProcess, Owner, RegistryLogin,
-    RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize, container_name,
+    EngineProfile, ExecCommand, ExecCompletion, ImageStore, LogLine, LogQuery, MainProcess, Owner,
+    RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize, container_name,
 };
 
 /// Concurrent calls to the engine while listing.
@@ -95,6 +98,7 @@ pub struct DockerRuntime {
     /// What `address` resolved to when containers were last listed; `None` = unknown.
     reached_at: watch::Sender<Option<Ipv4Addr>>,
     ends: ExitCauseCache,
+    profile: EngineProfileCache,
     default_log: DefaultLogCache,
     pulls: LastPullProgress,
     paused: PausedContainerIds,
@@ -124,6 +128,7 @@ impl DockerRuntime {
             address: Arc::from(""),
             reached_at: watch::Sender::default(),
             ends: ExitCauseCache::default(),
+            profile: EngineProfileCache::default(),
             default_log: DefaultLogCache::default(),
             pulls: LastPullProgress::default(),
             paused: PausedContainerIds::default(),
@@ -185,14 +190,16 @@ impl DockerRuntime {
         is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
     }
 
-    async fn create_with_log_defaults(
+    async fn create_with_defaults(
         &self,
         options: &CreateContainerOptions,
         mut body: ContainerCreateBody,
         logging: Option<&LoggingConfig>,
     ) -> Result<ContainerCreateResponse, CallError> {
         let default = self.default_log.find(&self.connection, body.image.clone()).await?;
-        body.host_config.get_or_insert_default().log_config = log_config::config(logging, &default);
+        let host = body.host_config.get_or_insert_default();
+        host.cgroup_parent = self.profile.find(&self.connection).await?.cgroup_parent.map(str::to_owned);
+        host.log_config = log_config::config(logging, &default);
         let (limit, options) = (self.connection.limits.change, options.clone());
         self.connection
             .call(limit, |docker| async move { docker.create_container(Some(options), body).await })
@@ -245,6 +252,10 @@ impl ContainerRuntime for DockerRuntime {
         let answer = self.connection.call(limit, |docker| async move { docker.version().await }).await;
         let version = answer.map_err(|error| error.on_read("version"))?;
         Ok(format!("docker {}", version.version.as_deref().unwrap_or("of an unknown version")))
+    }
+
+    async fn profile(&self) -> Result<EngineProfile, RuntimeError> {
+        self.profile.find(&self.connection).await.map_err(|error| error.on_read("info"))
     }
 
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError> {
@@ -323,7 +334,10 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn images(&self) -> Result<ImageStore, RuntimeError> {
-        image::list(&self.connection).await
+        Ok(ImageStore {
+            folder: self.profile().await?.image_directory,
+            images: image::list(&self.connection).await?,
+        })
     }
 
     async fn delete_image(&self, image: &str) -> Result<(), RuntimeError> {
@@ -349,7 +363,7 @@ impl ContainerRuntime for DockerRuntime {
         doors.open(config.ports.iter().chain(&exposed), &mut body);
         // Boxed, because the request body makes the future large.
         let answer =
-            Box::pin(self.create_with_log_defaults(&options, body, config.container.logging.as_ref())).await;
+            Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
         match answer {
             Ok(created) => Ok(created.id),
             Err(error) if error.is(409) => self.adopt(owner, config, &name).await,

@@ -1,6 +1,6 @@
 //! Samples the usage of this machine. Individual processes and temperatures are not sampled.
 //!
-//! Invariant: a single read of a few `/proc` files and two file systems provides both the rates sent to the masters and
+//! Invariant: a single read of a few `/proc` files and file systems provides both the rates sent to the masters and
 //! the counters in `/metrics`. A value that the kernel does not report is `None`.
 
 mod disks;
@@ -76,7 +76,8 @@ pub struct LoadAverages {
 pub struct HostSampler {
     /// `/proc`, except in tests.
     kernel: PathBuf,
-    data_dir: PathBuf,
+    /// The agent's data directory, then the engine's directories.
+    directories: Vec<PathBuf>,
     mounts: Vec<FileSystemMount>,
     before: (Instant, HostCounters),
 }
@@ -90,17 +91,31 @@ impl HostSampler {
 
     fn reading(kernel: PathBuf, data_dir: PathBuf) -> Self {
         let mounts = filesystem::mounts(&[&data_dir, Path::new("/")]);
-        let mut sampler =
-            Self { kernel, data_dir, mounts, before: (Instant::now(), HostCounters::default()) };
+        let mut sampler = Self {
+            kernel,
+            directories: vec![data_dir],
+            mounts,
+            before: (Instant::now(), HostCounters::default()),
+        };
         sampler.before.1 = sampler.read(Timestamp::default());
         sampler
+    }
+
+    /// Also reports the file systems of the engine's directories. Blocks.
+    pub fn watch_engine(&mut self, directories: &[PathBuf]) {
+        if self.directories[1..] != *directories {
+            self.directories.truncate(1);
+            self.directories.extend_from_slice(directories);
+            let all: Vec<_> = self.directories.iter().map(PathBuf::as_path).chain([Path::new("/")]).collect();
+            self.mounts = filesystem::mounts(&all);
+        }
     }
 
     /// Returns averages since the previous sample, and the counters they were computed from. Blocks for about 0.3 ms.
     pub fn sample(&mut self, at: Timestamp) -> (HostUsage, HostCounters) {
         let (now, counters) = (Instant::now(), self.read(at));
         let (before_at, before) = std::mem::replace(&mut self.before, (now, counters.clone()));
-        let data = counters.file_systems.iter().find(|one| one.mount.folder == self.data_dir);
+        let data = fullest(&counters.file_systems, &self.directories);
         let usage = HostUsage {
             // Space that is not available to the agent counts as used.
             disk_bytes: data.map_or(0, |data| data.bytes.saturating_sub(data.available_bytes)),
@@ -126,6 +141,13 @@ impl HostSampler {
             file_systems: self.mounts.iter().filter_map(FileSystemMount::measure).collect(),
         }
     }
+}
+
+/// Returns the fullest file system that holds one of `directories`. Comparing whole percents keeps the choice stable
+/// between similarly full disks.
+fn fullest<'a>(all: &'a [FileSystem], directories: &[PathBuf]) -> Option<&'a FileSystem> {
+    let used = all.iter().filter(|one| one.bytes > 0 && directories.contains(&one.mount.folder));
+    used.min_by_key(|one| u128::from(one.available_bytes) * 100 / u128::from(one.bytes))
 }
 
 /// Computes everything except disk space usage.
@@ -215,5 +237,19 @@ mod tests {
         assert_eq!(external_traffic(&all[..2]).receive.bytes, 20);
         assert_eq!(load("0.20 0.18 0.12 1/80 11206\n").map(|load| load.threads), Some(80));
         assert_eq!(load("0.20 0.18"), None);
+    }
+
+    #[test]
+    fn the_fullest_disk_of_the_agent_and_the_engine_is_reported() {
+        let mut sampler = HostSampler::new("/proc".into());
+        sampler.watch_engine(&["/dev/shm".into()]);
+        let mut disks = sampler.sample(Timestamp::default()).1.file_systems;
+        // The third is the root file system, which neither of them uses.
+        for (available, expected) in [([50, 10, 0], "/dev/shm"), ([10, 50, 0], "/proc")] {
+            for (disk, available) in disks.iter_mut().zip(available) {
+                (disk.bytes, disk.available_bytes) = (100, available);
+            }
+            assert_eq!(fullest(&disks, &sampler.directories).unwrap().mount.folder, Path::new(expected));
+        }
     }
 }

@@ -20,7 +20,7 @@ use super::{
 };
 
 /// Options of the short form that make no difference for a container in Skein.
-const HARMLESS_OPTIONS: [&str; 6] = ["z", "Z", "cached", "delegated", "consistent", "default"];
+const HARMLESS_OPTIONS: [&str; 4] = ["cached", "delegated", "consistent", "default"];
 
 /// Declared volumes by their name in the file.
 pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
@@ -161,6 +161,10 @@ fn short(
             "rw" => mount.read_only = false,
             "nocopy" => mount.options.no_copy = true,
             kind if PROPAGATIONS.contains(&kind) => mount.options.propagation = kind.to_owned(),
+            "z" | "Z" => item.warn(
+                report,
+                format!("the option {word} is ignored: on nodes with SELinux, label a bind mount's source with chcon -R -t container_file_t"),
+            ),
             other if HARMLESS_OPTIONS.contains(&other) => {
                 item.warn(report, format!("the option {other} is ignored"));
             }

@@ -15,6 +15,7 @@ mod cluster;
 mod configs;
 mod continuity;
 mod edge;
+mod engine;
 mod examples;
 mod harness;
 mod leader;
@@ -63,6 +64,8 @@ fn main() -> ExitCode {
         continuity::no_request_fails_during_service_operations,
         continuity::killing_an_instance_fails_no_retryable_request,
         edge::host_mode_ports_and_proxy_protocol_work,
+        engine::an_ordinary_user_deploys_copies_and_attaches,
+        engine::services_run_with_another_data_root_systemd_cgroups_and_ipv6,
         examples::jobs_complete_before_their_dependents_start,
         examples::a_scheduled_job_can_be_listed_triggered_and_suspended,
         examples::probes_control_readiness_and_restarts,

@@ -6,6 +6,7 @@
 //! See `agent/core` for how the agent reacts.
 
 use bollard::errors::Error as BollardError;
+use serde::Deserialize;
 
 use super::super::RuntimeError;
 
@@ -157,6 +158,19 @@ fn root(error: &dyn std::error::Error) -> String {
         innermost = source;
     }
     innermost.to_string()
+}
+
+/// Extracts the message from the body of an error response.
+pub(super) fn message(body: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct EngineErrorBody {
+        message: String,
+    }
+    let text = String::from_utf8_lossy(body);
+    let start = text.find('{').unwrap_or(0);
+    // Parse only the first value, because the terminator of a chunked body may follow it.
+    let parsed = serde_json::Deserializer::from_str(&text[start..]).into_iter::<EngineErrorBody>().next();
+    shortened(parsed.and_then(Result::ok).map_or_else(|| text.trim().to_owned(), |refusal| refusal.message))
 }
 
 pub(super) fn shortened(mut message: String) -> String {

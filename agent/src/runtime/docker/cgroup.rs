@@ -19,6 +19,9 @@ use skein_common::Timestamp;
 use super::super::{ContainerSample, DiskBytes, MemoryGauges, Throttling};
 use crate::kernel_stats::{Stalls, fields, network};
 
+/// The containers' parent with the systemd cgroup driver. CPU weights apply among siblings, so in Docker's default,
+/// `system.slice`, any busy system service would starve a container without a reservation.
+pub(super) const SLICE: &str = "skein.slice";
 const ROOT: &str = "/sys/fs/cgroup";
 const CONTAINER_ID_LENGTH: usize = 64;
 
@@ -41,7 +44,11 @@ fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSamp
     }
     let version = if root.join("cgroup.controllers").exists() { Version::Two } else { Version::One };
     // Docker's two cgroup drivers: cgroupfs and systemd.
-    let groups = [format!("docker/{id}"), format!("system.slice/docker-{id}.scope")];
+    let groups = [
+        format!("docker/{id}"),
+        format!("{SLICE}/docker-{id}.scope"),
+        format!("system.slice/docker-{id}.scope"),
+    ];
     groups.iter().find_map(|group| {
         let (sample, members) = match version {
             Version::One => sample_cgroup_v1(root, group)?,

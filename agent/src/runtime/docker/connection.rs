@@ -17,8 +17,16 @@ use std::{
 };
 
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, errors::Error as BollardError};
-use hyper::header::HeaderValue;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::{
+    Request,
+    client::conn::http1,
+    header::{HOST, HeaderValue},
+};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use skein_common::Timestamp;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -26,7 +34,10 @@ use tokio::{
     time,
 };
 
-use super::{bridge, call_error::CallError};
+use super::{
+    bridge,
+    call_error::{CallError, message},
+};
 
 const CREDENTIALS: &str = "x-registry-auth";
 /// Far longer than our own timeouts, which also cover the response body.
@@ -126,6 +137,29 @@ impl EngineConnection {
             }
             answer => answer,
         }
+    }
+
+    /// Reads a resource into a type that has only the fields that the agent needs. bollard's types require fields that
+    /// some engines omit, such as an image's `RootFS.Type` with the containerd image store.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
+        self.call(self.limits.read, |docker| async move {
+            let request = Request::get(format!("/v{}/{path}", docker.client_version()));
+            let request = request.header(HOST, "docker").body(Empty::<Bytes>::new())?;
+            let (mut sender, connection) =
+                http1::handshake(TokioIo::new(self.open_raw_stream().await?)).await?;
+            // The connection closes when this drops the sender.
+            let exchange = async move {
+                let response = sender.send_request(request).await?;
+                Ok::<_, hyper::Error>((response.status(), response.collect().await?.to_bytes()))
+            };
+            let (status, body) = tokio::join!(exchange, connection).0?;
+            if !status.is_success() {
+                let (status_code, message) = (status.as_u16(), message(&body));
+                return Err(BollardError::DockerResponseServerError { status_code, message });
+            }
+            Ok(serde_json::from_slice(&body)?)
+        })
+        .await
     }
 
     /// Returns the client, after negotiating an API version with the currently running engine.

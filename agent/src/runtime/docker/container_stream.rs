@@ -31,6 +31,7 @@ use super::{
     super::{ContainerPath, ContainerStream, ExecOutput, RuntimeError},
     call_error::CallError,
     connection::EngineConnection,
+    copy_limits,
 };
 
 /// The maximum size of an output chunk.
@@ -86,6 +87,7 @@ pub(super) async fn from_path(
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
     let docker = client(connection, id).await?;
+    copy_limits::check(connection, id, path).await?;
     let options = DownloadFromContainerOptions { path: path.to_owned() };
     let mut archive = docker.download_from_container(id, Some(options)).boxed();
     // If the engine rejects the request, the error is the first item.
@@ -109,6 +111,7 @@ pub(super) async fn to_path(
     path: &str,
 ) -> Result<ContainerStream, RuntimeError> {
     let docker = client(connection, id).await?;
+    copy_limits::check(connection, id, path).await?;
     let (found, folder) = look_up(connection, id, path).await?;
     let (input, archive) = duplex(PIECE);
     let options = UploadToContainerOptions {

@@ -16,7 +16,6 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
-use serde::Deserialize;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf},
     time::{self, Instant},
@@ -24,7 +23,7 @@ use tokio::{
 
 use super::{
     super::{ContainerStream, ExecCommand, ExecOutput, MainProcess, RunningExec, RuntimeError, TerminalSize},
-    call_error::{CallError, shortened},
+    call_error::{CallError, message},
     connection::{EngineConnection, RawEngineStream},
 };
 
@@ -136,18 +135,6 @@ async fn upgrade(
         }
         None => Err(CallError::Unreadable("no status".to_owned())),
     }
-}
-
-fn message(body: &[u8]) -> String {
-    #[derive(Deserialize)]
-    struct EngineErrorBody {
-        message: String,
-    }
-    let text = String::from_utf8_lossy(body);
-    let start = text.find('{').unwrap_or(0);
-    // Parse only the first value, because the terminator of a chunked body may follow it.
-    let parsed = serde_json::Deserializer::from_str(&text[start..]).into_iter::<EngineErrorBody>().next();
-    shortened(parsed.and_then(Result::ok).map_or_else(|| text.trim().to_owned(), |refusal| refusal.message))
 }
 
 fn broken(error: io::Error) -> CallError {

@@ -5,20 +5,39 @@
 //!
 //! See `pull` for pulling images and `images` for removing them.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
-use bollard::{
-    models::ImageInspect,
-    query_parameters::{ListContainersOptions, ListImagesOptions, RemoveImageOptions},
-};
+use bollard::query_parameters::RemoveImageOptions;
+use serde::{Deserialize, de::IgnoredAny};
 
 use super::{
-    super::{ContainerConfig, ImageStore, RuntimeError, StoredImage},
+    super::{ContainerConfig, RuntimeError, StoredImage},
     connection::EngineConnection,
 };
 
 /// The name that engines before API 1.43 report for an untagged image.
 const NAMELESS: &str = "<none>:<none>";
+
+/// An image as the engine lists or inspects it.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct ImageInspect {
+    pub id: Option<String>,
+    repo_tags: Option<Vec<String>>,
+    config: Option<ImageConfig>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ImageConfig {
+    exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ImageUser {
+    #[serde(rename = "ImageID")]
+    image_id: Option<String>,
+}
 
 /// An image on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -52,7 +71,7 @@ pub(super) async fn choose(
 
 fn chosen(reference: &str, found: Option<ImageInspect>) -> SelectedImage {
     let exposed = found.and_then(|found| found.config?.exposed_ports).unwrap_or_default();
-    SelectedImage { reference: reference.to_owned(), exposed }
+    SelectedImage { reference: reference.to_owned(), exposed: exposed.into_keys().collect() }
 }
 
 /// Returns `None` if the image is not on this node.
@@ -60,34 +79,24 @@ pub(super) async fn inspect(
     connection: &EngineConnection,
     image: &str,
 ) -> Result<Option<ImageInspect>, RuntimeError> {
-    let limit = connection.limits.read;
-    let answer = connection.call(limit, |docker| async move { docker.inspect_image(image).await }).await;
-    match answer {
+    match connection.get(&format!("images/{image}/json")).await {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.is(404) => Ok(None),
         Err(error) => Err(error.on_read(image)),
     }
 }
 
-/// Returns all images and the engine's directory.
-pub(super) async fn list(connection: &EngineConnection) -> Result<ImageStore, RuntimeError> {
-    let limit = connection.limits.read;
-    let answer = connection
-        .call(limit, |docker| async move {
-            let of_all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-            let containers = docker.list_containers(Some(of_all)).await?;
-            let images = docker.list_images(None::<ListImagesOptions>).await?;
-            Ok((docker.info().await?, containers, images))
-        })
-        .await;
-    let (info, containers, images) = answer.map_err(|error| error.on_read("images"))?;
+pub(super) async fn list(connection: &EngineConnection) -> Result<Vec<StoredImage>, RuntimeError> {
+    let containers: Vec<ImageUser> =
+        connection.get("containers/json?all=true").await.map_err(|error| error.on_read("containers"))?;
+    let images: Vec<ImageInspect> =
+        connection.get("images/json").await.map_err(|error| error.on_read("images"))?;
     let used: HashSet<String> = containers.into_iter().filter_map(|container| container.image_id).collect();
-    let images = images.into_iter().map(|image| StoredImage {
-        is_used: used.contains(&image.id),
-        names: image.repo_tags.into_iter().filter(|name| name != NAMELESS).collect::<BTreeSet<_>>(),
-        id: image.id,
+    let images = images.into_iter().filter_map(|image| {
+        let names = image.repo_tags.into_iter().flatten().filter(|name| name != NAMELESS).collect();
+        image.id.map(|id| StoredImage { is_used: used.contains(&id), names, id })
     });
-    Ok(ImageStore { folder: info.docker_root_dir.unwrap_or_default().into(), images: images.collect() })
+    Ok(images.collect())
 }
 
 /// Removes an image without force, so it is kept if a container uses it or it has other tags.

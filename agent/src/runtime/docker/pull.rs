@@ -39,21 +39,24 @@ impl LastPullProgress {
     }
 }
 
-/// The latest status of each layer of one pull.
+/// The latest status and progress counter of each layer of one pull.
 #[derive(Debug, Default)]
-struct Layers(HashMap<String, String>);
+struct Layers(HashMap<String, (String, Option<i64>)>);
 
 impl Layers {
-    fn take(&mut self, step: CreateImageInfo) {
-        if let (Some(layer), Some(status)) = (step.id, step.status) {
-            self.0.insert(layer, status);
-        }
+    /// Returns whether the step is progress. With the containerd image store, the engine repeats the state of each
+    /// layer every 100 ms even if nothing arrives.
+    fn take(&mut self, step: CreateImageInfo) -> bool {
+        let (Some(layer), Some(status)) = (step.id, step.status) else { return true };
+        let state = (status, step.progress_detail.and_then(|detail| detail.current));
+        self.0.insert(layer, state.clone()) != Some(state)
     }
 
     /// Whether all remaining layers wait for other pulls.
     fn wait_for_others(&self) -> bool {
         let is_idle = |status: &str| DONE.contains(&status) || status.starts_with(TAG);
-        let mut left = self.0.values().map(String::as_str).filter(|status| !is_idle(status)).peekable();
+        let mut left =
+            self.0.values().map(|(status, _)| status.as_str()).filter(|status| !is_idle(status)).peekable();
         left.peek().is_some() && left.all(|status| status == WAITING)
     }
 }
@@ -72,12 +75,15 @@ pub(super) async fn pull(
     let mut steps = docker.create_image(Some(options), None, login.credentials.clone()).boxed();
     let idle = connection.limits.pull_idle;
     let mut layers = Layers::default();
+    let mut deadline = Instant::now() + idle;
     loop {
-        match time::timeout(idle, steps.next()).await {
+        match time::timeout_at(deadline, steps.next()).await {
             Ok(None) => return Ok(()),
             Ok(Some(Ok(step))) => {
-                progress.note();
-                layers.take(step);
+                if layers.take(step) {
+                    progress.note();
+                    deadline = Instant::now() + idle;
+                }
             }
             Ok(Some(Err(error))) => {
                 return Err(match CallError::from(error).on_pull(image) {
@@ -87,7 +93,9 @@ pub(super) async fn pull(
                     other => other,
                 });
             }
-            Err(_) if layers.wait_for_others() || !progress.is_older_than(idle) => {}
+            Err(_) if layers.wait_for_others() || !progress.is_older_than(idle) => {
+                deadline = Instant::now() + idle
+            }
             Err(_) => {
                 let reason = format!("no progress for {idle:?}");
                 return Err(RuntimeError::Image { image: image.to_owned(), reason });

@@ -1,4 +1,4 @@
-//! The usage of the two file systems that matter to the agent: the one with its data, and the root file system.
+//! The usage of the file systems that hold the agent's and the engine's data, and of the root file system.
 //!
 //! Invariant: no other file system is queried. 50 containers mean 100 mounts, any of which may hang.
 
