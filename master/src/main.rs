@@ -4,7 +4,7 @@
 //! Invariant: the exit code is 0 after a clean shutdown, 64 for a usage error, 74 if the data is unusable, and 1
 //! otherwise.
 
-use std::{error::Error, path::Path, process::ExitCode};
+use std::{error::Error, fmt::Display, io::Write as _, path::Path, process::ExitCode};
 
 use mimalloc::MiMalloc;
 use skein_master::{
@@ -60,15 +60,20 @@ fn main() -> ExitCode {
 #[tokio::main]
 async fn recover(data_dir: &Path) -> Result<(), (u8, Box<dyn Error>)> {
     let recovered = recover::recover(data_dir).await.map_err(|error| (74, error.into()))?;
-    print!("{recovered}");
+    print_summary(&recovered);
     Ok(())
 }
 
 #[tokio::main]
 async fn restore(options: &restore::RestoreOptions) -> Result<(), (u8, Box<dyn Error>)> {
     let restored = restore::restore(options).await.map_err(|error| (74, error.into()))?;
-    print!("{restored}");
+    print_summary(&restored);
     Ok(())
+}
+
+/// The work is done even if the summary cannot be written, as with `| head`. `print!` would panic.
+fn print_summary(summary: &impl Display) {
+    let _ = write!(std::io::stdout(), "{summary}");
 }
 
 #[tokio::main]

@@ -26,6 +26,11 @@ pub async fn run(store: Store, backups: BackupManager, stop: CancellationToken) 
 
 async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan) {
     backups.load_history(plan).await;
+    // A restored state is old until its recovery finishes. A backup of it would pass for the latest one, and could
+    // expire the backup that the user tries next.
+    if store.changed().wait_for(|_| store.snapshot().recovery().is_none()).await.is_err() {
+        return;
+    }
     loop {
         let now = store.now();
         let mut wait = plan.due(backups.last(), now).since(now).min(LOOK_EVERY);

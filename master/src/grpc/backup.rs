@@ -98,8 +98,10 @@ impl BackupService for Api {
             None => Ok(Vec::new()),
         };
         let unreadable = listed.as_ref().err().cloned();
+        let cluster = self.store.snapshot().cluster_id();
+        let own = listed.unwrap_or_default().into_iter().filter(|one| one.header.cluster == cluster);
         Ok(Response::new(v1::ListBackupsResponse {
-            backups: listed.unwrap_or_default().into_iter().map(backup).collect(),
+            backups: own.map(backup).collect(),
             master: self.store.status().name,
             folder: target.map(ToString::to_string).unwrap_or_default(),
             problem: self.backups.problem().or(unreadable).unwrap_or_default(),

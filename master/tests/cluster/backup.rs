@@ -52,6 +52,8 @@ impl BackupTestHost {
         let mut config = MasterConfig::new("m1", self.path("data"));
         config.socket = Some(self.path("m1.sock"));
         config.cluster_key = cluster_key;
+        let backups = self.path("backups");
+        config.backup = backups.exists().then(|| BackupPlan::new(backups, "0 3 * * *").unwrap());
         config.fatal = FatalHandler::new(|reason| panic!("{reason}"));
         let bound = Master::bind(config).await.unwrap();
         let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
@@ -272,6 +274,50 @@ async fn leader_takes_scheduled_backups_and_stale_backup_needs_no_quorum() {
     let state = Backup::open(Cursor::new(alone)).unwrap().state(None).unwrap();
     assert!(state.service_by_name("web").is_some());
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_master_lists_only_its_own_backups_and_takes_none_during_the_recovery() {
+    let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
+    let master = machine.start(true).await;
+    fs::write(
+        machine.path("cluster.backup"),
+        backup(machine.root(), Consistency::Linearizable).await.unwrap(),
+    )
+    .unwrap();
+    master.halt().await;
+
+    // The reader of the summary has exited, as with `| head`.
+    let (_, closed_pipe) = std::io::pipe().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_skein-master"));
+    command
+        .env_clear()
+        .arg("restore")
+        .arg(machine.path("cluster.backup"))
+        .arg("--data-dir")
+        .arg(machine.path("data"));
+    let output = command.stdout(closed_pipe).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    fs::create_dir(machine.path("backups")).unwrap();
+    let foreign = skein_master_backup::Header {
+        cluster: Some(skein_common::ClusterId::from_random(7)),
+        ..Default::default()
+    };
+    let file = fs::File::create(machine.path("backups/foreign.backup")).unwrap();
+    skein_master_backup::file::write(file, &foreign, None, &Default::default()).unwrap();
+
+    let master = machine.start(false).await;
+    let during_recovery = master.store().snapshot().revision();
+    machine.run("skein recovery finish").await;
+    let mut client = BackupServiceClient::new(machine.root());
+    let listed = until("a tested backup", async || {
+        let response = client.list_backups(v1::ListBackupsRequest::default()).await.ok()?.into_inner();
+        (response.restore_test.is_some() && !response.backups.is_empty()).then_some(response.backups)
+    })
+    .await;
+    assert!(matches!(&listed[..], [only] if only.revision > during_recovery.0), "{listed:?}");
+    master.halt().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

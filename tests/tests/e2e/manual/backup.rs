@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{Machine, MachineSet, form, join},
+    machines::{Machine, MachineSet, form, join, nodes_ready},
     manual::ManualPage,
     wait,
 };
@@ -58,12 +58,16 @@ pub async fn a_restored_cluster_adopts_containers_newer_than_the_backup() -> Res
     page.follow(NIGHTLY, master).await?;
     backed_up(master).await?;
     page.follow("Take a backup manually", master).await?;
-    master.run("cp /var/lib/skein/master/cluster.key cluster.key").await?;
+    master.run("install -m 644 /var/lib/skein/master/cluster.key cluster.key").await?;
 
     deploy(master, NEW).await?;
     let before = containers(&node).await?;
     ensure!(before.len() == 3, "{before:?}");
     lose_data(master).await?;
+    // As on a new machine.
+    master.run("systemctl disable skein-master").await?;
+    master.master().unset(&["new", "initial-masters", "join"])?;
+    page.follow("Restore", master).await?;
     page.follow("Restore", master).await?;
     shown(master, "the service shop_new is newer than the backup").await?;
     let waits = deploy(master, NEW).await.err().context("the services wait for the end of the recovery")?;
@@ -73,6 +77,8 @@ pub async fn a_restored_cluster_adopts_containers_newer_than_the_backup() -> Res
     );
     let told = page.follow(FINISH, master).await?;
     ensure!(told.contains("Recovery finished: 2 instances adopted, 0 removed, 0 restarted"), "{told}");
+    master.reboot().await?;
+    nodes_ready(master, &["n1"]).await?;
     ready(master, "shop_web", 2).await?;
     ready(master, "shop_new", 1).await?;
     ensure!(containers(&node).await? == before, "a container was touched");

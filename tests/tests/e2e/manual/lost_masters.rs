@@ -34,21 +34,26 @@ pub async fn a_cluster_recovers_from_its_last_surviving_master() -> Result<()> {
 
     // One master joins with a token, and the other with the cluster key.
     let token = join_token(&page.follow(ADD, m3).await?)?;
-    page.follow(ADD, m1).await?;
+    let (clear, start) = (page.next(ADD)?, page.next(ADD)?);
+    clear.run(m1).await?;
     configure_join(m1, &token)?;
-    page.follow(ADD, m1).await?;
+    start.run(m1).await?;
     voters(m3, 2).await?;
     m2.boot().await?;
     m2.install_skein().await?;
     m3.run("cp /var/lib/skein/master/cluster.key /mnt/").await?;
     m2.run("install -o skein -m 600 /mnt/cluster.key /etc/skein/").await?;
+    clear.run(m2).await?;
     m2.master().unset(&["new"])?;
     m2.master().set("cluster-key-file", "/etc/skein/cluster.key")?;
-    m2.run("systemctl start skein-master").await?;
+    start.run(m2).await?;
     page.follow(ADD, m3).await?;
     voters(m3, 3).await?;
     page.finish()?;
 
+    tokio::try_join!(m2.reboot(), m3.reboot())?;
+    voters(m3, 3).await?;
+    nodes_ready(m2, &["n1"]).await?;
     ready(m2, "web", 1).await?;
     ensure!(containers(node).await? == before, "a container was touched");
     let kept = fs::read_dir(m3.path("/var/lib/skein"))?.flatten().map(|entry| entry.file_name());

@@ -81,11 +81,13 @@ pub async fn a_cluster_is_rebuilt_from_backups_alone() -> Result<()> {
     new.run("cp /mnt/cluster.backup /mnt/cluster.key .").await?;
     let mut page = ManualPage::open("rebuild.md")?;
     // The page says to add this on a machine with another address.
-    let restore = ManualPage::section("backup.md", "Restore")?.next("Restore")?;
+    let mut restore = ManualPage::section("backup.md", "Restore")?;
     restore
+        .next("Restore")?
         .replace("--cluster-key-file", "--cluster-address 10.0.0.2:7071 --cluster-key-file")
         .run(&new)
         .await?;
+    restore.follow("Restore", &new).await?;
     let told = page.follow(STEPS, &new).await?;
     ensure!(told.contains("shop_db.1 (volume shop_data)"), "{told}");
     join(&node, &new).await?;
