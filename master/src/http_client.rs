@@ -1,4 +1,4 @@
-//! The masters' only HTTP client, for user-configured addresses: metric sources, alert receivers and backup buckets.
+//! The masters' HTTP client for metric sources and alert receivers.
 //!
 //! Invariant: a call completes or fails within its [`HttpLimits`], regardless of what the server does. It uses one
 //! connection for one request, and limits the body size. Redirects are not followed, so a master contacts only the
@@ -69,16 +69,6 @@ impl HttpCall {
     pub fn post(url: impl Into<String>, content_type: &str, body: impl Into<Bytes>) -> Self {
         let call = Self { method: Method::POST, body: body.into(), ..Self::get(url) };
         call.with_header("content-type", content_type)
-    }
-
-    #[must_use]
-    pub fn put(url: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self { method: Method::PUT, body: body.into(), ..Self::get(url) }
-    }
-
-    #[must_use]
-    pub fn delete(url: impl Into<String>) -> Self {
-        Self { method: Method::DELETE, ..Self::get(url) }
     }
 
     /// Adds a header, and replaces an earlier one with the same name.
@@ -206,20 +196,12 @@ fn target(url: &str) -> Result<ParsedUrl, String> {
 /// # Errors
 /// Any result other than a 2xx response within the limits.
 pub async fn send(call: HttpCall) -> Result<HttpReply, HttpError> {
-    let answer = send_any_status(call).await?;
+    let within = call.bounds.within;
+    let answer = timeout(within, exchange(call)).await.unwrap_or(Err(HttpError::Late { within }))?;
     if answer.is_success() {
         return Ok(answer);
     }
     Err(HttpError::Status { status: answer.status, said: first_line(&answer.body) })
-}
-
-/// Like [`send`], but also returns a response with an error status, for callers that understand its body.
-///
-/// # Errors
-/// Any result other than a complete response within the limits, and redirects.
-pub async fn send_any_status(call: HttpCall) -> Result<HttpReply, HttpError> {
-    let within = call.bounds.within;
-    timeout(within, exchange(call)).await.unwrap_or(Err(HttpError::Late { within }))
 }
 
 async fn exchange(call: HttpCall) -> Result<HttpReply, HttpError> {

@@ -142,10 +142,10 @@ fn external_crates_are_used_only_in_allowed_paths() {
         ("bollard", &["agent/src/runtime", "agent/tests/docker", "tests/"]),
         ("sysinfo", &["agent/src/"]),
         ("croner", &["common/src/service/schedule"]),
-        ("rusty_s3", &["master/src/backup/bucket", "agent/volumes/src/bucket"]),
-        ("ureq", &["agent/volumes/src/bucket"]),
+        ("rusty_s3", &["common/s3/src"]),
+        ("ureq", &["common/s3/src"]),
         ("jiff", &["common/src/service/schedule", "common/src/time", "agent/volumes/src"]),
-        ("rustic_core", &["agent/volumes/src"]),
+        ("rustic_core", &["agent/volumes/src", "agent/volumes/tests"]),
     ];
     let mut breaches = Vec::new();
     for file in sources().into_iter().filter(SourceFile::is_rust) {

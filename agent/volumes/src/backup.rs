@@ -1,99 +1,142 @@
 //! Saves volumes, or data streamed by the agent, as one backup.
 //!
-//! Invariant: a backup is either complete or does not exist. The data of a failed backup stays in the repository, so
-//! the next backup does not have to write it again.
+//! rustic skips files that it cannot read, and even files whose content it cannot store. A backup exists once its
+//! snapshot file is written, so this module decides about that write.
 //!
-//! See `volume_source` for how files are read, and `checked` for how incomplete backups are rejected.
+//! Invariant: a snapshot is written only if there was no error, the agent has confirmed it, and all its data is in the
+//! repository. The data of a failed backup stays there, so the next backup does not have to write it again.
+//!
+//! See `volume_source` for how files are read.
 
 use std::{
+    fs,
     iter::{Once, once},
     path::{Path, PathBuf},
 };
 
 use rustic_core::{
-    BackupOptions, ErrorKind, ParentOptions, ReadSource, ReadSourceEntry, RusticError, RusticResult,
-    SnapshotOptions,
+    BlobId, ErrorKind, ParentOptions, ReadSource, ReadSourceEntry, RusticError, RusticResult,
+    SnapshotOptions, StringList,
     jiff::Timestamp,
-    repofile::{Metadata, Node, NodeType},
+    repofile::{BlobType, Metadata, Node, NodeType, SnapshotFile},
 };
-use skein_volumes_protocol::{Backup, Replica, VolumeDirectory};
+use skein_volumes_protocol::{Backup, BackupOptions, Replica, VolumeDirectory};
 
 use crate::{
-    pipe::AgentDataReader,
+    completeness, file_metadata,
+    index::{self, Inventory},
+    pipe::{AgentDataReader, AgentSignals},
     problems::BackupErrors,
-    repository::RepositoryOpener,
+    repository::{Repository, RepositoryOpener},
     snapshots,
     volume_source::{ErrorRecordingReader, VolumeSource},
 };
 
-/// Saves the current content of the volumes' directories.
-pub(crate) fn volumes(
-    access: &RepositoryOpener,
-    replica: &Replica,
-    volumes: Vec<VolumeDirectory>,
-) -> Result<Backup, String> {
-    folders(access, &snapshots::tags(replica), replica, volumes)
+/// A backup that is about to be taken.
+pub(crate) struct NewBackup {
+    pub(crate) access: RepositoryOpener,
+    pub(crate) agent: AgentSignals,
+    pub(crate) tags: StringList,
+    pub(crate) replica: Replica,
+    pub(crate) options: BackupOptions,
 }
 
-/// Saves volumes for a copy. The snapshot does not belong to any replica.
-pub(crate) fn copy(
-    access: &RepositoryOpener,
-    node: String,
-    volumes: Vec<VolumeDirectory>,
-) -> Result<Backup, String> {
-    folders(access, snapshots::COPY, &Replica { node, ..Replica::default() }, volumes)
+impl NewBackup {
+    /// Saves the current content of the volumes' directories.
+    pub(crate) fn save_volumes(self, mut volumes: Vec<VolumeDirectory>) -> Result<Backup, String> {
+        volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        volumes.dedup();
+        for VolumeDirectory { name, folder } in &volumes {
+            fs::read_dir(folder)
+                .map_err(|error| format!("volume {name}: cannot read {}: {error}", folder.display()))?;
+        }
+        let (problems, progress) = (self.access.problems.clone(), self.access.progress.clone());
+        if file_metadata::are_trusted_attributes_hidden() {
+            problems.warn(
+                "trusted.* attributes, if any, were not saved: skein-agent lacks CAP_SYS_ADMIN".to_owned(),
+            );
+        }
+        let paths: Vec<_> = volumes.iter().map(|volume| Path::new("/").join(&volume.name)).collect();
+        let source = VolumeSource::new(volumes, &self.options.excludes, problems, progress)?;
+        self.save(source, &paths, ParentOptions::default())
+    }
+
+    /// Saves the data that the agent streams as a single file.
+    pub(crate) fn save_content(mut self) -> Result<Backup, String> {
+        self.tags.add(snapshots::CONTENT.to_owned());
+        let path = snapshots::content_path(&self.replica);
+        let source = ContentSource { path: path.clone(), problems: self.access.problems.clone() };
+        // Do not use a parent snapshot: rustic detects changes by size and timestamps, and streamed data has neither.
+        self.save(source, &[path], ParentOptions::default().force(true))
+    }
+
+    fn save<S>(self, source: S, paths: &[PathBuf], parent: ParentOptions) -> Result<Backup, String>
+    where
+        S: ReadSource<Open: Send, Iter: Send> + 'static,
+    {
+        let Self { access, agent, tags, replica, options } = self;
+        let explain = |error: Box<RusticError>| access.explain(&error);
+        let repository = access.writable()?;
+        let (indexed, before) = index::for_backup(&access, &repository).map_err(explain)?;
+        if options.waits_for_start {
+            agent.wait_for_start()?;
+        }
+        let snapshot =
+            SnapshotOptions::default().host(replica.node.clone()).command("skein-volumes".to_owned());
+        let snapshot = SnapshotFile { tags, ..snapshot.to_snapshot().map_err(explain)? };
+        let source = CheckedSource { source, access: access.clone(), agent, repository, before };
+        let options = rustic_core::BackupOptions::default().parent_opts(parent);
+        let saved = indexed.archive(&options, &source, snapshot, paths).map_err(explain)?;
+        Ok(snapshots::describe_as(replica, &saved))
+    }
 }
 
-fn folders(
-    access: &RepositoryOpener,
-    tags: &str,
-    replica: &Replica,
-    mut volumes: Vec<VolumeDirectory>,
-) -> Result<Backup, String> {
-    volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-    volumes.dedup();
-    let paths: Vec<_> = volumes.iter().map(|volume| Path::new("/").join(&volume.name)).collect();
-    let (problems, progress) = (access.problems.clone(), access.progress.clone());
-    let source = VolumeSource { volumes, problems, progress };
-    save(access, tags, replica, &source, &paths, ParentOptions::default())
+/// Adds the checks before a snapshot is written to a source.
+struct CheckedSource<S> {
+    source: S,
+    access: RepositoryOpener,
+    agent: AgentSignals,
+    repository: Repository,
+    before: Inventory,
 }
 
-/// Saves the data that the agent streams as a single file.
-pub(crate) fn content(access: &RepositoryOpener, replica: &Replica) -> Result<Backup, String> {
-    let path = snapshots::content_path(replica);
-    let source = ContentSource { path: path.clone(), problems: access.problems.clone() };
-    // Do not use a parent snapshot: rustic detects changes by size and timestamps, and streamed data has neither.
-    let parent = ParentOptions::default().force(true);
-    save(access, &snapshots::content_tags(replica), replica, &source, &[path], parent)
-}
+impl<S: ReadSource> ReadSource for CheckedSource<S> {
+    type Open = S::Open;
+    type Iter = S::Iter;
 
-fn save<S>(
-    access: &RepositoryOpener,
-    tags: &str,
-    replica: &Replica,
-    source: &S,
-    paths: &[PathBuf],
-    parent: ParentOptions,
-) -> Result<Backup, String>
-where
-    S: ReadSource<Open: Send, Iter: Send> + 'static,
-{
-    let repository = access.existing_or_new()?;
-    let saved = || -> RusticResult<_> {
-        let repository = repository.to_indexed_ids()?;
-        let options = SnapshotOptions::default()
-            .host(replica.node.clone())
-            .command("skein-volumes".to_owned())
-            .add_tags(tags)?;
-        repository.archive(
-            &BackupOptions::default().parent_opts(parent),
-            source,
-            options.to_snapshot()?,
-            paths,
-        )
-    };
-    let saved = saved().map_err(|error| access.explain(&error))?;
-    Ok(snapshots::describe_as(replica.clone(), &saved))
+    fn size(&self) -> RusticResult<Option<u64>> {
+        self.source.size()
+    }
+
+    fn entries(&self) -> Self::Iter {
+        self.source.entries()
+    }
+
+    fn before_save(
+        &self,
+        snapshot: &mut SnapshotFile,
+        new_blobs: Vec<(BlobType, BlobId)>,
+    ) -> RusticResult<()> {
+        let Self { source, access, agent, repository, before } = self;
+        let reject = |reason: String| {
+            access.problems.note(reason.clone());
+            RusticError::new(ErrorKind::Other, reason)
+        };
+        access.problems.check().map_err(reject)?;
+        source.before_save(snapshot, Vec::new())?;
+        // The container resumes here, so that it does not wait for the check.
+        agent.wait_for_end().map_err(reject)?;
+        if let Some(path) =
+            completeness::first_missing_in_new(access, repository, snapshot.tree, before, new_blobs)?
+        {
+            return Err(reject(format!(
+                "no backup was saved because repository {} lost the data of {path:?}: check its storage, then retry",
+                access.location
+            )));
+        }
+        snapshots::set_warnings(snapshot, &access.problems.warnings());
+        Ok(())
+    }
 }
 
 struct ContentSource {

@@ -54,6 +54,12 @@ impl DirectoryBackend {
         Ok(file)
     }
 
+    /// Writes an empty file that is not part of restic's format.
+    pub(crate) fn touch(&self, name: &str) -> RusticResult<()> {
+        let path = self.0.join(name);
+        File::create(&path).map(drop).map_err(failed("writing", &path))
+    }
+
     /// Removes temporary files that killed processes left behind.
     pub(crate) fn remove_abandoned(&self) -> io::Result<()> {
         for kind in ALL_FILE_TYPES {

@@ -16,14 +16,28 @@ pub(crate) fn explain(location: &str, error: &RusticError) -> String {
             "wrong password for repository {location}: use the password that it was created with"
         );
     }
-    let mut causes = iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
-    match causes.find_map(|cause| cause.downcast_ref::<io::Error>()) {
+    match io_cause(error) {
         Some(cause) => format!("repository {location}: {}", advice(cause)),
         None => {
             let said = error.display_log();
             format!("repository {location}: {}", said.strip_prefix("Error: ").unwrap_or(&said))
         }
     }
+}
+
+/// Returns the storage error behind an error, if there is one.
+pub(crate) fn io_cause(error: &RusticError) -> Option<&io::Error> {
+    let mut causes = iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
+    causes.find_map(|cause| cause.downcast_ref())
+}
+
+pub(crate) fn is_not_found(error: &RusticError) -> bool {
+    io_cause(error).is_some_and(|cause| cause.kind() == ErrorKind::NotFound)
+}
+
+/// Whether the storage failed, so that the error says nothing about the repository's content.
+pub(crate) fn is_unavailable(error: &RusticError) -> bool {
+    io_cause(error).is_some() && !is_not_found(error)
 }
 
 fn advice(cause: &io::Error) -> String {

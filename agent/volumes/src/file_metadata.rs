@@ -15,19 +15,29 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{Metadata, Node, NodeType},
 };
-use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, utimensat};
+use rustix::{
+    fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, mknodat, utimensat},
+    thread::{CapabilitySet, capabilities},
+};
 use serde_json::{Value, json};
+
+use crate::problems::BackupErrors;
 
 /// The setuid, setgid and sticky bits, as (Go and restic, Linux) pairs.
 const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
 const PERMISSIONS: u32 = 0o777;
 const NANOS: i128 = 1_000_000_000;
 /// Prefixes of extended attributes that are part of the content. All others are labels specific to this machine's
-/// kernel: they are saved, and restored on a best-effort basis.
+/// kernel: they are saved, and a failure to restore one is only a warning.
 const OWN_ATTRIBUTES: [&str; 2] = ["user.", "system.posix_acl_"];
 
 /// Returns a file's metadata as a restic node.
-pub(crate) fn describe(path: &Path, name: &OsStr, found: &fs::Metadata) -> io::Result<Node> {
+pub(crate) fn describe(
+    path: &Path,
+    name: &OsStr,
+    found: &fs::Metadata,
+    problems: &BackupErrors,
+) -> io::Result<Node> {
     let kind = found.file_type();
     let (node_type, type_bits) = if kind.is_dir() {
         (NodeType::Dir, 1 << 31)
@@ -57,10 +67,15 @@ pub(crate) fn describe(path: &Path, name: &OsStr, found: &fs::Metadata) -> io::R
         device_id: if is_linked { found.dev() } else { 0 },
         size: if kind.is_file() { found.len() } else { 0 },
         links: if kind.is_dir() { 0 } else { found.nlink() },
-        extended_attributes: serde_json::from_value(attributes(path)?)?,
+        extended_attributes: serde_json::from_value(attributes(path, problems)?)?,
         ..Metadata::default()
     };
     Ok(Node::new_node(name, node_type, meta))
+}
+
+/// Whether a node still describes this file.
+pub(crate) fn is_current(node: &Node, found: &fs::Metadata) -> bool {
+    node.meta.inode == found.ino() && node.meta.ctime == time(found.ctime(), found.ctime_nsec())
 }
 
 fn to_go(mode: u32) -> u32 {
@@ -78,18 +93,28 @@ fn time(seconds: i64, nanos: i64) -> Option<Timestamp> {
 }
 
 /// Returns the extended attributes in restic's JSON format, because rustic does not export their type.
-fn attributes(path: &Path) -> io::Result<Value> {
+fn attributes(path: &Path, problems: &BackupErrors) -> io::Result<Value> {
     let names = match xattr::list(path) {
         Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(json!([])),
         names => names?,
     };
     let mut found = Vec::new();
     for name in names {
-        if let Some(value) = xattr::get(path, &name)? {
-            found.push(json!({ "name": name.to_string_lossy(), "value": BASE64_STANDARD.encode(value) }));
+        let Some(name) = name.to_str() else {
+            problems.warn(format!("{path:?}: attribute {name:?} was not saved: its name is not UTF-8"));
+            continue;
+        };
+        if let Some(value) = xattr::get(path, name)? {
+            found.push(json!({ "name": name, "value": BASE64_STANDARD.encode(value) }));
         }
     }
     Ok(Value::Array(found))
+}
+
+/// Whether this is root without `CAP_SYS_ADMIN`. The kernel then omits `trusted.*` attributes without an error.
+pub(crate) fn are_trusted_attributes_hidden() -> bool {
+    rustix::process::geteuid().is_root()
+        && capabilities(None).is_ok_and(|sets| !sets.effective.contains(CapabilitySet::SYS_ADMIN))
 }
 
 /// Creates a link, a pipe, a socket or a device.
@@ -107,7 +132,7 @@ pub(crate) fn create_special(path: &Path, node: &Node) -> io::Result<()> {
 }
 
 /// Sets the owner, mode, attributes and timestamps. Call it only after all other changes to the file.
-pub(crate) fn apply(path: &Path, node: &Node) -> io::Result<()> {
+pub(crate) fn apply(path: &Path, node: &Node, problems: &BackupErrors) -> io::Result<()> {
     let meta = &node.meta;
     lchown(path, meta.uid, meta.gid)?;
     if let Some(mode) = meta.mode
@@ -120,6 +145,8 @@ pub(crate) fn apply(path: &Path, node: &Node) -> io::Result<()> {
         let set = xattr::set(path, &attribute.name, attribute.value.as_deref().unwrap_or_default());
         if OWN_ATTRIBUTES.iter().any(|own| attribute.name.starts_with(own)) {
             set?;
+        } else if let Err(error) = set {
+            problems.warn(format!("{path:?}: attribute {:?} was not restored: {error}", attribute.name));
         }
     }
     let Some(modified) = meta.mtime else { return Ok(()) };

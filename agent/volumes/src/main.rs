@@ -7,23 +7,34 @@
 
 mod backup;
 mod bucket;
-mod checked;
+mod completeness;
 mod directory;
 mod explain;
 mod file_metadata;
+mod index;
+mod key_agreement;
 mod pipe;
 mod problems;
 mod progress;
+mod prune;
+mod recording_backend;
 mod repository;
 mod restore;
+mod retention;
 mod snapshots;
+mod tree_writer;
+mod verify;
 mod volume_source;
 
 use std::{fs, process::ExitCode};
 
-use skein_volumes_protocol::{Backup, FromProcess, RepositoryOperation, RepositoryTask};
+use skein_volumes_protocol::{
+    Backup, BackupOptions, FromProcess, Replica, RepositoryOperation, RepositoryTask,
+};
 
-use crate::repository::RepositoryOpener;
+use crate::{
+    backup::NewBackup, pipe::AgentSignals, repository::RepositoryOpener, retention::RetentionPolicy,
+};
 
 /// `EX_USAGE`.
 const WRONG_USAGE: u8 = 64;
@@ -56,29 +67,33 @@ fn main() -> ExitCode {
 
 fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
     let only = |backup| vec![backup];
-    if let RepositoryOperation::BackUp { replica, volumes, .. } = &work
-        && volumes.is_empty()
-    {
-        // No separate confirmation is needed, because the data stream has its own end marker.
-        let access = RepositoryOpener::new(repository, Box::new(|| Ok(())))?;
-        return backup::content(&access, replica).map(only);
-    }
-    let access = RepositoryOpener::new(repository, pipe::consent())?;
+    let access = RepositoryOpener::new(repository)?;
+    let is_stream = matches!(&work, RepositoryOperation::BackUp { volumes, .. } if volumes.is_empty());
+    let agent = if is_stream { AgentSignals::InStream } else { AgentSignals::watch() };
     match work {
-        RepositoryOperation::Open => access.existing_or_new().map(|_| Vec::new()),
-        RepositoryOperation::Verify { .. } => Err("verification is not supported".to_owned()),
-        RepositoryOperation::BackUp { replica, volumes, .. } => {
-            backup::volumes(&access, &replica, volumes).map(only)
+        RepositoryOperation::Open => access.writable().map(|_| Vec::new()),
+        RepositoryOperation::BackUp { replica, volumes, options } => {
+            let backup = NewBackup { access, agent, tags: snapshots::tags(&replica), replica, options };
+            if is_stream { backup.save_content() } else { backup.save_volumes(volumes) }.map(only)
         }
-        RepositoryOperation::Restore { backup, volumes, .. } if volumes.is_empty() => {
-            restore::content(&access, &backup)
+        RepositoryOperation::Restore { backup, volumes, options } => {
+            restore::run(&access, &agent, &backup, &volumes, &options).map(only)
         }
-        RepositoryOperation::Restore { backup, volumes, .. } => restore::volumes(&access, &backup, &volumes),
-        RepositoryOperation::List { service, slot } => snapshots::list(&access, service.as_deref(), slot),
-        RepositoryOperation::Prune { service, keep, .. } => snapshots::prune(&access, &service, keep),
-        RepositoryOperation::SaveCopy { node, volumes } => backup::copy(&access, node, volumes).map(only),
+        RepositoryOperation::List { service, slot } => {
+            let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
+            snapshots::list(&repository, service.as_deref(), slot).map_err(|error| access.explain(&error))
+        }
+        RepositoryOperation::Prune { service, keep, scope, protected } => {
+            prune::prune(&access, &RetentionPolicy { service, keep, scope, protected })
+        }
+        RepositoryOperation::Verify { scope, sample_bytes } => verify::verify(&access, &scope, sample_bytes),
+        RepositoryOperation::SaveCopy { node, volumes } => {
+            let (replica, options) = (Replica { node, ..Replica::default() }, BackupOptions::default());
+            let copy = NewBackup { access, agent, tags: snapshots::copy_tags(), replica, options };
+            copy.save_volumes(volumes).map(only)
+        }
         RepositoryOperation::DeleteCopy { backup } => {
-            snapshots::delete_copy(&access, &backup).map(|()| Vec::new())
+            prune::delete_copy(&access, &backup).map(|()| Vec::new())
         }
     }
 }

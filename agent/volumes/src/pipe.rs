@@ -13,8 +13,6 @@ use std::{
 use parking_lot::Mutex;
 use skein_volumes_protocol::{FromProcess, RepositoryTask, ToProcess};
 
-use crate::checked::SaveConfirmation;
-
 /// The exit code after the agent has closed the pipe.
 const ABANDONED: i32 = 1;
 
@@ -102,22 +100,50 @@ impl Read for AgentDataReader {
     }
 }
 
-/// Starts watching the agent. Returns a function that notifies the agent that all volumes were read, and waits for its
-/// confirmation to save the backup.
-pub(crate) fn consent() -> SaveConfirmation {
-    let (agreed, answer) = mpsc::channel();
-    thread::spawn(move || {
-        while let Ok(message) = read_message() {
-            if message == ToProcess::End {
-                let _is_asked = agreed.send(());
+/// Receives the agent's permission to start a task and to save a backup.
+pub(crate) enum AgentSignals {
+    /// A thread reads the agent's messages.
+    Watched(Mutex<mpsc::Receiver<ToProcess>>),
+    /// The agent streams data, which [`AgentDataReader`] reads up to and including [`ToProcess::End`].
+    InStream,
+}
+
+impl AgentSignals {
+    /// Starts watching the agent.
+    pub(crate) fn watch() -> Self {
+        let (sender, messages) = mpsc::channel();
+        thread::spawn(move || {
+            while let Ok(message) = read_message() {
+                let _ = sender.send(message);
             }
+            process::exit(ABANDONED);
+        });
+        Self::Watched(Mutex::new(messages))
+    }
+
+    /// Reports that the repository is open, and waits until the container is prepared.
+    pub(crate) fn wait_for_start(&self) -> Result<(), String> {
+        self.exchange(&FromProcess::Opened, ToProcess::Start)
+    }
+
+    /// Reports that all volumes were read, and waits for the confirmation to save the backup.
+    pub(crate) fn wait_for_end(&self) -> Result<(), String> {
+        match self {
+            Self::Watched(_) => self.exchange(&FromProcess::Copied, ToProcess::End),
+            Self::InStream => Ok(()),
         }
-        process::exit(ABANDONED);
-    });
-    let answer = Mutex::new(answer);
-    Box::new(move || {
-        send(&FromProcess::Copied).map_err(|error| format!("the agent is not responding: {error}"))?;
-        let answer = answer.lock();
-        answer.recv().map_err(|_| "the agent canceled the task".to_owned())
-    })
+    }
+
+    fn exchange(&self, report: &FromProcess, expected: ToProcess) -> Result<(), String> {
+        send(report).map_err(|error| format!("the agent is not responding: {error}"))?;
+        let reply = match self {
+            Self::Watched(messages) => messages.lock().recv().ok(),
+            Self::InStream => read_message().ok(),
+        };
+        match reply {
+            Some(reply) if reply == expected => Ok(()),
+            Some(reply) => Err(format!("the agent sent {reply:?} instead of {expected:?}")),
+            None => Err("the agent canceled the task".to_owned()),
+        }
+    }
 }

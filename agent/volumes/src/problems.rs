@@ -1,10 +1,13 @@
-//! Collects the errors that rustic skips over.
+//! Collects the errors that rustic skips over, and warnings about what a backup or restore omits.
 //!
 //! Invariant: the first error is the one that is reported, because it often causes the later ones.
 
 use std::{io, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
+
+/// Further warnings are only counted.
+const KEPT_WARNINGS: usize = 20;
 
 /// Cheap to clone; clones share the recorded errors.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +19,8 @@ struct RecordedErrors {
     /// The number of unreadable files. `example` describes the first.
     unreadable: u64,
     example: String,
+    warnings: Vec<String>,
+    further_warnings: u64,
 }
 
 impl BackupErrors {
@@ -34,6 +39,22 @@ impl BackupErrors {
         if found.unreadable == 1 {
             found.example = format!("{}: {error}", path.display());
         }
+    }
+
+    /// Records an omission, in one line.
+    pub(crate) fn warn(&self, warning: String) {
+        let mut found = self.lock();
+        if found.warnings.len() < KEPT_WARNINGS {
+            found.warnings.push(warning);
+        } else {
+            found.further_warnings += 1;
+        }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let found = self.lock();
+        let further = (found.further_warnings > 0).then(|| format!("and {} more", found.further_warnings));
+        found.warnings.iter().cloned().chain(further).collect()
     }
 
     /// Whether a fatal error has occurred, so that reading more files is pointless.

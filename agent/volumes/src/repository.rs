@@ -1,50 +1,70 @@
 //! Opens a repository, creating it for the first backup.
 //!
-//! Invariant: if several nodes try to create a repository concurrently, one succeeds and the others use its repository.
-//! With two keys, each node could read only its own backups.
+//! Invariant: nodes that create a repository concurrently use the same master key; see `key_agreement`. With two keys,
+//! each node could read only its own backups.
 
 use std::{fs::File, sync::Arc, thread, time::Duration};
 
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus, ReadBackend, RepositoryBackends,
-    RepositoryOptions, RusticError, RusticResult, WriteBackend,
+    ConfigOptions, Credentials, ErrorKind, FileType, KeyOptions, Open, OpenStatus, ReadBackend,
+    RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
+    repofile::{KeyId, MasterKey},
 };
+use skein_s3::SCHEME;
 use skein_volumes_protocol::{RepositoryConfig as Location, S3Access};
 
 use crate::{
-    bucket::{S3Backend, SCHEME},
-    checked::{CheckedBackend, SaveConfirmation},
+    bucket::S3Backend,
     directory::DirectoryBackend,
-    explain::explain,
+    explain::{explain, is_not_found, is_unavailable},
+    key_agreement::{self, KeyFiles},
     problems::BackupErrors,
     progress::ProgressReporter,
+    recording_backend::ErrorRecordingBackend,
 };
 
 pub(crate) type Repository<S = OpenStatus> = rustic_core::Repository<S>;
 
-/// The time that a node may take to finish creating a repository in a bucket after it has written its key.
-const CREATED_WITHIN: Duration = Duration::from_secs(30);
+/// This file is written to test for write access. restic ignores it.
+const WRITE_TEST: &str = "skein.write-test";
+/// The delays, in milliseconds, before files are listed again because another node is deleting some.
+const RELIST_DELAYS: [u64; 5] = [0, 50, 200, 500, 1500];
+const ABANDONED_KEYS: &str =
+    "its creation was interrupted, and it has no backups; delete the files in its `keys` directory";
+
+/// Retries `read` if a file that it has listed is gone, as happens during a prune.
+pub(crate) fn retry_if_deleted<T>(mut read: impl FnMut() -> RusticResult<T>) -> RusticResult<T> {
+    for delay in RELIST_DELAYS {
+        match read() {
+            Err(error) if is_not_found(&error) => thread::sleep(Duration::from_millis(delay)),
+            result => return result,
+        }
+    }
+    read()
+}
 
 /// A repository that may not exist yet.
+#[derive(Clone)]
 pub(crate) struct RepositoryOpener {
     pub(crate) location: String,
     pub(crate) problems: BackupErrors,
     pub(crate) progress: ProgressReporter,
-    credentials: Credentials,
+    password: String,
     place: RepositoryStorage,
-    files: Arc<dyn WriteBackend>,
+    pub(crate) files: Arc<dyn WriteBackend>,
 }
 
 /// Where a repository is stored.
+#[derive(Clone)]
 enum RepositoryStorage {
     Folder(DirectoryBackend),
-    Bucket(S3Backend),
+    Bucket(Arc<S3Backend>),
 }
 
 impl RepositoryStorage {
     fn new(location: &str, s3: Option<S3Access>) -> Result<Self, String> {
         if location.starts_with(SCHEME) {
-            S3Backend::new(location, s3).map(Self::Bucket)
+            S3Backend::new(location, s3).map(Arc::new).map(Self::Bucket)
         } else {
             DirectoryBackend::open(location).map(Self::Folder)
         }
@@ -53,19 +73,19 @@ impl RepositoryStorage {
     fn files(&self) -> Arc<dyn WriteBackend> {
         match self {
             Self::Folder(folder) => Arc::new(folder.clone()),
-            Self::Bucket(bucket) => Arc::new(bucket.clone()),
+            Self::Bucket(bucket) => bucket.clone(),
         }
     }
 }
 
 impl RepositoryOpener {
-    pub(crate) fn new(location: Location, consent: SaveConfirmation) -> Result<Self, String> {
+    pub(crate) fn new(location: Location) -> Result<Self, String> {
         let Location { location, password, s3 } = location;
         let place = RepositoryStorage::new(&location, s3)?;
         let problems = BackupErrors::default();
-        let files = CheckedBackend { files: place.files(), problems: problems.clone(), consent };
+        let files = ErrorRecordingBackend { files: place.files(), problems: problems.clone() };
         Ok(Self {
-            credentials: Credentials::Password(password),
+            password,
             files: Arc::new(files),
             progress: ProgressReporter::report(),
             location,
@@ -84,8 +104,18 @@ impl RepositoryOpener {
         self.find().map_err(|error| self.explain(&error))
     }
 
-    /// Returns the repository, and creates it if necessary.
-    pub(crate) fn existing_or_new(&self) -> Result<Repository, String> {
+    /// Returns another handle, without the cost of deriving a key from the password.
+    pub(crate) fn reopen<S: Open>(&self, repository: &Repository<S>) -> RusticResult<Repository> {
+        self.closed()?.open(&Credentials::Masterkey(repository.key()))
+    }
+
+    /// Tests for write access and returns the repository, which is created if necessary.
+    pub(crate) fn writable(&self) -> Result<Repository, String> {
+        let written = match &self.place {
+            RepositoryStorage::Folder(folder) => folder.touch(WRITE_TEST),
+            RepositoryStorage::Bucket(bucket) => bucket.touch(WRITE_TEST),
+        };
+        written.map_err(|error| self.explain(&error))?;
         if let Some(found) = self.existing()? {
             return Ok(found);
         }
@@ -102,7 +132,7 @@ impl RepositoryOpener {
         let locked = folder.lock().map(Some);
         locked.map_err(|error| {
             self.explain(&RusticError::with_source(
-                rustic_core::ErrorKind::Backend,
+                ErrorKind::Backend,
                 "failed to lock the repository",
                 error,
             ))
@@ -125,35 +155,80 @@ impl RepositoryOpener {
 
     fn find(&self) -> RusticResult<Option<Repository>> {
         let closed = self.closed()?;
-        match closed.config_id()? {
-            Some(_) => closed.open(&self.credentials).map(Some),
-            None => Ok(None),
+        if closed.config_id()?.is_none() {
+            return Ok(None);
         }
+        let error = match self.closed()?.open(&Credentials::Password(self.password.clone())) {
+            Err(error) if !error.is_incorrect_password() && !is_unavailable(&error) => error,
+            opened => return opened.map(Some),
+        };
+        // rustic uses the first key file that it can decrypt, which may hold a proposal that was not chosen.
+        let mut keys = closed.list()?.filter_map(|id| closed.read_master_key(&id, &self.password).ok());
+        let opened = keys.find_map(|key| self.closed().ok()?.open(&Credentials::Masterkey(key)).ok());
+        opened.map(Some).ok_or(error)
     }
 
     fn create(&self) -> RusticResult<Repository> {
-        self.files.create()?;
-        if !self.files.list(FileType::Pack)?.is_empty() {
-            let reason = "it has data but no `config` file; restore that file, or use another directory";
-            return Err(RusticError::new(rustic_core::ErrorKind::Repository, reason));
-        }
-        let keys = self.files.list(FileType::Key)?;
-        if !keys.is_empty() && matches!(self.place, RepositoryStorage::Bucket(_)) {
-            thread::sleep(CREATED_WITHIN);
-            if let Some(found) = self.find()? {
-                return Ok(found);
+        let unusable = |reason| RusticError::new(ErrorKind::Repository, reason);
+        let created = || {
+            self.files.create()?;
+            if !self.files.list(FileType::Pack)?.is_empty() {
+                return Err(unusable(
+                    "it has data but no `config` file; restore that file, or use another directory",
+                ));
             }
-        }
-        // These keys are useless: they were left by a process that was killed while creating the repository.
-        for key in keys {
-            self.files.remove(FileType::Key, &key, false)?;
-        }
-        let created =
-            self.closed()?.init(&self.credentials, &KeyOptions::default(), &ConfigOptions::default());
-        match created {
-            // In a bucket, another node may have won the race.
-            Err(error) => self.find()?.ok_or(error),
+            let key = match key_agreement::agree(self, ProposedKey(MasterKey::new())) {
+                Ok(Some(ProposedKey(key))) => key,
+                Err(error) if is_unavailable(&error) => return Err(error),
+                // The key files conflict, or one has another password.
+                Ok(None) | Err(_) => return Err(unusable(ABANDONED_KEYS)),
+            };
+            // Another node may overwrite the config with its own. That changes only where files are split into blobs.
+            self.closed()?.init(
+                &Credentials::Masterkey(key),
+                &KeyOptions::default(),
+                &ConfigOptions::default(),
+            )
+        };
+        match created() {
+            // In a bucket, another node may have finished first.
+            Err(error) if !is_unavailable(&error) => self.find()?.ok_or(error),
             created => created,
         }
+    }
+}
+
+pub(crate) struct ProposedKey(MasterKey);
+
+impl PartialEq for ProposedKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.encrypt == other.0.encrypt
+    }
+}
+
+impl KeyFiles for RepositoryOpener {
+    type Key = ProposedKey;
+    type File = KeyId;
+    type Error = Box<RusticError>;
+
+    fn read_all(&self) -> RusticResult<Vec<ProposedKey>> {
+        let closed = self.closed()?;
+        let mut files: Vec<KeyId> = closed.list()?.collect();
+        files.sort_unstable();
+        let keys = files.iter().map(|id| closed.read_master_key(id, &self.password).map(ProposedKey));
+        // A file that is gone was withdrawn.
+        keys.filter(|key| !matches!(key, Err(error) if is_not_found(error))).collect()
+    }
+
+    fn write(&self, key: &ProposedKey) -> RusticResult<KeyId> {
+        self.closed()?.write_master_key(&key.0, &self.password)
+    }
+
+    fn remove(&self, file: KeyId) -> RusticResult<()> {
+        self.files.remove(FileType::Key, &file, false)
+    }
+
+    fn back_off(&self, attempt: u32) {
+        thread::sleep(Duration::from_millis(rand::random_range(0..1000 << attempt)));
     }
 }

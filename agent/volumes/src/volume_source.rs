@@ -14,21 +14,51 @@ use std::{
     vec,
 };
 
-use rustic_core::{ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult};
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use rustic_core::{
+    BlobId, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
+    repofile::{BlobType, Node, SnapshotFile},
+};
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
 use skein_volumes_protocol::VolumeDirectory;
 
-use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter};
+use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter, snapshots};
 
 pub(crate) struct VolumeSource {
-    pub(crate) volumes: Vec<VolumeDirectory>,
-    pub(crate) problems: BackupErrors,
-    pub(crate) progress: ProgressReporter,
+    volumes: Vec<VolumeDirectory>,
+    excludes: Gitignore,
+    problems: BackupErrors,
+    progress: ProgressReporter,
 }
 
 impl VolumeSource {
-    fn walk(&self) -> Walk {
-        let volumes = self.volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
-        Walk { open: vec![Level { path: "/".into(), names: volumes.collect::<Vec<_>>().into_iter() }] }
+    pub(crate) fn new(
+        volumes: Vec<VolumeDirectory>,
+        excludes: &[String],
+        problems: BackupErrors,
+        progress: ProgressReporter,
+    ) -> Result<Self, String> {
+        let invalid = |error| format!("invalid exclude pattern: {error}");
+        let mut patterns = GitignoreBuilder::new(".");
+        for pattern in excludes {
+            patterns.add_line(None, pattern).map_err(invalid)?;
+        }
+        Ok(Self { volumes, excludes: patterns.build().map_err(invalid)?, problems, progress })
+    }
+
+    fn walk(&self, volumes: &[VolumeDirectory]) -> Walk {
+        let volumes = volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
+        let root = Level { path: "/".into(), names: volumes.collect::<Vec<_>>().into_iter() };
+        Walk { open: vec![root], excludes: self.excludes.clone() }
+    }
+
+    fn file_sizes(&self, volumes: &[VolumeDirectory]) -> impl Iterator<Item = u64> {
+        let files =
+            self.walk(volumes).filter_map(|(_, found)| found.ok().filter(|(_, found)| found.is_file()));
+        files.map(|(_, found)| found.len())
     }
 }
 
@@ -37,12 +67,25 @@ impl ReadSource for VolumeSource {
     type Iter = Entries;
 
     fn size(&self) -> RusticResult<Option<u64>> {
-        let files = self.walk().filter_map(|(_, found)| found.ok().filter(|(_, found)| found.is_file()));
-        Ok(Some(files.map(|(_, found)| found.len()).sum()))
+        Ok(Some(self.file_sizes(&self.volumes).sum()))
     }
 
     fn entries(&self) -> Entries {
-        Entries { walk: self.walk(), problems: self.problems.clone(), progress: self.progress.clone() }
+        Entries {
+            walk: self.walk(&self.volumes),
+            problems: self.problems.clone(),
+            progress: self.progress.clone(),
+        }
+    }
+
+    fn before_save(&self, snapshot: &mut SnapshotFile, _: Vec<(BlobType, BlobId)>) -> RusticResult<()> {
+        // With a single volume, the snapshot's size shows whether it is empty.
+        for volume in self.volumes.iter().filter(|_| self.volumes.len() > 1) {
+            if self.file_sizes(std::slice::from_ref(volume)).all(|size| size == 0) {
+                snapshots::mark_empty(snapshot, &volume.name);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -50,6 +93,16 @@ impl ReadSource for VolumeSource {
 struct Walk {
     /// The stack of directories, from the root to the current one.
     open: Vec<Level>,
+    excludes: Gitignore,
+}
+
+impl Walk {
+    fn is_excluded(&self, saved_as: &Path, is_directory: bool) -> bool {
+        // Volumes themselves are never excluded.
+        let volume = self.open.get(1).filter(|_| !self.excludes.is_empty());
+        let relative = volume.and_then(|volume| saved_as.strip_prefix(&volume.path).ok());
+        relative.is_some_and(|path| self.excludes.matched(path, is_directory).is_ignore())
+    }
 }
 
 struct Level {
@@ -71,7 +124,11 @@ impl Iterator for Walk {
                 continue;
             };
             let saved_as = level.path.join(&name);
-            let found = fs::symlink_metadata(&path).and_then(|found| {
+            let found = fs::symlink_metadata(&path);
+            if self.is_excluded(&saved_as, found.as_ref().is_ok_and(fs::Metadata::is_dir)) {
+                continue;
+            }
+            let found = found.and_then(|found| {
                 if found.is_dir() {
                     self.open.push(Level { path: saved_as.clone(), names: names(&path)?.into_iter() });
                 }
@@ -103,10 +160,10 @@ impl Entries {
         found: &fs::Metadata,
     ) -> Option<ReadSourceEntry<VolumeFile>> {
         let name = saved_as.file_name()?.to_owned();
-        let node = file_metadata::describe(&path, &name, found);
+        let node = file_metadata::describe(&path, &name, found, &self.problems);
         let node = node.inspect_err(|error| self.problems.unreadable(&path, error)).ok()?;
         self.progress.add_file();
-        let file = VolumeFile { path, size: found.len(), problems: self.problems.clone() };
+        let file = VolumeFile { path, problems: self.problems.clone() };
         Some(ReadSourceEntry { path: saved_as, node, open: Some(file) })
     }
 }
@@ -133,23 +190,56 @@ impl Iterator for Entries {
 
 pub(crate) struct VolumeFile {
     path: PathBuf,
-    size: u64,
     problems: BackupErrors,
+}
+
+impl VolumeFile {
+    /// The file may have been replaced since it was listed. Returns `None` if it is no longer a regular file.
+    fn open_current(&self, node: Option<&mut Node>) -> io::Result<Option<Take<File>>> {
+        // Do not follow a link out of the volume, or wait for the writer of a pipe.
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let opened = match rustix::fs::open(&self.path, flags | OFlags::NONBLOCK, Mode::empty()) {
+            // Another process, such as Samba, holds a lease. The kernel limits this wait.
+            Err(Errno::WOULDBLOCK) => rustix::fs::open(&self.path, flags, Mode::empty()),
+            opened => opened,
+        };
+        let file = match opened {
+            Err(Errno::LOOP | Errno::NXIO) => return Ok(None),
+            opened => File::from(opened?),
+        };
+        let found = file.metadata()?;
+        if !found.is_file() {
+            return Ok(None);
+        }
+        if let Some(node) = node.filter(|node| !file_metadata::is_current(node, &found)) {
+            *node = file_metadata::describe(&self.path, &node.name(), &found, &self.problems)?;
+        }
+        // A growing file, such as a log, is saved only up to the size that it has now.
+        Ok(Some(file.take(found.len())))
+    }
+
+    /// rustic omits the file if this fails.
+    fn reader(self, node: Option<&mut Node>) -> RusticResult<ErrorRecordingReader<Take<File>>> {
+        let opened = self.open_current(node);
+        let Self { path, problems } = self;
+        match opened {
+            Ok(Some(reader)) => return Ok(ErrorRecordingReader { reader, path, problems }),
+            Ok(None) => problems.warn(format!("{path:?} was not saved: its type changed during the backup")),
+            Err(error) => problems.unreadable(&path, &error),
+        }
+        Err(RusticError::new(ErrorKind::InputOutput, "the file cannot be opened"))
+    }
 }
 
 impl ReadSourceOpen for VolumeFile {
     type Reader = ErrorRecordingReader<Take<File>>;
 
     fn open(self) -> RusticResult<Self::Reader> {
-        let Self { path, size, problems } = self;
-        match File::open(&path) {
-            // A growing file, such as a log, is saved only up to the size that it had when it was listed.
-            Ok(file) => Ok(ErrorRecordingReader { reader: file.take(size), path, problems }),
-            Err(error) => {
-                problems.unreadable(&path, &error);
-                Err(RusticError::with_source(ErrorKind::InputOutput, path.display().to_string(), error))
-            }
-        }
+        self.reader(None)
+    }
+
+    fn open_node(self, node: &mut Node) -> RusticResult<Self::Reader> {
+        self.reader(Some(node))
     }
 }
 
@@ -168,5 +258,45 @@ impl<R: Read> Read for ErrorRecordingReader<R> {
                 self.problems.unreadable(&self.path, error);
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lists a file, renames a new one over it, and then reads it.
+    fn read_replaced(create: impl FnOnce(&Path)) -> (Option<(u64, String)>, Vec<String>) {
+        let (directory, problems) = (tempfile::tempdir().unwrap(), BackupErrors::default());
+        let (file, new) = (directory.path().join("file"), directory.path().join("new"));
+        fs::write(&file, "old").unwrap();
+        let volume = VolumeDirectory { name: "data".to_owned(), folder: directory.path().to_owned() };
+        let source = VolumeSource::new(vec![volume], &[], problems.clone(), ProgressReporter::default());
+        let ReadSourceEntry { mut node, open, .. } = source.unwrap().entries().last().unwrap().unwrap();
+        create(&new);
+        fs::rename(new, file).unwrap();
+        let reader = open.unwrap().open_node(&mut node).ok();
+        problems.check().unwrap();
+        (reader.map(|reader| (node.meta.size, io::read_to_string(reader).unwrap())), problems.warnings())
+    }
+
+    #[test]
+    fn a_replaced_file_is_saved_whole() {
+        let saved = read_replaced(|path| fs::write(path, "new and longer").unwrap());
+        assert_eq!(saved, (Some((14, "new and longer".to_owned())), Vec::new()));
+    }
+
+    #[test]
+    fn a_file_that_becomes_a_link_or_a_pipe_is_reported() {
+        let outside = tempfile::NamedTempFile::new().unwrap();
+        let link = read_replaced(|path| std::os::unix::fs::symlink(&outside, path).unwrap());
+        let pipe = read_replaced(|path| rustix::fs::mkfifoat(rustix::fs::CWD, path, Mode::RUSR).unwrap());
+        for (saved, warnings) in [link, pipe] {
+            assert_eq!(saved, None);
+            assert!(
+                warnings[0].ends_with("was not saved: its type changed during the backup"),
+                "{warnings:?}"
+            );
+        }
     }
 }

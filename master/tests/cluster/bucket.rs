@@ -116,7 +116,10 @@ impl TestS3Server {
 async fn serve(mut client: TcpStream, service: S3Service, gate: ConnectionFault) {
     match gate {
         ConnectionFault::Open => {
-            drop(http1::Builder::new().serve_connection(TokioIo::new(client), service).await);
+            // One request per connection, so that each request meets the next fault.
+            drop(
+                http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(client), service).await,
+            );
         }
         ConnectionFault::Answers(answer) => {
             let mut asked = Vec::new();
@@ -244,7 +247,8 @@ async fn interrupted_or_corrupt_upload_leaves_no_file() {
     assert_eq!((server.files(), backups.problem()), (Vec::new(), Some(failed)));
 
     // A retried upload succeeds, but reading it back returns the wrong data.
-    let wrong = ConnectionFault::Answers("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong");
+    let wrong =
+        ConnectionFault::Answers("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 5\r\n\r\nwrong");
     server.next([
         BUSY,
         ConnectionFault::Open,

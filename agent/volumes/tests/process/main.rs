@@ -3,7 +3,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // helper functions too
 
 mod bucket;
+mod damage;
+#[allow(dead_code)]
+#[path = "../../src/directory.rs"]
+mod directory;
 mod s3_server;
+mod selection;
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +26,7 @@ use std::{
 
 use skein_volumes_protocol::{
     Backup, BackupRetentionRules, FromProcess, Replica, RepositoryConfig, RepositoryOperation,
-    RepositoryTask, ToProcess, VolumeDirectory,
+    RepositoryTask, RestoreOptions, ToProcess, VolumeDirectory,
 };
 use tempfile::TempDir;
 
@@ -35,9 +40,23 @@ struct VolumesChildProcess {
 
 impl VolumesChildProcess {
     fn start(repository: RepositoryConfig, work: RepositoryOperation) -> Self {
+        Self::start_with(repository, work, &[])
+    }
+
+    fn start_with(
+        repository: RepositoryConfig,
+        work: RepositoryOperation,
+        environment: &[(&str, PathBuf)],
+    ) -> Self {
         let program = env!("CARGO_BIN_EXE_skein-volumes");
         let (input, output) = (Stdio::piped(), Stdio::piped());
-        let mut child = Command::new(program).env_clear().stdin(input).stdout(output).spawn().unwrap();
+        let mut child = Command::new(program)
+            .env_clear()
+            .envs(environment.to_vec())
+            .stdin(input)
+            .stdout(output)
+            .spawn()
+            .unwrap();
         let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
         let mut process = Self { child, input, output: BufReader::new(output) };
         process.line(&RepositoryTask { repository, work });
@@ -131,6 +150,15 @@ impl RepositoryFixture {
         })
     }
 
+    fn save(&self) -> Backup {
+        self.run(self.back_up()).unwrap().remove(0)
+    }
+
+    fn assert_restores(&self, backup: &Backup) {
+        self.restore(backup, "restored").unwrap();
+        assert_eq!(contents(&self.path("restored")), contents(&self.path("data")));
+    }
+
     fn backups(&self) -> Vec<Backup> {
         self.run(RepositoryOperation::List { service: Some("shop_db".to_owned()), slot: None }).unwrap()
     }
@@ -142,6 +170,10 @@ fn in_folder(folder: &Path, password: &str) -> RepositoryConfig {
         password: password.to_owned(),
         s3: None,
     }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
 fn replica() -> Replica {
@@ -260,7 +292,7 @@ fn command_output_round_trips_on_every_backup() {
                 options: Default::default(),
             })
             .finish();
-        assert_eq!(done, Ok(Vec::new()));
+        assert_eq!(done, Ok(vec![backup.clone()]));
         assert!(restored == content, "{} bytes instead of {}", restored.len(), content.len());
         let reason = site.restore(&backup, "restored").unwrap_err();
         assert!(reason.ends_with("is the output of a command: restore it with `load`"), "{reason}");

@@ -8,12 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rusty_s3::{Bucket, Credentials, UrlStyle};
+use skein_s3::{Credentials, DEFAULT_REGION, S3Client, S3Config, S3Location, SCHEME};
 
 use crate::http_client;
 
-const SCHEME: &str = "s3://";
-const REGION: &str = "us-east-1";
 const KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 /// Set only for temporary credentials.
@@ -50,12 +48,6 @@ impl BucketSettings {
     }
 }
 
-pub(super) struct ValidatedBucket {
-    pub bucket: Bucket,
-    pub credentials: Credentials,
-    pub prefix: String,
-}
-
 /// Returns the path as a URL if it refers to a location in a bucket.
 #[must_use]
 pub fn bucket_url(path: &Path) -> Option<&str> {
@@ -67,53 +59,41 @@ pub(super) fn check(
     url: &str,
     settings: &BucketSettings,
     environment: impl Fn(&str) -> Option<String>,
-) -> Result<ValidatedBucket, Vec<String>> {
+) -> Result<S3Client, Vec<String>> {
     let mut wrong = Vec::new();
     let mut note = |reason| wrong.push(reason);
-    let place = parse_bucket_and_prefix(url).map_err(&mut note).ok();
+    let place = location(url).map_err(&mut note).ok();
     let server = server(settings).map_err(&mut note).ok();
-    let credentials = credentials(settings.credentials_file.as_deref(), environment).map_err(&mut note).ok();
-    let (Some((name, prefix)), Some((endpoint, region)), Some(credentials)) = (place, server, credentials)
-    else {
+    let credentials = credentials(settings.credentials_file.as_deref(), &environment).map_err(&mut note).ok();
+    let (Some(location), Some((endpoint, region)), Some(credentials)) = (place, server, credentials) else {
         return Err(wrong);
     };
-    // Use path-style URLs rather than virtual-hosted ones, because all servers support them.
-    let bucket = endpoint.parse().ok().and_then(|url| Bucket::new(url, UrlStyle::Path, name, region).ok());
-    let bucket =
-        bucket.ok_or_else(|| vec![format!("backup-endpoint: {endpoint:?} is not a valid server URL")])?;
-    Ok(ValidatedBucket { bucket, credentials, prefix })
+    S3Client::new(S3Config { location, endpoint, region, credentials }, environment)
+        .map_err(|reason| vec![format!("backup-endpoint: {reason}")])
 }
 
-/// Returns the bucket name and the key prefix.
-fn parse_bucket_and_prefix(url: &str) -> Result<(String, String), String> {
-    let path = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
-    let (bucket, folder) = path.split_once('/').unwrap_or((path, ""));
-    let is_bucket = (3..=63).contains(&bucket.len())
-        && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-        && !bucket.starts_with('.');
-    let is_folder = folder.is_empty() || folder.split('/').all(|part| !["", ".", ".."].contains(&part));
-    if !is_bucket || !is_folder {
-        return Err(format!("backup-dir: {url:?} is not s3://BUCKET/PREFIX"));
-    }
-    let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-    Ok((bucket.to_owned(), prefix))
+fn location(url: &str) -> Result<S3Location, String> {
+    let is_valid = |S3Location { bucket, .. }: &S3Location| {
+        (3..=63).contains(&bucket.len())
+            && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            && !bucket.starts_with('.')
+    };
+    S3Location::parse(url)
+        .filter(is_valid)
+        .ok_or_else(|| format!("backup-dir: {url:?} is not s3://BUCKET/PREFIX"))
 }
 
 /// Returns the URL of the server, and the region.
-fn server(settings: &BucketSettings) -> Result<(String, String), String> {
-    let region = settings.region.as_deref().unwrap_or(REGION);
+fn server(settings: &BucketSettings) -> Result<(Option<String>, String), String> {
+    let region = settings.region.as_deref().unwrap_or(DEFAULT_REGION);
     if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c)) {
         return Err(format!(
-            "backup-region: {region:?} is not a valid region; expected a name such as {REGION}"
+            "backup-region: {region:?} is not a valid region; expected a name such as {DEFAULT_REGION}"
         ));
     }
-    let endpoint = match settings.endpoint.as_deref() {
-        Some(url) => format!("{}/", url.trim_end_matches('/')),
-        None => format!("https://s3.{region}.amazonaws.com/"),
-    };
-    match http_client::url_problem(&endpoint) {
+    match settings.endpoint.as_deref().and_then(http_client::url_problem) {
         Some(reason) => Err(format!("backup-endpoint: {reason}")),
-        None => Ok((endpoint, region.to_owned())),
+        None => Ok((settings.endpoint.clone(), region.to_owned())),
     }
 }
 
@@ -172,13 +152,14 @@ mod tests {
     fn an_s3_url_resolves_to_an_endpoint_and_a_prefix() {
         let settings = BucketSettings { region: Some("eu-west-1".to_owned()), ..BucketSettings::default() };
         let checked = check("s3://shop/masters/a/", &settings, with_keys).unwrap();
-        assert_eq!(checked.bucket.base_url().as_str(), "https://s3.eu-west-1.amazonaws.com/shop/");
-        assert_eq!(checked.prefix, "masters/a/");
-        assert_eq!((checked.credentials.key(), checked.credentials.secret()), ("id", "secret"));
+        assert_eq!(checked.bucket_url(), "https://s3.eu-west-1.amazonaws.com/shop/");
+        assert_eq!(checked.location().prefix, "masters/a/");
+        let found = credentials(None, with_keys).unwrap();
+        assert_eq!((found.key(), found.secret()), ("id", "secret"));
         let endpoint = Some("http://127.0.0.1:9000/s3".to_owned());
         let checked = check("s3://shop", &BucketSettings { endpoint, ..settings }, with_keys).unwrap();
-        assert_eq!(checked.bucket.base_url().as_str(), "http://127.0.0.1:9000/s3/shop/");
-        assert_eq!(checked.prefix, "");
+        assert_eq!(checked.bucket_url(), "http://127.0.0.1:9000/s3/shop/");
+        assert_eq!(checked.location().prefix, "");
     }
 
     #[test]

@@ -1,0 +1,81 @@
+//! Deletes expired snapshots and the data that only they used.
+//!
+//! Invariant: unused packs are first marked, and deleted by a prune at least 23 hours later. So backups and restores
+//! that are in progress keep working, and do not need a lock.
+
+use rustic_core::{
+    PruneOptions, RusticResult,
+    jiff::{Span, Zoned},
+};
+use skein_volumes_protocol::Backup;
+
+use crate::{
+    explain::is_unavailable,
+    index,
+    repository::{Repository, RepositoryOpener},
+    retention::{RetentionPolicy, ended_copies},
+    snapshots,
+    verify::{self, Damage},
+};
+
+/// How many hours unreferenced data stays reusable, because copies and failed backups are often retried.
+const REUSED_WITHIN: i64 = 24;
+/// Planning fails if another node saves a backup between the reads of the index and the snapshots.
+const PLAN_ATTEMPTS: u32 = 5;
+
+/// Applies the retention policy, and returns the service's remaining backups.
+pub(crate) fn prune(access: &RepositoryOpener, policy: &RetentionPolicy) -> Result<Vec<Backup>, String> {
+    let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
+    let _turn = access.lock()?;
+    let damage = delete_expired(access, &repository, policy).map_err(|error| access.explain(&error))?;
+    if !damage.is_empty() {
+        return Err(format!("no space was freed because {}", verify::report(&access.location, &damage)));
+    }
+    access.remove_abandoned();
+    let mut left =
+        snapshots::list(&repository, Some(&policy.service), None).map_err(|error| access.explain(&error))?;
+    left.retain(|backup| policy.scope.contains(backup));
+    Ok(left)
+}
+
+/// Returns the damaged snapshots that remain. While there are any, it is unknown which data is unused.
+fn delete_expired(
+    access: &RepositoryOpener,
+    repository: &Repository,
+    policy: &RetentionPolicy,
+) -> RusticResult<Damage> {
+    let mut options = PruneOptions::default().keep_pack(Span::new().hours(REUSED_WITHIN));
+    let mut attempts = 1..PLAN_ATTEMPTS;
+    loop {
+        let all = snapshots::all(repository)?;
+        options.ignore_snaps = policy.expired(&all, |_| false, &Zoned::now())?;
+        let error = match repository.prune_plan(&options) {
+            // Planning succeeds only if every remaining snapshot is complete.
+            Ok(plan) => {
+                repository.delete_snapshots(&options.ignore_snaps)?;
+                return repository.prune(&options, plan).map(|()| Damage::new());
+            }
+            Err(error) => error,
+        };
+        if is_unavailable(&error) || attempts.next().is_none() {
+            return Err(error);
+        }
+        let mut damage = verify::incomplete(&index::for_reading(access, repository)?, &all)?;
+        let expired = policy.expired(&all, |id| damage.contains_key(id), &Zoned::now())?;
+        repository.delete_snapshots(&expired)?;
+        damage.retain(|id, _| !expired.contains(id));
+        if !damage.is_empty() {
+            return Ok(damage);
+        }
+    }
+}
+
+/// Deletes the content of a finished copy, and any left over from earlier copies.
+pub(crate) fn delete_copy(access: &RepositoryOpener, id: &str) -> Result<(), String> {
+    let Some(repository) = access.existing()? else { return Ok(()) };
+    let deleted = || -> RusticResult<()> {
+        let ended = ended_copies(&snapshots::all(&repository)?, Some(id), &Zoned::now());
+        if ended.is_empty() { Ok(()) } else { repository.delete_snapshots(&ended) }
+    };
+    deleted().map_err(|error| access.explain(&error))
+}
