@@ -68,7 +68,7 @@ pub(crate) fn for_backup(
         let live = inventory.packs(repository)?.filter(|one| !matches!(one, Ok(one) if one.is_marked));
         let indexed = access.reopen(repository)?.to_indexed_ids_from(live.map(|one| {
             let pack = one?.pack;
-            pack_sizes.insert(pack.id, pack.pack_size());
+            pack_sizes.insert(pack.id, inventory.pack_sizes[&pack.id]);
             Ok(pack)
         }))?;
         Ok((indexed, Inventory { pack_sizes, ..inventory }))

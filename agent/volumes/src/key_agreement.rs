@@ -28,9 +28,12 @@ pub(crate) fn agree<F: KeyFiles>(files: &F, mut key: F::Key) -> Result<Option<F:
     for attempt in 0..ATTEMPTS {
         key = files.read_all()?.into_iter().next().unwrap_or(key);
         let own = files.write(&key)?;
-        if files.read_all()?.iter().all(|other| *other == key) {
+        let proposals = files.read_all()?;
+        if proposals.iter().all(|other| *other == key) {
             return Ok(Some(key));
         }
+        // Nodes that saw the same conflict propose the same key next.
+        key = proposals.into_iter().next().unwrap_or(key);
         files.remove(own)?;
         files.back_off(attempt);
     }
@@ -53,6 +56,15 @@ mod tests {
         bucket: &'a Bucket,
         responses: RefCell<Vec<Vec<usize>>>,
         replay: RefCell<std::vec::IntoIter<Vec<usize>>>,
+    }
+
+    fn nodes(bucket: &Bucket) -> [SteppedNode<'_>; 3] {
+        [0, 1, 2].map(|id| SteppedNode {
+            id,
+            bucket,
+            responses: RefCell::default(),
+            replay: RefCell::default(),
+        })
     }
 
     impl SteppedNode<'_> {
@@ -93,16 +105,18 @@ mod tests {
     }
 
     #[test]
+    fn nodes_in_lockstep_resolve_their_conflict() {
+        let bucket = Bucket::default();
+        let nodes = nodes(&bucket);
+        let rounds: Vec<_> = (0..10).map(|_| nodes.each_ref().map(SteppedNode::step)).collect();
+        assert_eq!(rounds[9], [Some(0); 3]);
+    }
+
+    #[test]
     fn nodes_choose_one_key_in_any_order_of_requests() {
         for seed in 0..1000 {
             let (bucket, mut random) = (Bucket::default(), StdRng::seed_from_u64(seed));
-            let node = |id| SteppedNode {
-                id,
-                bucket: &bucket,
-                responses: RefCell::default(),
-                replay: RefCell::default(),
-            };
-            let (nodes, mut chosen) = ([0, 1, 2].map(node), None);
+            let (nodes, mut chosen) = (nodes(&bucket), None);
             // The last node is killed at some point.
             let killed_at = random.random_range(0..30);
             for step in 0..150 {

@@ -134,7 +134,10 @@ impl Iterator for Walk {
                 }
                 Ok(found)
             });
-            return Some((saved_as, found.map(|found| (path.clone(), found)).map_err(|error| (path, error))));
+            return Some(match found {
+                Ok(found) => (saved_as, Ok((path, found))),
+                Err(error) => (saved_as, Err((path, error))),
+            });
         }
     }
 }
@@ -142,7 +145,7 @@ impl Iterator for Walk {
 fn names(folder: &Path) -> io::Result<Vec<(OsString, PathBuf)>> {
     let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_unstable();
+    entries.sort_unstable_by(|(a, _), (b, _)| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     Ok(entries)
 }
 
@@ -159,8 +162,8 @@ impl Entries {
         path: PathBuf,
         found: &fs::Metadata,
     ) -> Option<ReadSourceEntry<VolumeFile>> {
-        let name = saved_as.file_name()?.to_owned();
-        let node = file_metadata::describe(&path, &name, found, &self.problems);
+        let name = saved_as.file_name()?;
+        let node = file_metadata::describe(&path, name, found, &self.problems);
         let node = node.inspect_err(|error| self.problems.unreadable(&path, error)).ok()?;
         self.progress.add_file();
         let file = VolumeFile { path, problems: self.problems.clone() };

@@ -7,8 +7,6 @@
 mod error;
 mod listing;
 mod location;
-#[cfg(test)]
-mod tests;
 mod transport;
 
 use std::{collections::HashSet, ops::Range, thread, time::Duration};
@@ -218,3 +216,6 @@ impl S3Client {
         self.idle_timeout + Duration::from_secs(bytes / SLOWEST)
     }
 }
+
+#[cfg(test)]
+mod tests;
