@@ -53,7 +53,7 @@ use crate::{
     secrets_directory::SecretsDirectory,
     session::{Session, SessionComponents, SessionConfig},
     usage::{HostSampler, UsageReport, UsageSampler},
-    volume_tasks::{NodeSettings, VolumeTaskServer},
+    volume_tasks::{NodeSettings, VolumeTaskServer, complete_interrupted_restore},
     worker::{Worker, WorkerHandle, WorkerInputs},
 };
 
@@ -225,6 +225,7 @@ fn open(
 ) -> Result<(PersistentIdentity, PersistedState), StartAgentError> {
     let identity = PersistentIdentity::open(folder, bits)?;
     let credentials = Credentials::open(Some(folder), join)?;
+    complete_interrupted_restore(folder);
     let checkpoint = match checkpoint::load(folder).map_err(StartAgentError::Checkpoint)? {
         LoadedCheckpoint::Absent => None,
         LoadedCheckpoint::Found(checkpoint) => Some(*checkpoint),

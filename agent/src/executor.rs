@@ -7,6 +7,7 @@
 //! See `agent/core` for the decisions, including retries.
 
 use std::{
+    collections::BTreeSet,
     future::Future,
     sync::{
         Arc,
@@ -15,11 +16,12 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use skein_agent_core::{
-    ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ObservationSequence,
-    RuntimeError, SeenContainer,
+    ActionOutput, Assignments, ContainerCheck, ContainerList, EngineAction, FinishedAction,
+    ObservationSequence, RuntimeError, SeenContainer,
 };
-use skein_common::{InstanceId, assignment::Assignment};
+use skein_common::{InstanceId, assignment::Assignment, instance::DesiredState};
 use tokio::{sync::Semaphore, time};
 
 use crate::configs_and_secrets::MountedFiles;
@@ -52,6 +54,8 @@ pub(crate) struct Executor {
 
 struct ExecutorShared {
     sequence: AtomicU64,
+    /// The instances that should run; `None` until a master has sent assignments.
+    wanted: Mutex<Option<BTreeSet<InstanceId>>>,
     heavy: Semaphore,
     pulls: Semaphore,
     removals: Semaphore,
@@ -74,6 +78,7 @@ impl Executor {
     ) -> Self {
         let shared = ExecutorShared {
             sequence: AtomicU64::new(1),
+            wanted: Mutex::default(),
             heavy: Semaphore::new(HEAVY_AT_ONCE),
             pulls: Semaphore::new(PULLS_AT_ONCE),
             removals: Semaphore::new(REMOVALS_AT_ONCE),
@@ -81,6 +86,12 @@ impl Executor {
             looks: Semaphore::new(LOOKS_AT_ONCE),
         };
         Self { runtime, owner, files, pulled, shared: Arc::new(shared) }
+    }
+
+    /// Drops the queued starts of instances that should no longer run.
+    pub(crate) fn set_assignments(&self, assignments: &Assignments) {
+        let wanted = assignments.iter().filter(|one| one.desired == DesiredState::Run);
+        *self.shared.wanted.lock() = Some(wanted.map(|one| one.instance).collect());
     }
 
     pub(crate) fn next_sequence(&self) -> ObservationSequence {
@@ -122,8 +133,12 @@ impl Executor {
                     .await
                     .map(ActionOutput::Created);
             }
-            EngineAction::Start { container, .. } => {
+            EngineAction::Start { instance, container } => {
                 let _permit = heavy.acquire().await;
+                if self.shared.wanted.lock().as_ref().is_some_and(|wanted| !wanted.contains(instance)) {
+                    // The inspection shows a container that never started, and the core removes it.
+                    return Ok(ActionOutput::Done);
+                }
                 with_timeout(STEP_LIMIT, self.runtime.start(container)).await
             }
             EngineAction::Stop { container, grace, .. } => {

@@ -212,7 +212,7 @@ impl Session {
             neighbours: Vec::new(),
             takes_token: !self.credentials.is_secure(),
             runs_volume_tasks: true,
-            extended_volume_tasks: false,
+            extended_volume_tasks: true,
         }
     }
 

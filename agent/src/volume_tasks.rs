@@ -1,16 +1,19 @@
 //! Runs volume tasks for a master: backup, restore, copy and list. Each task has its own connection.
 //!
 //! Invariant: if the stream closes before the task finishes, the task is cancelled: its process is killed, paused
-//! containers are resumed, and no existing volume content is lost. At most [`TASKS`] tasks run concurrently.
+//! containers are resumed, and no existing volume content is lost.
 //!
 //! See `agent/volumes` for the backup repository. The masters handle schedules.
 
 mod backup;
 mod container_command;
 mod copy;
+mod journal;
+mod load;
 mod on_drop;
 mod pause;
 mod process;
+mod queue;
 mod restore;
 mod volumes;
 
@@ -19,19 +22,23 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use futures_util::FutureExt as _;
 use skein_common::{NodeId, Timestamp};
 use skein_proto::{
-    convert::{duration_to_wire, timestamp_to_wire},
+    convert::{duration_to_wire, timestamp_from_wire, timestamp_to_wire},
     v1::{self, agent_service_client::AgentServiceClient, volume_task::Task},
 };
-use skein_volumes_protocol::{Backup, BackupRetentionRules, RepositoryOperation, TransferProgress};
+use skein_volumes_protocol::{
+    Backup, BackupRetentionRules, BackupScope, RepositoryOperation, TransferProgress,
+};
 use tokio::{
     sync::{OnceCell, mpsc, watch},
+    task::JoinError,
     time::{self, Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Streaming, transport::Channel};
 
-use self::pause::PausedContainers;
+pub(crate) use self::journal::complete_interrupted_restore;
+use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues};
 use crate::{
     connection::MasterTarget,
     leader_streams::{Admission, LeaderStreams},
@@ -39,8 +46,8 @@ use crate::{
     worker::WorkerHandle,
 };
 
-/// The maximum number of concurrent tasks. Each reads a disk at full speed.
-const TASKS: usize = 2;
+/// The maximum number of running and queued tasks. Each holds a connection.
+const TASKS: usize = 64;
 /// The maximum number of messages in flight.
 const QUEUE: usize = 4;
 /// A master must send the task within this time.
@@ -78,6 +85,18 @@ impl From<String> for TaskFailure {
     }
 }
 
+impl From<JoinError> for TaskFailure {
+    fn from(panicked: JoinError) -> Self {
+        Self::after_change(panicked.to_string())
+    }
+}
+
+impl TaskFailure {
+    const fn after_change(reason: String) -> Self {
+        Self { reason, has_changed: true }
+    }
+}
+
 /// The state that all volume tasks share.
 struct VolumeTaskContext {
     runtime: Arc<dyn ContainerRuntime>,
@@ -85,8 +104,10 @@ struct VolumeTaskContext {
     id: NodeId,
     name: String,
     program: PathBuf,
+    data_dir: Option<PathBuf>,
+    queues: TaskQueues,
     paused: PausedContainers,
-    /// Set once the incomplete copies of a previous agent run have been removed.
+    /// Set once the incomplete copies and restores of a previous agent run have been removed.
     has_recovered_copies: OnceCell<()>,
     tracker: TaskTracker,
 }
@@ -100,10 +121,8 @@ impl VolumeTaskServer {
         stop: CancellationToken,
     ) -> Self {
         let NodeSettings { id, name, program, data_dir } = settings;
-        let paused = PausedContainers::new(data_dir);
-        tracker.spawn(
-            stop.clone().run_until_cancelled_owned(paused.clone().recover(Arc::clone(&runtime))).boxed(),
-        );
+        let paused = PausedContainers::load(data_dir.clone(), stop.clone());
+        paused.recover(&runtime, &tracker);
         let (has_recovered_copies, tasks) = (OnceCell::new(), tracker.clone());
         let node = VolumeTaskContext {
             runtime,
@@ -111,6 +130,8 @@ impl VolumeTaskServer {
             id,
             name,
             program,
+            data_dir,
+            queues: TaskQueues::new(),
             paused,
             has_recovered_copies,
             tracker: tasks,
@@ -130,7 +151,7 @@ impl VolumeTaskServer {
 }
 
 async fn serve(
-    node: &VolumeTaskContext,
+    node: &Arc<VolumeTaskContext>,
     mut client: AgentServiceClient<Channel>,
     start: v1::StartVolumeTask,
     admission: Admission,
@@ -145,9 +166,8 @@ async fn serve(
     let done = match admission {
         Admission::TooMany => {
             let name = &node.name;
-            let reason = format!(
-                "node {name} is already running {TASKS} volume tasks; try again when one has finished"
-            );
+            let reason =
+                format!("node {name} already has {TASKS} volume tasks; try again when one has finished");
             Err(reason.into())
         }
         Admission::Admitted => match run(node, &messages, &mut orders).await {
@@ -170,7 +190,7 @@ async fn serve(
 
 /// Returns `None` if the stream closes first, which cancels the task.
 async fn run(
-    node: &VolumeTaskContext,
+    node: &Arc<VolumeTaskContext>,
     messages: &mpsc::Sender<v1::ServeVolumeTaskRequest>,
     orders: &mut Streaming<v1::ServeVolumeTaskResponse>,
 ) -> Option<Result<v1::VolumeTaskResult, TaskFailure>> {
@@ -203,7 +223,7 @@ async fn report(
 }
 
 async fn perform(
-    node: &VolumeTaskContext,
+    node: &Arc<VolumeTaskContext>,
     task: v1::VolumeTask,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
@@ -215,18 +235,24 @@ async fn perform(
         None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_)) => process::no_repository(),
         None => return Err("the task does not specify a repository".to_owned().into()),
     };
+    let permit = node.queues.wait(&task).await;
     let work = match task {
-        Task::Open(_) | Task::Verify(_) => return Err(UNKNOWN.to_owned().into()),
+        Task::Open(v1::OpenVolumeRepository {}) => RepositoryOperation::Open,
+        Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
+            RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
+        }
         Task::BackUp(task) => {
-            let container = node.container(&task.instance_id).await;
+            return Ok(result_with_backups(backup::back_up(node, repository, task, progress).await?));
+        }
+        Task::Restore(task) if task.load.is_some() => {
             return Ok(result_with_backups(
-                backup::back_up(node, repository, task, container, progress).await?,
+                load::load(node, repository, task, permit.clone(), progress).await?,
             ));
         }
         Task::Restore(task) => {
-            let container = node.container(&task.instance_id).await;
-            let moved_aside = restore::restore(node, repository, task, container, progress).await?;
-            return Ok(v1::VolumeTaskResult { moved_aside, ..Default::default() });
+            let RestoreJournal { backups, moved_aside, .. } =
+                restore::restore(node, repository, task, permit, progress).await?;
+            return Ok(v1::VolumeTaskResult { moved_aside, ..result_with_backups(backups) });
         }
         Task::SaveCopy(task) => {
             return Ok(result_with_backups(copy::save(node, repository, task, progress).await?));
@@ -259,8 +285,8 @@ async fn perform(
             RepositoryOperation::Prune {
                 service: task.service,
                 keep,
-                scope: Default::default(),
-                protected: Vec::new(),
+                scope: node.scope(task.scope)?,
+                protected: task.protected_ids,
             }
         }
     };
@@ -279,7 +305,9 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
         size_bytes: backup.size_bytes,
         added_bytes: backup.added_bytes,
         took: Some(duration_to_wire(Duration::from_millis(backup.took_ms))),
-        ..Default::default()
+        cluster_id: backup.replica.cluster,
+        stack: backup.replica.stack,
+        warnings: backup.warnings,
     });
     v1::VolumeTaskResult { backups: backups.collect(), ..Default::default() }
 }
@@ -289,6 +317,14 @@ impl VolumeTaskContext {
     fn owner(&self) -> Result<Owner, String> {
         let cluster = self.worker.cluster().ok_or("this node has not joined a cluster yet")?;
         Ok(Owner { cluster, node: self.id })
+    }
+
+    fn scope(&self, wire: Option<v1::VolumeBackupScope>) -> Result<BackupScope, String> {
+        let v1::VolumeBackupScope { cluster_id, untagged_since } = wire.unwrap_or_default();
+        let cluster = if cluster_id.is_empty() { self.owner()?.cluster.to_string() } else { cluster_id };
+        let since = untagged_since.map(|at| timestamp_from_wire("untagged_since", at)).transpose();
+        let since = since.map_err(|error| error.to_string())?.unwrap_or_default();
+        Ok(BackupScope { cluster, untagged_since: since.unix_ms() })
     }
 
     /// Returns the latest container of an instance.

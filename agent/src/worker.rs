@@ -373,6 +373,9 @@ impl Worker {
                 if verdict == UpdateOutcome::Accepted {
                     self.checkpoints.mark_dirty();
                     self.publisher.assigned();
+                    if let Some(engine) = &self.engine {
+                        engine.executor.set_assignments(self.state.assignments());
+                    }
                     self.remove_unused_files();
                 }
                 let _gone = reply.send(verdict);

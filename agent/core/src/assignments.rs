@@ -139,6 +139,12 @@ impl Assignments {
         self.authoritative
     }
 
+    /// Whether a master must confirm the instance's assignment before a container is started for it.
+    #[must_use]
+    pub fn is_fenced(&self, instance: InstanceId) -> bool {
+        !self.authoritative && self.get(instance).is_some_and(|assignment| assignment.fenced)
+    }
+
     #[must_use]
     pub fn get(&self, instance: InstanceId) -> Option<&Arc<Assignment>> {
         self.set.get(&instance)

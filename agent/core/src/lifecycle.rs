@@ -29,6 +29,7 @@ use crate::{
 /// Maximum number of containers of an instance that restarts without a delay. Beyond it, old ones are removed before
 /// the restart; otherwise they are removed while the instance waits or runs.
 const MAX_KEPT: usize = 3;
+const FENCED: &str = "waiting for a master to confirm that the volumes were not restored on another node";
 
 /// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub(crate) struct LifecycleInput<'a> {
     pub(crate) probes: Option<&'a Probes>,
     /// The containers of this instance, lowest attempt first.
     pub(crate) containers: &'a [SeenContainer],
+    /// No container may start, because the instance may have been restored on another node.
+    pub(crate) is_fenced: bool,
     /// No master can be reached, so none can choose another node.
     pub(crate) is_alone: bool,
     pub(crate) now: Timestamp,
@@ -190,6 +193,10 @@ fn run(
         return wait;
     }
     match current(record, situation).map(|container| (container, &container.status)) {
+        None if situation.is_fenced => {
+            record.set_obstacle(FENCED, situation.now);
+            LifecycleStep::Wait(None)
+        }
         None => launch(record, situation, assignment, need),
         // An earlier run of the agent may have requested its start. That start can take effect at any time, even after
         // this run has started the container and its process has exited.

@@ -59,6 +59,8 @@ pub struct NodeState {
     images: ImagePulls,
     /// Instances with a step in flight.
     busy: BTreeSet<InstanceId>,
+    /// Fenced instances that were found running. The node has not rebooted, so their restart policies still apply.
+    survivors: BTreeSet<InstanceId>,
     /// No master can be reached.
     is_alone: bool,
     /// Node-level problems of services that do not affect the health of their instances.
@@ -396,7 +398,12 @@ impl NodeState {
         let goal = InstanceGoal::of(assignment, self.assignments.is_authoritative());
         let probes = assignment.map(|assignment| &assignment.container.probes);
         let containers = self.seen.containers(instance);
-        let situation = LifecycleInput { goal, probes, containers, is_alone: self.is_alone, now };
+        let is_unconfirmed = self.assignments.is_fenced(instance);
+        if is_unconfirmed && containers.iter().any(|container| container.status.is_running()) {
+            self.survivors.insert(instance);
+        }
+        let is_fenced = is_unconfirmed && !self.survivors.contains(&instance);
+        let situation = LifecycleInput { goal, probes, containers, is_fenced, is_alone: self.is_alone, now };
         lifecycle::observe(record, &situation);
         let next = match self.busy.contains(&instance) {
             true => LifecycleStep::Wait(None),

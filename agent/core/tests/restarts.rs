@@ -8,7 +8,7 @@ use std::time::Duration;
 use model::{EngineFault, TestNode, assignment, interrupted};
 use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeError};
 use skein_common::{
-    assignment::ReportedFacts,
+    assignment::{Assignment, ReportedFacts},
     instance::{DesiredState, InstancePhase},
     service::{PullPolicy, RestartCondition, RestartPolicy},
 };
@@ -101,7 +101,7 @@ fn interruptions_stay_uncounted_after_agent_data_loss() {
     let restarts = world.observed(1).restarts;
     world.lose_data();
     let known = ReportedFacts { restarts, ..ReportedFacts::default() };
-    world.set(vec![skein_common::assignment::Assignment {
+    world.set(vec![Assignment {
         attempt: 2,
         known,
         ..assignment(1, DesiredState::Run, policy(RestartCondition::OnFailure))
@@ -273,4 +273,45 @@ fn a_container_at_an_address_that_the_node_lost_is_replaced() {
         assert_eq!(world.progress(1), then, "{condition:?}");
         assert_eq!(world.observed(1).failed_attempts(), 0);
     }
+}
+
+/// An agent that has restarted without a master. It has not listed its containers yet.
+fn restarted(fenced: bool) -> (TestNode, Assignment) {
+    let mut world = TestNode::running(RestartPolicy::default());
+    let db = Assignment { fenced, ..assignment(1, DesiredState::Run, RestartPolicy::default()) };
+    world.set(vec![db.clone()]);
+    world.restart_agent(false);
+    world.calls();
+    (world, db)
+}
+
+fn starts_within_an_hour(world: &mut TestNode) -> bool {
+    world.list();
+    world.settle();
+    world.pass_time(seconds(3600));
+    world.calls().iter().any(|call| call == "start")
+}
+
+#[test]
+fn fenced_instance_waits_for_its_assignment_after_a_boot() {
+    for (fenced, has_moved) in [(true, true), (true, false), (false, false)] {
+        let (mut world, db) = restarted(fenced);
+        for container in world.engine.containers.values_mut() {
+            container.status = interrupted(255, world.now, Some(Interruption::Shutdown));
+        }
+        // A session alone confirms nothing.
+        world.state.begin_session(world.state.assignments().term()).unwrap();
+        assert_eq!(starts_within_an_hour(&mut world), !fenced);
+        assert_eq!(world.observed(1).message.contains("waiting for a master"), fenced);
+        world.set(if has_moved { Vec::new() } else { vec![db] });
+        assert_eq!(starts_within_an_hour(&mut world), fenced && !has_moved);
+    }
+}
+
+#[test]
+fn fenced_instance_that_outlived_the_agent_restarts_without_a_master() {
+    let (mut world, _) = restarted(true);
+    assert!(!starts_within_an_hour(&mut world));
+    world.exit(1, 1);
+    assert!(starts_within_an_hour(&mut world));
 }

@@ -23,6 +23,7 @@ mod labels;
 mod log_config;
 mod login;
 mod logs;
+mod pause;
 mod probe_exec;
 mod profile;
 mod pull;
@@ -69,9 +70,9 @@ use self::exit_cause::ExitCauseCache;
 use self::log_config::DefaultLogCache;
 pub use self::login::DockerCredentialStore;
 use self::login::PullCredentials;
+use self::pause::PausedContainerIds;
 use self::profile::EngineProfileCache;
 use self::pull::LastPullProgress;
-use self::volumes::PausedContainerIds;
 use super::{
     ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
     EngineProfile, ExecCommand, ExecCompletion, ImageStore, LogLine, LogQuery, MainProcess, Owner,
@@ -436,7 +437,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn prepare_exec(&self, id: &str, words: &[String]) -> Result<String, RuntimeError> {
-        probe_exec::prepare(&self.connection, id, words).await
+        self.paused.admit_exec(id, probe_exec::prepare(&self.connection, id, words)).await
     }
 
     async fn run_exec(&self, exec: &str) -> Result<ExecCompletion, RuntimeError> {
@@ -452,7 +453,8 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn exec(&self, id: &str, command: &ExecCommand) -> Result<RunningExec, RuntimeError> {
-        exec::start(&self.connection, id, command).await
+        let exec = self.paused.admit_exec(id, exec::create(&self.connection, id, command)).await?;
+        exec::start(&self.connection, id, exec, command.tty).await
     }
 
     async fn connect(&self, id: &str, to: &StreamTarget) -> Result<ContainerStream, RuntimeError> {

@@ -55,7 +55,7 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Removes a volume and its content. Fails if a container uses the volume. A missing volume is not an error.
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
 
-    /// Freezes all processes of a container.
+    /// Freezes all processes of a container. Execs are rejected until [`Self::unpause`], even if this fails.
     async fn pause(&self, container: &str) -> Result<(), RuntimeError>;
 
     /// Resumes the processes. It is not an error if the container is not paused or no longer exists.

@@ -1,6 +1,7 @@
 //! Backs up the volumes of a replica, or the output of a command in its container.
 //!
 //! Invariant: a backup is saved only after the mechanism that keeps its content consistent has completed successfully.
+//! That mechanism starts only when the repository is open, so an unreachable repository does not affect the service.
 //!
 //! If the container has to be stopped for the backup, the masters stop it.
 
@@ -8,7 +9,7 @@ use std::{fs, path::Path};
 
 use skein_proto::v1::{self, back_up_volumes::Consistency};
 use skein_volumes_protocol::{
-    Backup, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
+    Backup, BackupOptions, Replica, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
 };
 use tokio::sync::watch;
 
@@ -16,7 +17,7 @@ use super::{
     VolumeTaskContext,
     container_command::ConsistencyCommand,
     pause,
-    process::{self, VolumeProcessEvent, VolumeProcessOutput},
+    process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
 };
 use crate::runtime::VolumeView;
 
@@ -24,37 +25,41 @@ pub(super) async fn back_up(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     task: v1::BackUpVolumes,
-    container: Option<String>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let v1::BackUpVolumes { instance_id: _, service, slot, volumes, consistency, .. } = task;
-    let replica = Replica { service, slot, node: node.name.clone(), ..Replica::default() };
+    let v1::BackUpVolumes { instance_id, service, slot, volumes, consistency, stack, excludes } = task;
+    let replica =
+        Replica { service, slot, node: node.name.clone(), cluster: node.owner()?.cluster.to_string(), stack };
+    let volumes = match consistency {
+        Some(Consistency::Dump(_)) => Vec::new(),
+        _ => folders(node, &volumes).await?,
+    };
+    let options = BackupOptions { excludes, waits_for_start: true };
+    let work = RepositoryOperation::BackUp { replica, volumes, options };
+    let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
+    let container = node.container(&instance_id).await;
     let container = container.as_deref();
-    if let Some(Consistency::Dump(program)) = consistency {
-        let program = ConsistencyCommand::start(node, container, program, false).await?;
-        return save_output(node, repository, replica, program, progress).await;
-    }
-    let volumes = folders(node, &volumes).await?;
-    let work = RepositoryOperation::BackUp { replica, volumes, options: Default::default() };
-    // The consistency mechanism starts before the first file is read.
-    let (mut input, mut output) = match consistency {
-        None | Some(Consistency::Dump(_)) => {
-            let (input, mut output) = process::start(&node.program, repository, work).await?;
+    match consistency {
+        None => {
+            input.start().await;
             wait_until_copied(&mut output, progress).await?;
-            (input, output)
+        }
+        Some(Consistency::Dump(program)) => {
+            let program = ConsistencyCommand::start(node, container, program, false).await?;
+            input.start().await;
+            return save_output(program, input, output, progress).await;
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
             let pause = pause::pause(node, container).await?;
-            let (input, mut output) = process::start(&node.program, repository, work).await?;
+            input.start().await;
             wait_until_copied(&mut output, progress).await?;
             pause.end().await;
-            (input, output)
         }
         Some(Consistency::Hold(program)) => {
             let mut program = ConsistencyCommand::start(node, container, program, true).await?;
             program.first_line().await?;
-            let (input, mut output) = process::start(&node.program, repository, work).await?;
+            input.start().await;
             let is_copied = tokio::select! {
                 copied = wait_until_copied(&mut output, progress) => copied.map(|()| true)?,
                 ended = program.read_all() => ended.map(|()| false)?,
@@ -63,9 +68,8 @@ pub(super) async fn back_up(
             if !is_copied {
                 return Err("the `hold` command exited before the volumes were copied".to_owned());
             }
-            (input, output)
         }
-    };
+    }
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
@@ -81,14 +85,11 @@ pub(super) async fn wait_until_copied(
 }
 
 async fn save_output(
-    node: &VolumeTaskContext,
-    repository: RepositoryConfig,
-    replica: Replica,
     mut program: ConsistencyCommand,
+    mut input: VolumeProcessInput,
+    mut output: VolumeProcessOutput,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let work = RepositoryOperation::BackUp { replica, volumes: Vec::new(), options: Default::default() };
-    let (mut input, mut output) = process::start(&node.program, repository, work).await?;
     let feed = async {
         while let Some(part) = program.next().await? {
             if input.data(&part).await.is_err() {

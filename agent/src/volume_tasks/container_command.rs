@@ -38,23 +38,26 @@ impl ConsistencyCommand {
         program: v1::ContainerProgram,
         has_input: bool,
     ) -> Result<Self, String> {
+        Self::start_wrapped(node, container, &[], program, has_input).await
+    }
+
+    /// Starts `wrapper` with the command as further arguments. Errors mention only the command.
+    pub(super) async fn start_wrapped(
+        node: &VolumeTaskContext,
+        container: Option<&str>,
+        wrapper: &[&str],
+        program: v1::ContainerProgram,
+        has_input: bool,
+    ) -> Result<Self, String> {
         let words = program.command.join(" ");
         let container = container
             .ok_or_else(|| format!("`{words}` needs a running container: start the service first"))?;
-        let command = ExecCommand { command: program.command, stdin: has_input, ..ExecCommand::default() };
+        let command = wrapper.iter().map(|word| (*word).to_owned()).chain(program.command).collect();
+        let command = ExecCommand { command, stdin: has_input, ..ExecCommand::default() };
         let started = node.runtime.exec(container, &command).await;
         let RunningExec { id, output, input } =
             started.map_err(|error| format!("failed to run `{words}` in the container: {error}"))?;
-        let (runtime, exec) = (Arc::clone(&node.runtime), id.clone());
-        let ender = OnDrop::new(&node.tracker, async move {
-            if let Err(error) = runtime.end_exec(&exec).await {
-                let error = &error as &dyn std::error::Error;
-                tracing::info!(
-                    error,
-                    "a backup command was abandoned; it may still be running in its container"
-                );
-            }
-        });
+        let ender = terminate_on_drop(node, &id);
         let (runtime, complaint) = (Arc::clone(&node.runtime), Vec::new());
         let (output, input) = (output.fuse(), Some(input).filter(|_| has_input));
         Ok(Self { runtime, id, words, output, input, complaint, ender })
@@ -76,12 +79,39 @@ impl ConsistencyCommand {
         Ok(None)
     }
 
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Keeps `value` alive until the command has exited or was terminated.
+    pub(super) fn holding(self, value: impl Send + 'static) -> Self {
+        Self { ender: self.ender.holding(value), ..self }
+    }
+
+    /// Writes an empty line to the command's stdin.
+    pub(super) async fn send_line(&mut self) {
+        if let Some(input) = &mut self.input {
+            // If the command has exited, `finish` reports why.
+            let _ = input.write_all(b"\n").await;
+        }
+    }
+
+    /// Returns the beginning of the next line, and discards the rest of its last chunk; `None` = EOF.
+    pub(super) async fn line(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let mut line = Vec::new();
+        while let Some(part) = self.next().await? {
+            line.extend(part.iter().take_while(|byte| **byte != b'\n').take(KEPT_BYTES - line.len()));
+            if part.contains(&b'\n') {
+                return Ok(Some(line));
+            }
+        }
+        Ok(None)
+    }
+
     /// Waits until the command has written a complete line.
     pub(super) async fn first_line(&mut self) -> Result<(), String> {
-        while let Some(part) = self.next().await? {
-            if part.contains(&b'\n') {
-                return Ok(());
-            }
+        if self.line().await?.is_some() {
+            return Ok(());
         }
         Err(format!("`{}` exited without printing a line to signal that the copy can start", self.words))
     }
@@ -115,4 +145,14 @@ impl ConsistencyCommand {
         let separator = if complaint.is_empty() { "" } else { ": " };
         Err(format!("`{}` exited with code {code}{separator}{}", self.words, complaint.trim()))
     }
+}
+
+pub(super) fn terminate_on_drop(node: &VolumeTaskContext, exec: &str) -> OnDrop {
+    let (runtime, exec) = (Arc::clone(&node.runtime), exec.to_owned());
+    OnDrop::new(&node.tracker, async move {
+        if let Err(error) = runtime.end_exec(&exec).await {
+            let error = &error as &dyn std::error::Error;
+            tracing::info!(error, "a backup command was abandoned; it may still be running in its container");
+        }
+    })
 }

@@ -9,7 +9,7 @@
 //! The masters decide which volumes are copied, and have the saved content deleted afterwards.
 
 use std::{
-    fs,
+    fs::{self, File},
     io::{self, ErrorKind},
     path::PathBuf,
     sync::Arc,
@@ -17,7 +17,7 @@ use std::{
 
 use skein_proto::v1;
 use skein_volumes_protocol::{
-    Backup, RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory,
+    Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
 };
 use tokio::sync::watch;
 
@@ -25,21 +25,21 @@ use super::{
     VolumeTaskContext, backup,
     on_drop::OnDrop,
     process,
-    restore::{blocking, list_engine_volumes, remove},
+    restore::{self, STAGING, blocking, list_engine_volumes, remove},
 };
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
 
 const UNFINISHED: &str = "copying";
 /// The subdirectory of [`UNFINISHED`] that becomes the volume's content.
-const CONTENT: &str = "content";
+pub(super) const CONTENT: &str = "content";
 
 /// A volume that is being created.
 #[derive(Debug, Clone)]
-struct NewVolume {
-    name: String,
+pub(super) struct NewVolume {
+    pub(super) name: String,
     /// The directory that containers mount. It is empty until the copy is complete.
-    content: PathBuf,
-    unfinished: PathBuf,
+    pub(super) content: PathBuf,
+    pub(super) unfinished: PathBuf,
 }
 
 impl NewVolume {
@@ -52,7 +52,7 @@ impl NewVolume {
         fs::rename(self.unfinished.join(CONTENT), &self.content)?;
         // An empty directory is harmless, and the agent removes it at its next start.
         let _ = fs::remove_dir(&self.unfinished);
-        Ok(())
+        File::open(self.content.with_file_name(""))?.sync_all()
     }
 }
 
@@ -83,14 +83,14 @@ pub(super) async fn restore(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<(), String> {
     let v1::RestoreVolumeCopy { backup_id, source, volume } = task;
-    node.has_recovered_copies.get_or_try_init(|| recover(node)).await?;
+    recover_once(node).await?;
     let (new, undo) = create(node, volume).await?;
     let written = async {
         let folder = VolumeDirectory { name: source, folder: new.unfinished.join(CONTENT) };
         let work = RepositoryOperation::Restore {
             backup: backup_id,
             volumes: vec![folder],
-            options: Default::default(),
+            options: RestoreOptions::default(),
         };
         let (_input, mut output) = process::start(&node.program, repository, work).await?;
         output.finish(progress).await?;
@@ -118,12 +118,9 @@ pub(super) async fn restore(
 }
 
 /// Creates a volume that is marked as unfinished, and returns it with a guard that removes it.
-async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, OnDrop), String> {
+pub(super) async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, OnDrop), String> {
     if list_engine_volumes(node).await?.iter().any(|volume| volume.name == name) {
-        return Err(format!(
-            "node {} already has a volume {name}: choose another name, or delete that volume first",
-            node.name
-        ));
+        return Err(already_exists(node, &name));
     }
     let created = node.runtime.create_volume(node.owner()?, &name, None).await;
     let content = created.map_err(|error| cannot_create(&name, &error))?;
@@ -140,6 +137,13 @@ async fn create(node: &VolumeTaskContext, name: String) -> Result<(NewVolume, On
             Err(cannot_create(&new.name, &error))
         }
     }
+}
+
+pub(super) fn already_exists(node: &VolumeTaskContext, volume: &str) -> String {
+    format!(
+        "node {} already has a volume {volume}: choose another name, or delete that volume first",
+        node.name
+    )
 }
 
 fn cannot_create(volume: &str, error: &dyn std::error::Error) -> String {
@@ -162,11 +166,21 @@ async fn discard(runtime: Arc<dyn ContainerRuntime>, volume: NewVolume) {
     }
 }
 
-/// Removes the incomplete copies of a previous agent run.
+/// Removes the incomplete copies and restores of a previous agent run.
+pub(super) async fn recover_once(node: &VolumeTaskContext) -> Result<(), String> {
+    node.has_recovered_copies.get_or_try_init(|| recover(node)).await.copied()
+}
+
 async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
     // A node that has not joined a cluster cannot have copied anything.
     let Ok(owner) = node.owner() else { return Ok(()) };
     let ours = list_engine_volumes(node).await?.into_iter().filter(move |volume| volume.owner == Some(owner));
+    for volume in ours
+        .clone()
+        .filter(|volume| volume.mounts.is_none() && volume.folder.with_file_name(STAGING).is_dir())
+    {
+        restore::discard(volume.folder.with_file_name(STAGING)).await;
+    }
     let unfinished = blocking(move || {
         let ours = ours.map(|VolumeView { name, folder, .. }| NewVolume::new(name, folder));
         Ok(ours.filter(|volume| volume.unfinished.is_dir()).collect::<Vec<_>>())
@@ -178,9 +192,9 @@ async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs `recover` at startup. If it fails, the next copy retries it.
+/// Runs `recover` at startup. If it fails, the next copy or restore retries it.
 pub(super) async fn recover_at_start(node: Arc<VolumeTaskContext>) {
-    if let Err(error) = node.has_recovered_copies.get_or_try_init(|| recover(&node)).await {
+    if let Err(error) = recover_once(&node).await {
         tracing::debug!(error, "failed to search for incomplete volume copies");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the cleanup is registered with the agent's task tracker, so the agent does not exit before it finishes.
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -15,6 +15,12 @@ pub(super) struct OnDrop {
 impl OnDrop {
     pub(super) fn new(tracker: &TaskTracker, work: impl Future<Output = ()> + Send + 'static) -> Self {
         Self { tracker: tracker.clone(), work: Some(Box::pin(work)) }
+    }
+
+    /// Keeps `value` alive until the cleanup has finished or is disarmed.
+    pub(super) fn holding(mut self, value: impl Send + 'static) -> Self {
+        self.work = self.work.take().map(|work| work.map(move |()| drop(value)).boxed());
+        self
     }
 
     /// Runs the work now. It continues if the caller is cancelled.

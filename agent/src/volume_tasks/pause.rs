@@ -6,28 +6,30 @@
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
 use skein_os::durable_file;
 use tokio::{
-    sync::oneshot,
-    task::{self, JoinHandle},
+    sync::{Mutex, oneshot, watch},
+    task::JoinHandle,
     time,
 };
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::VolumeTaskContext;
+use super::{VolumeTaskContext, restore::blocking};
 use crate::runtime::ContainerRuntime;
 
 /// One container id per line.
 const FILE: &str = "paused-containers";
-const TRY_AGAIN: Duration = Duration::from_secs(1);
-/// If the engine is unavailable for longer, the agent retries at its next start.
-const TRIES: u32 = 60;
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(15);
 
 /// The containers that are paused, in memory and on disk. Clones share them.
 #[derive(Clone)]
 pub(super) struct PausedContainers {
     folder: Option<PathBuf>,
-    ids: Arc<Mutex<BTreeSet<String>>>,
+    ids: watch::Sender<BTreeSet<String>>,
+    /// Serializes writes of the file.
+    writing: Arc<Mutex<()>>,
+    stop: CancellationToken,
 }
 
 /// A guard for a paused container. Dropping it resumes the container.
@@ -46,10 +48,14 @@ impl PauseGuard {
 }
 
 pub(super) async fn pause(node: &VolumeTaskContext, container: &str) -> Result<PauseGuard, String> {
+    // A canceled backup may still be resuming the container, which would end this pause early.
+    while !node.paused.ids.send_if_modified(|ids| ids.insert(container.to_owned())) {
+        let _ = node.paused.ids.subscribe().wait_for(|ids| !ids.contains(container)).await;
+    }
     let ((tell, told), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
     let (runtime, known, container) = (Arc::clone(&node.runtime), node.paused.clone(), container.to_owned());
     let task = node.tracker.spawn(async move {
-        let paused = match known.change(|ids| ids.insert(container.clone())).await {
+        let paused = match known.save().await {
             Ok(()) => runtime.pause(&container).await.map_err(|error| error.to_string()),
             Err(error) => Err(format!("failed to write to the agent's data directory: {error}")),
         };
@@ -65,53 +71,45 @@ pub(super) async fn pause(node: &VolumeTaskContext, container: &str) -> Result<P
 }
 
 impl PausedContainers {
-    pub(super) fn new(folder: Option<PathBuf>) -> Self {
-        Self { folder, ids: Arc::default() }
+    pub(super) fn load(folder: Option<PathBuf>, stop: CancellationToken) -> Self {
+        let left = folder.as_ref().and_then(|folder| fs::read_to_string(folder.join(FILE)).ok());
+        let ids = watch::Sender::new(left.unwrap_or_default().lines().map(str::to_owned).collect());
+        Self { folder, ids, writing: Arc::default(), stop }
     }
 
     /// Resumes containers that a previous agent run left paused.
-    pub(super) async fn recover(self, runtime: Arc<dyn ContainerRuntime>) {
-        let Some(file) = self.folder.as_ref().map(|folder| folder.join(FILE)) else { return };
-        let Ok(Ok(left)) = task::spawn_blocking(move || fs::read_to_string(file)).await else { return };
-        self.lock().extend(left.lines().map(str::to_owned));
-        for container in left.lines() {
+    pub(super) fn recover(&self, runtime: &Arc<dyn ContainerRuntime>, tracker: &TaskTracker) {
+        let left = self.ids.borrow().clone();
+        for container in left {
             tracing::warn!(container, "a previous agent process left this container paused; unpausing it");
-            self.resume(&*runtime, container).await;
+            let (known, runtime) = (self.clone(), Arc::clone(runtime));
+            tracker.spawn(async move { known.resume(&*runtime, &container).await });
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.ids.lock()
-    }
-
+    /// Retries for as long as the agent runs.
     async fn resume(&self, runtime: &dyn ContainerRuntime, container: &str) {
-        for _ in 0..TRIES {
-            match runtime.unpause(container).await {
-                Ok(()) => {
-                    if let Err(error) = self.change(|ids| ids.remove(container)).await {
-                        let error = &error as &dyn std::error::Error;
-                        tracing::debug!(container, error, "failed to update the list of paused containers");
-                    }
-                    return;
-                }
-                Err(error) => {
-                    let error = &error as &dyn std::error::Error;
-                    tracing::warn!(container, error, "failed to unpause a container; retrying");
-                }
+        let mut backoff = FIRST_BACKOFF;
+        while let Err(error) = runtime.unpause(container).await {
+            if self.stop.is_cancelled() {
+                tracing::error!(container, %error, "this container remains paused; resume it with `docker unpause`");
+                return;
             }
-            time::sleep(TRY_AGAIN).await;
+            tracing::warn!(container, %error, "failed to unpause a container; retrying");
+            self.stop.run_until_cancelled(time::sleep(backoff)).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
         }
-        tracing::error!(container, "this container remains paused; resume it with `docker unpause`");
+        self.ids.send_if_modified(|ids| ids.remove(container));
+        if let Err(error) = self.save().await {
+            let error = &error as &dyn std::error::Error;
+            tracing::debug!(container, error, "failed to update the list of paused containers");
+        }
     }
 
-    async fn change(&self, change: impl FnOnce(&mut BTreeSet<String>) -> bool) -> io::Result<()> {
-        let list = {
-            let mut ids = self.lock();
-            change(&mut ids);
-            ids.iter().map(|id| format!("{id}\n")).collect::<String>()
-        };
+    async fn save(&self) -> io::Result<()> {
         let Some(folder) = self.folder.clone() else { return Ok(()) };
-        let written = task::spawn_blocking(move || durable_file::replace(&folder, FILE, list.as_bytes()));
-        written.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+        let _writing = self.writing.lock().await;
+        let list = self.ids.borrow().iter().map(|id| format!("{id}\n")).collect::<String>();
+        blocking(move || durable_file::replace(&folder, FILE, list.as_bytes())).await
     }
 }

@@ -1,17 +1,17 @@
 //! Runs `skein-volumes`, which reads and writes backup repositories.
 //!
-//! Invariant: the process receives the password on standard input, and does not inherit the agent's environment. It is
+//! Invariant: the process receives the password on standard input, and inherits only proxy and CA variables. It is
 //! killed when its [`VolumeProcessOutput`] is dropped.
 //!
 //! See `skein_volumes_protocol` for the messages.
 
-use std::{io, path::Path, process::Stdio};
+use std::{env, io, path::Path, process::Stdio};
 
 use bytes::Bytes;
 use skein_proto::v1;
 use skein_volumes_protocol::{
-    Backup, FromProcess, RepositoryConfig, RepositoryOperation, RepositoryTask, S3Access, ToProcess,
-    TransferProgress,
+    Backup, FromProcess, INHERITED_ENVIRONMENT, RepositoryConfig, RepositoryOperation, RepositoryTask,
+    S3Access, ToProcess, TransferProgress,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -22,6 +22,7 @@ use tokio::{
 
 /// The maximum number of stderr bytes to keep for an error message.
 const KEPT_BYTES: u64 = 4096;
+const OTHER_VERSION: &str = "skein-volumes and skein-agent have different versions";
 
 /// The process's stdin, which carries messages and data. Closing it cancels the task.
 pub(super) struct VolumeProcessInput(ChildStdin);
@@ -35,6 +36,8 @@ pub(super) struct VolumeProcessOutput {
 
 /// What the process reports about its task.
 pub(super) enum VolumeProcessEvent {
+    /// The repository is usable.
+    Opened,
     /// All volumes have been read.
     Copied,
     /// The next part of a backup's content.
@@ -47,12 +50,8 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig,
     if password.is_empty() {
         return Err(format!("repository {location}: a password is required"));
     }
-    let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key, .. }| S3Access {
-        endpoint,
-        region,
-        access_key_id,
-        secret_access_key,
-        session_token: String::new(),
+    let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key, session_token }| {
+        S3Access { endpoint, region, access_key_id, secret_access_key, session_token }
     });
     Ok(RepositoryConfig { location, password, s3 })
 }
@@ -69,6 +68,7 @@ pub(super) async fn start(
 ) -> Result<(VolumeProcessInput, VolumeProcessOutput), String> {
     let spawned = Command::new(program)
         .env_clear()
+        .envs(INHERITED_ENVIRONMENT.into_iter().filter_map(|name| Some((name, env::var_os(name)?))))
         .current_dir("/")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -85,6 +85,20 @@ pub(super) async fn start(
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.line(&RepositoryTask { repository, work }).await;
     Ok((input, VolumeProcessOutput { process, messages: BufReader::new(messages), complaint }))
+}
+
+/// Starts an operation with `waits_for_start`, and returns once the repository is usable.
+pub(super) async fn open(
+    program: &Path,
+    repository: RepositoryConfig,
+    work: RepositoryOperation,
+    progress: &watch::Sender<TransferProgress>,
+) -> Result<(VolumeProcessInput, VolumeProcessOutput), String> {
+    let (input, mut output) = start(program, repository, work).await?;
+    match output.next(progress).await? {
+        VolumeProcessEvent::Opened => Ok((input, output)),
+        _ => Err(OTHER_VERSION.to_owned()),
+    }
 }
 
 fn not_started(program: &Path, error: &io::Error) -> String {
@@ -116,6 +130,12 @@ impl VolumeProcessInput {
         self.0.flush().await
     }
 
+    /// Lets an operation continue after [`open`].
+    pub(super) async fn start(&mut self) {
+        // If this fails, the process has exited, and its output contains the reason.
+        let _ = self.line(&ToProcess::Start).await;
+    }
+
     /// Sends a chunk of backup data.
     pub(super) async fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.line(&ToProcess::Data(bytes.len())).await?;
@@ -145,7 +165,7 @@ impl VolumeProcessOutput {
                 Ok(FromProcess::Progress(now)) => {
                     progress.send_replace(now);
                 }
-                Ok(FromProcess::Opened) => {}
+                Ok(FromProcess::Opened) => return Ok(VolumeProcessEvent::Opened),
                 Ok(FromProcess::Copied) => return Ok(VolumeProcessEvent::Copied),
                 Ok(FromProcess::Done(backups)) => return Ok(VolumeProcessEvent::Done(backups)),
                 Ok(FromProcess::Failed(reason)) => return Err(reason),
@@ -156,7 +176,7 @@ impl VolumeProcessOutput {
                     }
                     return Ok(VolumeProcessEvent::Data(part.into()));
                 }
-                Err(_) => return Err("skein-volumes and skein-agent have different versions".to_owned()),
+                Err(_) => return Err(OTHER_VERSION.to_owned()),
             }
         }
     }

@@ -1,116 +1,132 @@
-//! Restores volumes from a backup, or pipes a saved command output to a command in the container.
+//! Restores volumes, or one path in a volume, from a backup.
 //!
-//! The backup is written next to the current content. The directories are swapped only when it is complete: the current
-//! content becomes a separate volume, and the restored content takes its place.
+//! The backup is written next to the current content. When it is complete, `journal` moves the current content to a
+//! separate volume, and the restored content into its place.
 //!
-//! Invariant: existing volume content is never deleted. A restore that fails or is cancelled before the whole backup
-//! has been written leaves all volumes unchanged.
+//! Invariant: existing volume content is never deleted. A restore that fails or is canceled before the whole backup has
+//! been written leaves all volumes unchanged. After that, it cannot be canceled.
 //!
-//! The masters stop the instance and restart it.
+//! The masters stop the instance and restart it. See `load` for backups that are the output of a command.
 
 use std::{
     fs, io,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use skein_common::Timestamp;
 use skein_os::clock::now;
 use skein_proto::v1;
-use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, TransferProgress, VolumeDirectory};
-use tokio::{io::AsyncWriteExt, sync::watch, task};
+use skein_volumes_protocol::{
+    RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
+};
+use tokio::{sync::watch, task};
 
 use super::{
     TaskFailure, VolumeTaskContext,
-    container_command::ConsistencyCommand,
+    copy::{self, CONTENT},
+    journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
-    process::{self, VolumeProcessEvent},
+    process,
+    queue::TaskPermit,
 };
-use crate::runtime::{ContainerRuntime, VolumeView};
+use crate::runtime::VolumeView;
 
-/// The staging directory for a restore, next to the volume's content. It is used for nothing else, so the leftovers of
+/// The staging directory of an existing volume, next to its content. It is used for nothing else, so the leftovers of
 /// an interrupted restore can be deleted.
-const UNFINISHED: &str = "restoring";
-
-/// Returns the volumes that hold the previous content. An error states whether some volumes have already been replaced.
-pub(super) async fn restore(
-    node: &VolumeTaskContext,
-    repository: RepositoryConfig,
-    task: v1::RestoreVolumes,
-    container: Option<String>,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<Vec<String>, TaskFailure> {
-    let v1::RestoreVolumes { backup_id, volumes, load, .. } = task;
-    if let Some(program) = load {
-        let program = ConsistencyCommand::start(node, container.as_deref(), program, true).await?;
-        let loaded = load_output(node, repository, backup_id, program, progress).await;
-        return loaded.map(|()| Vec::new()).map_err(|reason| TaskFailure { reason, has_changed: true });
-    }
-    if volumes.is_empty() {
-        return Err("the task does not specify any volumes to restore".to_owned().into());
-    }
-    check_all(node, &volumes).await?;
-    let (targets, undo) = prepare(node, &volumes).await?;
-    let folders = targets
-        .iter()
-        .map(|target| VolumeDirectory { name: target.name.clone(), folder: target.unfinished.clone() });
-    let work = RepositoryOperation::Restore {
-        backup: backup_id,
-        volumes: folders.collect(),
-        options: Default::default(),
-    };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    output.finish(progress).await?;
-    // A container may have started in the meantime.
-    check_all(node, &volumes).await?;
-    let moved_aside = exchange_all(node, &targets).await?;
-    undo.disarm();
-    Ok(moved_aside)
-}
-
-async fn exchange_all(
-    node: &VolumeTaskContext,
-    targets: &[VolumeRestoreTarget],
-) -> Result<Vec<String>, TaskFailure> {
-    let (mut moved_aside, at) = (Vec::new(), now());
-    for (done, target) in targets.iter().enumerate() {
-        match exchange(node, target, at).await {
-            Ok(aside) => moved_aside.extend(aside),
-            Err(mut reason) => {
-                if !moved_aside.is_empty() {
-                    let others = moved_aside.join(", ");
-                    reason.push_str(&format!(
-                        "; the previous contents of the volumes already restored are now in {others}"
-                    ));
-                }
-                // The directory is missing if its content could not be moved back.
-                return Err(TaskFailure { reason, has_changed: done > 0 || !target.content.is_dir() });
-            }
-        }
-    }
-    Ok(moved_aside)
-}
+pub(super) const STAGING: &str = "restoring";
 
 /// A volume that is being restored.
-#[derive(Debug, Clone)]
-struct VolumeRestoreTarget {
+struct RestoreTarget {
     name: String,
-    /// The directory that holds the volume's content.
+    /// The directory that containers mount.
     content: PathBuf,
-    unfinished: PathBuf,
-    /// Whether the volume was created for this restore.
-    is_new: bool,
+    staging: PathBuf,
+    /// Removes the staging directory, and the volume if it is new.
+    undo: OnDrop,
+}
+
+pub(super) async fn restore(
+    node: &Arc<VolumeTaskContext>,
+    repository: RepositoryConfig,
+    task: v1::RestoreVolumes,
+    permit: TaskPermit,
+    progress: &watch::Sender<TransferProgress>,
+) -> Result<RestoreJournal, TaskFailure> {
+    let v1::RestoreVolumes { backup_id, volumes, targets, path, only_new, restore_id, .. } = task;
+    let names = if targets.is_empty() { volumes.clone() } else { targets };
+    let path = relative_path(&path)?;
+    if names.is_empty()
+        || names.len() != volumes.len()
+        || (1..names.len()).any(|at| names[..at].contains(&names[at]))
+    {
+        return Err("the task must specify volumes, and a different target for each".to_owned().into());
+    }
+    if path.is_some() && names.len() > 1 {
+        return Err("a path can be restored in only one volume".to_owned().into());
+    }
+    let latest = with_journal(node, RestoreJournal::recover).await?;
+    if !restore_id.is_empty() && latest.restore_id == restore_id {
+        return Ok(latest);
+    }
+    copy::recover_once(node).await?;
+    let known = check_all(node, &names, only_new).await?;
+    let mut targets = Vec::new();
+    for name in &names {
+        targets.push(prepare(node, name, &known, permit.clone()).await?);
+    }
+    let folders = volumes.into_iter().zip(&targets);
+    let volumes = folders
+        .map(|(name, target)| VolumeDirectory { name, folder: target.staging.join(CONTENT) })
+        .collect();
+    let options = RestoreOptions { path: path.clone(), waits_for_start: false };
+    let work = RepositoryOperation::Restore { backup: backup_id, volumes, options };
+    let (_input, mut output) = process::start(&node.program, repository, work).await?;
+    let journal =
+        RestoreJournal { restore_id, backups: output.finish(progress).await?, ..RestoreJournal::default() };
+    // A container may have started in the meantime.
+    let known = check_all(node, &names, only_new).await?;
+    let committed = node.tracker.spawn(commit(Arc::clone(node), journal, targets, path, known));
+    committed.await.unwrap_or_else(|panicked| Err(panicked.into()))
+}
+
+async fn with_journal(
+    node: &VolumeTaskContext,
+    work: impl FnOnce(Option<&Path>) -> Result<RestoreJournal, TaskFailure> + Send + 'static,
+) -> Result<RestoreJournal, TaskFailure> {
+    let data_dir = node.data_dir.clone();
+    task::spawn_blocking(move || work(data_dir.as_deref())).await?
+}
+
+/// Normalizes a path inside a volume; `None` = the whole volume.
+fn relative_path(text: &str) -> Result<Option<PathBuf>, String> {
+    let parts = Path::new(text).components();
+    if parts.clone().any(|part| part == Component::ParentDir) {
+        return Err(format!("path {text:?} must not contain `..`"));
+    }
+    let path: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();
+    Ok(Some(path).filter(|path| !path.as_os_str().is_empty()))
 }
 
 pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }
 
-/// Rejects volumes that are in use or whose content is mounted from elsewhere.
-async fn check_all(node: &VolumeTaskContext, names: &[String]) -> Result<(), String> {
+/// Rejects volumes that must not be replaced. Returns all volumes of the engine.
+async fn check_all(
+    node: &VolumeTaskContext,
+    names: &[String],
+    only_new: bool,
+) -> Result<Vec<VolumeView>, String> {
     let volumes = list_engine_volumes(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
-        let name = &volume.name;
+        let (name, content) = (&volume.name, volume.folder.clone());
+        if only_new
+            && !blocking(move || is_empty(&content)).await.map_err(|error| cannot_replace(name, &error))?
+        {
+            return Err(copy::already_exists(node, name));
+        }
         if let Some(user) = volume.users.iter().find(|user| user.is_running) {
             return Err(format!(
                 "volume {name} is in use by the running container {}: stop it, then restore again",
@@ -123,101 +139,139 @@ async fn check_all(node: &VolumeTaskContext, names: &[String]) -> Result<(), Str
             ));
         }
     }
-    Ok(())
+    Ok(volumes)
 }
 
-/// Creates missing volumes. Returns the restore targets, and a guard that rolls everything back.
+/// Creates an empty staging directory, and the volume if it is missing.
 async fn prepare(
     node: &VolumeTaskContext,
-    names: &[String],
-) -> Result<(Vec<VolumeRestoreTarget>, OnDrop), String> {
-    let (owner, known) = (node.owner()?, list_engine_volumes(node).await?);
-    let mut targets = Vec::new();
-    for name in names {
-        let volume = known.iter().find(|volume| volume.name == *name);
-        let content = match volume {
-            Some(volume) => volume.folder.clone(),
-            None => node
-                .runtime
-                .create_volume(owner, name, None)
-                .await
-                .map_err(|error| format!("failed to create volume {name}: {error}"))?,
-        };
-        let unfinished = content.with_file_name(UNFINISHED);
-        targets.push(VolumeRestoreTarget {
-            name: name.clone(),
-            content,
-            unfinished,
-            is_new: volume.is_none(),
+    name: &str,
+    known: &[VolumeView],
+    permit: TaskPermit,
+) -> Result<RestoreTarget, String> {
+    let Some(volume) = known.iter().find(|volume| volume.name == name) else {
+        let (new, undo) = copy::create(node, name.to_owned()).await?;
+        return Ok(RestoreTarget {
+            name: new.name,
+            content: new.content,
+            staging: new.unfinished,
+            undo: undo.holding(permit),
         });
-    }
-    let undo = OnDrop::new(&node.tracker, undo(Arc::clone(&node.runtime), targets.clone()));
-    for target in &targets {
-        let folder = target.unfinished.clone();
-        blocking(move || remove(&folder)).await.map_err(|error| cannot_replace(&target.name, &error))?;
-    }
-    Ok((targets, undo))
+    };
+    let staging = volume.folder.with_file_name(STAGING);
+    let undo = OnDrop::new(&node.tracker, discard(staging.clone())).holding(permit);
+    let directory = staging.clone();
+    let created = blocking(move || remove(&directory).and_then(|()| fs::create_dir(&directory)));
+    created.await.map_err(|error| cannot_replace(name, &error))?;
+    Ok(RestoreTarget { name: name.to_owned(), content: volume.folder.clone(), staging, undo })
 }
 
-async fn undo(runtime: Arc<dyn ContainerRuntime>, targets: Vec<VolumeRestoreTarget>) {
-    for VolumeRestoreTarget { name, unfinished, is_new, .. } in targets {
-        if let Err(error) = blocking(move || remove(&unfinished)).await {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(
-                volume = name,
-                error,
-                "failed to remove an incomplete restore's temporary directory"
-            );
-        }
-        // The new volume is empty, and would be mistaken for a replica's data.
-        if is_new && let Err(error) = runtime.remove_volume(&name).await {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(volume = name, error, "a failed restore left an empty volume behind");
-        }
+pub(super) async fn discard(staging: PathBuf) {
+    let directory = staging.display().to_string();
+    if let Err(error) = blocking(move || remove(&staging)).await {
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(directory, error, "failed to remove an incomplete restore's temporary directory");
     }
 }
 
-/// Replaces the current content with the restored content. Returns the volume that holds the previous content.
-async fn exchange(
-    node: &VolumeTaskContext,
-    target: &VolumeRestoreTarget,
-    at: Timestamp,
-) -> Result<Option<String>, String> {
-    let VolumeRestoreTarget { name, content, unfinished, .. } = target.clone();
-    let failed = |error: &io::Error| cannot_replace(&target.name, error);
-    let present = content.clone();
-    let is_empty = blocking(move || Ok(fs::read_dir(present)?.next().is_none())).await;
-    let is_empty =
-        is_empty.or_else(|error| if is_missing(&error) { Ok(true) } else { Err(failed(&error)) })?;
-    if is_empty {
-        blocking(move || fs::rename(unfinished, content)).await.map_err(|error| failed(&error))?;
-        return Ok(None);
+/// Creates the volumes for the previous content, and moves the restored content into place.
+async fn commit(
+    node: Arc<VolumeTaskContext>,
+    mut journal: RestoreJournal,
+    mut targets: Vec<RestoreTarget>,
+    path: Option<PathBuf>,
+    known: Vec<VolumeView>,
+) -> Result<RestoreJournal, TaskFailure> {
+    let (mut created, at) = (Vec::new(), now());
+    let committed = async {
+        for RestoreTarget { name, content, staging, .. } in &mut targets {
+            let (directory, path) = (content.clone(), path.clone());
+            let found = blocking(move || replaced_part(&directory, path.as_deref())).await;
+            let (part, has_data) = found.map_err(|error| cannot_replace(name, &error))?;
+            // Unlike `join`, this adds no trailing slash for an empty path.
+            let below = |root: &Path| root.iter().chain(&part).collect::<PathBuf>();
+            let mut previous = staging.join("empty");
+            if has_data {
+                let aside = aside_name(name, at, |name| known.iter().any(|volume| volume.name == name));
+                let root = node.runtime.create_volume(node.owner()?, &aside, Some(name)).await;
+                previous = below(&root.map_err(|error| format!("failed to create volume {aside}: {error}"))?);
+                created.push(aside);
+                let parent = previous.with_file_name("");
+                blocking(move || fs::create_dir_all(parent))
+                    .await
+                    .map_err(|error| cannot_replace(name, &error))?;
+            }
+            let (restored, live) = (below(&staging.join(CONTENT)), below(content));
+            // The journal would mistake a missing source for a completed rename.
+            let source = restored.clone();
+            blocking(move || fs::symlink_metadata(source))
+                .await
+                .map_err(|error| cannot_replace(name, &error))?;
+            journal.pending.push(Replacement { staging: staging.clone(), restored, live, previous });
+        }
+        journal.moved_aside.clone_from(&created);
+        with_journal(&node, |data_dir| journal.commit(data_dir)).await
+    };
+    let committed = committed.await;
+    if committed.as_ref().is_err_and(|failure| !failure.has_changed) {
+        for aside in created {
+            // It is empty. If this fails, `skein volume ls` shows it.
+            let _ = node.runtime.remove_volume(&aside).await;
+        }
+    } else {
+        for target in targets {
+            target.undo.disarm();
+        }
     }
-    let aside = format!("{name}.before-restore-{}", compact_timestamp(at));
-    let made = node.runtime.create_volume(node.owner()?, &aside, Some(&name)).await;
-    let folder = made.map_err(|error| format!("failed to create volume {aside}: {error}"))?;
-    let swapped = blocking(move || {
-        // The target of each rename is either an empty directory or missing.
-        fs::rename(&content, &folder)?;
-        fs::rename(&unfinished, &content).inspect_err(|_| {
-            let _ = fs::rename(&folder, &content);
-        })
-    });
-    swapped.await.map_err(|error| failed(&error))?;
-    Ok(Some(aside))
+    committed
+}
+
+/// Returns the part of a volume that a restore of `path` replaces, and whether it holds data. That is the path itself
+/// or its first missing ancestor. An empty volume is replaced as a whole.
+fn replaced_part(content: &Path, path: Option<&Path>) -> io::Result<(PathBuf, bool)> {
+    let mut part = PathBuf::new();
+    if is_empty(content)? {
+        return Ok((part, false));
+    }
+    for name in path.into_iter().flatten() {
+        // A symbolic link could lead out of the volume.
+        if !fs::symlink_metadata(content.join(&part))?.is_dir() {
+            let part = part.display();
+            return Err(io::Error::other(format!(
+                "{part} is not a directory: restore the path {part} instead"
+            )));
+        }
+        part.push(name);
+        if !exists(&content.join(&part))? {
+            return Ok((part, false));
+        }
+    }
+    Ok((part, true))
+}
+
+/// Returns an unused name such as `data.before-restore-20261223T014500`.
+fn aside_name(volume: &str, mut at: Timestamp, is_taken: impl Fn(&str) -> bool) -> String {
+    loop {
+        let time = at.to_string().split('.').next().unwrap_or_default().replace(['-', ':'], "");
+        let name = format!("{volume}.before-restore-{time}");
+        if !is_taken(&name) {
+            return name;
+        }
+        at = at + Duration::from_secs(1);
+    }
 }
 
 fn cannot_replace(volume: &str, error: &io::Error) -> String {
     format!("failed to replace the contents of volume {volume}: {error}")
 }
 
-fn is_missing(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::NotFound
+fn is_empty(directory: &Path) -> io::Result<bool> {
+    Ok(!exists(directory)? || fs::read_dir(directory)?.next().is_none())
 }
 
 pub(super) fn remove(folder: &Path) -> io::Result<()> {
     match fs::remove_dir_all(folder) {
-        Err(error) if !is_missing(&error) => Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
@@ -228,53 +282,23 @@ pub(super) async fn blocking<T: Send + 'static>(
     task::spawn_blocking(work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// Formats a timestamp as `20261223T014500`, for use in a volume name.
-fn compact_timestamp(at: Timestamp) -> String {
-    let text = at.to_string();
-    text.split('.').next().unwrap_or_default().replace(['-', ':'], "")
-}
-
-async fn load_output(
-    node: &VolumeTaskContext,
-    repository: RepositoryConfig,
-    backup: String,
-    mut program: ConsistencyCommand,
-    progress: &watch::Sender<TransferProgress>,
-) -> Result<(), String> {
-    let mut input = program.take_input().ok_or("the command has no stdin")?;
-    let work = RepositoryOperation::Restore { backup, volumes: Vec::new(), options: Default::default() };
-    let (_input, mut output) = process::start(&node.program, repository, work).await?;
-    let feed = async {
-        loop {
-            match output.next(progress).await? {
-                VolumeProcessEvent::Data(part) => {
-                    if input.write_all(&part).await.is_err() {
-                        // The command has either read enough or failed. Its exit code shows which.
-                        return Ok::<_, String>(());
-                    }
-                }
-                VolumeProcessEvent::Copied => {}
-                VolumeProcessEvent::Done(_) => {
-                    let _ = input.shutdown().await;
-                    return Ok(());
-                }
-            }
-        }
-    };
-    // Drain the command's output, because it may block on a write before it reads more input.
-    tokio::select! {
-        fed = feed => fed?,
-        ended = program.read_all() => ended?,
-    }
-    program.finish().await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn compact_timestamp_is_valid_in_a_volume_name() {
-        assert_eq!(compact_timestamp(Timestamp::from_unix_ms(1_700_000_000_123)), "20231114T221320");
+    fn previous_content_gets_an_unused_volume_name() {
+        let at = Timestamp::from_unix_ms(1_700_000_000_123);
+        let first = aside_name("data", at, |_| false);
+        assert_eq!(first, "data.before-restore-20231114T221320");
+        assert_eq!(aside_name("data", at, |name| name == first), "data.before-restore-20231114T221321");
+    }
+
+    #[test]
+    fn path_stays_inside_the_volume() {
+        for (text, expected) in [("", None), ("/", None), ("./", None), ("/a//./b/", Some("a/b"))] {
+            assert_eq!(relative_path(text), Ok(expected.map(PathBuf::from)), "{text}");
+        }
+        assert!(relative_path("a/../../b").is_err());
     }
 }

@@ -353,3 +353,20 @@ fn new_attempt_is_reported_only_after_it_is_persisted() {
     publisher.publish(&state, &[], 2);
     assert_eq!(told(&publisher).unwrap().0, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn queued_start_is_dropped_when_its_instance_is_withdrawn() {
+    let engine = FakeRuntime::new();
+    engine.set_faults(|faults| faults.latency.start = Duration::from_secs(2));
+    let mut running = WorkerFixture::joined(&engine).await;
+    engine.set_faults(|faults| faults.latency.create = Duration::from_millis(1));
+    running.set((1..=12).map(|number| assignment(number, DesiredState::Run)).collect()).await;
+    running
+        .wait(|held| (1..=12).all(|number| progress(held, number) == Some((1, InstancePhase::Starting))))
+        .await;
+    time::sleep(Duration::from_secs(1)).await;
+    running.set(Vec::new()).await;
+    running.wait(|held| held.news.is_empty()).await;
+    assert_eq!(engine.calls().start, 8, "only those that the engine had already received");
+    running.end().await;
+}

@@ -1,5 +1,7 @@
 //! Tests of named volumes and paused containers.
 
+use std::time::Duration;
+
 use skein_agent::runtime::{ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};
 
@@ -49,4 +51,26 @@ async fn volume_lists_its_users_and_outlives_its_container() {
         sandbox.runtime.remove_volume(volume).await.expect("removed, or gone");
     }
     assert_eq!(find(&sandbox, &name).await, None);
+}
+
+#[tokio::test]
+async fn pause_does_not_freeze_an_exec_that_is_starting() {
+    let sandbox = Sandbox::new().await;
+    let (id, runtime) = (sandbox.run(&sample()).await, &sandbox.runtime);
+    let words = ["/skein-sample", "exit", "0"].map(str::to_owned);
+    for delay in 0..10 {
+        let exec = runtime.prepare_exec(&id, &words).await.expect("created");
+        let pause = async {
+            // Varies how far the exec has come.
+            for _ in 0..delay {
+                runtime.exec_runs(&exec).await.expect("its state");
+            }
+            runtime.pause(&id).await.expect("paused");
+            let rejected = runtime.prepare_exec(&id, &words).await.expect_err("rejected");
+            assert!(rejected.to_string().contains("paused for a backup"), "{rejected}");
+            runtime.unpause(&id).await.expect("resumed");
+        };
+        let (ended, ()) = tokio::join!(runtime.run_exec(&exec), pause);
+        assert_eq!(ended.expect("it runs").exit_code, 0);
+    }
 }

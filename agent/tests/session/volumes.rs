@@ -1,5 +1,7 @@
 //! Backups and restores of volumes, with the real `skein-volumes` or a script in its place.
 
+mod restores;
+
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -22,8 +24,8 @@ use super::scripted::{
     MockMasterHandle, ScriptedSession, VolumeTaskStream, assignment, cluster, config, id, within,
 };
 
-/// A script that writes its pid to a file and never responds.
-const ENDLESS: &str = "#!/bin/sh\necho $$ >\"${0%/*}/pid\"\nexec /bin/sleep 1000\n";
+/// A script that writes its pid to a file, reports an open repository, and never finishes.
+const ENDLESS: &str = "#!/bin/sh\necho $$ >\"${0%/*}/pid\"\necho '\"Opened\"'\nexec /bin/sleep 1000\n";
 
 /// An agent with one instance that has the volume `data`.
 struct VolumeTaskFixture {
@@ -287,7 +289,8 @@ async fn dump_load_and_hold_commands_run_in_the_container() {
             ..Default::default()
         })
     };
-    assert_eq!(site.run(load(&["cat"])).await, Ok(v1::VolumeTaskResult::default()));
+    let piped = site.run(load(&["cat"])).await.unwrap();
+    assert!(piped.backups[0].warnings[0].contains("the container has no `sh`"), "{piped:?}");
     let failed = last_message(site.begin(load(&["false"])).await).await;
     assert_eq!((failed.error.as_str(), failed.unchanged), ("`false` exited with code 1", false));
 
@@ -312,9 +315,10 @@ async fn canceled_backup_resumes_the_paused_container() {
     let stream = site.begin(backup(Some(Consistency::Pause(v1::PauseContainer {})))).await;
     site.until("a pause", |engine| !engine.paused().is_empty()).await;
     let second = site.begin(backup(None)).await;
-    let reason = site.run(backup(None)).await.unwrap_err();
-    assert!(reason.starts_with("node n1 is already running 2 volume tasks"), "{reason}");
-    drop(second);
+    let mut third = site.begin(backup(None)).await;
+    let queued = within("progress", third.said.message()).await.unwrap().unwrap();
+    assert!(queued.progress.is_some(), "{queued:?}");
+    drop((second, third));
     drop(stream);
     site.until("the end of the pause", |engine| engine.paused().is_empty()).await;
     site.agent.stop().await;
@@ -351,6 +355,7 @@ async fn helper_process_failure_reports_the_cause() {
     let mut site = VolumeTaskFixture::start(Some("#!/bin/sh\necho 'out of memory' >&2\nexit 3\n")).await;
     let reason = site.back_up(Some(Consistency::Pause(v1::PauseContainer {}))).await.unwrap_err();
     assert_eq!(reason, "skein-volumes exited without a result (exit status: 3): out of memory");
+    assert!(!site.folder.path().join("paused-containers").exists(), "no pause before the repository is open");
     site.until("the end of the pause", |engine| engine.paused().is_empty()).await;
     fs::remove_file(site.folder.path().join("script")).unwrap();
     let reason = site.back_up(None).await.unwrap_err();

@@ -9,7 +9,7 @@
 //! other counters depend on the kernel and its controllers, and can be `None` individually.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -38,18 +38,31 @@ pub(super) fn sample(id: &str) -> Option<ContainerSample> {
     sample_below(Path::new(ROOT), Path::new("/proc"), id)
 }
 
+/// The container's possible cgroups, for Docker's two cgroup drivers: cgroupfs and systemd.
+fn groups(id: &str) -> Option<[String; 3]> {
+    let is_id = id.len() == CONTAINER_ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_id.then(|| {
+        [
+            format!("docker/{id}"),
+            format!("{SLICE}/docker-{id}.scope"),
+            format!("system.slice/docker-{id}.scope"),
+        ]
+    })
+}
+
+/// Freezes or thaws a container without the engine. See `pause` for when that is necessary.
+pub(super) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
+    let (v1, v2) = if is_frozen { ("FROZEN", "1") } else { ("THAWED", "0") };
+    let mut files = groups(id).into_iter().flatten().flat_map(|group| {
+        [(format!("{ROOT}/freezer/{group}/freezer.state"), v1), (format!("{ROOT}/{group}/cgroup.freeze"), v2)]
+    });
+    let (file, state) = files.find(|(file, _)| Path::new(file).exists()).ok_or(io::ErrorKind::NotFound)?;
+    fs::write(file, state)
+}
+
 fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSample> {
-    if id.len() != CONTAINER_ID_LENGTH || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
     let version = if root.join("cgroup.controllers").exists() { Version::Two } else { Version::One };
-    // Docker's two cgroup drivers: cgroupfs and systemd.
-    let groups = [
-        format!("docker/{id}"),
-        format!("{SLICE}/docker-{id}.scope"),
-        format!("system.slice/docker-{id}.scope"),
-    ];
-    groups.iter().find_map(|group| {
+    groups(id)?.iter().find_map(|group| {
         let (sample, members) = match version {
             Version::One => sample_cgroup_v1(root, group)?,
             Version::Two => sample_cgroup_v2(root, group)?,

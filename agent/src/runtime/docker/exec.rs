@@ -38,22 +38,28 @@ const EXIT_POLL: Duration = Duration::from_millis(20);
 /// How long to wait after each signal: SIGHUP first, then SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 
-pub(super) async fn start(
+pub(super) async fn create(
     connection: &EngineConnection,
     container: &str,
     command: &ExecCommand,
+) -> Result<String, RuntimeError> {
+    let (limit, config) = (connection.limits.change, config(command));
+    let made =
+        connection.call(limit, |docker| async move { docker.create_exec(container, config).await }).await;
+    made.map(|made| made.id).map_err(|error| error.on_change(container))
+}
+
+pub(super) async fn start(
+    connection: &EngineConnection,
+    container: &str,
+    id: String,
+    tty: bool,
 ) -> Result<RunningExec, RuntimeError> {
-    let limit = connection.limits.change;
-    let config = config(command);
-    let made = connection
-        .call(limit, |docker| async move { docker.create_exec(container, config).await })
+    let body = format!("{{\"Detach\":false,\"Tty\":{tty}}}");
+    let (output, input) = attach(connection, &format!("exec/{id}/start"), &body, tty)
         .await
         .map_err(|error| error.on_change(container))?;
-    let body = format!("{{\"Detach\":false,\"Tty\":{}}}", command.tty);
-    let (output, input) = attach(connection, &format!("exec/{}/start", made.id), &body, command.tty)
-        .await
-        .map_err(|error| error.on_change(container))?;
-    Ok(RunningExec { id: made.id, output, input })
+    Ok(RunningExec { id, output, input })
 }
 
 /// Connects to the main process.

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeSet, HashMap},
     path::PathBuf,
-    sync::Arc,
 };
 
 use async_trait::async_trait;
@@ -11,29 +10,15 @@ use bollard::{
     models::{ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest},
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
-use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
-    DockerRuntime,
-    call_error::CallError,
-    labels,
+    DockerRuntime, labels,
 };
 
 /// The driver option that specifies what is mounted.
 const DEVICE: &str = "device";
 const LOCAL_DRIVER: &str = "local";
-const NOT_PAUSED: &str = "is not paused";
-
-/// Containers that this agent has paused. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub(super) struct PausedContainerIds(Arc<Mutex<BTreeSet<String>>>);
-
-impl PausedContainerIds {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock()
-    }
-}
 
 #[async_trait]
 impl VolumeRuntime for DockerRuntime {
@@ -98,32 +83,15 @@ impl VolumeRuntime for DockerRuntime {
     }
 
     async fn pause(&self, container: &str) -> Result<(), RuntimeError> {
-        // Recorded before the call, so that no probe can fail in between.
-        self.paused.lock().insert(container.to_owned());
-        let limit = self.connection.limits.change;
-        let paused = self
-            .connection
-            .call(limit, |docker| async move { docker.pause_container(container).await })
-            .await;
-        paused.map_err(|error| error.on_change(container))
+        self.paused.pause(&self.connection, container).await
     }
 
     async fn unpause(&self, container: &str) -> Result<(), RuntimeError> {
-        let limit = self.connection.limits.change;
-        let unpaused = self
-            .connection
-            .call(limit, |docker| async move { docker.unpause_container(container).await })
-            .await;
-        match unpaused {
-            Err(CallError::Refused { status, message }) if status == 404 || message.contains(NOT_PAUSED) => {}
-            other => other.map_err(|error| error.on_change(container))?,
-        }
-        self.paused.lock().remove(container);
-        Ok(())
+        self.paused.unpause(&self.connection, container).await
     }
 
     fn is_paused(&self, container: &str) -> bool {
-        self.paused.lock().contains(container)
+        self.paused.contains(container)
     }
 }
 

@@ -1,15 +1,16 @@
 //! Commands in fake containers: `echo`, `cat`, `yes`, `hang`, `hold`, `size` and `false`. Any other command is not
-//! found.
+//! found, unless a test enables [`FakeRuntime::use_host_shell`].
 //!
 //! Invariant: a command exits with [`KILLED`] when it is terminated or its container stops. Output is written only as
 //! fast as it is read.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, process::Stdio};
 
 use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, copy, duplex},
+    process::Command,
     sync::watch,
 };
 
@@ -28,6 +29,7 @@ pub(super) struct FakeExecs(Mutex<FakeExecTable>);
 #[derive(Debug, Default)]
 struct FakeExecTable {
     next: u64,
+    has_shell: bool,
     running: BTreeMap<String, FakeExecHandle>,
 }
 
@@ -35,6 +37,13 @@ struct FakeExecTable {
 struct FakeExecHandle {
     size: watch::Sender<TerminalSize>,
     exit: watch::Sender<Option<i32>>,
+}
+
+impl FakeRuntime {
+    /// Runs commands that start with `sh` as real processes on this machine.
+    pub fn use_host_shell(&self) {
+        self.shared.execs.lock().has_shell = true;
+    }
 }
 
 impl FakeExecs {
@@ -80,12 +89,12 @@ impl FakeExecs {
         let (stdout, output) = duplex(PIPE);
         let process = FakeProcess { stdin, stdout, size: running.size.subscribe(), command: command.clone() };
         let (fake, container) = (fake.clone(), container.to_owned());
-        let exit = running.exit;
+        let (exit, has_shell) = (running.exit, self.lock().has_shell);
         // Simulates the process: it exits on its own, when its container stops, or when it is terminated.
         tokio::spawn(async move {
             let mut told = exit.subscribe();
             tokio::select! {
-                code = process.run() => finish(&exit, code),
+                code = process.run(has_shell) => finish(&exit, code),
                 () = fake.container_ended(&container) => finish(&exit, i32::try_from(KILLED).unwrap_or(NOT_FOUND)),
                 _ = told.wait_for(Option::is_some) => {}
             }
@@ -117,8 +126,18 @@ struct FakeProcess {
 }
 
 impl FakeProcess {
+    async fn run_on_host(mut self) -> Option<i32> {
+        let mut shell = Command::new("sh");
+        shell.args(&self.command.command[1..]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = shell.kill_on_drop(true).spawn().ok()?;
+        let (mut stdin, mut stdout) = (child.stdin.take()?, child.stdout.take()?);
+        tokio::spawn(async move { copy(&mut self.stdin, &mut stdin).await });
+        let _ = copy(&mut stdout, &mut self.stdout).await;
+        child.wait().await.ok()?.code()
+    }
+
     /// Runs the command and returns its exit code. If the reader of its output is gone, it exits, as with SIGPIPE.
-    async fn run(mut self) -> i32 {
+    async fn run(mut self, has_shell: bool) -> i32 {
         let program = self.command.command.first().map(String::as_str);
         match program {
             Some("echo") => {
@@ -151,6 +170,7 @@ impl FakeProcess {
                 while read(&mut self.stdin).await.is_some() {}
                 i32::from(!is_heard)
             }
+            Some("sh") if has_shell => self.run_on_host().await.unwrap_or(NOT_FOUND),
             Some("hang") => std::future::pending().await,
             Some("false") => 1,
             _ => NOT_FOUND,

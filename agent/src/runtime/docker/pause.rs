@@ -1,0 +1,159 @@
+//! Pauses and resumes containers, and keeps pauses apart from execs.
+//!
+//! If a pause freezes `runc init` while an exec is starting, Docker waits for that process with a lock held, and can no
+//! longer inspect or resume the container. The agent therefore starts no exec once a pause is requested, and waits for
+//! those that are starting. Health checks and `docker exec` can still collide with the pause; the agent then thaws the
+//! container's cgroup itself.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    task,
+    time::{self, Instant},
+};
+
+use super::{super::RuntimeError, call_error::CallError, cgroup, connection::EngineConnection};
+
+const ATTEMPTS: usize = 3;
+const POLL: Duration = Duration::from_millis(20);
+/// An exec that was created, but not started within this time, has been abandoned by its client.
+const STARTED_WITHIN: Duration = Duration::from_secs(2);
+/// A paused container that cannot be inspected within this time has a frozen exec.
+const INSPECTED_WITHIN: Duration = Duration::from_secs(5);
+/// Docker's error if it does not consider the container paused.
+const NOT_PAUSED: &str = "is not paused";
+/// runc's error if Docker considers the container paused, but its cgroup is thawed.
+const NOT_FROZEN: &str = "container not paused";
+
+/// Containers that this agent has paused or is about to pause. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PausedContainerIds(Arc<Mutex<BTreeSet<String>>>);
+
+impl PausedContainerIds {
+    pub(super) fn contains(&self, container: &str) -> bool {
+        self.0.lock().contains(container)
+    }
+
+    /// Creates an exec unless the container is paused. Any later pause finds the exec in the engine, and waits for it.
+    pub(super) async fn admit_exec(
+        &self,
+        container: &str,
+        create: impl Future<Output = Result<String, RuntimeError>>,
+    ) -> Result<String, RuntimeError> {
+        if !self.contains(container) {
+            let created = create.await;
+            if !self.contains(container) {
+                return created;
+            }
+        }
+        Err(RuntimeError::Failed(
+            "the container is paused for a backup: retry when it has finished".to_owned(),
+        ))
+    }
+
+    /// The caller must call [`Self::unpause`], even after an error.
+    pub(super) async fn pause(
+        &self,
+        connection: &EngineConnection,
+        container: &str,
+    ) -> Result<(), RuntimeError> {
+        self.0.lock().insert(container.to_owned());
+        let failed = |error: CallError| error.on_change(container);
+        for _ in 0..ATTEMPTS {
+            let began = Instant::now();
+            while began.elapsed() < connection.limits.start
+                && has_starting_exec(connection, container, began.elapsed() < STARTED_WITHIN)
+                    .await
+                    .map_err(failed)?
+            {
+                time::sleep(POLL).await;
+            }
+            let limit = connection.limits.change;
+            connection
+                .call(limit, |docker| async move { docker.pause_container(container).await })
+                .await
+                .map_err(failed)?;
+            let collided =
+                time::timeout(INSPECTED_WITHIN, has_starting_exec(connection, container, false)).await;
+            if matches!(collided, Ok(Ok(false))) {
+                return Ok(());
+            }
+            tracing::info!(container, "the pause collided with a starting command; retrying");
+            set_frozen(container, false).await;
+            resume(connection, container).await.map_err(failed)?;
+        }
+        Err(RuntimeError::Failed(
+            "commands keep starting in it: run its health check less often, or use another backup method"
+                .to_owned(),
+        ))
+    }
+
+    pub(super) async fn unpause(
+        &self,
+        connection: &EngineConnection,
+        container: &str,
+    ) -> Result<(), RuntimeError> {
+        resume(connection, container).await.map_err(|error| error.on_change(container))?;
+        self.0.lock().remove(container);
+        Ok(())
+    }
+}
+
+/// Whether an exec has no process yet. `or_created` includes those whose start has not been requested.
+async fn has_starting_exec(
+    connection: &EngineConnection,
+    container: &str,
+    or_created: bool,
+) -> Result<bool, CallError> {
+    let limit = connection.limits.start;
+    let found = connection
+        .call(limit, |docker| async move { docker.inspect_container(container, None).await })
+        .await?;
+    for exec in found.exec_ids.unwrap_or_default() {
+        let exec =
+            match connection.call(limit, |docker| async move { docker.inspect_exec(&exec).await }).await {
+                Err(error) if error.is(404) => continue,
+                found => found?,
+            };
+        if exec.pid.unwrap_or(0) == 0
+            && exec.exit_code.is_none()
+            && (or_created || exec.running == Some(true))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn resume(connection: &EngineConnection, container: &str) -> Result<(), CallError> {
+    let limit = connection.limits.change;
+    let unpause =
+        || connection.call(limit, |docker| async move { docker.unpause_container(container).await });
+    let mut resumed = unpause().await;
+    if matches!(&resumed, Err(CallError::Refused { message, .. }) if message.contains(NOT_FROZEN)) {
+        // Docker corrects its own state only by resuming a frozen cgroup.
+        set_frozen(container, true).await;
+        resumed = unpause().await;
+        set_frozen(container, false).await;
+    }
+    match resumed {
+        Err(CallError::Refused { status, message }) if status == 404 || message.contains(NOT_PAUSED) => {
+            Ok(())
+        }
+        Err(error) => {
+            // The application continues, even if Docker does not.
+            set_frozen(container, false).await;
+            Err(error)
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+async fn set_frozen(container: &str, is_frozen: bool) {
+    let id = container.to_owned();
+    if let Ok(Err(error)) = task::spawn_blocking(move || cgroup::set_frozen(&id, is_frozen)).await {
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(container, error, "failed to write to the container's cgroup freezer");
+    }
+}
