@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_agent::runtime::{ContainerRuntime, VolumeRuntime, VolumeView};
+use skein_agent::runtime::{ContainerHealth, ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};
 
 use crate::sandbox::{Sandbox, published, sample, try_http_get, wait_for_http_ok};
@@ -73,4 +73,14 @@ async fn pause_does_not_freeze_an_exec_that_is_starting() {
         let (ended, ()) = tokio::join!(runtime.run_exec(&exec), pause);
         assert_eq!(ended.expect("it runs").exit_code, 0);
     }
+}
+
+#[tokio::test]
+async fn pause_does_not_make_a_container_unhealthy() {
+    let (sandbox, mut config) = (Sandbox::new().await, crate::lifecycle::with_health(sample()));
+    config.container.healthcheck.as_mut().expect("a check").interval = Duration::from_hours(1);
+    let id = sandbox.run(&config).await;
+    sandbox.runtime.pause(&id).await.expect("paused");
+    sandbox.runtime.unpause(&id).await.expect("resumed");
+    assert_eq!(sandbox.health(&id).await, Some(ContainerHealth::Starting));
 }

@@ -22,6 +22,8 @@ use super::{
 
 /// The exit code to report if the engine has not recorded one.
 const UNKNOWN_EXIT_CODE: i64 = -1;
+/// Docker's default for the consecutive failures that make a container unhealthy.
+const DEFAULT_RETRIES: i64 = 3;
 
 /// `node` is the address at which balancers reach this node, if known.
 pub(super) fn view(
@@ -29,13 +31,18 @@ pub(super) fn view(
     node: Option<Ipv4Addr>,
     container: ContainerInspectResponse,
 ) -> Option<ContainerView> {
-    let labels = container.config?.labels?;
+    let config = container.config?;
+    let labels = config.labels?;
     if !labels::belongs_to(&labels, owner) {
         return None;
     }
     let created_at = container.created.as_deref().and_then(Timestamp::parse_rfc3339).unwrap_or_default();
     let network = container.network_settings.unwrap_or_default();
-    let mut status = status(container.state.unwrap_or_default(), created_at);
+    let mut state = container.state.unwrap_or_default();
+    if let Some(health) = &mut state.health {
+        discount_pause(health, config.healthcheck.and_then(|check| check.retries));
+    }
+    let mut status = status(state, created_at);
     if let (ContainerStatus::Running { health, .. }, Some(node)) = (&mut status, node)
         && let Some(address) = unreachable_bind_address(network.ports.as_ref(), node)
     {
@@ -109,6 +116,17 @@ fn status(state: ContainerState, created_at: Timestamp) -> ContainerStatus {
             // The state does not include the cause; see `end_cause`.
             interruption: None,
         },
+    }
+}
+
+/// Docker reports a container as unhealthy from a pause until its next successful check. Only failed checks count here,
+/// or a backup with `pause` would restart the container.
+fn discount_pause(health: &mut EngineHealth, retries: Option<i64>) {
+    let retries = retries.filter(|retries| *retries > 0).unwrap_or(DEFAULT_RETRIES);
+    if health.status == Some(HealthStatusEnum::UNHEALTHY)
+        && health.failing_streak.is_some_and(|failures| failures < retries)
+    {
+        health.status = Some(HealthStatusEnum::STARTING);
     }
 }
 
