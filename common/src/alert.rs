@@ -11,7 +11,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{SilenceId, Timestamp};
+use crate::{
+    SilenceId, Timestamp,
+    credential::{CredentialField, HasCredentials},
+};
 
 pub use self::check::{MAX_RECEIVERS, MAX_ROUTES, MAX_RULES, matcher, wrong_label};
 
@@ -115,6 +118,25 @@ pub enum ReceiverKind {
     Exec {
         command: Vec<String>,
     },
+}
+
+impl HasCredentials for ReceiverKind {
+    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
+        use CredentialField::{Url, Value};
+        match self {
+            Self::Webhook { url, headers } => headers.values_mut().map(Value).chain([Url(url)]).collect(),
+            Self::Alertmanager { urls, headers } => {
+                headers.values_mut().map(Value).chain(urls.iter_mut().map(Url)).collect()
+            }
+            Self::Exec { command } => command.iter_mut().skip(1).map(Value).collect(),
+            Self::Email(_) => Vec::new(),
+        }
+    }
+
+    fn password_secret(&self) -> Option<&str> {
+        let Self::Email(target) = self else { return None };
+        Some(target.password_secret.as_str()).filter(|name| !name.is_empty())
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

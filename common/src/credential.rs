@@ -6,11 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    alert::ReceiverKind,
-    pool::{ExecProvider, ProviderSpec},
-};
-
 /// Replaces a value that the caller may not read.
 pub const REDACTED: &str = "<redacted>";
 const OPEN: &str = "{{secret:";
@@ -60,42 +55,6 @@ pub trait HasCredentials: Clone {
                 CredentialField::Value(value) => REDACTED.clone_into(value),
             }
         }
-    }
-}
-
-impl HasCredentials for ReceiverKind {
-    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
-        use CredentialField::{Url, Value};
-        match self {
-            Self::Webhook { url, headers } => headers.values_mut().map(Value).chain([Url(url)]).collect(),
-            Self::Alertmanager { urls, headers } => {
-                headers.values_mut().map(Value).chain(urls.iter_mut().map(Url)).collect()
-            }
-            Self::Exec { command } => command.iter_mut().skip(1).map(Value).collect(),
-            Self::Email(_) => Vec::new(),
-        }
-    }
-
-    fn password_secret(&self) -> Option<&str> {
-        let Self::Email(target) = self else { return None };
-        Some(target.password_secret.as_str()).filter(|name| !name.is_empty())
-    }
-}
-
-impl HasCredentials for ProviderSpec {
-    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
-        match self {
-            Self::Exec(exec) => exec.credential_fields(),
-            Self::Static | Self::ExternalGrpc(_) => Vec::new(),
-        }
-    }
-}
-
-impl HasCredentials for ExecProvider {
-    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
-        let Self { create, delete, list, environment } = self;
-        let arguments = [create, delete, list].into_iter().flat_map(|command| command.iter_mut().skip(1));
-        arguments.chain(environment.values_mut()).map(CredentialField::Value).collect()
     }
 }
 

@@ -16,7 +16,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    NodeId, PoolId, Resources, Revision, Timestamp, backoff::Backoff, node::Platform,
+    NodeId, PoolId, Resources, Revision, Timestamp,
+    backoff::Backoff,
+    credential::{CredentialField, HasCredentials},
+    node::Platform,
     placement::GenericResource,
 };
 
@@ -112,6 +115,23 @@ pub struct ExternalGrpcProvider {
     /// The node group of the server; empty = the one with the name of the pool.
     #[serde(default)]
     pub group: String,
+}
+
+impl HasCredentials for ProviderSpec {
+    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
+        match self {
+            Self::Exec(exec) => exec.credential_fields(),
+            Self::Static | Self::ExternalGrpc(_) => Vec::new(),
+        }
+    }
+}
+
+impl HasCredentials for ExecProvider {
+    fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
+        let Self { create, delete, list, environment } = self;
+        let arguments = [create, delete, list].into_iter().flat_map(|command| command.iter_mut().skip(1));
+        arguments.chain(environment.values_mut()).map(CredentialField::Value).collect()
+    }
 }
 
 /// Describes a node that does not exist yet.
