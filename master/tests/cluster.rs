@@ -34,6 +34,8 @@ mod joins;
 mod leaders;
 #[path = "cluster/metrics.rs"]
 mod metrics;
+#[path = "cluster/owners.rs"]
+mod owners;
 #[path = "cluster/pages.rs"]
 mod pages;
 #[path = "../../tests/src/ports.rs"]

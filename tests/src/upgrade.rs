@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, ServiceSpec};
+use skein_proto::v1::{self, PortSpec, owner_service_client::OwnerServiceClient};
 
 use crate::{
     client::reason,
@@ -122,21 +122,9 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         }
     }
     upgrade.level_rises().await?;
-    upgrade
-        .cluster
-        .client
-        .apply(spec_with_new_feature())
-        .await
-        .context("a new function after the upgrade")?;
+    upgrade.use_new_feature(0).await.context("a new feature after the upgrade")?;
 
     upgrade.finish(writer).await
-}
-
-/// A service with a setting that earlier masters do not know.
-fn spec_with_new_feature() -> ServiceSpec {
-    let mut spec = service("new").replicas(0).build();
-    spec.container.get_or_insert_default().removed_environment.push("HOSTNAME".to_owned());
-    spec
 }
 
 impl UpgradeRun {
@@ -210,15 +198,30 @@ impl UpgradeRun {
         .await
     }
 
+    /// Makes a call that requires the latest feature level.
+    async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
+        let owner = v1::Owner {
+            kind: v1::NameKind::Host.into(),
+            name: "new.example".to_owned(),
+            ..Default::default()
+        };
+        let request = v1::SetOwnerRequest { owner: Some(owner), ..Default::default() };
+        OwnerServiceClient::new(self.cluster.client.master(master)).set_owner(request).await.map(drop)
+    }
+
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.
     async fn refuses(&self, index: usize) -> Result<()> {
-        let request = v1::ApplyServiceRequest { spec: Some(spec_with_new_feature()), ..Default::default() };
         let expected = match self.cluster.masters.get(index + 1) {
-            Some(next) => format!("{} runs an earlier version: upgrade it", next.name()),
+            Some(next) => {
+                let status = self.cluster.client.status(index + 1).await?;
+                // Version 0.1 does not report its version to other masters.
+                let version = if status.supported_level < 2 { "an earlier version" } else { &status.version };
+                format!("{} runs {version}: upgrade it", next.name())
+            }
             None => "can still be downgraded to the previous version".to_owned(),
         };
         wait::until("a function that not all masters know is refused", LIMIT, async || {
-            let answer = self.cluster.client.services(index).apply_service(request.clone()).await;
+            let answer = self.use_new_feature(index).await;
             let refused = answer.err().ok_or("it was accepted")?;
             let is_expected = reason(&refused).as_deref() == Some("UPGRADE_INCOMPLETE")
                 && refused.message().ends_with(&expected);

@@ -193,11 +193,15 @@ impl ServiceZone {
             self.short.get(&key).map(slice::from_ref).or_else(|| self.aliases.get(&key).map(Vec::as_slice))
         };
         let of_stack = || {
-            let (name, stack) = name.rsplit_once('.')?;
-            within(stack, name)
+            let (name, domain) = name.rsplit_once('.')?;
+            if name.contains('.') && domain != stack {
+                // Otherwise the alias `api.partner` in a stack `dev` would shadow an external host for all stacks.
+                return self.short.get(&(domain.to_owned(), name.to_owned())).map(slice::from_ref);
+            }
+            within(domain, name)
         };
         let whole = || self.whole.get(name).map(slice::from_ref);
-        within(stack, name).or_else(whole).or_else(|| within("", name)).or_else(of_stack).unwrap_or_default()
+        within(stack, name).or_else(of_stack).or_else(whole).or_else(|| within("", name)).unwrap_or_default()
     }
 
     /// Whether this name must not be forwarded upstream. This applies to a single label, and to `web.shop` if there is
@@ -416,6 +420,21 @@ mod tests {
         ] {
             assert_eq!(zone.answer(stack, name, ZoneQueryType::A), answer, "{name} of {stack:?}");
         }
+    }
+
+    #[test]
+    fn a_stack_cannot_shadow_other_stacks_or_external_hosts() {
+        let aliases = ["api.partner", "db.bank", "bank_db"].map(str::to_owned).into();
+        let zone = ServiceZone::new(&[
+            service(1, "bank", "bank_db", &[80]),
+            Arc::new(ServiceEndpoints { aliases, ..(*service(2, "dev", "db.bank", &[80])).clone() }),
+        ]);
+        for (name, answer) in
+            [("db.bank", found(1)), ("bank_db", found(1)), ("api.partner.dev", DnsAnswer::NotOurs)]
+        {
+            assert_eq!(zone.answer(Some("bank"), name, ZoneQueryType::A), answer, "{name}");
+        }
+        assert_eq!(zone.answer(Some("dev"), "api.partner.dev", ZoneQueryType::A), found(2));
     }
 
     #[test]

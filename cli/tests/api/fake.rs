@@ -77,6 +77,8 @@ pub struct FakeClusterState {
     pub users: Vec<v1::User>,
     /// Secrets by name, with their content.
     pub secrets: BTreeMap<String, (v1::Secret, Vec<u8>)>,
+    /// Whether `defer_rollout` is supported, as it is since version 0.3.
+    pub defers_rollouts: bool,
     /// The chunks of a streamed backup. After an empty chunk the stream stays open.
     pub backup: Vec<Vec<u8>>,
     pub backups: v1::ListBackupsResponse,

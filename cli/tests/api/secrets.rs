@@ -19,6 +19,7 @@ impl SecretService for FakeMasterServer {
     ) -> Result<Response<v1::SetSecretResponse>, Status> {
         let request = request.into_inner();
         let mut world = self.call("set_secret", &request.name)?;
+        let defers = world.defers_rollouts && request.defer_rollout;
         let (secret, content) = world.secrets.entry(request.name.clone()).or_default();
         let changed = *content != request.content;
         if changed {
@@ -30,9 +31,10 @@ impl SecretService for FakeMasterServer {
                 ..Default::default()
             };
         }
+        secret.rollout_pending = defers && (changed || secret.rollout_pending);
         let secret = Some(secret.clone());
         // The services that use the secret have also changed.
-        for service in world.services.values_mut().filter(|_| changed) {
+        for service in world.services.values_mut().filter(|_| changed && !defers) {
             "after the secret".clone_into(&mut service.etag);
         }
         Ok(Response::new(v1::SetSecretResponse { secret, changed }))
@@ -171,4 +173,19 @@ async fn planned_deploy_refreshes_etags_after_a_secret_change() {
     applied.sort();
     let expected = [("shop_db", "after the secret"), ("shop_web", "3")];
     assert_eq!(applied, expected.map(|(name, etag)| (name.to_owned(), etag.to_owned())));
+}
+
+#[tokio::test]
+async fn secrets_are_rolled_out_after_the_services_are_applied() {
+    let world = world();
+    world.lock().unwrap().defers_rollouts = true;
+    let a = serve("a", &world).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    write(folder.path(), WITH_SECRET, "hunter1");
+    assert_eq!(run(folder.path(), &a, "apply -f compose.yaml --name shop --detach").await.code, 0);
+    let world = world.lock().unwrap();
+    let mut writes: Vec<_> = world.calls.iter().map(|call| call.method).collect();
+    writes.retain(|method| ["set_secret", "apply_service"].contains(method));
+    assert_eq!(writes, ["set_secret", "apply_service", "apply_service", "set_secret"]);
+    assert!(!world.secrets["shop_password"].0.rollout_pending);
 }

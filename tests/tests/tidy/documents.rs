@@ -34,6 +34,28 @@ fn between<'a>(text: &'a str, begin: &str, end: &str) -> Vec<&'a str> {
 }
 
 #[test]
+fn every_line_of_the_threat_model_has_a_test() {
+    let page = fs::read_to_string(workspace().join("docs/security.md")).expect("docs/security.md");
+    let section = between(&page, "## Threat model", "\n## ").concat();
+    let rows: Vec<_> = section.lines().filter(|line| line.starts_with('|')).skip(2).collect();
+    assert!(rows.len() > 10, "{rows:?}");
+    let files = sources();
+    let exists = |test: &str| {
+        let signature = format!("fn {test}(");
+        files.iter().any(|file| file.is_rust() && file.text.contains(&signature))
+    };
+    let is_tested = |row: &str| {
+        row.rsplit('|')
+            .nth(1)
+            .is_some_and(|cell| cell.split(',').all(|test| exists(test.trim_matches([' ', '`']))))
+    };
+    check(
+        "list existing tests in the last column",
+        rows.into_iter().filter(|row| !is_tested(row)).map(str::to_owned),
+    );
+}
+
+#[test]
 fn the_readme_stays_short() {
     let readme = fs::read_to_string(workspace().join("README.md")).expect("README.md");
     let lines = readme.lines().count();
