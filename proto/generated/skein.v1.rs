@@ -312,6 +312,41 @@ pub struct RenewNodeKeyResponse {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct CheckJoinRequest {
+    /// The join token (skj_...).
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// The name that the machine would use.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckJoinResponse {
+    /// Node or master.
+    #[prost(enumeration = "TokenKind", tag = "1")]
+    pub kind: i32,
+    /// The name that the token is restricted to, or else the requested name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// ID of the node that already has this name, if any.
+    #[prost(string, tag = "3")]
+    pub node_id: ::prost::alloc::string::String,
+    /// That node's advertised address.
+    #[prost(string, tag = "4")]
+    pub node_address: ::prost::alloc::string::String,
+    /// The cluster address of each master, by name. Set only for a master token.
+    #[prost(map = "string, string", tag = "5")]
+    pub masters: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The cluster's clock.
+    #[prost(message, optional, tag = "6")]
+    pub now: ::core::option::Option<::prost_types::Timestamp>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct JoinMasterRequest {
     /// The join token (skj_...).
     #[prost(string, tag = "1")]
@@ -1150,6 +1185,16 @@ pub mod join_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Returns what a join token allows and whether a name is in use. Does not consume the token.
+        pub async fn check_join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckJoinRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckJoinResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.JoinService/CheckJoin", request.into_request()).await
+        }
         /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
         /// identifies the node by that certificate's key.
         pub async fn join_node(
@@ -1197,6 +1242,14 @@ pub mod join_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with JoinServiceServer.
     #[async_trait]
     pub trait JoinService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns what a join token allows and whether a name is in use. Does not consume the token.
+        async fn check_join(
+            &self,
+            request: tonic::Request<super::CheckJoinRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckJoinResponse>,
+            tonic::Status,
+        >;
         /// Registers a machine as a node. The agent presents a self-signed certificate, and from then on the cluster
         /// identifies the node by that certificate's key.
         async fn join_node(
@@ -1307,6 +1360,9 @@ pub mod join_service_server {
                 max_encoding_size: self.max_encoding_message_size,
             };
             match req.uri().path() {
+                "/skein.v1.JoinService/CheckJoin" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::check_join(it, req)))
+                }
                 "/skein.v1.JoinService/JoinNode" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::join_node(it, req)))
                 }
@@ -3345,6 +3401,45 @@ pub struct ListNodesResponse {
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListNodeConditionsRequest {}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListNodeConditionsResponse {
+    /// Sorted by node ID. A node has at most one condition of each type.
+    #[prost(message, repeated, tag = "1")]
+    pub conditions: ::prost::alloc::vec::Vec<NodeCondition>,
+    /// The number of nodes that probe each other.
+    #[prost(uint32, tag = "2")]
+    pub probing_nodes: u32,
+    /// How many of them do not have a result for every other node yet.
+    #[prost(uint32, tag = "3")]
+    pub pending_nodes: u32,
+}
+/// A problem of a node that sends heartbeats. Conditions do not affect scheduling.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NodeCondition {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Unreachable, Isolated, NameServerDown, ClockSkew or Duplicate. Later versions may add types.
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+    /// Whether requests fail because of it.
+    #[prost(bool, tag = "3")]
+    pub breaks_traffic: bool,
+    /// What was observed.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// How to fix it.
+    #[prost(string, tag = "5")]
+    pub remedy: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateNodeRequest {
     /// ID or name.
@@ -3643,6 +3738,17 @@ pub mod node_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodes", request.into_request()).await
         }
+        /// Lists the problems of connected nodes, such as an address that other nodes cannot reach. Served from the leader's
+        /// memory: a new leader detects them again within a few heartbeats.
+        pub async fn list_node_conditions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNodeConditionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeConditionsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.NodeService/ListNodeConditions", request.into_request()).await
+        }
         /// Sets a node's availability (active, paused or drained) and labels.
         pub async fn update_node(
             &mut self,
@@ -3714,6 +3820,15 @@ pub mod node_service_server {
             request: tonic::Request<super::ListNodesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        >;
+        /// Lists the problems of connected nodes, such as an address that other nodes cannot reach. Served from the leader's
+        /// memory: a new leader detects them again within a few heartbeats.
+        async fn list_node_conditions(
+            &self,
+            request: tonic::Request<super::ListNodeConditionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeConditionsResponse>,
             tonic::Status,
         >;
         /// Sets a node's availability (active, paused or drained) and labels.
@@ -3832,6 +3947,9 @@ pub mod node_service_server {
                 }
                 "/skein.v1.NodeService/ListNodes" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_nodes(it, req)))
+                }
+                "/skein.v1.NodeService/ListNodeConditions" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_node_conditions(it, req)))
                 }
                 "/skein.v1.NodeService/UpdateNode" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_node(it, req)))
@@ -5684,6 +5802,12 @@ pub struct BackupPolicy {
     /// Sources of the container mounts to back up. Default: all of the container's local volumes.
     #[prost(string, repeated, tag = "3")]
     pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Files and directories that are not backed up, in gitignore syntax and relative to each volume.
+    #[prost(string, repeated, tag = "10")]
+    pub exclude: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long saving a backup may take, which also limits `pause` and `stop`. Default and maximum: 22 hours.
+    #[prost(message, optional, tag = "11")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
     /// The retention policy. Default: the latest 7 backups, plus the latest from each of the last 7 days and 4 weeks.
     #[prost(message, optional, tag = "4")]
     pub keep: ::core::option::Option<BackupKeep>,
@@ -10076,7 +10200,7 @@ pub struct HostUsage {
     /// One-minute load average.
     #[prost(double, tag = "6")]
     pub load_one: f64,
-    /// Used space on the file system that contains the agent's data directory.
+    /// Used space on the fullest file system that holds the agent's or the container engine's data.
     #[prost(uint64, tag = "7")]
     pub disk_bytes: u64,
     /// Size of that file system.
@@ -10779,6 +10903,45 @@ pub struct Heartbeat {
     /// The container engine has been unresponsive for 20 s. The node is treated as lost even though it sends heartbeats.
     #[prost(bool, tag = "4")]
     pub engine_silent: bool,
+    /// Unset before version 0.3.
+    #[prost(message, optional, tag = "10")]
+    pub checks: ::core::option::Option<NodeChecks>,
+}
+/// The inputs from which the leader derives a node's conditions.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NodeChecks {
+    /// The TCP port on which the agent responds to probes with its node ID. 0 means that it takes no part in probes.
+    #[prost(uint32, tag = "1")]
+    pub probe_port: u32,
+    /// The results of the probes that have finished since the last heartbeat.
+    #[prost(message, repeated, tag = "2")]
+    pub probes: ::prost::alloc::vec::Vec<PeerProbe>,
+    /// Why the name server is not running. Empty if it is running or disabled.
+    #[prost(string, tag = "3")]
+    pub name_server_error: ::prost::alloc::string::String,
+    /// The node's clock.
+    #[prost(message, optional, tag = "4")]
+    pub sent_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// A test connection from one node to another.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PeerProbe {
+    /// The node that must respond.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Its advertised address.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Its NodeChecks.probe_port.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// In a result, why the probe failed. Empty if it succeeded.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
 }
 /// Samples from the last few minutes, oldest first. Sent once to each new leader, shortly after Welcome.
 #[derive(Debug)]
@@ -10802,12 +10965,15 @@ pub struct UsageMoment {
 }
 /// Confirms that the leader is alive.
 #[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct HeartbeatAnswer {
     /// The leader's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
+    /// The nodes to probe next. Their number does not depend on the size of the cluster.
+    #[prost(message, repeated, tag = "10")]
+    pub probes: ::prost::alloc::vec::Vec<PeerProbe>,
 }
 /// Status updates for a set of instances.
 #[derive(Debug)]
@@ -17398,6 +17564,9 @@ pub struct CreateVolumeBackupRequest {
     /// Name or ID of a service, or the name of a replica such as db.1. Required.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
+    /// Back up a new volume even though backups of an earlier one exist. Those are then subject to retention.
+    #[prost(bool, tag = "2")]
+    pub fresh_start: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateVolumeBackupResponse {
@@ -17433,6 +17602,9 @@ pub struct ListVolumeBackupsRequest {
     /// backups.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
+    /// Include the backups that other clusters have saved in the same repository.
+    #[prost(bool, tag = "2")]
+    pub all_clusters: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -17441,12 +17613,19 @@ pub struct ListVolumeBackupsResponse {
     /// Latest first.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
+    /// One message for each replica that has new volumes although backups of earlier ones exist.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of backups that were omitted because they belong to other clusters.
+    #[prost(uint32, tag = "3")]
+    pub other_clusters_backups: u32,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RestoreVolumeBackupRequest {
-    /// Name of the replica, such as db.1. Required.
+    /// Name of the replica, such as db.1. Required. If its service does not exist, the volumes are created on `node`, where
+    /// the service runs once it is deployed.
     #[prost(string, tag = "1")]
     pub replica: ::prost::alloc::string::String,
     /// Name or ID of the node to restore the volumes on. Default: the node that holds them.
@@ -17458,6 +17637,24 @@ pub struct RestoreVolumeBackupRequest {
     /// ID, or unique ID prefix, of the backup to restore. If empty, `at` selects the backup.
     #[prost(string, tag = "4")]
     pub backup_id: ::prost::alloc::string::String,
+    /// Restore a backup of this other replica, whose service need not exist.
+    #[prost(string, tag = "5")]
+    pub from_replica: ::prost::alloc::string::String,
+    /// Restore a backup of the cluster with this ID. Default: this cluster.
+    #[prost(string, tag = "6")]
+    pub from_cluster: ::prost::alloc::string::String,
+    /// Restore into a new volume with this name. The replica and its volumes are not affected.
+    #[prost(string, tag = "7")]
+    pub new_volume: ::prost::alloc::string::String,
+    /// Restore only this file or directory, relative to the volume.
+    #[prost(string, tag = "8")]
+    pub path: ::prost::alloc::string::String,
+    /// The volume of the backup that `new_volume` and `path` refer to. Required if the backup has several.
+    #[prost(string, tag = "9")]
+    pub volume: ::prost::alloc::string::String,
+    /// If `node` is empty, let the scheduler choose a node other than the one that holds the volumes.
+    #[prost(bool, tag = "10")]
+    pub to_any_node: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreVolumeBackupResponse {
@@ -17489,6 +17686,9 @@ pub struct VolumesRestored {
     /// Volumes on that node that hold the replaced contents.
     #[prost(string, repeated, tag = "2")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Other replicas that are affected because they share a volume, and files or attributes that were not restored.
+    #[prost(string, repeated, tag = "3")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -17502,6 +17702,91 @@ pub struct ReleaseVolumesRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReleaseVolumesResponse {}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListVolumeTasksRequest {}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListVolumeTasksResponse {
+    /// Latest first.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<VolumeTaskStatus>,
+}
+/// A backup, restore, copy, prune or verification.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct VolumeTaskStatus {
+    /// Unique in the cluster.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// One of backup, restore, copy, prune and verify.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// Name of the replica, volume or service.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// Name of the node that runs the current step.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+    /// The current step, such as queued or saving. A finished task has succeeded, failed or canceled.
+    #[prost(string, tag = "5")]
+    pub state: ::prost::alloc::string::String,
+    /// When the task was requested.
+    #[prost(message, optional, tag = "6")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When the current step times out. Unset if the task has finished.
+    #[prost(message, optional, tag = "7")]
+    pub deadline: ::core::option::Option<::prost_types::Timestamp>,
+    /// Unset while the task is active.
+    #[prost(message, optional, tag = "8")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Progress of the current step, if the agent has reported any.
+    #[prost(message, optional, tag = "9")]
+    pub progress: ::core::option::Option<VolumeProgress>,
+    /// Why the task failed, or what it is waiting for.
+    #[prost(string, tag = "10")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CancelVolumeTaskRequest {
+    /// ID, or unique ID prefix, of the task. Required.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CancelVolumeTaskResponse {
+    /// The task after the call.
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<VolumeTaskStatus>,
+}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct VerifyVolumeBackupsRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyVolumeBackupsResponse {
+    #[prost(oneof = "verify_volume_backups_response::News", tags = "1, 2")]
+    pub news: ::core::option::Option<verify_volume_backups_response::News>,
+}
+/// Nested message and enum types in `VerifyVolumeBackupsResponse`.
+pub mod verify_volume_backups_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum News {
+        /// Progress of the verification.
+        #[prost(message, tag = "1")]
+        Progress(super::VolumeProgress),
+        /// The verification succeeded, and read back samples of this many backups.
+        #[prost(uint32, tag = "2")]
+        SampledBackups(u32),
+    }
+}
 /// Generated client implementations.
 pub mod volume_service_client {
     #![allow(
@@ -17608,7 +17893,7 @@ pub mod volume_service_client {
         }
         /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
         /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
-        /// the caller cancels the call. If the copy fails or the leader changes, no new volume is left behind.
+        /// the caller cancels the call. If the copy fails, no new volume is left behind.
         pub async fn copy_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CopyVolumeRequest>,
@@ -17708,6 +17993,54 @@ pub mod volume_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ReleaseVolumes", request.into_request()).await
         }
+        /// Lists active and recently finished volume tasks, latest first.
+        pub async fn list_volume_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumeTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeTasksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/ListVolumeTasks", request.into_request()).await
+        }
+        /// Cancels a task. Has no effect if the task has finished.
+        pub async fn cancel_volume_task(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelVolumeTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelVolumeTaskResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/CancelVolumeTask", request.into_request()).await
+        }
+        /// Checks that no backup of this cluster lacks data, and reads back a sample of each replica's latest backup. The
+        /// masters also do this once a day. Fails with FAILED_PRECONDITION if a backup is corrupt.
+        pub async fn verify_volume_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyVolumeBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VerifyVolumeBackupsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/VerifyVolumeBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.VolumeService", "VerifyVolumeBackups"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -17748,7 +18081,7 @@ pub mod volume_service_server {
             + 'static;
         /// Copies a volume to a new volume on the same node or another node. The data is transferred through the backup
         /// repository. Fails with ALREADY_EXISTS if the destination node has a volume with the new name. The copy continues if
-        /// the caller cancels the call. If the copy fails or the leader changes, no new volume is left behind.
+        /// the caller cancels the call. If the copy fails, no new volume is left behind.
         async fn copy_volume(
             &self,
             request: tonic::Request<super::CopyVolumeRequest>,
@@ -17804,6 +18137,40 @@ pub mod volume_service_server {
             request: tonic::Request<super::ReleaseVolumesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReleaseVolumesResponse>,
+            tonic::Status,
+        >;
+        /// Lists active and recently finished volume tasks, latest first.
+        async fn list_volume_tasks(
+            &self,
+            request: tonic::Request<super::ListVolumeTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVolumeTasksResponse>,
+            tonic::Status,
+        >;
+        /// Cancels a task. Has no effect if the task has finished.
+        async fn cancel_volume_task(
+            &self,
+            request: tonic::Request<super::CancelVolumeTaskRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelVolumeTaskResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the VerifyVolumeBackups method.
+        type VerifyVolumeBackupsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<
+                    super::VerifyVolumeBackupsResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Checks that no backup of this cluster lacks data, and reads back a sample of each replica's latest backup. The
+        /// masters also do this once a day. Fails with FAILED_PRECONDITION if a backup is corrupt.
+        async fn verify_volume_backups(
+            &self,
+            request: tonic::Request<super::VerifyVolumeBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::VerifyVolumeBackupsStream>,
             tonic::Status,
         >;
     }
@@ -18045,6 +18412,60 @@ pub mod volume_service_server {
                 }
                 "/skein.v1.VolumeService/ReleaseVolumes" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::release_volumes(it, req)))
+                }
+                "/skein.v1.VolumeService/ListVolumeTasks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_volume_tasks(it, req)))
+                }
+                "/skein.v1.VolumeService/CancelVolumeTask" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::cancel_volume_task(it, req)))
+                }
+                "/skein.v1.VolumeService/VerifyVolumeBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyVolumeBackupsSvc<T: VolumeService>(pub Arc<T>);
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::VerifyVolumeBackupsRequest,
+                    > for VerifyVolumeBackupsSvc<T> {
+                        type Response = super::VerifyVolumeBackupsResponse;
+                        type ResponseStream = T::VerifyVolumeBackupsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyVolumeBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as VolumeService>::verify_volume_backups(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyVolumeBackupsSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
                 }
                 _ => {
                     Box::pin(async move {
