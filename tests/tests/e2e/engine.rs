@@ -54,8 +54,8 @@ async fn eventually(machine: &Machine, script: &str) -> Result<String> {
 pub async fn an_ordinary_user_deploys_copies_and_attaches() -> Result<()> {
     let machine = MachineSet::new()?.add("laptop", 1).await?;
     machine.load_images("sample").await?;
-    let skein = "runuser -u ordinary -- env -C /home/ordinary HOME=/home/ordinary skein";
-    machine.run(&format!("useradd --create-home --groups docker ordinary; {skein} up")).await?;
+    let skein = "runuser -u ordinary -- env -C /srv/ordinary HOME=/srv/ordinary skein";
+    machine.run(&format!("useradd -m -b /srv --groups docker ordinary; {skein} up")).await?;
     deploy(&machine, skein).await?;
 
     machine
