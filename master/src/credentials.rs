@@ -2,6 +2,7 @@
 //!
 //! Invariant: files come from one directory, and secrets belong to no stack, because a deployer could otherwise change
 //! a receiver's URL or a provider's arguments. Both are checked on every use, and nothing is cached.
+//! The one exception is a password file that was configured under version 0.2, which allowed any path.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +11,12 @@ use std::{
 };
 
 use skein_common::{
+    alert::ReceiverKind,
     credential::{self, HasCredentials, REDACTED},
     service::STACK_LABEL,
 };
 use skein_master_consensus::store::Store;
+use skein_security::TokenText;
 use tokio::{fs, io::AsyncReadExt as _};
 
 use crate::security::Security;
@@ -101,7 +104,7 @@ impl CredentialReader {
     pub fn check_path(&self, path: &Path) -> Result<(), CredentialError> {
         let is_inside =
             path.starts_with(&self.directory) && path.components().all(|part| part != Component::ParentDir);
-        if is_inside { Ok(()) } else { Err(self.outside(path)) }
+        if is_inside || self.is_configured(path) { Ok(()) } else { Err(self.outside(path)) }
     }
 
     /// Reads a password file. Symbolic links must stay within the directory.
@@ -109,7 +112,9 @@ impl CredentialReader {
         self.check_path(path)?;
         let failed = |source| CredentialError::File { path: path.to_owned(), source };
         let real = fs::canonicalize(path).await.map_err(failed)?;
-        if !real.starts_with(fs::canonicalize(&self.directory).await.map_err(failed)?) {
+        let is_inside =
+            fs::canonicalize(&self.directory).await.is_ok_and(|directory| real.starts_with(directory));
+        if !is_inside && (path.starts_with(&self.directory) || self.belongs_to_master(&real)) {
             return Err(self.outside(path));
         }
         let mut text = String::new();
@@ -120,7 +125,26 @@ impl CredentialReader {
             .read_to_string(&mut text)
             .await
             .map_err(failed)?;
-        Ok(without_newline(&text))
+        let password = without_newline(&text);
+        // Key files have several lines, and the unlock key is a token.
+        if !is_inside && (password.contains('\n') || password.parse::<TokenText>().is_ok()) {
+            return Err(self.outside(path));
+        }
+        Ok(password)
+    }
+
+    /// Whether a stored receiver already uses this file.
+    fn is_configured(&self, path: &Path) -> bool {
+        let Some((store, _)) = &self.secrets else { return false };
+        let uses = |kind: &ReceiverKind| matches!(kind, ReceiverKind::Email(target) if Path::new(&target.password_file) == path);
+        store.snapshot().alerts().config().receivers.iter().any(|receiver| uses(&receiver.kind))
+    }
+
+    /// Whether the file holds the master's data, environment or settings.
+    fn belongs_to_master(&self, real: &Path) -> bool {
+        self.secrets.as_ref().is_some_and(|(store, _)| real.starts_with(store.data_dir()))
+            || real.starts_with("/proc")
+            || real.extension().is_some_and(|extension| extension == "toml")
     }
 
     fn outside(&self, path: &Path) -> CredentialError {

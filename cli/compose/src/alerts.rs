@@ -433,6 +433,19 @@ mod tests {
     }
 
     #[test]
+    fn a_password_secret_round_trips_and_excludes_a_file() {
+        let file = "password_file: /etc/skein/credentials/mail-password";
+        let config = AlertFile::read("f", &EXAMPLE.replace(file, "password_secret: mail")).unwrap().config;
+        let has_secret = |kind: &ReceiverKind| matches!(kind, ReceiverKind::Email(email) if email.password_secret == "mail");
+        assert!(config.receivers.iter().any(|receiver| has_secret(&receiver.kind)));
+        let printed = skein_output::yaml::render(&print(&config));
+        assert_eq!(AlertFile::read("printed", &printed).unwrap().config, config, "{printed}");
+        let both = EXAMPLE.replace(file, &format!("{file}\n      password_secret: mail"));
+        let found = AlertFile::read("f", &both).map(|file| file.config).unwrap_err();
+        assert!(found.iter().any(|one| one.to_string().contains("excludes password_file")), "{found:?}");
+    }
+
+    #[test]
     fn errors_have_line_and_column() {
         for (text, expected) in [
             ("rules:\n  - alert: A\n    expr: up >\n", "f:3:11: rules[0].expr: line 1, column 5: "),

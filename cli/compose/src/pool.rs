@@ -322,6 +322,14 @@ pools:
     }
 
     #[test]
+    fn parses_the_environment_of_a_provider() {
+        let text = FINE.replace("p list", "p list, environment: {CLOUD_TOKEN: '{{secret:cloud}}'}");
+        let pools = pools("pools.yaml", &text).unwrap();
+        let ProviderSpec::Exec(exec) = &pools[0].provider else { panic!("{pools:?}") };
+        assert_eq!(exec.environment["CLOUD_TOKEN"], "{{secret:cloud}}");
+    }
+
+    #[test]
     fn errors_have_their_source_position() {
         for (from, to, told) in [
             ("max: 4", "max: 0", "6:10: pools.burst.max: expected a whole number from 1"),
@@ -333,6 +341,7 @@ pools:
                 "4:22: pools.burst.provider.exec.create: \"/bin/sh\" must be a file name",
             ),
             ("create: p create, ", "", "pools.burst.provider.exec: an executable is required"),
+            ("p list", "p list, environment: {BASH_ENV: x}", "pools.burst.provider.exec.environment"),
             ("cost: 0.25", "cost: cheap", "15:11: pools.burst.cost: \"cheap\" is not a valid cost"),
             ("gpu=2", "gpu", "pools.burst.template.resources[0]: \"gpu\" must have the form NAME=COUNT"),
             (

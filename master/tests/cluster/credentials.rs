@@ -6,6 +6,8 @@ use skein_common::{
     alert::{AlertConfig, AlertReceiverSpec, EmailTarget, ReceiverKind},
     service::STACK_LABEL,
 };
+use skein_master::{credentials::CredentialReader, security::Security};
+use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::v1::{
     self, alert_service_client::AlertServiceClient, pool_service_client::PoolServiceClient,
     secret_service_client::SecretServiceClient,
@@ -132,5 +134,46 @@ async fn providers_use_secrets_and_viewers_see_no_credentials() {
     })
     .await;
     assert!(seen.contains("bad <redacted>") && !seen.contains("marker"), "{seen}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_file_from_before_the_upgrade_works_unless_it_belongs_to_the_master() {
+    let (cluster, _) = start().await;
+    let path = |name: &str| cluster.folder.path().join(name);
+    let email = |name: &str| {
+        ReceiverKind::Email(EmailTarget {
+            host: "localhost".to_owned(),
+            from: "a@b".to_owned(),
+            to: vec!["c@d".to_owned()],
+            username: "u".to_owned(),
+            password_file: path(name).display().to_string(),
+            ..EmailTarget::default()
+        })
+    };
+    let store = cluster.masters[0].store();
+    let reader = CredentialReader::new(store.clone(), Security::default(), path("credentials"));
+    for (name, content, expected) in [
+        ("m1/marker", "a", None),
+        ("master.toml", "a", None),
+        ("key", "a\nb", None),
+        ("mail", "a\n", Some("a")),
+    ] {
+        fs::write(path(name), content).unwrap();
+        assert!(set_receiver(&cluster, email(name)).await.is_err(), "{name} is new");
+        // Version 0.2 proposed this without checking the path.
+        let receivers = vec![AlertReceiverSpec {
+            name: "team".to_owned(),
+            kind: email(name),
+            send_resolved: true,
+            timeout: None,
+        }];
+        let mut config = AlertConfig { receivers, disabled: vec!["*".to_owned()], ..AlertConfig::default() };
+        config.route.receiver = "team".to_owned();
+        let kind = CommandKind::ConfigureAlerts { expected: None, config: config.into() };
+        store.propose(Command::by(Actor::User, kind)).await.unwrap().outcome.unwrap();
+        set_receiver(&cluster, email(name)).await.unwrap();
+        assert_eq!(reader.file(&path(name)).await.ok().as_deref(), expected, "{name}");
+    }
     cluster.stop().await;
 }
