@@ -323,10 +323,10 @@ pools:
 
     #[test]
     fn parses_the_environment_of_a_provider() {
-        let text = FINE.replace("p list", "p list, environment: {CLOUD_TOKEN: '{{secret:cloud}}'}");
+        let text = FINE.replace("p list", "p list, environment: {SKEIN_VAR_TOKEN: '{{secret:cloud}}'}");
         let pools = pools("pools.yaml", &text).unwrap();
         let ProviderSpec::Exec(exec) = &pools[0].provider else { panic!("{pools:?}") };
-        assert_eq!(exec.environment["CLOUD_TOKEN"], "{{secret:cloud}}");
+        assert_eq!(exec.environment["SKEIN_VAR_TOKEN"], "{{secret:cloud}}");
     }
 
     #[test]
