@@ -180,6 +180,8 @@ impl ApiRejection {
             (Code::Unauthenticated, _) => {
                 Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
             }
+            // Denials of names and settings include their own remedy.
+            (Code::PermissionDenied, _) if about(&["may not use"]) => None,
             (Code::PermissionDenied, _) => Some(
                 "run skein whoami to see your permissions; ask an admin to change them with skein user add, \
                  or log in as another user with skein login",

@@ -29,6 +29,9 @@ pub struct CallContext {
 pub struct CallOrigin {
     pub address: Option<IpAddr>,
     pub token: Option<Digest>,
+    /// A master makes the call on its own behalf, for example to join.
+    #[serde(default)]
+    pub is_master: bool,
 }
 
 /// What a handler reports to the audit log.
@@ -42,6 +45,8 @@ pub struct CallDetails {
     pub granted: Option<Arc<User>>,
     /// A login or join token in the request.
     pub token: Option<Digest>,
+    /// Why the caller was not authorized.
+    pub denied: String,
     pub dry_run: bool,
     /// The leader has handled the call and logged it.
     pub is_logged_by_leader: bool,
@@ -97,5 +102,5 @@ pub fn record(change: impl FnOnce(&mut CallDetails)) {
 
 #[must_use]
 pub fn origin() -> CallOrigin {
-    CALL.try_with(|call| call.origin).unwrap_or_default()
+    CALL.try_with(|call| call.origin).unwrap_or(CallOrigin { address: None, token: None, is_master: true })
 }

@@ -67,7 +67,7 @@ impl TableRow for Token {
         column("USES LEFT"),
         column("EXPIRES IN"),
         column("AGE"),
-        wide("NODE"),
+        column("NODE"),
         column("NOTE"),
     ];
 

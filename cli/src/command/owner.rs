@@ -113,10 +113,14 @@ pub async fn run(app: &App, command: OwnerCommand) -> Result<(), Failure> {
         }
         OwnerCommand::Set(args) => {
             let kind = NameKind::from(args.kind).into();
+            let before = app.api.owners().await?;
             let owner = app
                 .api
                 .set_owner(Owner { kind, name: args.name, stacks: args.stack, ..Default::default() })
                 .await?;
+            for note in assignment_notes(&before, &owner) {
+                app.terminal.note(&note);
+            }
             app.print_done(&owner, &ownership(&owner))
         }
         OwnerCommand::Rm(RmArgs { kind, names }) => each(app, &names, |name| async move {
@@ -135,5 +139,38 @@ pub async fn run(app: &App, command: OwnerCommand) -> Result<(), Failure> {
             exemptions.sort_by(|a, b| (&a.object, &a.denial).cmp(&(&b.object, &b.denial)));
             app.print_list(&exemptions)
         }
+    }
+}
+
+/// Points out likely mistakes: a stack that loses the name, and one that may be misspelled.
+fn assignment_notes(before: &[Owner], owner: &Owner) -> Vec<String> {
+    let previous = before.iter().filter(|old| old.kind == owner.kind && old.name == owner.name);
+    let removed = previous.flat_map(|old| &old.stacks).filter(|stack| !owner.stacks.contains(stack));
+    let unknown = owner.stacks.iter().filter(|stack| !before.iter().any(|old| old.stacks.contains(stack)));
+    removed
+        .map(|stack| format!("{} no longer belongs to {stack}; services that use it keep it", owner.name))
+        .chain(unknown.map(|stack| format!("the stack {stack} does not exist yet")))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_assignment_reports_removed_and_unknown_stacks() {
+        let owner = |stack: &str| Owner {
+            name: "a".to_owned(),
+            stacks: vec![stack.to_owned()],
+            ..Default::default()
+        };
+        assert!(assignment_notes(&[owner("shop")], &owner("shop")).is_empty());
+        assert_eq!(
+            assignment_notes(&[owner("shop")], &owner("blgo")),
+            [
+                "a no longer belongs to shop; services that use it keep it",
+                "the stack blgo does not exist yet"
+            ]
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! Describes commands and exec requests for the audit log. See `server/audit.rs` for the log itself.
 
+use skein_common::rollout::RolloutControl;
 use skein_master_state::{
     ClusterState, CommandKind,
     access::{AccessCommand, TokenKind},
@@ -21,8 +22,17 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
                 TokenKind::Master => "allow joining as a master".to_owned(),
             };
         }
+        CommandKind::ControlRollout { control, .. } => {
+            details.action = String::from(match control {
+                RolloutControl::Pause => "pause",
+                RolloutControl::Resume => "resume",
+                RolloutControl::Promote => "promote",
+                RolloutControl::Undo { .. } => "roll back",
+            });
+        }
         CommandKind::SetOwner { stacks, .. } => {
             details.action = match stacks {
+                Some(stacks) if stacks.is_empty() => "reserve for operators".to_owned(),
                 Some(stacks) => {
                     format!("assign to stacks [{}]", Vec::from_iter(stacks.iter().cloned()).join(", "))
                 }

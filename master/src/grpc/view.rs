@@ -119,7 +119,7 @@ fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatu
 #[must_use]
 pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     let mut status = v1::ServiceStatus::default();
-    let (mut live, mut complaint) = (0, String::new());
+    let (mut live, mut complaint) = (0, None::<(Revision, String, &str)>);
     for instance in state.instances_of(service.id) {
         let phase = instance.observed.progress.phase;
         // An instance that is being stopped still serves for a while, but is no longer part of the service.
@@ -135,7 +135,8 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
         status.completed += u32::from(done && phase == InstancePhase::Stopped && !instance.lost);
         status.pending += u32::from(instance.is_live() && instance.node.is_none());
         if let Some(text) = complaint_of(state, instance) {
-            complaint = format!("{}: {text}", state.instance_name(instance));
+            // A replaced instance may have failed for a reason that no longer applies.
+            complaint = complaint.max(Some((instance.created_revision, state.instance_name(instance), text)));
         }
     }
     // Completed instances whose records were removed together with their node.
@@ -150,7 +151,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
         ServiceMode::Global => live,
     };
     if status.ready < status.desired {
-        status.message = complaint;
+        status.message = complaint.map(|(_, name, text)| format!("{name}: {text}")).unwrap_or_default();
     }
     status.readiness = Some(readiness(state, service));
     status
@@ -354,5 +355,29 @@ pub fn transition(state: &ClusterState, instance: &Instance, step: &InstanceTran
             (TransitionAuthor::Agent, Some(node)) => format!("node {}", state.node_name(node)),
             (TransitionAuthor::Agent, None) | (TransitionAuthor::Masters, _) => "masters".to_owned(),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use skein_master_planner::testing::{Cluster, Planning as _, spec};
+
+    use super::*;
+
+    #[test]
+    fn the_status_reports_the_latest_failure() {
+        let mut cluster = Cluster::new(3);
+        let id = cluster.create(spec("db"));
+        for number in 0..6 {
+            cluster.plan_out();
+            cluster.pass(Duration::from_hours(1));
+            cluster.plan_out();
+            let instance = cluster.live(id)[0].id;
+            cluster.report_exit(instance, InstancePhase::Rejected, None, &format!("cause {number}"));
+            let shown = status(&cluster.state, cluster.state.service(id).unwrap());
+            assert_eq!(shown.message, format!("db.1: cause {number}"));
+        }
     }
 }

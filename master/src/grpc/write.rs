@@ -301,8 +301,10 @@ async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError
         store.linearize().await?;
     }
     let state = store.snapshot();
-    authorization::authorize(&caller, &state, kind)?;
-    reserved::check(store, &state, &caller, kind)?;
+    authorization::authorize(&caller, &state, kind)
+        .map_err(CallError::from)
+        .and_then(|()| reserved::check(store, &state, &caller, kind))
+        .inspect_err(|error| current_call::record(|details| details.denied = error.to_string()))?;
     Ok(if is_deployer {
         Actor::Deployer { name: caller.to_string(), authorized_at: state.revision() }
     } else {

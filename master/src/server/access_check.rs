@@ -157,7 +157,7 @@ impl AccessCheck {
         let peer = request.extensions().get::<Peer>().cloned();
         let needed = method.map_or(Access::Public, |method| method.access);
         let address = peer.as_ref().and_then(|peer| peer.address).map(|address| address.ip());
-        let mut origin = CallOrigin { address, token: None };
+        let mut origin = CallOrigin { address, ..CallOrigin::default() };
         let deny = |origin: CallOrigin, error: AccessError| {
             self.audit.log_denied(method, origin, &error);
             Status::from(CallError::from(error)).into_http()
@@ -171,6 +171,9 @@ impl AccessCheck {
             origin.token = Some(token);
         } else if peer.as_ref().is_some_and(|peer| peer.kind == PeerKind::Master) {
             origin = forward_to_leader::origin(request.headers()).unwrap_or(origin);
+            if origin.is_master {
+                origin.address = origin.address.or(address);
+            }
         }
         let mut account = peer.as_ref().and_then(|peer| peer.account.as_ref());
         if let Some(account) = account.take_if(|_| caller != Caller::Unknown) {

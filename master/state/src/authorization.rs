@@ -38,7 +38,7 @@ pub enum AuthorizationDenied {
     Stack { caller: String, action: String },
     #[error(
         "{caller} may not {action}: deployers can use only objects whose {STACK_LABEL} label is one of their \
-         stacks ({stacks})"
+         stacks ({stacks}), and new names must start with STACK_"
     )]
     NoStack { caller: String, action: String, stacks: String },
     #[error(
@@ -55,6 +55,8 @@ pub enum AuthorizationDenied {
          can deploy this service"
     )]
     MasterData { caller: String, path: String },
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Several(Vec<Self>),
     #[error("only masters may issue this command")]
     Internal,
 }

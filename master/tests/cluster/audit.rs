@@ -38,6 +38,7 @@ async fn audit_lines_are_bounded_and_show_grants_and_dry_runs() {
     SecretServiceClient::new(cluster.channel(0, &token)).delete_secret(request).await.unwrap_err();
     let line = lines(&cluster, "SecretService/DeleteSecret", 1).await[0].to_string();
     assert!(line.len() < 1024 && line.contains("é…"), "{} bytes", line.len());
+    assert!(line.contains(r#""denied":"anna may not change secret"#), "{line}");
 
     for validate_only in [true, false] {
         let request = v1::ApplyServiceRequest { validate_only, ..apply_request(&replicated("web", 0)) };
@@ -86,6 +87,8 @@ async fn a_forwarded_exec_has_one_line_with_its_token_and_command() {
 async fn root_reads_the_status_of_another_master() {
     let mut cluster = SecuredCluster::start().await;
     cluster.add().await;
+    let joined = lines(&cluster, "ClusterService/AddMaster", 1).await.remove(0);
+    assert_eq!(joined["user"], "(master)");
     let client = ClusterServiceClient::new(cluster.root());
     let query = async || {
         client

@@ -12,6 +12,7 @@ use skein_proto::Method;
 use crate::current_call::{CallDetails, CallOrigin};
 
 const TEXT_BYTES: usize = 512;
+const DENIAL_BYTES: usize = 256;
 /// Maximum total size of a command, or of a list of stacks.
 const LIST_BYTES: usize = 2 * 1024;
 
@@ -33,6 +34,8 @@ pub(super) struct AuditLine {
     granted: Option<GrantedPermissions>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    denied: String,
     result: String,
 }
 
@@ -54,7 +57,7 @@ impl AuditLine {
     ) -> Self {
         Self {
             time: time.to_string(),
-            user,
+            user: if origin.is_master { "(master)".to_owned() } else { user },
             token: origin.token.or(details.token).map(|token| token.short()),
             address: origin.address,
             // Do not log unknown paths, because unauthenticated clients can choose them freely.
@@ -68,6 +71,7 @@ impl AuditLine {
                 privileges: user.privileges.iter().map(|one| authorization::flag(*one)).collect(),
             }),
             dry_run: details.dry_run,
+            denied: truncate(&details.denied, DENIAL_BYTES),
             result,
         }
     }

@@ -248,7 +248,11 @@ impl<'a> NameRules<'a> {
             .find(|one| !self.deploys(one.spec.stack()))
         {
             Some(other) => {
-                Err(self.unassigned(kind, &name, &format!("which service {} uses", other.spec.name)))
+                let reason = format!(
+                    "which service {} uses: choose another port, or add a route with a host",
+                    other.spec.name
+                );
+                Err(self.denied(kind, &name, reason))
             }
             None => Ok(()),
         }
@@ -270,7 +274,10 @@ impl<'a> NameRules<'a> {
             "choose another one".to_owned()
         } else {
             let others = owner.stacks.iter().cloned().collect::<Vec<_>>().join(" --stack ");
-            format!("an operator can share it with {} --stack {others}", self.assignment(kind, name))
+            format!(
+                "choose another name, or ask an operator to share it with {} --stack {others}",
+                self.assignment(kind, name)
+            )
         };
         self.denied(kind, name, format!("which belongs to {owner}: {remedy}"))
     }

@@ -22,6 +22,9 @@ use crate::{
     owners::{NameKind, OwnerTable, claims},
 };
 
+/// Maximum number of denials in one error, because gRPC sends the message in a header.
+const MAX_DENIALS: usize = 6;
+
 /// The spec that a service has after the command; `None` if the command does not replace a spec.
 #[must_use]
 pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<ServiceSpec>> {
@@ -54,7 +57,14 @@ pub(super) fn authorize(
     let check = |spec: &ServiceSpec| {
         let object = format!("service {}", current.unwrap_or(spec).name);
         change_stack(user, &object, current.map(ServiceSpec::stack), Some(spec.stack()))?;
-        denials(user, state, || &*owners, current, spec).into_iter().next().map_or(Ok(()), Err)
+        let mut found = denials(user, state, || &*owners, current, spec);
+        found.dedup();
+        found.truncate(MAX_DENIALS);
+        if found.len() > 1 {
+            Err(AuthorizationDenied::Several(found))
+        } else {
+            found.pop().map_or(Ok(()), Err)
+        }
     };
     resulting_spec(state, kind).as_deref().or(current).map_or(Ok(()), check)?;
 

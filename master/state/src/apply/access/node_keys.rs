@@ -34,10 +34,7 @@ pub(super) fn join_node(
         return Err(precondition(Precondition::InvalidToken, message));
     }
     if token.join.removed_ids.contains(&node) || token.join.removed_names.contains(name) {
-        let message = format!(
-            "node {name} was removed after this token was created: create a new token with skein cluster \
-             join-token node"
-        );
+        let message = format!("node {name} was removed after this token was created");
         return Err(precondition(Precondition::InvalidToken, message));
     }
     // Otherwise a token that is not bound to a node could be used to take over any node.

@@ -88,6 +88,8 @@ fn hosts_and_ports_have_one_owner_unless_shared() {
         ("shop_web route=/login", "which service bank_web uses"),
         ("shop_web route=any.example/ listen=8001", "the owner of that port"),
         ("shop_web route=shop.example/ listen=22", "below 1024"),
+        ("shop_web port=80", "add a route with a host"),
+        ("shop_web port=22 priority=99", "skein user add\nanna may not use port 22/tcp"),
         ("shop_web port=22", "below 1024"),
         ("shop_web port=8000", "belongs to the stack bank"),
         (&dynamic, "which service bank_web uses"),
