@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
 use skein_output::{
     text,
-    volume::{replica, short_id},
+    volume::short_id,
 };
 use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
 
@@ -135,7 +135,7 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
             Some(RestoreNews::Backup(backup)) => {
                 let at =
                     text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
-                let name = replica(&backup);
+                let name = args.into.as_deref().unwrap_or(target);
                 app.terminal
                     .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
             }
