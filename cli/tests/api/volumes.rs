@@ -251,7 +251,7 @@ async fn a_restore_takes_a_time_or_an_id() {
     let ended = skein(&[&a], "volume restore db.1 --cancel").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 will use its volumes as they are\n"));
     let keys: Vec<String> = world.lock().unwrap().calls.iter().map(|call| call.key.clone()).collect();
-    assert_eq!(keys, ["db.1 n3 Some(1769860800) ", "db.1  None 4f1c", "db.1"]);
+    assert_eq!(keys, ["db.1 n3 Some(1769860800) ", "db.1  None 4f1c", "db.1", "db"]);
 }
 
 #[tokio::test]

@@ -36,6 +36,8 @@ pub use self::restore::{sharers, target_volumes};
 
 /// How often a step is sent to an agent whose connection is lost each time.
 const ATTEMPTS: u32 = 3;
+/// How long a restore waits for the node on which it is replacing volumes.
+const REBOOT: Duration = Duration::from_mins(10);
 /// Maximum length of a message in the Raft log.
 const MAX_MESSAGE: usize = 1024;
 
@@ -186,8 +188,13 @@ impl VolumePlanner {
         if task.work.replica().is_some_and(is_removed) {
             return Some("its service was removed".to_owned());
         }
-        if liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
-            return Some(format!("{} is down", self.state.node_name(task.node)));
+        // Failing now would leave the replica stopped, whereas a retry after the boot completes the restore.
+        let home = task.work.replica().and_then(|(service, slot)| self.state.data_node(service, slot));
+        let awaits_boot = task.step == TaskStep::Writing
+            && home == Some(task.node)
+            && self.state.node(task.node).is_some_and(|node| self.now < node.liveness_at + REBOOT);
+        if !awaits_boot && liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
+            return Some(format!("{} went down", self.state.node_name(task.node)));
         }
         let VolumeWork::Restore(restore) = &task.work else { return None };
         let back = restore

@@ -119,7 +119,8 @@ fn check_no_local_volumes(state: &ClusterState, node: &Node) -> Result<(), CallE
     let (name, list) = (&node.description.name, volume::list(&volumes));
     let message = format!(
         "node {name} has the only copy of these local volumes: {list}; restart its agent to keep them, or \
-         run skein node rm {name} --force to abandon them"
+         run skein node rm {name} --force to abandon them. If they have backups, first run skein volume \
+         restore --node {name}"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }

@@ -274,8 +274,16 @@ fn volumes(
             state.service(*service).map(|service| state.slot_name(service, *slot))
         });
         let last = users.iter().map(|(service, slot)| state.backups_of(*service, *slot).last).min().flatten();
+        // This distinguishes the data of a removed service from its stale copies.
+        let retained =
+            state.retained_volumes_on(node).find(|one| users.is_empty() && one.volume == volume.name);
+        let removed = retained.map(|one| match one.slot {
+            0 => format!("{}.{node_name}", one.service),
+            slot => format!("{}.{slot}", one.service),
+        });
+        let last = last.or(retained.and_then(|one| one.last));
         v1::Volume {
-            replicas: replicas.collect(),
+            replicas: replicas.chain(removed).collect(),
             last_backup_at: last.map(timestamp_to_wire),
             name: volume.name,
             node: node_name.to_owned(),

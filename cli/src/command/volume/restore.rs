@@ -4,10 +4,7 @@ use std::{collections::BTreeSet, time::SystemTime};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
-use skein_output::{
-    text,
-    volume::short_id,
-};
+use skein_output::{text, volume::short_id};
 use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
 
 use super::{ProgressMeter, ended_early};
@@ -69,6 +66,8 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
     let target = args.replica.as_deref().unwrap_or_default();
     if args.cancel {
         app.api.release_volumes(target).await?;
+        super::warn_of_unrestored(app, &[target.rsplit_once('.').map_or(target, |(service, _)| service)])
+            .await;
         return app.report(&format!("{target} will use its volumes as they are\n"));
     }
     if [&args.node, &args.from, &args.from_cluster, &args.into, &args.path, &args.volume]

@@ -92,8 +92,10 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     let name = state.slot_name(state.service(service)?, slot);
     let flag =
         if latest.is_local(state) { String::new() } else { format!(" --from-cluster {}", latest.cluster) };
+    let flag =
+        if latest.volumes.len() > 1 { format!("{flag} (--volume NAME restores only one)") } else { flag };
     Some(format!(
-        "{name} has new volumes, but a backup of its earlier data from {} exists. It is not backed up until you \
+        "{name} has a new volume, but a backup of its earlier data from {} exists. It is not backed up until you \
          restore that with skein volume restore {name}{flag}, or keep the new data with skein volume backup {name} \
          --fresh-start",
         latest.created_at

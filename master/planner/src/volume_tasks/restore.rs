@@ -91,10 +91,13 @@ impl VolumePlanner {
         let mut replicas: Vec<_> = stopped.map(|(service, slot, _)| (service, slot)).collect();
         replicas.extend(Some(replica).filter(|_| known.stopped_for.is_none()));
         let effects = replicas.into_iter().flat_map(|(service, slot)| {
-            [
-                VolumeEffect::RestoreDismissed { service, slot },
-                change((service, slot), VolumeChange::Release { home: None }),
-            ]
+            let dismiss = VolumeEffect::RestoreDismissed { service, slot };
+            let release = change((service, slot), VolumeChange::Release { home: None });
+            // A failed load can leave an empty database, which counts as new if it is dismissed while it lacks data.
+            // Volumes hold either their previous data or the backup.
+            let is_dump =
+                self.policy(service).is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
+            if is_dump { [dismiss, release] } else { [release, dismiss] }
         });
         Ok(self.record(effects.collect()))
     }

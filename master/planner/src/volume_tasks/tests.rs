@@ -177,6 +177,23 @@ fn a_restore_never_overwrites_another_replica() {
 }
 
 #[test]
+fn a_restore_in_place_waits_for_a_reboot_and_keeps_the_link_to_its_backups() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(with_volumes("db", &["data"]));
+    let home = leader.runs_on(db).unwrap();
+    leader.restore(db, home).unwrap();
+    leader.complete(TaskStep::Writing);
+    leader.restore(db, home).unwrap();
+    leader.0.judge(home, Liveness::Down);
+    assert_eq!(leader.settle(), ["restore writing"]);
+    leader.0.pass(REBOOT);
+    assert!(leader.settle().is_empty() && leader.0.state.lacks_data(db, SLOT));
+    let accepted = leader.planner().accept_data((db, SLOT)).unwrap();
+    leader.0.accept(CommandKind::VolumeTask(accepted.update));
+    assert_eq!(leader.0.state.backups_of(db, SLOT).last, Some(EPOCH));
+}
+
+#[test]
 fn backups_are_verified_daily() {
     let mut leader = Leader::new();
     let db = leader.deploy(with_volumes("db", &["data"]));

@@ -157,7 +157,12 @@ async fn select(
         });
     };
     let mut backup = snapshot(wire);
-    backup.volumes.retain(|name| request.volume.is_empty() || *name == request.volume);
+    let wanted = if wire.volumes.contains(&request.volume) {
+        request.volume.clone()
+    } else {
+        format!("{}_{}", wire.stack, request.volume)
+    };
+    backup.volumes.retain(|name| request.volume.is_empty() || *name == wanted);
     let needs_one = [&request.volume, &request.path, &request.new_volume].iter().any(|text| !text.is_empty());
     if wire.volumes.is_empty() && (needs_one || replica.is_none()) {
         return Err(VolumeError::Rejected(format!(

@@ -55,6 +55,11 @@ impl ClusterState {
         self.level >= FeatureLevel::THIRD
     }
 
+    /// The volumes with current data on this node whose services do not exist.
+    pub fn retained_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
+        self.retained_volumes.iter().filter(move |record| record.home == Some(node))
+    }
+
     /// The names of all local volumes of a slot. Placeholders refer to its node, or to any node if it has none.
     #[must_use]
     pub fn volume_names(&self, service: &Service, slot: Slot) -> Vec<String> {
