@@ -117,3 +117,9 @@ async fn exec_terminates_on_request_and_with_its_container() {
     assert_eq!(end(&sandbox, killed).await.2, 137);
     wait_for("the container's end", || async { sandbox.view(&id).await.map(|_| ()) }).await;
 }
+
+#[tokio::test]
+async fn command_that_the_engine_has_forgotten_is_not_running() {
+    let sandbox = Sandbox::new().await;
+    assert!(!sandbox.runtime.exec_runs(&"0".repeat(64)).await.expect("its state"));
+}

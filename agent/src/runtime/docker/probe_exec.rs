@@ -58,7 +58,7 @@ pub(super) async fn run(connection: &EngineConnection, exec: &str) -> Result<Exe
 pub(super) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bool, RuntimeError> {
     match inspect(connection, exec).await {
         Ok(state) => Ok(state.running.unwrap_or_default()),
-        // The container is gone, and so is the command.
+        // The engine forgets a command soon after it exits, when its container is removed, and when it restarts.
         Err(RuntimeError::NotFound(_)) => Ok(false),
         Err(error) => Err(error),
     }
@@ -67,5 +67,5 @@ pub(super) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bo
 async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecInspectResponse, RuntimeError> {
     let limit = connection.limits.read;
     let answer = connection.call(limit, |docker| async move { docker.inspect_exec(exec).await }).await;
-    answer.map_err(|error| error.on_change(exec))
+    answer.map_err(|error| if error.is(404) { error.on_read(exec) } else { error.on_change(exec) })
 }
