@@ -23,6 +23,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 const SOCKET: &str = "unix:/";
 /// The part of the TLS library's message that indicates that the certificate was signed by another cluster.
 const OTHER_CLUSTER: &str = "UnknownIssuer";
+pub const OTHER_CLUSTER_REASON: &str =
+    "this master belongs to a different cluster from the one you logged in to";
 
 /// A connection whose calls carry the user's token.
 pub type Connection = InterceptedService<Channel, BearerInterceptor>;
@@ -129,7 +131,7 @@ pub async fn expects_encryption(address: &str) -> bool {
 /// Translates a message from the TLS library into an explanation for the user.
 fn explained(reason: String) -> String {
     if reason.contains(OTHER_CLUSTER) {
-        "this master belongs to a different cluster from the one you logged in to".to_owned()
+        OTHER_CLUSTER_REASON.to_owned()
     } else if reason.contains("corrupt message") {
         "this master does not use TLS, but you logged in to a cluster that does".to_owned()
     } else {

@@ -254,6 +254,21 @@ async fn a_master_is_not_removed_when_the_others_have_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_one_of_two_concurrent_joins_gets_a_name() {
+    let mut cluster = StoreTestCluster::start(1).await;
+    let leader = cluster.leader().await;
+    let (first, second) = (cluster.add_waiting().await, cluster.add_waiting().await);
+    let mut twin = cluster.member(second);
+    twin.name = cluster.name(first);
+    let store = cluster.store(leader);
+    let (added, rejected) = tokio::join!(store.add_master(cluster.member(first)), store.add_master(twin));
+    added.unwrap();
+    let rejected = rejected.unwrap_err().to_string();
+    assert!(rejected.contains("another name"), "{rejected}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conflicting_member_addresses_are_rejected() {
     let cluster = StoreTestCluster::start(3).await;
     cluster.leader().await;

@@ -128,6 +128,9 @@ async fn machine() -> Vec<CheckResult> {
     }
     if roles.node {
         results.push(name_check::check(&host).await);
+    } else {
+        let remedy = "unless it is a dedicated master, repeat skein init or skein join";
+        results.push(Skipped.of("units", "this machine has no agent and runs no containers", remedy));
     }
     results
 }
@@ -157,8 +160,9 @@ async fn masters(status: &GetStatusResponse) -> Vec<CheckResult> {
     let mut results = vec![if status.leader.is_empty() {
         Failed.of(
             "masters",
-            "there is no leader",
-            "start a majority of the masters, and allow port 7071 between them",
+            format!("{} does not know of a leader", status.name),
+            "start a majority of the masters, and allow port 7071 in both directions; if the others have \
+             removed this master, run skein leave --force on it",
         )
     } else {
         Warning.when(voters < 3).of("masters", summary, "run three masters: skein cluster join-token master")

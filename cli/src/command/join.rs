@@ -16,7 +16,7 @@ use tonic::Code;
 
 use crate::{
     api::ApiClient,
-    connection::ClientCredentials,
+    connection::{ClientCredentials, OTHER_CLUSTER_REASON},
     failure::Failure,
     host::{
         address,
@@ -137,13 +137,21 @@ fn parse(text: &str) -> Result<(TokenText, Digest, Vec<String>), Failure> {
 /// Replaces the usual advice, which is about logins and contexts.
 fn explain(failure: Failure) -> Failure {
     match failure {
-        Failure::Refused(rejection) if rejection.reason == "INVALID_TOKEN" => {
-            Failure::Failed(format!("the token has expired, was revoked, or has no uses left\n{NEW_TOKEN}"))
-        }
+        Failure::Refused(rejection) if rejection.reason == "INVALID_TOKEN" => Failure::Failed(format!(
+            "the token has expired, was revoked, has no uses left, or is older than this node's \
+             removal\n{NEW_TOKEN}"
+        )),
         Failure::Refused(rejection) => Failure::Failed(format!(
             "the masters cannot check the token: {}\nnext: make sure that they run version 0.3 or later",
             rejection.message
         )),
+        Failure::Unreachable(attempts)
+            if attempts.iter().any(|attempt| attempt.reason == OTHER_CLUSTER_REASON) =>
+        {
+            Failure::Failed(format!(
+                "the address after @ is not an API port of the token's cluster\n{NEW_TOKEN}"
+            ))
+        }
         Failure::Unreachable(attempts) => Failure::JoinUnreachable(attempts),
         other => other,
     }
@@ -157,6 +165,13 @@ async fn check_name(
     let (name, master) = (&offer.name, setup.master_name(host));
     if setup.args.name.as_ref().is_some_and(|given| given != name) {
         return Err(format!("this token is only for the node {name}\nnext: omit --name"));
+    }
+    let has_joined = host.has_master() && host.master.settings.get("join").is_none();
+    let is_listed = host.master.settings.get("name").is_some_and(|name| offer.masters.contains_key(name));
+    if setup.roles.master && has_joined && !is_listed {
+        return Err("this machine's master was removed from the cluster\n\
+             next: run skein leave --force, then repeat this command"
+            .to_owned());
     }
     for (other, at) in offer.masters.iter().filter(|_| !host.has_master()) {
         let flag = match (other == master, address::is_local(address::host_of(at))) {

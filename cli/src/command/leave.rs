@@ -108,13 +108,22 @@ async fn own_node(app: &App, host: &Installation) -> Option<Node> {
 }
 
 async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node>) -> Result<(), String> {
+    if host.has_node()
+        && let Err(error) = DockerEndpoint::of(&host.agent.settings).get("/_ping").await
+    {
+        return Err(format!(
+            "{error}\nnext: start Docker so that the containers can be removed, or use --force"
+        ));
+    }
     match (standing, node, host.node_id()) {
         (MasterStanding::Last, ..) => Err("this is the only master, so leaving dissolves the cluster\n\
              next: join another master first, or run skein leave --force"
             .to_owned()),
-        (MasterStanding::Unknown, ..) => Err("this master is stopped or has no quorum\n\
-             next: skein doctor, or skein leave --force"
-            .to_owned()),
+        (MasterStanding::Unknown, ..) => {
+            Err("this master is stopped, has no quorum, or was already removed\n\
+             next: check skein cluster status on another master, or run skein leave --force"
+                .to_owned())
+        }
         (_, Some(node), _) if !node.local_volumes.is_empty() => {
             let volumes: Vec<_> = node.local_volumes.iter().map(|volume| volume.name.as_str()).collect();
             Err(format!(
@@ -161,7 +170,7 @@ async fn leave_as_node(
     if !is_removed && host.has_node() && standing != MasterStanding::Last {
         let name = host.agent.settings.get("name").unwrap_or(&id);
         app.terminal.print_stderr(&format!(
-            "if the cluster lists {name} as down afterward, run this on a master: skein node rm {name}"
+            "if {name} is listed as down after 10 seconds, run this on a master: skein node rm {name}"
         ));
     }
     let data_dir = host.agent.data_dir().display().to_string();

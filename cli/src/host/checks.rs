@@ -49,7 +49,7 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
             Err(error) => results.push(Failed.of(
                 "docker",
                 error,
-                "install Docker, then run systemctl enable --now docker",
+                "run systemctl enable --now docker, or install Docker if it is missing",
             )),
         }
     }
@@ -118,13 +118,14 @@ fn open_files(unit: &PackagedUnit) -> Option<CheckResult> {
         .lines()
         .find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().next()?.parse().ok());
     let limit: u64 = actual.or_else(|| unit.property("LimitNOFILE").parse().ok())?;
+    let verb = if actual.is_some() { "can open" } else { "is configured to open" };
     let remedy = format!(
         "set LimitNOFILE=1048576 with systemctl edit {}; in a container, raise the container's limit",
         unit.name
     );
     Some(Warning.when(limit < MIN_OPEN_FILES).of(
         "open-files",
-        format!("{} can open {limit} files", unit.name),
+        format!("{} {verb} {limit} files", unit.name),
         remedy,
     ))
 }

@@ -34,6 +34,11 @@ pub fn execute(program: &str, arguments: &[&str]) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+/// Makes enabling or disabling a unit survive a power loss. A customized unit may have its link elsewhere.
+fn sync_unit_links() {
+    let _ = File::open("/etc/systemd/system/multi-user.target.wants").and_then(|links| links.sync_all());
+}
+
 pub struct Installation {
     pub master: PackagedUnit,
     pub agent: PackagedUnit,
@@ -157,11 +162,12 @@ impl PackagedUnit {
     pub fn start(&mut self) -> Result<(), Failure> {
         let verb = if self.save()? { "restart" } else { "start" };
         execute("systemctl", &["enable", &self.name])?;
+        sync_unit_links();
         execute("systemctl", &[verb, &self.name]).map(drop).map_err(|_| self.failure("did not start"))
     }
 
     pub fn stop(&self) -> Result<(), Failure> {
-        execute("systemctl", &["disable", "--now", &self.name]).map(drop)
+        execute("systemctl", &["disable", "--now", &self.name]).map(|_| sync_unit_links())
     }
 
     /// The daemon's status line while it runs, or else its last log line.

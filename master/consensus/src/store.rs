@@ -188,6 +188,8 @@ pub(crate) struct StoreInner {
     batches: batch_proposals::ProposalQueue,
     /// Held while this master changes the membership.
     membership: tokio::sync::Mutex<()>,
+    /// Held from checking a new master until it is a learner, so that only one machine can claim a name.
+    adding: tokio::sync::Mutex<()>,
     /// Names of the masters whose states had diverged at this leader's last comparison.
     differing: Mutex<BTreeSet<String>>,
     stop: CancellationToken,
@@ -322,6 +324,7 @@ impl Store {
             timing: options.timing,
             proposals: Semaphore::new(PROPOSALS_IN_FLIGHT),
             batches,
+            adding: tokio::sync::Mutex::default(),
             membership: tokio::sync::Mutex::new(()),
             differing: Mutex::default(),
             stop,

@@ -82,6 +82,9 @@ impl JoinService for Api {
             }
             _ => return Err(CallError::from(AccessError::InvalidToken).into()),
         }
+        if valid.is_some_and(|token| token.join.removed_names.contains(&response.name)) {
+            return Err(CallError::from(AccessError::InvalidToken).into());
+        }
         if let Some(node) = state.node_by_name(&response.name) {
             (response.node_id, response.node_address) =
                 (node.id.to_string(), node.description.address.clone());

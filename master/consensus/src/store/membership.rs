@@ -176,6 +176,7 @@ impl StoreInner {
 
     async fn add(&self, master: MemberNode) -> Result<(), MembershipError> {
         let id = member_id(&master.name);
+        let adding = self.adding.lock().await;
         let members = self.members();
         check_new(&members, id, &master)?;
         if let Some(known) = members.get_node(&id)
@@ -192,6 +193,11 @@ impl StoreInner {
                 // It may have been a member before, with other data.
                 peer.reset_progress();
                 self.change_membership(ChangeMembers::AddNodes(node), false).await?;
+                // The next caller reads the members from the metrics, which are published asynchronously.
+                let is_listed = |metrics: &openraft::RaftMetrics<TypeConfig>| {
+                    metrics.membership_config.get_node(&id).is_some()
+                };
+                let _ = self.raft.wait(Some(LEADER_PATIENCE)).metrics(is_listed, "a new learner").await;
             }
             // A master announces its own addresses (`leadership::announce`).
             Some(known) if *known != master => {
@@ -199,6 +205,7 @@ impl StoreInner {
             }
             Some(_) => {}
         }
+        drop(adding);
         if members.voter_ids().any(|voter| voter == id) {
             return Ok(());
         }
