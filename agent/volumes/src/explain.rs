@@ -16,6 +16,12 @@ pub(crate) fn explain(location: &str, error: &RusticError) -> String {
             "wrong password for repository {location}: use the password that it was created with"
         );
     }
+    if is_corrupt(error) {
+        return format!(
+            "repository {location} contains corrupt data: run `skein volume verify` to find it, \
+            or choose another backup from `skein volume backups`"
+        );
+    }
     match io_cause(error) {
         Some(cause) => format!("repository {location}: {}", advice(cause)),
         None => {
@@ -29,6 +35,12 @@ pub(crate) fn explain(location: &str, error: &RusticError) -> String {
 pub(crate) fn io_cause(error: &RusticError) -> Option<&io::Error> {
     let mut causes = iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
     causes.find_map(|cause| cause.downcast_ref())
+}
+
+/// Whether a blob failed authentication. rustic wraps that error, which has the code C001, in one that locates the blob.
+pub(crate) fn is_corrupt(error: &RusticError) -> bool {
+    iter::successors(error.source(), |error| (*error).source())
+        .any(|cause| cause.downcast_ref::<Box<RusticError>>().is_some_and(|cause| cause.is_code("C001")))
 }
 
 pub(crate) fn is_not_found(error: &RusticError) -> bool {

@@ -24,7 +24,7 @@ use rustic_core::{
 };
 
 use crate::{
-    file_metadata, index::Indexed, problems::BackupErrors, progress::ProgressReporter,
+    explain::is_corrupt, file_metadata, index::Indexed, problems::BackupErrors, progress::ProgressReporter,
     repository::RepositoryOpener,
 };
 
@@ -92,7 +92,7 @@ fn write(repository: &Indexed, access: &RepositoryOpener, path: &Path, file: &No
     let mut content = ProgressWriter { writer: SparseFileWriter { file: new, end: 0 }, progress };
     repository.dump(file, &mut content).map_err(|error| {
         // The cause is either the repository or this machine's disk.
-        failed(path, error.display_log())
+        failed(path, if is_corrupt(&error) { access.explain(&error) } else { error.display_log() })
     })?;
     let SparseFileWriter { file: written, end } = content.writer;
     written

@@ -97,7 +97,8 @@ pub(crate) fn report(location: &str, damage: &Damage) -> String {
         reasons.push(format!("and {} more", damage.len() - NAMED_BACKUPS));
     }
     format!(
-        "repository {location} is damaged: {}; run `skein volume backup SERVICE` to store the current data again",
+        "repository {location} is damaged: {}; run `skein volume backup SERVICE` to store the current data \
+        again, then delete any backup that is still listed with `restic forget ID`",
         reasons.join(", ")
     )
 }

@@ -75,12 +75,14 @@ fn a_backup_fails_if_it_loses_data_before_it_is_saved() {
 #[test]
 fn verification_names_a_corrupt_pack() {
     let site = RepositoryFixture::with_photo();
-    site.save();
+    let saved = site.save();
     let pack = site.largest_pack();
     File::options().write(true).open(&pack).unwrap().write_all_at(b"corrupt", 500).unwrap();
     let reason = site.verify().unwrap_err();
     let file = pack.strip_prefix(site.repository()).unwrap().display();
     assert!(reason.contains(&format!("needs the corrupt file {file}")), "{reason}");
+    let reason = site.restore(&saved, "restored").unwrap_err();
+    assert!(reason.contains("contains corrupt data") && !reason.contains('\n'), "{reason}");
 }
 
 #[test]
