@@ -163,6 +163,9 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         VolumeSubcommand::Tasks(_) => app.print_list(&app.api.volume_tasks().await?),
         VolumeSubcommand::Cancel(args) => {
             let task = app.api.cancel_volume_task(&args.id).await?;
+            if !task.message.is_empty() {
+                app.terminal.note(&task.message);
+            }
             let already = if task.state == "canceled" { "" } else { "has already " };
             app.print_done(&task, &format!("{} of {} {already}{}", task.kind, task.target, task.state))
         }

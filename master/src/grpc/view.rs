@@ -170,11 +170,21 @@ fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
     v1::Readiness { state: standing.into(), reason, message }
 }
 
+/// Why a running instance receives no traffic although it may be ready.
+fn missing_data(state: &ClusterState, instance: &Instance) -> Option<&'static str> {
+    let is_cut_off =
+        instance.is_live() && instance.is_ready() && state.lacks_data(instance.service, instance.slot);
+    is_cut_off.then_some("no traffic until skein volume restore succeeds, or is run with --cancel")
+}
+
 /// Explains why an instance is not in its desired state; `None` if no reason is known.
 fn complaint_of<'a>(state: &ClusterState, instance: &'a Instance) -> Option<&'a str> {
     let observed = &instance.observed;
     if instance.is_live() && state.is_out_of_reach(instance) {
         return Some("its node is down");
+    }
+    if let Some(text) = missing_data(state, instance) {
+        return Some(text);
     }
     let text = match observed.progress.phase {
         InstancePhase::Pending => &instance.explanation,
@@ -213,7 +223,8 @@ pub fn instance(state: &ClusterState, instance: &Instance) -> v1::Instance {
         observed: Some(observed),
         endpoints: endpoints(state, instance),
         lost: state.is_out_of_reach(instance),
-        explanation: instance.explanation.clone(),
+        explanation: missing_data(state, instance)
+            .map_or_else(|| instance.explanation.clone(), str::to_owned),
         created_at: Some(timestamp_to_wire(instance.created_at)),
         created_revision: instance.created_revision.0,
         modified_revision: instance.modified_revision.0,

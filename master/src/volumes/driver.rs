@@ -261,12 +261,12 @@ fn log_outcome(task: &VolumeTask, node: &str) {
     let (replica, error) = (&task.target, &task.problem);
     match (task.step, &task.work) {
         (TaskStep::Succeeded, VolumeWork::Backup { .. }) => {
-            tracing::info!(replica, node, "volumes backed up")
+            tracing::info!(replica, node, "volumes backed up");
         }
         // Only users start these, and they receive the error.
         (_, VolumeWork::Copy(_) | VolumeWork::Extract { .. }) => {}
         (TaskStep::Failed, work) => {
-            tracing::warn!(subject = replica, task = work.name(), error, "a volume task failed")
+            tracing::warn!(subject = replica, task = work.name(), error, "a volume task failed");
         }
         _ => {}
     }

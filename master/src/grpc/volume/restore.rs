@@ -74,8 +74,14 @@ pub(super) async fn restore(
         let response = |news| v1::RestoreVolumeBackupResponse { news: Some(news) };
         caller.result(Ok(response(News::Backup(wire))));
         let done = volumes
-            .execute(work, node.id, |_, progress| caller.progress(response(News::Progress(progress))))
+            .execute(work.clone(), node.id, |_, progress| caller.progress(response(News::Progress(progress))))
             .await;
+        let done = done.map_err(|mut error| {
+            if let VolumeError::Failed { reason, .. } | VolumeError::Rejected(reason) = &mut error {
+                reason.push_str(super::tasks::consequence(&volumes.planner(), &work));
+            }
+            error
+        });
         caller.result(done.and_then(|done| done.of(last)).map(|written| {
             let (state, node) = (volumes.planner().state, node.description.name.clone());
             let notes = others.iter().map(|other| match state.stopped_for(other.service.id, other.slot) {

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use skein_master_planner::volume_tasks::VolumePlanner;
-use skein_master_state::volume_tasks::{TaskStep, VolumeTask};
+use skein_master_state::volume_tasks::{TaskStep, VolumeTask, VolumeWork};
 use skein_proto::{convert::timestamp_to_wire, v1};
 
 use super::{replica::deployer, required};
@@ -55,6 +55,9 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
         step if step.needs_agent() && !planner.agents.contains_key(&task.node) => {
             format!("waiting for {node} to connect")
         }
+        TaskStep::Failed | TaskStep::Canceled => {
+            format!("{}{}", task.problem, consequence(planner, &task.work))
+        }
         _ => task.problem.clone(),
     };
     v1::VolumeTaskStatus {
@@ -68,5 +71,15 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
         finished_at: (!task.is_active()).then_some(time),
         progress: volumes.progress(task.id),
         message,
+    }
+}
+
+/// The end of the error message of a restore that has left its replica out of service.
+pub(super) fn consequence(planner: &VolumePlanner, work: &VolumeWork) -> &'static str {
+    match work {
+        VolumeWork::Restore(one) if planner.state.backups_of(one.service, one.slot).incomplete => {
+            "; the replica is out of service until you run skein volume restore again, or add --cancel"
+        }
+        _ => "",
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> Apply
 
 fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<(), Rejection> {
     match effect {
-        VolumeEffect::Replica(command) => drop(volume_backups::apply(step, command)?),
+        VolumeEffect::Replica(command) => _ = volume_backups::apply(step, command)?,
         VolumeEffect::RestoreAborted { service, slot, reason } => {
             let Some(service) = step.state.service(*service).cloned() else { return Ok(()) };
             let name = step.state.slot_name(&service, *slot);
