@@ -72,6 +72,9 @@ pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
         (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => {
             Err(Failure::Usage("copying between containers is not supported".to_owned()))
         }
+        (_, CopyLocation::Container { target, path: "" }) => {
+            Err(Failure::Usage(format!("a path is missing after the colon, as in {target}:/srv")))
+        }
         (CopyLocation::Container { target, path }, to) => {
             let source = CopySource::new(path)?;
             let to = match to {
@@ -89,8 +92,8 @@ pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
                 CopyLocation::Local(from) => Some(from),
                 CopyLocation::Standard | CopyLocation::Container { .. } => None,
             };
-            let copied = upload(app, from, target, path).await?;
-            app.terminal.note(&copied_to(copied, &args.destination));
+            let (copied, instance) = upload(app, from, target, path).await?;
+            app.terminal.note(&copied_to(copied, &format!("{instance}:{path}")));
             Ok(())
         }
         _ => Err(Failure::Usage(
@@ -140,8 +143,8 @@ async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBu
     }
 }
 
-/// Copies `from`, or the archive on standard input. Returns the size of the files.
-async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Result<u64, Failure> {
+/// Copies `from`, or the archive on standard input. Returns the size of the files, and the instance that has them.
+async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Result<(u64, String), Failure> {
     let source = from.map(CopySource::new).transpose()?;
     let source = match source {
         Some(source) => {
@@ -152,6 +155,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
         None => None,
     };
     let stream = ContainerStream::open(app, target, ConnectTo::WritePath(path.to_owned())).await?;
+    let instance = stream.started.instance_name.clone();
     let found = stream.started.path.clone().unwrap_or_default();
     let name = match &source {
         Some((from, is_content, is_folder)) => {
@@ -175,7 +179,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::Failed(error.to_string()))
         }
-        (carried, packed) => carried.map(|()| packed.unwrap_or_default()),
+        (carried, packed) => carried.map(|()| (packed.unwrap_or_default(), instance)),
     }
 }
 

@@ -22,7 +22,7 @@ async fn cp_copies_a_directory_to_and_from_a_container() {
     fs::create_dir_all(folder.path().join("site/css")).unwrap();
     fs::write(folder.path().join("site/css/a.css"), "x".repeat(300_000)).unwrap();
     let copy = async |line| skein_in(folder.path(), &[&a], line, std::future::pending()).await;
-    let ended = copy("cp site web.1:/srv").await;
+    let ended = copy("cp site web:/srv").await;
     let said = "Successfully copied 292K to web.1:/srv\n";
     assert_eq!((ended.code, ended.out.as_str(), ended.err.as_str()), (0, "", said));
     let ended = copy("cp web.1:/srv out").await;

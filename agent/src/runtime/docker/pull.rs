@@ -94,7 +94,7 @@ pub(super) async fn pull(
                 });
             }
             Err(_) if layers.wait_for_others() || !progress.is_older_than(idle) => {
-                deadline = Instant::now() + idle
+                deadline = Instant::now() + idle;
             }
             Err(_) => {
                 let reason = format!("no progress for {idle:?}");

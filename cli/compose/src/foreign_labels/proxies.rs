@@ -78,7 +78,7 @@ pub(super) fn of_traefik(labels: &Labels) -> LabelRoutes {
         match key.split('.').collect::<Vec<_>>().as_slice() {
             ["http", "routers", router, "rule"] => match traefik_rule::parse(value) {
                 Some(requests) => {
-                    found.routes.extend(requests.into_iter().map(|one| (one, port_of(&lower, router))))
+                    found.routes.extend(requests.into_iter().map(|one| (one, port_of(&lower, router))));
                 }
                 None => found.restrictions.push(label.clone()),
             },

@@ -66,7 +66,12 @@ impl FakeMasterServer {
         tokio::spawn(async move {
             let say = async |message| sender.send(Ok(v1::ExecResponse { message: Some(message) })).await;
             let folder = v1::ContainerPath { exists: true, is_folder: true, name: String::new() };
-            say(Said::Started(v1::ExecStarted { path: Some(folder), ..Default::default() })).await?;
+            say(Said::Started(v1::ExecStarted {
+                path: Some(folder),
+                instance_name: "web.1".to_owned(),
+                ..Default::default()
+            }))
+            .await?;
             for piece in kept.chunks(1000) {
                 say(Said::Stdout(piece.to_vec().into())).await?;
             }
