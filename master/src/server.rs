@@ -321,18 +321,11 @@ impl BoundMaster {
         if let Some(address) = self.config.metrics_address {
             tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop_servers.clone()));
         }
-        let limits = &self.config.limits;
-        let watches = WatchSpawner::new(
-            store.clone(),
-            limits.watches,
-            limits.watch_patience,
-            tracker.clone(),
-            stop_servers.clone(),
-        );
+        let watches = self.watch_spawner(&store, &tracker, &stop_servers);
         let api =
             Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups, credentials));
         let (health, health_service) = tonic_health::server::health_reporter();
-        let routes = api_routes(&Arc::new(api), limits, health_service);
+        let routes = api_routes(&Arc::new(api), &self.config.limits, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = ServerContext {
             routes,
@@ -368,6 +361,11 @@ impl BoundMaster {
             stop_servers,
             stop_cluster,
         })
+    }
+
+    fn watch_spawner(&self, store: &Store, tracker: &TaskTracker, stop: &CancellationToken) -> WatchSpawner {
+        let limits = &self.config.limits;
+        WatchSpawner::new(store.clone(), limits.watches, limits.watch_patience, tracker.clone(), stop.clone())
     }
 
     fn role_keeper(

@@ -94,7 +94,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
     for PortSpec { publish, protocol, container_port: _ } in ports {
         match publish {
             PortPublishing::Host { port } => {
-                found.add(Privilege::HostNetwork, format!("host port {port}/{protocol}"), Extent::Described)
+                found.add(Privilege::HostNetwork, format!("host port {port}/{protocol}"), Extent::Described);
             }
             PortPublishing::Ingress { port: _ } => {}
         }
