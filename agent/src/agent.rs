@@ -351,10 +351,9 @@ fn spawn_components(
     }
     let (masters, description) = (config.masters.clone(), description(config));
     let session = SessionConfig { masters, node, incarnation, description };
-    let engine = spawn_engine_monitor(Arc::clone(&runtime), &tracker, &stop, &span);
     let parts = SessionComponents {
         worker: handle.clone(),
-        engine,
+        engine: spawn_engine_monitor(Arc::clone(&runtime), &tracker, &stop, &span),
         checks,
         usage,
         heard: None,

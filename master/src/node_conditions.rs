@@ -119,13 +119,8 @@ impl NodeConditions {
             if address == "localhost" || address.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
                 let message =
                     format!("advertises the loopback address {address}, which other nodes cannot reach");
-                add(
-                    node,
-                    "Unreachable",
-                    true,
-                    message,
-                    "change the node's advertise-address; see docs/nodes.md",
-                );
+                let remedy = "change the node's advertise-address; see docs/nodes.md";
+                add(node, "Unreachable", true, message, remedy);
             } else {
                 let remedy = format!("check that {address} is the node's address, and {OPEN_PORTS}");
                 add(
@@ -146,33 +141,18 @@ impl NodeConditions {
             if !latest.name_server_error.is_empty() {
                 let message =
                     format!("containers cannot resolve service names: {}", latest.name_server_error);
-                add(
-                    node,
-                    "NameServerDown",
-                    true,
-                    message,
-                    "free port 53 on Docker's bridge, or set the agent's dns-address",
-                );
+                let remedy = "free port 53 on Docker's bridge, or set the agent's dns-address";
+                add(node, "NameServerDown", true, message, remedy);
             }
             if latest.skew > MAX_SKEW {
                 let message = format!("its clock differs from the cluster's by {} s", latest.skew.as_secs());
-                add(
-                    node,
-                    "ClockSkew",
-                    false,
-                    message,
-                    "run timedatectl set-ntp true on the node and the masters",
-                );
+                let remedy = "run timedatectl set-ntp true on the node and the masters";
+                add(node, "ClockSkew", false, message, remedy);
             }
             if latest.duplicate_seen.is_some_and(|seen| seen.elapsed() < DUPLICATE_SHOWN_FOR) {
                 let message = "a second machine with a copy of its data directory was rejected".to_owned();
-                add(
-                    node,
-                    "Duplicate",
-                    false,
-                    message,
-                    "on the copy, run skein leave --force, then skein join",
-                );
+                let remedy = "on the copy, run skein leave --force, then skein join";
+                add(node, "Duplicate", false, message, remedy);
             }
         }
         conditions.sort_by(|a, b| a.node_id.cmp(&b.node_id));
