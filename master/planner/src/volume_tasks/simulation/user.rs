@@ -53,7 +53,7 @@ impl Simulation {
             0 | 1 => self.restore(node)?,
             2 | 3 => self.restore(home)?,
             choice @ 4..=6 => {
-                self.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start: choice == 4 }, home)?
+                self.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start: choice == 4 }, home)?;
             }
             7 => {
                 let (volume, new_volume, snapshot) = ("data".to_owned(), "copy".to_owned(), String::new());
