@@ -64,7 +64,7 @@ impl SentAssignments {
                     if self.desired.insert(id, (one.desired, one.fenced))
                         != Some((one.desired, one.fenced)) =>
                 {
-                    upserts.push(one)
+                    upserts.push(one);
                 }
                 None if self.desired.remove(&id).is_some() => removals.push(id),
                 Some(_) | None => {}
@@ -130,7 +130,7 @@ pub fn affected_instances<'a>(
     for change in changes {
         match change {
             StateChange::Instance { instance, deleted } if *deleted || !is_known_to_agent(instance) => {
-                add(instance)
+                add(instance);
             }
             // A backup policy changes `fenced` without replacing the instances.
             StateChange::Service { service, .. }
