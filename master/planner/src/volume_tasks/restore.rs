@@ -118,8 +118,26 @@ impl VolumePlanner {
         }
     }
 
+    /// A replica that is moved to a node on which it may not run would stay pending.
+    fn check_constraints(&self, task: &VolumeTask) -> Result<(), String> {
+        let Some(node) = self.state.node(task.node) else { return Ok(()) };
+        for (id, slot) in self.replicas_of(task) {
+            let Some(service) = self.state.service(id) else { continue };
+            let moves = self.state.data_node(id, slot) != Some(node.id);
+            if moves && !node.satisfies(&service.spec.placement.constraints) {
+                let (name, node) = (self.state.slot_name(service, slot), &node.description.name);
+                return Err(format!(
+                    "the placement constraints of {name} exclude {node}: change them and deploy, or choose \
+                     another node with --to NODE"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_restore(&self, task: &VolumeTask, restore: &RestoreWork) -> Result<(), String> {
         self.check_not_restoring(&self.replicas_of(task), Some(task))?;
+        self.check_constraints(task)?;
         let (name, node) = (&task.target, self.state.node_name(task.node));
         let known = self.state.backups_of(restore.service, restore.slot);
         let moves = self.state.data_node(restore.service, restore.slot) != Some(task.node);

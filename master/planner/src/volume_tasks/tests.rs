@@ -194,6 +194,16 @@ fn a_restore_in_place_waits_for_a_reboot_and_keeps_the_link_to_its_backups() {
 }
 
 #[test]
+fn a_restore_respects_placement_constraints() {
+    let mut leader = Leader::new();
+    let mut spec = with_volumes("db", &["data"]);
+    spec.placement.constraints.push("node.hostname != n1".parse().unwrap());
+    let db = leader.deploy(spec);
+    let refused = leader.restore(db, leader.0.node("n1")).unwrap_err();
+    assert!(refused.starts_with("the placement constraints of db.1 exclude n1"), "{refused}");
+}
+
+#[test]
 fn backups_are_verified_daily() {
     let mut leader = Leader::new();
     let db = leader.deploy(with_volumes("db", &["data"]));

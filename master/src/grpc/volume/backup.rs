@@ -45,7 +45,7 @@ pub(super) async fn back_up(
                     return Err(VolumeError::NoVolumes { name: name() });
                 }
                 let node =
-                    volumes.reach(&[node.ok_or_else(|| VolumeError::NoNode { name: name() })?]).await?;
+                    volumes.reach(&[node.ok_or_else(|| VolumeError::NoVolumes { name: name() })?]).await?;
                 let on_progress = |_, progress| caller.progress(response(News::Progress(progress)));
                 let done = volumes
                     .execute(VolumeWork::Backup { service, slot, fresh_start }, node, on_progress)
