@@ -80,7 +80,10 @@ impl PostgresConnection {
 
 /// Adds numbered rows until the database is gone. `last` is the latest one that the database has acknowledged.
 async fn write_rows(mut database: PostgresConnection, last: Arc<AtomicU32>) {
+    // At full speed, the writes would starve the backup, which runs at a low priority.
+    let mut pace = tokio::time::interval(Duration::from_millis(20));
     for number in 1.. {
+        pace.tick().await;
         if database.ask(&format!("INSERT INTO orders VALUES ({number})")).await.is_err() {
             return;
         }
