@@ -204,7 +204,7 @@ impl MachineSetup<'_> {
                     valid_for: Some(duration_to_wire(OWN_TOKEN_LIFE)),
                     ..Default::default()
                 };
-                let token = join_token(&host.master_api(self.timeout), request).await?;
+                let token = self.own_token(host, request).await?;
                 host.agent.settings.set("join", token);
             } else if let Some(token) = self.token {
                 host.agent.settings.set("join", token);
@@ -215,6 +215,19 @@ impl MachineSetup<'_> {
         // The package's default, which a node that has joined ignores.
         host.agent.settings.set("join", "local");
         host.agent.save().map(drop)
+    }
+
+    /// Retries after a lost response, unlike other commands: a surplus token is never shown and expires in minutes.
+    async fn own_token(&self, host: &Installation, request: CreateTokenRequest) -> Result<String, Failure> {
+        let started = Instant::now();
+        loop {
+            match join_token(&host.master_api(self.timeout), request.clone()).await {
+                Ok(token) => return Ok(token),
+                Err(_) if !host.master.is_active() => return Err(host.master.failure("exited")),
+                Err(failure) if started.elapsed() >= self.timeout => return Err(failure),
+                Err(_) => sleep(POLL_EVERY).await,
+            }
+        }
     }
 
     fn start(&self, unit: &mut PackagedUnit) -> Result<(), Failure> {

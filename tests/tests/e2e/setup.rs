@@ -102,6 +102,8 @@ pub async fn three_installs_one_init_and_two_joins_form_a_cluster() -> Result<()
     a.master().set("name", "a")?;
     a.run(&format!("systemctl restart skein-master; {join}")).await?;
     voters(b, 3).await?;
+    let log = a.run("journalctl --no-pager -u skein-master").await?;
+    ensure!(!log.contains("Scheduled restart"), "the master crashed: {log}");
     shows(a, "skein node ls | grep '^c .* degraded '", "loopback").await?;
     machines.passed();
     Ok(())
