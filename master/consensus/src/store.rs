@@ -39,6 +39,7 @@ mod batch_proposals;
 mod compaction;
 mod copied_directory;
 mod disk_space;
+mod first_catch_up;
 mod formation;
 mod leadership;
 mod membership;
@@ -190,6 +191,7 @@ pub(crate) struct StoreInner {
     membership: tokio::sync::Mutex<()>,
     /// Held from checking a new master until it is a learner, so that only one machine can claim a name.
     adding: tokio::sync::Mutex<()>,
+    first_append: std::sync::Once,
     /// Names of the masters whose states had diverged at this leader's last comparison.
     differing: Mutex<BTreeSet<String>>,
     stop: CancellationToken,
@@ -325,6 +327,7 @@ impl Store {
             proposals: Semaphore::new(PROPOSALS_IN_FLIGHT),
             batches,
             adding: tokio::sync::Mutex::default(),
+            first_append: std::sync::Once::new(),
             membership: tokio::sync::Mutex::new(()),
             differing: Mutex::default(),
             stop,
