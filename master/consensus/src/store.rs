@@ -240,7 +240,10 @@ async fn open_aside(options: &StoreOptions) -> Result<OpenedStorage, OpenError> 
 
 fn raft_config(options: &StoreOptions) -> Result<Arc<openraft::Config>, OpenError> {
     let config = options.timing.config(options.me.name.clone());
-    config.map_err(|error| OpenError::Timing(error.to_string()))
+    let mut config = config.map_err(|error| OpenError::Timing(error.to_string()))?;
+    // See `Store::enable_elections`.
+    Arc::make_mut(&mut config).enable_elect = false;
+    Ok(config)
 }
 
 /// Sends heartbeats while this master is the leader, and publishes leadership changes.
@@ -273,12 +276,11 @@ impl Store {
     }
 
     async fn assemble(options: StoreOptions) -> Result<Self, OpenError> {
-        let mut config = raft_config(&options)?;
+        let config = raft_config(&options)?;
         let OpenedStorage { log, closed, identity, snapshots, machine, published, admission, is_copy } =
             open_aside(&options).await?;
         let peers = Peers::new(identity.clone(), &options.initial_masters, options.trust.clone());
         let (reader, syncs) = (log.reader(), log.syncs());
-        Arc::make_mut(&mut config).enable_elect = !is_copy;
         let raft = Raft::new(identity.id(), config, Network::new(peers.clone()), log, machine)
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))?;
@@ -334,12 +336,15 @@ impl Store {
             tasks,
             closed: Mutex::new(Some(closed)),
         }));
-        store.start_tasks(options.data_dir, is_copy);
+        store.start_tasks(options.data_dir, is_copy).await;
         Ok(store)
     }
 
     /// Starts the background tasks, which run until the store is closed.
-    fn start_tasks(&self, data_dir: PathBuf, is_copy: bool) {
+    async fn start_tasks(&self, data_dir: PathBuf, is_copy: bool) {
+        if !is_copy {
+            self.enable_elections().await;
+        }
         self.0.tasks.spawn(self.clone().maintain_stamp(data_dir, is_copy).boxed());
         self.0.tasks.spawn(self.clone().reconcile_voters().boxed());
         self.0.tasks.spawn(self.clone().watch_disk().boxed());

@@ -1,9 +1,18 @@
-//! Masters that start from copies of their data directories.
+//! Masters that start from copies of their data directories, or with a part of the log.
 
-use skein_master_consensus::raft::recover::recover;
+use std::time::Duration;
+
+use skein_master_consensus::raft::{
+    codec::{self, AppendMessage, EncodedMembership, LogPosition, StoredEntry, StoredPayload, StoredVote},
+    recover::recover,
+};
+use skein_proto::v1;
 use tempfile::TempDir;
 
-use crate::harness::{StoreTestCluster, retry_until_some};
+use crate::{
+    harness::{StoreTestCluster, retry_until_some},
+    strangers::{call, client},
+};
 
 /// Commits 15 writes, of which only the first of the returned masters still has the last ten. That one is stopped. The
 /// second runs on an old copy, next to a master that missed these writes.
@@ -92,5 +101,34 @@ async fn single_master_starts_from_a_copy() {
     cluster.restart(0).await;
     cluster.write(5..6).await;
     assert_eq!(cluster.store(0).snapshot().node_count(), 6);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_sole_voter_does_not_elect_itself_during_its_catch_up() {
+    let mut cluster = StoreTestCluster::start(1).await;
+    let node = cluster.add_waiting().await;
+    let id = cluster.store(node).status().id;
+    let alone = EncodedMembership { voters: vec![[id].into()], nodes: [(id, cluster.member(node))].into() };
+    let first_batch = AppendMessage {
+        vote: StoredVote { term: 2, member: 5, committed: true },
+        previous: None,
+        committed: Some(LogPosition { term: 2, index: 9 }),
+        entries: vec![StoredEntry { term: 0, index: 0, payload: StoredPayload::Members(alone) }],
+        acknowledged: 0,
+        may_be_empty: Some(true),
+    };
+    let payload = codec::encode_append(&first_batch).unwrap().into();
+    let request = call(&cluster, node, tokio_stream::iter([v1::AppendEntriesRequest { payload }]));
+    let mut responses = client(&cluster, node).await.append_entries(request).await.unwrap().into_inner();
+    responses.message().await.unwrap().unwrap();
+    for restarts in 0..2 {
+        let mut leadership = cluster.store(node).leadership();
+        let elected = tokio::time::timeout(Duration::from_secs(3), leadership.wait_for(|seen| seen.term > 2));
+        assert!(elected.await.is_err(), "it campaigned after {restarts} restarts");
+        assert_eq!(cluster.store(node).status().members.len(), 1);
+        cluster.kill(node).await;
+        cluster.restart(node).await;
+    }
     cluster.stop().await;
 }

@@ -7,13 +7,13 @@ use tonic::{Code, Request, Status, transport::Channel};
 
 use crate::harness::StoreTestCluster;
 
-async fn client(cluster: &StoreTestCluster, node: usize) -> RaftServiceClient<Channel> {
+pub async fn client(cluster: &StoreTestCluster, node: usize) -> RaftServiceClient<Channel> {
     let address = format!("http://{}", cluster.member(node).cluster_address);
     RaftServiceClient::new(Channel::from_shared(address).unwrap().connect().await.unwrap())
 }
 
 /// A valid call of a member, which the tests then modify.
-fn call<T>(cluster: &StoreTestCluster, node: usize, message: T) -> Request<T> {
+pub fn call<T>(cluster: &StoreTestCluster, node: usize, message: T) -> Request<T> {
     let mut request = Request::new(message);
     let formation = cluster.formation();
     let target = cluster.store(node).status().id;

@@ -26,7 +26,7 @@ impl Store {
             if self.0.stop.run_until_cancelled(self.0.wait_for_admission()).await.is_none() {
                 return;
             }
-            self.0.raft.runtime_config().elect(true);
+            self.enable_elections().await;
             tracing::info!("this master participates in consensus again");
         }
         renew_stamp(directory.clone()).await;

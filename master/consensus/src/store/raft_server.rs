@@ -362,8 +362,8 @@ impl AppendRequestStream {
         let positions =
             request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         protect_committed(&self.store, request.vote.into(), positions.map(Into::into))?;
-        if let Some(committed) = &request.leader_commit {
-            self.store.pause_elections_if_empty(committed.index);
+        if let Some(committed) = request.leader_commit {
+            self.store.pause_elections_if_empty(committed.into());
         }
         Ok(request)
     }
