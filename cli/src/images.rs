@@ -7,7 +7,7 @@ mod platform;
 pub mod push;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::service::ServiceSpec;
+use skein_common::{image::is_pushed, service::ServiceSpec};
 use skein_compose::{
     Stack, StackService,
     image_pins::{self, CONCURRENT_QUERIES, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen, ResolvedImage},
@@ -90,7 +90,8 @@ pub async fn pin_stack(
     Ok(())
 }
 
-/// Pins the image of `skein service update --image`. Otherwise this is a restart, which resolves `latest` again.
+/// Pins the image of `skein service update --image`. Otherwise this is a restart, which resolves a registry's `latest`
+/// again. It keeps a pushed image, because the most recent push may have been rolled back.
 ///
 /// # Errors
 /// As [`pin_stack`].
@@ -106,6 +107,9 @@ pub async fn pin_update(
         return Ok(());
     };
     if !has_new_name {
+        if is_pushed(&spec.container.image) {
+            return Ok(());
+        }
         let Some(name) = image_pins::pinned_name(&spec) else { return Ok(()) };
         spec.container.image = name.to_owned();
         if !spec.container.is_pulled_per_instance() || image_pins::query(&spec, None, args.when()).is_none() {

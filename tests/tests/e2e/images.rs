@@ -161,6 +161,11 @@ async fn rebuild(grow_to: Option<u64>) -> Result<()> {
     check_containers(&cluster, 3, "docker cp $id:/page - | tar -xO", "second").await?;
     let output = laptop.run(deploy).await?;
     ensure!(output.contains("shop_web unchanged"), "{output}");
+
+    // A restart does not return to the push that was rolled back.
+    cluster.skein(&["service", "rollback", "shop_web"]).await?;
+    cluster.skein(&["service", "restart", "shop_web"]).await?;
+    check_containers(&cluster, 3, "docker cp $id:/page - | tar -xO", "first").await?;
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.finish(&[]).await
 }
