@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
 #
-#   tests/upgrade.sh RELEASE...     a commit, which is built once, or a directory with the binaries of a release
+#   tests/upgrade.sh RELEASE...     0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
 #
-# SKEIN_EARLIER in the environment replaces the arguments.
+# Each commit is built once. SKEIN_EARLIER in the environment replaces the arguments.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -24,14 +24,20 @@ build() {
 }
 
 for release in ${SKEIN_EARLIER:-"$@"}; do
+    # Clusters are routed and secured, except those of releases without routed networks.
+    case "$release" in
+        0.1) commit=88313af flags=(--host-ports --plaintext) ;;
+        0.2) commit=29bc962a flags=(--host-ports --plaintext) ;;
+        0.3) commit=7f2ac53c flags=() ;;
+        *) commit="$release" flags=() ;;
+    esac
     binaries="$release"
     if [ ! -d "$binaries" ]; then
-        binaries="$target/upgrade/binaries-$release"
-        [ -d "$binaries" ] || build "$release" "$binaries"
+        binaries="$target/upgrade/binaries-$commit"
+        [ -d "$binaries" ] || build "$commit" "$binaries"
     fi
     echo "upgrade from $release"
-    "$target/debug/harness" upgrade "$binaries"
-    # Once is enough, because the switch starts after the upgrade.
-    [ -n "${switched:-}" ] || "$target/debug/harness" upgrade --switch-network "$binaries"
-    switched=yes
+    "$target/debug/harness" upgrade "${flags[@]}" "$binaries"
+    # The last release whose clusters all have host ports.
+    [ "$release" != 0.2 ] || "$target/debug/harness" upgrade --switch-network "$binaries"
 done

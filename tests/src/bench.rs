@@ -131,7 +131,7 @@ impl BenchmarkKind {
 
 /// Returns the options of a cluster whose syncs take as long as they do for users.
 fn options() -> DeploymentSetup {
-    DeploymentSetup { host_disk: true, ..DeploymentSetup::default() }
+    DeploymentSetup { host_disk: true, ..DeploymentSetup::plaintext_with_host_ports() }
 }
 
 /// Deletes a service, and waits until none of its instances is left.

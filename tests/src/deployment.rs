@@ -34,8 +34,8 @@ const KEY: &str = "cluster.key";
 /// Where the machines have [`DeploymentSetup::earlier`].
 pub const EARLIER_BINARIES: &str = "/opt/earlier";
 
-/// How a cluster differs from a plaintext cluster with default settings.
-#[derive(Debug, Clone, Default)]
+/// How a cluster differs from what `skein init` creates: a routed and secured cluster with default settings.
+#[derive(Debug, Clone)]
 pub struct DeploymentSetup {
     /// Additional lines of `master.toml` and `agent.toml`.
     pub master: &'static str,
@@ -51,6 +51,28 @@ pub struct DeploymentSetup {
     pub host_disk: bool,
     /// The cluster starts with the binaries in this directory instead of this build's.
     pub earlier: Option<PathBuf>,
+}
+
+impl Default for DeploymentSetup {
+    fn default() -> Self {
+        Self {
+            master: "",
+            agent: "",
+            metrics: false,
+            secured: true,
+            routed: true,
+            host_disk: false,
+            earlier: None,
+        }
+    }
+}
+
+impl DeploymentSetup {
+    /// Returns the setup of a cluster that has kept the configuration of the first release.
+    #[must_use]
+    pub fn plaintext_with_host_ports() -> Self {
+        Self { secured: false, routed: false, ..Self::default() }
+    }
 }
 
 #[derive(Debug)]
@@ -101,9 +123,7 @@ impl Deployment {
         for master in &self.masters {
             // The first release does not have `address`, and the second does not have `network-mode`.
             master.unset(&["new", "address", "network-mode"])?;
-            if options.routed
-                || (options.earlier.is_none() && std::env::var_os("SKEIN_TEST_ROUTED").is_some())
-            {
+            if options.routed {
                 master.set("network-mode", "routed")?;
             }
             master.set("api-address", &api_address(master))?;

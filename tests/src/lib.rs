@@ -6,6 +6,7 @@
 pub mod bench;
 pub mod chaos;
 pub mod client;
+pub mod cloud;
 pub mod cluster;
 pub mod continuity;
 pub mod deployment;

@@ -19,7 +19,7 @@ use std::{
     thread,
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, unshare};
 
 use self::switch::Switch;
@@ -34,20 +34,12 @@ pub const SHARED: &str = "/mnt";
 /// The directory with this build's binaries on every machine.
 pub const BINARIES: &str = "/opt/skein";
 
-/// Returns why this process cannot run machines, if it cannot.
-#[must_use]
-pub fn unavailable() -> Option<&'static str> {
-    (!rustix::process::geteuid().is_root()).then_some("test machines need root")
-}
-
 /// Runs a future on a new runtime, whose threads and child processes are in a new network namespace.
 ///
 /// # Errors
 /// The error of the future, or that the namespace cannot be created.
 pub fn isolated<T: Send>(work: impl AsyncFnOnce() -> Result<T> + Send) -> Result<T> {
-    if let Some(reason) = unavailable() {
-        bail!(reason);
-    }
+    ensure!(rustix::process::geteuid().is_root(), "test machines need root");
     let run = || {
         unshare(CloneFlags::CLONE_NEWNET).context("create a network namespace")?;
         switch::ip("link set lo up")?;

@@ -9,7 +9,6 @@ pub mod network_switch;
 
 use std::{
     fmt,
-    path::Path,
     time::{Duration, Instant},
 };
 
@@ -85,12 +84,12 @@ struct UpgradeRun {
     report: UpgradeReport,
 }
 
-/// Runs the test. `earlier` is the directory with the binaries of the earlier version.
+/// Runs the test on a cluster that starts with the binaries in [`DeploymentSetup::earlier`].
 ///
 /// # Errors
 /// When a step does not complete. Violations are in the report.
-pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
-    let mut upgrade = UpgradeRun::start(earlier).await?;
+pub async fn run(setup: &DeploymentSetup) -> Result<UpgradeReport> {
+    let mut upgrade = UpgradeRun::start(setup).await?;
     let earlier_level = upgrade.cluster.client.status(0).await?.supported_level;
     let writer = BackgroundWriter::start(upgrade.cluster.client.clone(), "write");
 
@@ -126,9 +125,8 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
 }
 
 impl UpgradeRun {
-    async fn start(programs: &Path) -> Result<Self> {
-        let flags = DeploymentSetup { earlier: Some(programs.to_owned()), ..DeploymentSetup::default() };
-        let cluster = Deployment::start(3, 2, &flags).await?;
+    async fn start(setup: &DeploymentSetup) -> Result<Self> {
+        let cluster = Deployment::start(3, 2, setup).await?;
         let mut spec = service(SERVICE).replicas(u32::try_from(REPLICAS)?).build();
         spec.ports.push(PortSpec {
             container_port: SAMPLE_PORT,

@@ -26,8 +26,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// # Errors
 /// When a path carries no traffic.
 pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
-    let cluster =
-        Deployment::start(1, 2, &DeploymentSetup { routed: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(
+        1,
+        2,
+        &DeploymentSetup { routed: true, ..DeploymentSetup::plaintext_with_host_ports() },
+    )
+    .await?;
     let (one, two) = (cluster.node("n1")?, cluster.node("n2")?);
     tokio::try_join!(deploy(&cluster), start_swarm(one, two))?;
     let (client, _) = container(one, "label=io.skein.service-name=bench_client").await?;

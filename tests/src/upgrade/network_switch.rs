@@ -68,7 +68,8 @@ struct SwitchRun<'a> {
 /// # Errors
 /// When a step does not complete. Failed requests are in the report.
 pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
-    let setup = DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::default() };
+    let setup =
+        DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::plaintext_with_host_ports() };
     let cluster = &Deployment::start(1, 3, &setup).await?;
     cluster.deploy("shop", &server("")).await?;
     let mut run = SwitchRun { cluster, report: UpgradeReport::default(), counted: 0 };

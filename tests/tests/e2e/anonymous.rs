@@ -39,8 +39,7 @@ async fn start_login(
 pub async fn a_master_with_256_mb_serves_an_admin_during_1000_unfinished_calls() -> Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let cluster =
-        Deployment::start(1, 1, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let (master, address) = (&cluster.masters[0], cluster.api_addresses().remove(0));
     master.machine.run("systemctl set-property --runtime skein-master MemoryMax=256M").await?;
     let pid = master.pid().context("the master runs")?;

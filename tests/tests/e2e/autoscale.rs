@@ -25,7 +25,8 @@ const SHRINKS_WITHIN: Duration = Duration::from_secs(120);
 const WEB: &str = "autoscale_web";
 const RARE: &str = "autoscale_rare";
 const CALM: TrafficShape = TrafficShape { kept: 3, per_second: 15, fresh_per_second: 2 };
-const BUSY: TrafficShape = TrafficShape { kept: 9, per_second: 140, fresh_per_second: 5 };
+/// Each connection waits for its response, so a busy host reaches this rate only with many connections.
+const BUSY: TrafficShape = TrafficShape { kept: 60, per_second: 140, fresh_per_second: 5 };
 
 async fn start(masters: usize) -> Result<(Deployment, Vec<String>)> {
     let cluster = Deployment::start(masters, 3, &DeploymentSetup::default()).await?;
@@ -48,12 +49,16 @@ async fn wait_for_replicas(
     limit: Duration,
     is_so: impl Fn(u32, u32) -> bool,
 ) -> Result<(u32, u32)> {
-    wait::until(&format!("the number of {service}"), limit, async || {
+    let result = wait::until(&format!("the number of {service}"), limit, async || {
         let (desired, ready) = replicas(cluster, service).await?;
         wait::expect(is_so(desired, ready), || format!("{ready} of {desired}"))?;
         Ok((desired, ready))
     })
-    .await
+    .await;
+    match result {
+        Ok(counts) => Ok(counts),
+        Err(error) => Err(error.context(cluster.skein(&["autoscale", "explain", service]).await?)),
+    }
 }
 
 /// Sends one request, and waits for the response without a timeout.

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use skein_tests::chaos::{self, ChaosCase};
 
-/// The cases that `make test` runs with the first seed.
+/// The cases that `make test-system` runs with the first seed.
 pub const FAST: [ChaosCase; 3] = [ChaosCase::KillLeader, ChaosCase::IsolateLeader, ChaosCase::PowerOffAll];
 /// The seeds with which `make test-all` runs every case.
 pub const SEEDS: [u64; 2] = [1, 2];

@@ -30,7 +30,7 @@ const JUMP: Duration = Duration::from_secs(2);
 const LABEL: &str = "value";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await
+    Deployment::start(masters, agents, &DeploymentSetup::default()).await
 }
 
 /// Whether a time, as masters print it, is this many days from now.

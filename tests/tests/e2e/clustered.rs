@@ -21,8 +21,7 @@ struct ClusteredStack {
 
 impl ClusteredStack {
     async fn deploy(file: &str, service: &'static str) -> Result<Self> {
-        let cluster =
-            Deployment::start(1, 3, &DeploymentSetup { routed: true, ..DeploymentSetup::default() }).await?;
+        let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
         try_join_all(cluster.agents.iter().map(|agent| agent.machine.load_images("servers"))).await?;
         cluster.deploy("app", file).await?;
         Ok(Self { cluster, service })

@@ -87,7 +87,7 @@ const TOOLS: &str = "services:
 pub async fn one_off_commands_have_the_settings_of_their_service() -> Result<()> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     cluster.deploy("shop", TOOLS).await?;
-    let (node, run) = (cluster.node("n1")?, format!("skein --master {} run", cluster.api_addresses()[0]));
+    let (node, run) = (cluster.node("n1")?, "skein run");
     for (arguments, code, expected) in [
         ("shop_web show MODE", 0, "live"),
         ("shop_web -- exit 7", 7, ""),

@@ -16,8 +16,8 @@ use skein_tests::{
 
 const LIMIT: Duration = Duration::from_secs(40);
 
-pub async fn no_request_fails_during_service_operations() -> Result<()> {
-    let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
+pub async fn no_request_fails_during_service_operations(setup: DeploymentSetup) -> Result<()> {
+    let cluster = Deployment::start(3, 3, &setup).await?;
     let steps = ContinuityStep::every(Duration::from_secs(5));
     let shape = TrafficShape { kept: 12, per_second: 500, fresh_per_second: 50 };
     let (taken, all) = continuity::run(&cluster, &steps, shape).await?;

@@ -58,8 +58,7 @@ pub async fn only_a_dead_machine_is_marked_as_down_early() -> Result<()> {
 }
 
 pub async fn a_new_leader_learns_that_the_old_leaders_machine_is_dead() -> Result<()> {
-    let cluster =
-        Deployment::start(3, 3, &DeploymentSetup { routed: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
     let leader = cluster.leader().await?;
     lose_power(&cluster, leader, (leader + 1) % 3).await
 }
@@ -71,7 +70,7 @@ async fn stop_agent_until_down(cluster: &Deployment) -> Result<()> {
 
 async fn lose_power(cluster: &Deployment, victim: usize, surviving_master: usize) -> Result<()> {
     let (agent, client) =
-        (&cluster.agents[victim], RetryingClient::new([&cluster.api_addresses()[surviving_master]]));
+        (&cluster.agents[victim], RetryingClient::new([cluster.masters[surviving_master].socket()]));
     client.apply(service("web").replicas(3)).await?;
     let before = cluster.ready("web", 3, LIMIT).await?;
     ensure!(before.iter().any(|instance| instance.node_name == agent.name()), "{}", show_instances(&before));

@@ -62,7 +62,7 @@ pub async fn a_failed_test_leaves_nothing_behind() -> Result<()> {
     for how in ["error", "panic", "kill"] {
         let file = tempfile::NamedTempFile::new()?;
         let mut test = Command::new(env::current_exe()?);
-        test.args(["--exact", "harness::a_failed_test_leaves_nothing_behind"]);
+        test.args(["--ignored", "--exact", "harness::a_failed_test_leaves_nothing_behind"]);
         test.env(FAILURE, format!("{how} {}", file.path().display())).stdout(Stdio::null());
         ensure!(!test.status()?.success(), "the test has passed");
         let set = fs::read_to_string(file.path())?;

@@ -31,11 +31,7 @@ struct Site {
 
 impl Site {
     async fn start(masters: usize, lifetime_seconds: u32) -> Result<Self> {
-        let setup = DeploymentSetup {
-            secured: true,
-            master: "provider-dir = '/usr/local/bin'",
-            ..Default::default()
-        };
+        let setup = DeploymentSetup { master: "provider-dir = '/usr/local/bin'", ..Default::default() };
         let cluster = Deployment::start(masters, 2, &setup).await?;
         let authority = cluster.machines.add_without_skein("authority", 9).await?;
         authority.write("proxy.py", include_str!("https/proxy.py"))?;

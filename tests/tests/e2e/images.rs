@@ -66,6 +66,9 @@ pub async fn a_moved_tag_changes_nothing_until_the_next_deployment() -> Result<(
 pub async fn a_push_resumes_and_survives_the_loss_of_a_holder() -> Result<()> {
     let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
     let laptop = laptop(&cluster).await?;
+    laptop
+        .run(&cluster.skein(&["user", "add", "ann", "--role", "deployer", "--stack", "shop"]).await?)
+        .await?;
     laptop.run("head -c 12M /dev/urandom >app/data; docker build --tag web:1 app").await?;
     let leader = cluster.leader().await?;
     interrupt_push(&cluster, &laptop, &cluster.api_addresses()[(leader + 1) % 3], 9 * MB).await?;
@@ -119,8 +122,7 @@ pub async fn a_400_mb_image_needs_no_more_memory_or_traffic() -> Result<()> {
 
 /// Deploys to three nodes, one of which does not receive the push, and then changes one line.
 async fn rebuild(grow_to: Option<u64>) -> Result<()> {
-    let cluster =
-        Deployment::start(1, 3, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(1, 3, &DeploymentSetup::default()).await?;
     let laptop = laptop(&cluster).await?;
     laptop
         .run(&cluster.skein(&["user", "add", "ann", "--role", "deployer", "--stack", "shop"]).await?)
@@ -203,7 +205,12 @@ async fn start_registries(cluster: &Deployment) -> Result<()> {
 async fn interrupt_push(cluster: &Deployment, laptop: &Machine, master: &str, bytes: u64) -> Result<()> {
     let proxy = TcpListener::bind((cluster.machines.test_address(), 0)).await?;
     let push = format!("skein --master {} image push web:1 --stack shop", proxy.local_addr()?);
-    laptop.run(&format!("systemd-run --unit push {push}")).await?;
+    // The login applies only to the masters' own addresses.
+    let created = cluster.skein(&["token", "create", "ann", "-o", "json"]).await?;
+    let created: serde_json::Value = serde_json::from_str(&created)?;
+    let credentials =
+        format!("-E SKEIN_TOKEN={} -E SKEIN_CLUSTER_PIN={}", created["token"], created["clusterPin"]);
+    laptop.run(&format!("systemd-run {credentials} --unit push {push}")).await?;
     let mut left = bytes;
     while left > 0 {
         let (mut client, _) = tokio::time::timeout(LIMIT, proxy.accept()).await??;

@@ -83,8 +83,7 @@ impl TestedInstance {
 }
 
 pub async fn services_reach_exactly_those_in_their_networks() -> Result<()> {
-    let cluster =
-        Deployment::start(1, 2, &DeploymentSetup { routed: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     cluster.deploy("shop", SHOP).await?;
     cluster.deploy("blog", BLOG).await?;
     let all = instances(&cluster).await?;

@@ -50,15 +50,23 @@ use std::{env, process::ExitCode};
 use anyhow::Result;
 use clap::ValueEnum as _;
 use libtest_mimic::{Arguments, Trial};
-use skein_tests::{chaos::ChaosCase, machines};
+use skein_tests::{chaos::ChaosCase, deployment::DeploymentSetup, machines};
+
+struct MachineTest {
+    name: String,
+    run: Box<dyn FnOnce() -> Result<()> + Send>,
+}
 
 macro_rules! tests {
+    (with $setup:expr, $suffix:expr; $($function:path),* $(,)?) => {
+        vec![$(test(&[stringify!($function), $suffix].concat(), async move || $function($setup).await)),*]
+    };
     ($($function:path),* $(,)?) => {
         vec![$(test(stringify!($function), $function)),*]
     };
 }
 
-fn regular_tests() -> Vec<Trial> {
+fn regular_tests() -> Vec<MachineTest> {
     tests![
         alerts::node_down_alert_fires_and_resolves_exactly_once,
         anonymous::a_master_with_256_mb_serves_an_admin_during_1000_unfinished_calls,
@@ -73,7 +81,6 @@ fn regular_tests() -> Vec<Trial> {
         commands::one_off_commands_have_the_settings_of_their_service,
         configs::config_edits_roll_out_and_restarts_work_without_masters,
         console::smoke,
-        continuity::no_request_fails_during_service_operations,
         continuity::killing_an_instance_fails_no_retryable_request,
         edge::host_mode_ports_and_proxy_protocol_work,
         engine::an_ordinary_user_deploys_copies_and_attaches,
@@ -103,10 +110,10 @@ fn regular_tests() -> Vec<Trial> {
         manual::lost_masters::a_cluster_recovers_from_its_last_surviving_master,
         manual::nodes::documented_node_maintenance_steps_work,
         manual::rebuild::a_cluster_is_rebuilt_from_backups_alone,
+        manual::tutorial::three_fresh_machines_run_the_shop_as_shown,
         metrics::prometheus_scrapes_all_masters_and_agents,
-        names::service_discovery_survives_instance_churn_and_master_outage,
-        names::exposed_ports_stay_reachable_by_name_after_restart_without_masters,
         node_surroundings::host_ports_are_private_and_names_lead_only_to_services,
+        node_surroundings::routed_names_lead_only_to_services,
         packages::packages_install_upgrade_and_purge,
         pools::a_pool_scales_up_and_down_across_leader_failovers,
         pools::the_example_provider_starts_and_stops_an_agent,
@@ -131,7 +138,17 @@ fn regular_tests() -> Vec<Trial> {
     ]
 }
 
-fn slow_tests() -> Vec<Trial> {
+/// The tests of features that have a separate implementation for host ports.
+fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<MachineTest> {
+    tests![
+        with setup(), suffix;
+        continuity::no_request_fails_during_service_operations,
+        names::service_discovery_survives_instance_churn_and_master_outage,
+        names::exposed_ports_stay_reachable_by_name_after_restart_without_masters,
+    ]
+}
+
+fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
         clustered::etcd_survives_a_rollout_and_a_lost_node,
         clustered::rabbitmq_survives_a_rollout_and_a_lost_node,
@@ -143,8 +160,6 @@ fn slow_tests() -> Vec<Trial> {
         https::a_new_leader_finishes_the_order_at_every_step,
         https::orders_outlast_an_outage_a_rate_limit_and_a_late_dns_record,
         images::a_400_mb_image_needs_no_more_memory_or_traffic,
-        manual::tutorial::three_fresh_machines_run_the_shop_as_shown,
-        node_surroundings::routed_names_lead_only_to_services,
         packages::lintian_accepts_the_package,
         routed::without_masters_a_dead_node_is_avoided_and_returns_with_a_newer_docker,
         routed::ufw_and_firewalld_need_no_rules_for_instances_or_the_tunnel,
@@ -163,6 +178,8 @@ fn slow_tests() -> Vec<Trial> {
 
 fn main() -> ExitCode {
     let mut tests = regular_tests();
+    tests.extend(network_mode_tests("", DeploymentSetup::default));
+    tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(slow_tests().into_iter().map(slow));
     for case in ChaosCase::value_variants().iter().copied() {
         for seed in chaos::SEEDS {
@@ -171,19 +188,20 @@ fn main() -> ExitCode {
             tests.push(if seed == 1 && chaos::FAST.contains(&case) { test } else { slow(test) });
         }
     }
-    if let Some(reason) = machines::unavailable() {
-        tests = tests.into_iter().map(|test| test.with_kind(reason).with_ignored_flag(true)).collect();
-    }
-    libtest_mimic::run(&Arguments::from_args(), tests).exit_code()
+    // Like every system test, these run only with `--ignored`.
+    let trials = tests.into_iter().map(|MachineTest { name, run }| {
+        Trial::test(name, || run().map_err(|error| format!("{error:?}").into())).with_ignored_flag(true)
+    });
+    libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
 }
 
-fn test(name: &str, function: impl AsyncFnOnce() -> Result<()> + Send + 'static) -> Trial {
-    Trial::test(name, || machines::isolated(function).map_err(|error| format!("{error:?}").into()))
+fn test(name: &str, function: impl AsyncFnOnce() -> Result<()> + Send + 'static) -> MachineTest {
+    MachineTest { name: name.to_owned(), run: Box::new(|| machines::isolated(function)) }
 }
 
-/// Skips a test except in `make test-all`.
-fn slow(test: Trial) -> Trial {
-    test.with_ignored_flag(!runs_all_tests())
+/// Adds the suffix that `tests/run.sh` skips except in `make test-all`.
+fn slow(test: MachineTest) -> MachineTest {
+    MachineTest { name: test.name + "::slow", ..test }
 }
 
 fn runs_all_tests() -> bool {

@@ -51,8 +51,10 @@ async fn answered(cluster: &Deployment, url: &str, count: usize) -> Result<BTree
     Ok(seen)
 }
 
-pub async fn service_discovery_survives_instance_churn_and_master_outage() -> Result<()> {
-    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
+pub async fn service_discovery_survives_instance_churn_and_master_outage(
+    setup: DeploymentSetup,
+) -> Result<()> {
+    let cluster = Deployment::start(3, 2, &setup).await?;
     let file = cluster.example("names.yaml", "v1")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "names"]).await?;
     cluster.ready("names_asker", 2, LIMIT).await?;
@@ -131,8 +133,10 @@ async fn answers(cluster: &Deployment, what: &str) -> Result<()> {
     Ok(())
 }
 
-pub async fn exposed_ports_stay_reachable_by_name_after_restart_without_masters() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+pub async fn exposed_ports_stay_reachable_by_name_after_restart_without_masters(
+    setup: DeploymentSetup,
+) -> Result<()> {
+    let cluster = Deployment::start(1, 1, &setup).await?;
     cluster.deploy("names", UNDECLARED).await?;
     for service in ["names_asker", "names_db", "names_busy"] {
         cluster.ready(service, 1, LIMIT).await?;

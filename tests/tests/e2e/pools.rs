@@ -5,85 +5,28 @@
 //! are deleted.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, Permissions},
-    os::unix::fs::PermissionsExt as _,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use skein_proto::v1;
 use skein_tests::{
+    cloud::{self, TestCloud},
     deployment::{Deployment, DeploymentSetup},
-    machines::MachineSet,
     spec::service,
     wait, warnings,
     watch::{Watcher, is_ready},
 };
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpListener,
-};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// The provider program on the masters, which forwards each call to [`TestCloud`].
-const PROVIDER: &str = r#"#!/bin/bash
-set -e
-exec 3<>/dev/tcp/10.0.0.254/4000
-echo "$SKEIN_ACTION ${SKEIN_NODE:--} $SKEIN_MASTERS" >&3
-cat <&3
-"#;
-
-/// Creates and deletes test machines, and counts them.
-#[derive(Default)]
-struct TestCloud {
-    created: AtomicU8,
-    deleted: AtomicU8,
-}
-
-impl TestCloud {
-    async fn serve(&self, machines: &MachineSet, listener: TcpListener) -> Result<()> {
-        let mut nodes = BTreeMap::new();
-        loop {
-            let (mut stream, mut line) = (BufReader::new(listener.accept().await?.0), String::new());
-            stream.read_line(&mut line).await?;
-            match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["create", name, masters] if !nodes.contains_key(name) => {
-                    let machine = machines.add(name, 20 + self.created.fetch_add(1, Relaxed)).await?;
-                    machine.load_images("sample").await?;
-                    machine.agent().unset(&["join"])?;
-                    machine.agent().configure(&format!("pool = 'burst'\nmasters = '{masters}'"))?;
-                    machine.agent().enable().await?;
-                    nodes.insert(name.to_owned(), machine);
-                }
-                ["delete", name, _] => {
-                    if let Some(machine) = nodes.remove(name) {
-                        machine.wipe().await?;
-                        self.deleted.fetch_add(1, Relaxed);
-                    }
-                }
-                ["list", ..] => {
-                    let node = |name| json!({"id": name, "name": name, "state": "running"});
-                    let list = json!({"nodes": nodes.keys().map(node).collect::<Vec<_>>()});
-                    // The leader may have been killed in the meantime.
-                    let _ = stream.write_all(list.to_string().as_bytes()).await;
-                }
-                _ => {}
-            }
-        }
-    }
-
-    fn check(&self, created: u8, deleted: u8) -> Result<()> {
-        let counts = (self.created.load(Relaxed), self.deleted.load(Relaxed));
-        ensure!(counts == (created, deleted), "{counts:?} machines were created and deleted");
-        Ok(())
-    }
+fn check_machines(cloud: &TestCloud<'_>, created: usize, deleted: usize) -> Result<()> {
+    let machines = cloud.machines();
+    let counts = (machines.len(), machines.iter().filter(|machine| !machine.is_on()).count());
+    ensure!(counts == (created, deleted), "{counts:?} machines were created and deleted");
+    Ok(())
 }
 
 async fn pool(cluster: &Deployment) -> Result<Value> {
@@ -105,35 +48,11 @@ async fn until(cluster: &Deployment, what: &str, wanted: impl Fn(&[String]) -> b
 }
 
 /// Creates the pool, and a service that fills one node.
-async fn deploy(cluster: &Deployment) -> Result<()> {
-    let program = cluster.directory().join("provider");
-    fs::write(&program, PROVIDER)?;
-    fs::set_permissions(&program, Permissions::from_mode(0o755))?;
-    let node = cluster.client.nodes().await?.into_iter().next().context("a node")?;
-    let capacity = node.description.and_then(|description| description.capacity).context("a capacity")?;
-    let file = cluster.directory().join("pool.yaml");
-    let (cpus, memory) = (capacity.cpu_millis as f64 / 1_000.0, capacity.memory_bytes);
-    fs::write(
-        &file,
-        format!(
-            "pools:
-  burst:
-    provider:
-      exec: {{create: provider, delete: provider, list: provider}}
-    max: 3
-    template: {{cpus: '{cpus}', memory: {memory}}}
-    quiet: 3s
-    cooldown: 2s
-    call_timeout: 60s
-    backoff: 1s
-    headroom: 0%
-"
-        ),
-    )?;
-    cluster.skein(&["pool", "apply", "-f", file.to_str().context("a path")?]).await?;
+async fn deploy(cluster: &Deployment, cloud: &TestCloud<'_>) -> Result<()> {
+    let cpu_millis = cloud.create_pool(3).await?;
     let mut web = v1::ServiceSpec::from(service("web").replicas(1));
     // Two of these instances do not fit on one node.
-    let reservation = v1::Resources { cpu_millis: capacity.cpu_millis * 6 / 10, memory_bytes: 0 };
+    let reservation = v1::Resources { cpu_millis, memory_bytes: 0 };
     web.resources = Some(v1::ResourceRequirements { reservation: Some(reservation), ..Default::default() });
     cluster.client.apply(web).await?;
     cluster.ready("web", 1, LIMIT).await.map(drop)
@@ -149,24 +68,21 @@ async fn all_gone(cluster: &Deployment) -> Result<()> {
 }
 
 pub async fn a_pool_scales_up_and_down_across_leader_failovers() -> Result<()> {
-    let options = DeploymentSetup { master: "provider-dir = '/mnt'", ..DeploymentSetup::default() };
-    let (cluster, cloud) = (Deployment::start(3, 1, &options).await?, TestCloud::default());
-    let listener = TcpListener::bind("10.0.0.254:4000").await?;
-    tokio::select! {
-        result = cloud.serve(&cluster.machines, listener) => result?,
-        result = Box::pin(grow_and_shrink(&cluster, &cloud)) => result?,
-    }
+    let options = DeploymentSetup { master: cloud::MASTER_SETTING, ..DeploymentSetup::default() };
+    let cluster = Deployment::start(3, 1, &options).await?;
+    let cloud = TestCloud::install(&cluster).await?;
+    cloud.serve_during(Box::pin(grow_and_shrink(&cluster, &cloud))).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM]).await
 }
 
-async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> {
-    deploy(cluster).await?;
+async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud<'_>) -> Result<()> {
+    deploy(cluster, cloud).await?;
     let watcher = Watcher::start(Arc::clone(&cluster.client), 3, 0, "web");
     let begun = Instant::now();
     cluster.client.scale("web", 3).await?;
     cluster.ready("web", 3, LIMIT).await?;
     eprintln!("a burst that needs two more nodes ran after {:.1} s", begun.elapsed().as_secs_f32());
-    cloud.check(2, 0)?;
+    check_machines(cloud, 2, 0)?;
     let history = cluster.skein(&["pool", "history", "burst"]).await?;
     ensure!(history.contains("capacity for web."), "{history}");
 
@@ -184,7 +100,7 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> 
     let begun = Instant::now();
     all_gone(cluster).await?;
     eprintln!("they were gone again after {:.1} s", begun.elapsed().as_secs_f32());
-    cloud.check(2, 2)?;
+    check_machines(cloud, 2, 2)?;
 
     // The leader is killed while the pool grows …
     cluster.client.scale("web", 3).await?;
@@ -193,7 +109,7 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> 
     cluster.masters[leader].kill().await?;
     cluster.ready("web", 3, LIMIT).await?;
     until(cluster, "two nodes have joined", |phases| phases == ["POOL_PHASE_JOINED"; 2]).await?;
-    cloud.check(4, 2)?;
+    check_machines(cloud, 4, 2)?;
     cluster.masters[leader].start().await?;
 
     // … and while it shrinks.
@@ -205,7 +121,7 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> 
     cluster.masters[leader].kill().await?;
     all_gone(cluster).await?;
     cluster.masters[leader].start().await?;
-    cloud.check(4, 4)?;
+    check_machines(cloud, 4, 4)?;
     let ready = cluster.ready("web", 1, LIMIT).await?;
     ensure!(ready.iter().all(is_ready));
     ensure!(watcher.fewest_ready(1) >= 1, "web was missing: {}", watcher.fewest_ready(1));
@@ -218,9 +134,9 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud) -> Result<()> 
     cluster.no_containers(LIMIT).await
 }
 
-/// Calls `examples/pools/local-pool` as a master does.
+/// Calls `examples/pools/local-pool` as a master does. Its agents share a machine, which requires host ports.
 pub async fn the_example_provider_starts_and_stops_an_agent() -> Result<()> {
-    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::plaintext_with_host_ports()).await?;
     let machine = cluster.node("n1")?;
     machine.write("local-pool", include_str!("../../../examples/pools/local-pool"))?;
     let call = async |action: &str| {

@@ -150,8 +150,7 @@ async fn delete_and_restore(cluster: &Deployment, database: &mut PostgresConnect
 }
 
 pub async fn a_database_fails_over_with_all_rows_of_its_backup() -> Result<()> {
-    let cluster =
-        Deployment::start(3, 2, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     try_join_all(cluster.agents.iter().map(|agent| agent.machine.load_images("postgres"))).await?;
     deploy(&cluster).await?;
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;

@@ -23,12 +23,7 @@ use self::sockets::{OpenConnection, RoutedInstance};
 const LIMIT: Duration = Duration::from_secs(90);
 
 async fn start(nodes: usize) -> Result<Deployment> {
-    Deployment::start(
-        1,
-        nodes,
-        &DeploymentSetup { routed: true, secured: true, ..DeploymentSetup::default() },
-    )
-    .await
+    Deployment::start(1, nodes, &DeploymentSetup::default()).await
 }
 
 /// Returns a client on one node, and on the other a server in its network and an outsider that is not.

@@ -110,8 +110,7 @@ async fn wait_for_route(
 }
 
 pub async fn routes_share_a_port_and_certificate_rotation_keeps_connections() -> Result<()> {
-    let cluster =
-        Deployment::start(3, 2, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let first = certificate(&cluster, "secret").await?;
     let file = compose(&cluster, "secret")?;
     cluster.skein(&["stack", "deploy", "-c", &file, "shop"]).await?;
@@ -188,8 +187,7 @@ services:
 secrets:
   users: { external: true }
 ";
-    let cluster =
-        Deployment::start(1, 1, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let set_user = async |user: &str| {
         let file = cluster.directory().join("users");
         fs::write(&file, format!("{user}:$2y$04$abcdefghijklmnopqrstuuetGRvO6QNMBbbIoo5tpQkbPXg26U9Qu\n"))?;

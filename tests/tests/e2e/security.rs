@@ -58,7 +58,7 @@ const AUDIT_LOG: &str = "/var/lib/skein/master/audit.jsonl";
 const GET_CALLER: &str = "skein.v1.AccessService/GetCaller";
 
 async fn start(masters: usize, agents: usize) -> Result<Deployment> {
-    Deployment::start(masters, agents, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await
+    Deployment::start(masters, agents, &DeploymentSetup::default()).await
 }
 
 fn write(folder: &Path, name: &str, text: &str) -> Result<String> {

@@ -55,7 +55,7 @@ async fn stop(writer: BackgroundWriter) -> Result<()> {
 }
 
 pub async fn tls_migration_and_key_rotation_work_under_traffic() -> Result<()> {
-    let mut cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
+    let mut cluster = Deployment::start(3, 2, &DeploymentSetup::plaintext_with_host_ports()).await?;
     let plain = cluster.client.clone();
     let traffic = serve(&cluster).await?;
     let containers = cluster.containers().await?;

@@ -74,8 +74,7 @@ async fn copy_and_read(cluster: &Deployment, other: &str) -> Result<()> {
 }
 
 pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
-    let cluster =
-        Deployment::start(3, 2, &DeploymentSetup { secured: true, ..DeploymentSetup::default() }).await?;
+    let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let folder = cluster.directory().to_owned();
     fs::write(folder.join("compose.yaml"), COMPOSE)?;
     fs::write(folder.join("password"), "a password of the backups\n")?;

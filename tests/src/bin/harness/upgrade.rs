@@ -6,14 +6,20 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Args;
-use skein_tests::{machines, upgrade};
+use skein_tests::{deployment::DeploymentSetup, machines, upgrade};
 
 #[derive(Debug, Args)]
 pub struct UpgradeTestArgs {
-    /// Folder with skein-master and skein-agent of the earlier version.
+    /// Directory with skein-master and skein-agent of the earlier version.
     earlier: PathBuf,
-    /// Upgrade only once, and then switch to routed networks and back.
+    /// Start without a cluster key.
     #[arg(long)]
+    plaintext: bool,
+    /// Start with host ports instead of routed networks.
+    #[arg(long)]
+    host_ports: bool,
+    /// Start in plaintext with host ports, upgrade only once, and then switch to routed networks and back.
+    #[arg(long, conflicts_with_all = ["plaintext", "host_ports"])]
     switch_network: bool,
 }
 
@@ -22,7 +28,13 @@ pub fn run(arguments: &UpgradeTestArgs) -> ExitCode {
         if arguments.switch_network {
             upgrade::network_switch::run(&arguments.earlier).await
         } else {
-            upgrade::run(&arguments.earlier).await
+            let setup = DeploymentSetup {
+                earlier: Some(arguments.earlier.clone()),
+                secured: !arguments.plaintext,
+                routed: !arguments.host_ports,
+                ..DeploymentSetup::default()
+            };
+            upgrade::run(&setup).await
         }
     };
     match machines::isolated(test) {
