@@ -1,29 +1,45 @@
-//! A soak test: random faults on real processes and real containers during continuous writes.
+//! A soak test: user operations and outages in random order on real machines, during continuous requests and writes.
 //!
-//! Invariant: there are two services. `busy` is scaled all the time, `still` never. If a container of `still` changes
-//! without having been killed by the test, the control plane caused it, which is a failure.
+//! Invariant: each step declares its [`Impact`]. Any other failed request, restarted container or lost marker is a
+//! violation.
 //! See `bin/harness/soak` for the command line.
 
 mod fault;
+mod impact;
+mod known_faults;
+mod markers;
+mod operation;
+mod report;
 mod verdict;
+mod workload;
 mod writer;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
-use rand::{SeedableRng as _, rngs::StdRng};
-use skein_proto::v1::RestartCondition;
-
-use crate::{
-    deployment::{Deployment, DeploymentSetup},
-    spec::{TestSpecBuilder, service},
+use anyhow::{Context as _, Result, ensure};
+use rand::{
+    RngExt as _, SeedableRng as _,
+    rngs::StdRng,
+    seq::{IndexedRandom as _, SliceRandom as _},
 };
-pub use verdict::SoakReport;
 
-const STILL: &str = "still";
-const STILL_REPLICAS: u32 = 6;
-const BUSY: &str = "busy";
+pub use self::report::SoakReport;
+use self::{
+    fault::SoakFault,
+    impact::Impact,
+    markers::Markers,
+    operation::{SoakUser, UserOperation},
+    workload::{ROUTE_PORT, Shop},
+};
+use crate::{
+    cloud::{self, TestCloud},
+    deployment::{Deployment, DeploymentSetup},
+    traffic::{Traffic, TrafficShape},
+};
+
 const LIMIT: Duration = Duration::from_secs(90);
+/// The requests to each node.
+const SHAPE: TrafficShape = TrafficShape { kept: 2, per_second: 10, fresh_per_second: 3 };
 
 /// The settings of a soak test.
 #[derive(Debug, Clone)]
@@ -34,43 +50,92 @@ pub struct SoakSettings {
     pub agents: usize,
 }
 
+#[derive(Debug, Clone, Copy)]
+enum SoakStep {
+    Operation(UserOperation),
+    Fault(SoakFault),
+    /// An operation during an outage of masters, which must not increase its impact.
+    Both(UserOperation, SoakFault),
+}
+
 /// Runs the whole test, from the first start to the last removal.
 ///
 /// # Errors
-/// When the cluster cannot be set up or does not recover. Violations are in the report.
+/// When the cluster cannot be set up, an operation fails, or the cluster does not recover. Violations are in the report.
 pub async fn run(plan: &SoakSettings) -> Result<SoakReport> {
-    let cluster = Deployment::start(plan.masters, plan.agents, &DeploymentSetup::default()).await?;
-    println!("soak: cluster {}, seed {}, {:?} of faults", cluster.cluster_id, plan.seed, plan.time);
-    cluster.client.apply(restarting(STILL).replicas(STILL_REPLICAS)).await?;
-    cluster.client.apply(restarting(BUSY).replicas(3)).await?;
-    cluster.ready(STILL, usize::try_from(STILL_REPLICAS)?, LIMIT).await?;
-    cluster.ready(BUSY, 3, LIMIT).await?;
-
+    ensure!(
+        plan.masters >= 3 && plan.agents >= 2,
+        "losing a machine requires at least 3 masters and 2 agents"
+    );
+    let setup = DeploymentSetup { master: cloud::MASTER_SETTING, ..DeploymentSetup::default() };
+    let cluster = &Deployment::start(plan.masters, plan.agents, &setup).await?;
+    println!("soak: cluster {}, seed {}, {:?}", cluster.cluster_id, plan.seed, plan.time);
+    let cloud = &TestCloud::install(cluster).await?;
     let mut report = SoakReport::new(plan.seed);
-    let writer = writer::start(cluster.client.clone(), plan.seed);
-    let mut faults = fault::SoakFaultInjector::new(StdRng::seed_from_u64(plan.seed), &cluster).await?;
-    let start = Instant::now();
-    while start.elapsed() < plan.time {
-        let done = faults.inject_random_fault(&cluster).await.context("a fault")?;
-        println!("soak: {:>5.0?} {done}", start.elapsed());
-        report.record_fault(&done);
-        report.breaches(faults.check_still(&cluster).await?);
-    }
-    report.healing_from(Instant::now());
-    faults.restart_all(&cluster).await?;
-    let history = writer.stop().await?;
-    verdict::heal(&cluster, &history, &mut report).await?;
-    report.breaches(faults.check_still(&cluster).await?);
-    verdict::remove(&cluster, &mut report).await?;
-    report.written(&history);
-    report.logs(&cluster).await;
+    cloud.serve_during(Box::pin(exercise(plan, cluster, cloud, &mut report))).await?;
+    verdict::check_logs(cluster, &mut report).await;
     if report.is_clean() {
         cluster.machines.passed();
     }
     Ok(report)
 }
 
-/// Returns a service that always restarts quickly, so that recovery does not wait for a backoff.
-fn restarting(name: &str) -> TestSpecBuilder {
-    service(name).restart(RestartCondition::Any, Duration::from_millis(100), None)
+async fn exercise(
+    plan: &SoakSettings,
+    cluster: &Deployment,
+    cloud: &TestCloud<'_>,
+    report: &mut SoakReport,
+) -> Result<()> {
+    workload::deploy(cluster).await?;
+    cloud.create_pool(1).await?;
+    let markers = Markers::write(cluster).await?;
+    let mut user = SoakUser { cluster, cloud, report, markers, shop: Shop::default(), last_version: 0 };
+    let writer = writer::start(cluster.client.clone(), plan.seed);
+    let (mut random, start) = (StdRng::seed_from_u64(plan.seed), Instant::now());
+    while start.elapsed() < plan.time {
+        for step in round(&mut random).into_iter().take_while(|_| start.elapsed() < plan.time) {
+            let node = random.random_range(0..plan.agents);
+            println!("soak: {:>5.0?} {step:?}", start.elapsed());
+            Box::pin(take(step, node, &mut user, &mut random)).await.with_context(|| format!("{step:?}"))?;
+        }
+    }
+    verdict::check_writes(cluster, &writer.stop().await?, report).await?;
+    workload::remove(cluster).await
+}
+
+/// Returns every operation and every fault in random order, so that a short run does not repeat itself.
+fn round(random: &mut StdRng) -> Vec<SoakStep> {
+    let mut steps = SoakFault::ALL.map(SoakStep::Fault).to_vec();
+    for operation in UserOperation::ALL {
+        let overlaps = operation.survives_failover() && random.random_bool(0.5);
+        steps.push(match SoakFault::OF_MASTERS.choose(random) {
+            Some(fault) if overlaps => SoakStep::Both(operation, *fault),
+            _ => SoakStep::Operation(operation),
+        });
+    }
+    steps.shuffle(random);
+    steps
+}
+
+/// Takes a step under traffic, waits until the cluster has recovered, and compares the damage with the step's impact.
+async fn take(step: SoakStep, node: usize, user: &mut SoakUser<'_>, random: &mut StdRng) -> Result<()> {
+    let cluster = user.cluster;
+    let (agent, before) = (&cluster.agents[node], cluster.containers().await?);
+    let edges = cluster.published(ROUTE_PORT).await?;
+    let clients: Vec<_> = edges.chunks(1).map(|edge| Traffic::start(edge, SHAPE)).collect();
+    let impact: Impact = match step {
+        SoakStep::Operation(operation) => user.perform(operation, agent.name()).await?,
+        SoakStep::Fault(fault) => fault.inject(cluster, agent, random).await?,
+        SoakStep::Both(operation, fault) => {
+            tokio::try_join!(user.perform(operation, agent.name()), fault.inject(cluster, agent, random))?.0
+        }
+    };
+    workload::recovered(cluster).await?;
+    for (agent, client) in cluster.agents.iter().zip(clients) {
+        let counts = client.stop().await;
+        impact.check_requests(agent.name(), &counts, user.report);
+        user.report.count_requests(format!("{step:?}"), &counts);
+    }
+    impact.check_containers(&before, &cluster.containers().await?, user.report);
+    user.markers.check(cluster, &impact, user.report).await
 }

@@ -1,141 +1,144 @@
-//! Injects faults, and records which containers they may have changed.
-//!
-//! Invariant: an expected container of `still` that is missing or changed is a violation. Only containers that were
-//! killed here are no longer expected.
+//! Injects and repairs the faults of the soak test.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use anyhow::Result;
 use rand::{RngExt as _, rngs::StdRng};
 
-use super::{BUSY, STILL};
-use crate::{deployment::Deployment, docker::InspectedContainer, wait};
+use super::{
+    LIMIT,
+    impact::Impact,
+    workload::{
+        ANONYMOUS, BIND, BUSY, IMAGE, NAMED, ROUTE_PORT, STILL, STILL_REPLICAS, WEB, WEB_REPLICAS, WRITER,
+        of_service,
+    },
+};
+use crate::{
+    deployment::Deployment,
+    http,
+    machines::{Machine, SystemdUnit},
+    wait,
+};
 
-const SERVICE_NAME: &str = "io.skein.service-name";
-const INSTANCE: &str = "io.skein.instance";
-/// Maximum downtime of a killed process: shorter than the heartbeat timeout after which a node is declared down.
-const LONGEST_ABSENCE_MS: u64 = 3_000;
-const LONGEST_PAUSE_MS: u64 = 5_000;
+/// Shorter than the heartbeat timeout after which a node is marked as down.
+const PROCESS_OUTAGE_MS: Range<u64> = 0..3_000;
+/// On both sides of the three seconds after which a dead machine is marked as down.
+const SHORT_OUTAGE_MS: Range<u64> = 1_000..7_000;
+/// Counted from the failover.
+const LONG_OUTAGE_MS: Range<u64> = 5_000..20_000;
 
-pub struct SoakFaultInjector {
-    random: StdRng,
-    /// Containers of `still` by instance, which must not change.
-    expected: BTreeMap<String, InspectedContainer>,
+#[derive(Debug, Clone, Copy)]
+pub enum SoakFault {
+    KillLeader,
+    KillMaster,
+    KillAllMasters,
+    KillAgent,
+    KillAgentAndLeader,
+    KillContainers,
+    ShortPartition,
+    LongPartition,
+    PowerLoss,
 }
 
-impl SoakFaultInjector {
-    pub async fn new(random: StdRng, cluster: &Deployment) -> Result<Self> {
-        let expected = running(cluster, STILL).await?.into_iter().map(|c| (c.label(INSTANCE).to_owned(), c));
-        Ok(Self { random, expected: expected.collect() })
-    }
+impl SoakFault {
+    pub const OF_MASTERS: [Self; 3] = [Self::KillLeader, Self::KillMaster, Self::KillAllMasters];
+    pub const ALL: [Self; 9] = [
+        Self::KillLeader,
+        Self::KillMaster,
+        Self::KillAllMasters,
+        Self::KillAgent,
+        Self::KillAgentAndLeader,
+        Self::KillContainers,
+        Self::ShortPartition,
+        Self::LongPartition,
+        Self::PowerLoss,
+    ];
 
-    /// Injects one fault, repairs it, and lets the cluster run for a while. Returns a description of the fault.
-    pub async fn inject_random_fault(&mut self, cluster: &Deployment) -> Result<String> {
-        let done = match self.random.random_range(0..12) {
-            0..=2 => self.kill_leader(cluster).await?,
-            3 => self.kill_master(cluster).await?,
-            4 => self.kill_all_masters(cluster).await?,
-            5 | 6 => self.kill_agent(cluster).await?,
-            7 => self.kill_agent_and_leader(cluster).await?,
-            8 | 9 => self.kill_container(cluster, STILL).await?,
-            _ => self.kill_container(cluster, BUSY).await?,
-        };
-        self.pass(LONGEST_PAUSE_MS).await;
-        Ok(done)
-    }
-
-    async fn pass(&mut self, longest_ms: u64) {
-        let time = Duration::from_millis(self.random.random_range(0..longest_ms));
-        wait::let_pass(time).await;
-    }
-
-    async fn kill_leader(&mut self, cluster: &Deployment) -> Result<String> {
-        let leader = cluster.leader().await?;
-        cluster.masters[leader].kill().await?;
-        self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.masters[leader].start().await?;
-        Ok(format!("leader: {}", cluster.masters[leader].name()))
-    }
-
-    async fn kill_master(&mut self, cluster: &Deployment) -> Result<String> {
-        let index = self.random.random_range(0..cluster.masters.len());
-        let master = &cluster.masters[index];
-        master.kill().await?;
-        self.pass(LONGEST_ABSENCE_MS).await;
-        master.start().await?;
-        Ok(format!("master: {}", master.name()))
-    }
-
-    async fn kill_all_masters(&mut self, cluster: &Deployment) -> Result<String> {
-        for master in &cluster.masters {
-            master.kill().await?;
+    /// Injects the fault, and repairs it. Faults of a node affect that of `agent`.
+    pub async fn inject(
+        self,
+        cluster: &Deployment,
+        agent: &SystemdUnit,
+        random: &mut StdRng,
+    ) -> Result<Impact> {
+        // Varies the stage that a concurrent operation has reached.
+        pass(PROCESS_OUTAGE_MS, random).await;
+        let (masters, machine, node) = (&cluster.masters, &agent.machine, agent.name().to_owned());
+        let leader = &masters[cluster.leader().await?];
+        match self {
+            Self::KillLeader => kill(&[leader], random).await.map(|()| Impact::None),
+            Self::KillMaster => {
+                let master = &masters[random.random_range(0..masters.len())];
+                kill(&[master], random).await.map(|()| Impact::None)
+            }
+            Self::KillAllMasters => {
+                kill(&masters.iter().collect::<Vec<_>>(), random).await.map(|()| Impact::None)
+            }
+            Self::KillAgent => kill(&[agent], random).await.map(|()| Impact::AgentDown(node)),
+            Self::KillAgentAndLeader => {
+                kill(&[agent, leader], random).await.map(|()| Impact::AgentDown(node))
+            }
+            Self::KillContainers => kill_containers(cluster).await.map(Impact::Killed),
+            Self::ShortPartition => {
+                machine.unplug()?;
+                pass(SHORT_OUTAGE_MS, random).await;
+                machine.plug()?;
+                Ok(Impact::Unreachable(node))
+            }
+            Self::LongPartition => {
+                machine.unplug()?;
+                run_without(cluster, machine, random).await?;
+                machine.plug()?;
+                Ok(Impact::Unreachable(node))
+            }
+            Self::PowerLoss => {
+                machine.power_off().await?;
+                run_without(cluster, machine, random).await?;
+                machine.boot().await?;
+                Ok(Impact::PoweredOff(node))
+            }
         }
-        self.pass(LONGEST_ABSENCE_MS).await;
-        for master in &cluster.masters {
-            master.start().await?;
-        }
-        Ok("all masters".to_owned())
-    }
-
-    async fn kill_agent(&mut self, cluster: &Deployment) -> Result<String> {
-        let index = self.random.random_range(0..cluster.agents.len());
-        cluster.agents[index].kill().await?;
-        self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.agents[index].start().await?;
-        Ok(format!("agent: {}", cluster.agents[index].name()))
-    }
-
-    async fn kill_agent_and_leader(&mut self, cluster: &Deployment) -> Result<String> {
-        let leader = cluster.leader().await?;
-        let index = self.random.random_range(0..cluster.agents.len());
-        cluster.masters[leader].kill().await?;
-        cluster.agents[index].kill().await?;
-        self.pass(LONGEST_ABSENCE_MS).await;
-        cluster.agents[index].start().await?;
-        cluster.masters[leader].start().await?;
-        Ok(format!("agent and leader: {}, {}", cluster.agents[index].name(), cluster.masters[leader].name()))
-    }
-
-    async fn kill_container(&mut self, cluster: &Deployment, service: &str) -> Result<String> {
-        let candidates = running(cluster, service).await?;
-        if candidates.is_empty() {
-            return Ok(format!("container: none of {service} runs"));
-        }
-        let victim = &candidates[self.random.random_range(0..candidates.len())];
-        self.expected.remove(victim.label(INSTANCE));
-        cluster.kill_container(victim).await?;
-        Ok(format!("container: {}", victim.name))
-    }
-
-    /// Returns the violations. Replacements of killed containers are expected from now on.
-    pub async fn check_still(&mut self, cluster: &Deployment) -> Result<Vec<String>> {
-        let now: BTreeMap<_, _> = running(cluster, STILL)
-            .await?
-            .into_iter()
-            .map(|container| (container.label(INSTANCE).to_owned(), container))
-            .collect();
-        let breaches = self
-            .expected
-            .values()
-            .filter(|before| !now.values().any(|after| before.is_untouched(after)))
-            .map(|before| format!("{} was touched by the control plane", before.name))
-            .collect();
-        // Each violation is reported once.
-        self.expected = now;
-        Ok(breaches)
-    }
-
-    /// Starts every process that is not running.
-    pub async fn restart_all(&mut self, cluster: &Deployment) -> Result<()> {
-        for unit in cluster.masters.iter().chain(&cluster.agents) {
-            unit.start().await?;
-        }
-        cluster.leader().await.map(drop)
     }
 }
 
-pub async fn running(cluster: &Deployment, service: &str) -> Result<Vec<InspectedContainer>> {
-    let mut all = cluster.containers().await?;
-    all.retain(|container| container.label(SERVICE_NAME) == service);
-    Ok(all)
+async fn pass(milliseconds: Range<u64>, random: &mut StdRng) {
+    wait::let_pass(Duration::from_millis(random.random_range(milliseconds))).await;
+}
+
+async fn kill(units: &[&SystemdUnit], random: &mut StdRng) -> Result<()> {
+    for unit in units {
+        unit.kill().await?;
+    }
+    pass(PROCESS_OUTAGE_MS, random).await;
+    for unit in units {
+        unit.start().await?;
+    }
+    Ok(())
+}
+
+/// Kills one container each of several services, and returns their IDs.
+async fn kill_containers(cluster: &Deployment) -> Result<Vec<String>> {
+    let (containers, mut killed) = (cluster.containers().await?, Vec::new());
+    for service in [STILL, BUSY, NAMED, WRITER, ANONYMOUS, IMAGE, BIND] {
+        if let Some(victim) = of_service(&containers, service).next() {
+            cluster.kill_container(victim).await?;
+            killed.push(victim.id.clone());
+        }
+    }
+    Ok(killed)
+}
+
+/// Waits until the stateless services have failed over, and checks that the other nodes serve during a long outage.
+async fn run_without(cluster: &Deployment, lost: &Machine, random: &mut StdRng) -> Result<()> {
+    cluster.node_down(lost.name()).await?;
+    cluster.ready(STILL, STILL_REPLICAS, LIMIT).await?;
+    cluster.ready(WEB, WEB_REPLICAS, LIMIT).await?;
+    let time = Duration::from_millis(random.random_range(LONG_OUTAGE_MS));
+    wait::throughout("the other nodes serve", time, async || {
+        for host in cluster.ingresses().iter().filter(|host| **host != lost.address()) {
+            http::get(&format!("{host}:{ROUTE_PORT}"), "/").await.map_err(|error| format!("{error:#}"))?;
+        }
+        Ok(())
+    })
+    .await
 }

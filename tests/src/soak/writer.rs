@@ -15,11 +15,11 @@ use skein_proto::v1::Service;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::BUSY;
+use super::workload::BUSY;
 use crate::{client::RetryingClient, spec::service, wait};
 
-const MOST_REPLICAS: u32 = 8;
-const PAUSE: Duration = Duration::from_millis(250);
+const MAX_REPLICAS: u32 = 4;
+const PAUSE: Duration = Duration::from_secs(1);
 /// After this many writes, a permanent service is created. Its existence shows later that the write was not lost.
 const MARK_EVERY: u64 = 5;
 
@@ -88,7 +88,7 @@ pub fn start(client: Arc<RetryingClient>, seed: u64) -> SoakWriter {
 
 /// Returns a different number of replicas, because an equal spec would not be written.
 fn another(random: &mut StdRng, replicas: u32) -> u32 {
-    let drawn = random.random_range(1..MOST_REPLICAS);
+    let drawn = random.random_range(1..MAX_REPLICAS);
     if drawn >= replicas { drawn + 1 } else { drawn }
 }
 

@@ -22,7 +22,7 @@ enum HarnessCommand {
     Bench(bench::BenchArgs),
     /// Break masters and their network while clients write, read and watch
     Chaos(chaos::ChaosArgs),
-    /// Kill everything at random under a running scale loop, then check the damage
+    /// Mix user operations and outages under load, and check requests, containers and data
     Soak(soak::SoakArgs),
     /// Upgrade masters and agents one after the other while clients write and send requests
     Upgrade(upgrade::UpgradeTestArgs),

@@ -1,8 +1,7 @@
-//! Kills masters, agents and containers at random while services are scaled continuously. Then it waits for recovery,
-//! and verifies that nothing was lost, changed or leaked.
+//! Runs the soak test, and prints its report.
 //!
-//! Invariant: the exit code is 0 only if every check succeeded. `--seed` determines the faults, but not their exact
-//! timing.
+//! Invariant: the exit code is 0 only if every check succeeded, apart from the known faults. `--seed` determines the
+//! steps, but not their exact timing.
 //! See `skein_tests::soak` for the implementation.
 
 use std::{process::ExitCode, time::Duration};
@@ -15,10 +14,10 @@ use skein_tests::{
 
 #[derive(Debug, Args)]
 pub struct SoakArgs {
-    /// How long faults happen.
+    /// How long new steps start.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Which faults, in which order.
+    /// Selects the steps and their order.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[arg(long, default_value_t = 3)]
