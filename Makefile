@@ -45,19 +45,23 @@ dist: ## Build a tarball of static, fully optimized binaries with an install scr
 	@packaging/build.sh dist $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: test
-test: setup build ## Run the tests of every feature; those on separate machines need root
+test: build ## Run the tests that need only Rust: unit, simulator, CLI, tidy and in-process clusters
 	@tests/run.sh $(ARGS)
 
+.PHONY: test-system
+test-system: setup build ## Install Docker and other tools, and run the tests that use them; needs root
+	@tests/run.sh --system $(ARGS)
+
 .PHONY: test-all
-test-all: setup build ## Also run the slow repetitions: all chaos cases, the current Docker, upgrades from all releases
+test-all: setup build ## Run both tiers and the slow repetitions: all chaos cases, the current Docker, upgrades from all releases
 	@tests/setup.sh current-docker
 	@tests/setup.sh servers
-	@tests/setup.sh stand-ins
 	@tests/setup.sh firewalls
 	@tests/setup.sh guest
 	SKEIN_TEST_ALL=1 tests/run.sh
+	SKEIN_TEST_ALL=1 tests/run.sh --system
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e
-	tests/upgrade.sh 29bc962a 88313af
+	tests/upgrade.sh 0.3 0.2 0.1
 
 .PHONY: demo
 demo: ## Start a cluster with a sample service, break parts of it, check the result; leaves it running
@@ -76,7 +80,7 @@ backtest: ## Replay time series through the autoscaler and the alerts, update do
 	@tests/backtest.sh $(ARGS)
 
 .PHONY: soak
-soak: setup build ## Kill processes at random under load for 10 minutes, then check; needs root (ARGS='--minutes 2 --seed 7')
+soak: setup build ## Mix user operations and outages under load for 10 minutes; needs root (ARGS='--minutes 2 --seed 7')
 	@$(TARGET)/debug/harness soak $(ARGS)
 
 .PHONY: chaos
@@ -85,7 +89,7 @@ chaos: setup build ## Break three masters and their network under load, then che
 
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
-	@tests/upgrade.sh $(or $(ARGS),29bc962a)
+	@tests/upgrade.sh $(or $(ARGS),0.3)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

@@ -1,21 +1,32 @@
 #!/usr/bin/env bash
-# Runs the compiled tests with cargo-nextest. `make test` and `make test-all` call this script.
+# Runs one tier of the tests. `make test`, `make test-system` and `make test-all` call this script.
 #
-#   tests/run.sh [--e2e] [ARGUMENT...]      --e2e: only the tests on separate machines
+#   tests/run.sh [ARGUMENT...]            the tests that need only Rust
+#   tests/run.sh --system [ARGUMENT...]   the others, which are marked as ignored; needs root and tests/setup.sh
+#   tests/run.sh --e2e [ARGUMENT...]      only the system tests on separate machines
+#
+# The arguments go to cargo-nextest. Without it, the first tier uses `cargo test`.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cargo="${CARGO:-cargo}"
+PATH="$PATH:$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools/nextest/bin"
 
 # Always the whole workspace, so that Cargo selects the features of `make build` and compiles nothing again.
 targets=(--workspace --bins --tests)
-if [ "${1:-}" = --e2e ]; then
-    targets=(--workspace --test e2e)
-    shift
-fi
+[ "${1:-}" != --e2e ] || targets=(--workspace --test e2e)
+# In CI, the log omits passing tests, because it may be truncated.
+nextest=("$cargo" nextest run "${targets[@]}" --test-threads $((6 * $(nproc))) ${CI:+--locked --status-level fail})
 
-if [ "$(id -u)" != 0 ]; then
-    trap 'echo "Skipped: the tests on separate machines (skein-tests::e2e), because they need root."' EXIT
-fi
-PATH="$PATH:$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools/nextest/bin"
-"$cargo" nextest run "${targets[@]}" ${CI:+--locked --profile ci} --test-threads $((6 * $(nproc))) "$@"
+case "${1:-}" in
+--system | --e2e)
+    shift
+    [ "$(id -u)" = 0 ] || { echo "The system tests need root." >&2; exit 1; }
+    [ -n "${SKEIN_TEST_ALL:-}" ] || set -- "$@" -- --skip ::slow
+    exec "${nextest[@]}" --profile system --run-ignored only "$@"
+    ;;
+*)
+    if "$cargo" nextest --version &>/dev/null; then exec "${nextest[@]}" "$@"; fi
+    exec "$cargo" test "${targets[@]}" --no-fail-fast ${CI:+--locked} "$@"
+    ;;
+esac

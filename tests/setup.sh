@@ -675,7 +675,7 @@ case "${1:-all}" in
     all)
         ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry
         ensure_alertmanager; ensure_prometheus; ensure_faketime; ensure_node; ensure_chromium
-        ensure_python_client; ensure_go_client; ensure_nextest; ensure_machines ;;
+        ensure_python_client; ensure_go_client; ensure_stand_ins; ensure_nextest; ensure_machines ;;
     docker) ensure_packages; ensure_daemon ;;
     images) ensure_images ;;
     postgres) ensure_postgres ;;

@@ -3,8 +3,6 @@
 //! The daemon is a mock behind a Unix socket, and each test scripts its responses. See `docker/` for the tests that
 //! need a real Docker daemon.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
 use std::{
     sync::{
         Arc, Mutex,

@@ -1,7 +1,5 @@
 //! Tests of the usage sampler with the in-memory engine, on paused time.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_agent::{

@@ -3,8 +3,6 @@
 //! Each `corpus/NAME.yaml` is read separately. `corpus/NAME.txt` contains the expected diagnostics and services.
 //! `BLESS=1` rewrites these files.
 
-#![allow(clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
-
 use std::{
     collections::BTreeMap,
     fmt::Write as _,

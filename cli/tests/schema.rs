@@ -2,8 +2,6 @@
 //!
 //! `schema/*.json` are unmodified copies of those schemas. See `corpus` for the message of each key.
 
-#![allow(clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,

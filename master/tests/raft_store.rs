@@ -1,23 +1,13 @@
 //! Tests with three real stores in one process, over real gRPC on loopback: bootstrap, writes, failover, catch-up and
 //! membership changes. The tests poll for conditions, and the operating system assigns the ports.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
-
-#[path = "raft_store/copies.rs"]
 mod copies;
-#[path = "raft_store/failover.rs"]
 mod failover;
-#[path = "raft_store/faults.rs"]
 mod faults;
-#[path = "raft_store/gate.rs"]
 mod gate;
-#[path = "raft_store/harness.rs"]
 mod harness;
-#[path = "raft_store/recover.rs"]
 mod recover;
-#[path = "raft_store/state_comparison.rs"]
 mod state_comparison;
-#[path = "raft_store/strangers.rs"]
 mod strangers;
 
 use std::collections::BTreeSet;

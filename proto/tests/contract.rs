@@ -1,9 +1,7 @@
 //! The API's compatibility contract: clients written against a release keep working, and every field is documented.
 //!
 //! `released.txt` lists each field, enum value and method of the last release, one per line. At release time, once this
-//! test passes, `BLESS=1 cargo test -p skein-proto --test contract` adds the new ones.
-
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
+//! test passes, `BLESS=1 cargo test -p skein-proto --test integration contract::` adds the new ones.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 

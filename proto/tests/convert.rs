@@ -1,7 +1,5 @@
 //! Tests that conversions round-trip, and that all violations are reported for invalid input.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
 use std::{collections::BTreeMap, time::Duration};
 
 use proptest::prelude::*;

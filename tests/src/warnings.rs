@@ -1,6 +1,6 @@
 //! The warnings that a test may expect in the logs of masters and agents, by cause.
 //!
-//! Invariant: every string here is part of a message of the product, which `tests/tidy.rs` checks. Many of them appear
+//! Invariant: every string here is part of a message of the product, which `tidy` checks. Many of them appear
 //! only on a slow machine, so the tests that expect them would rarely show that a message was reworded.
 
 /// From masters whose peers are killed, or stopped one by one as at the end of every test.

@@ -166,12 +166,10 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn addresses_are_added_and_only_own_ones_are_removed() {
         let (one, other) = (NodeId::from_random(0x5ee1), NodeId::from_random(0x5ee2));
-        let (Ok(one), Ok(other)) = (LoopbackInterface::open(one), LoopbackInterface::open(other)) else {
-            eprintln!("skipped: no right to add addresses");
-            return;
-        };
+        let (one, other) = (LoopbackInterface::open(one).unwrap(), LoopbackInterface::open(other).unwrap());
         // TEST-NET-2 is reserved for documentation.
         let address = Ipv4Addr::new(198, 51, 100, 77);
         one.add_address(address).unwrap();

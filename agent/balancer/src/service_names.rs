@@ -74,6 +74,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root and setpriv"]
     fn service_names_are_disabled_without_net_admin() {
         let own = std::env::current_exe().unwrap();
         let mut inner = Command::new("setpriv");
@@ -83,10 +84,7 @@ mod tests {
             "--exact",
             "service_names::tests::a_missing_capability_is_logged_once_and_disables_service_names",
         ]);
-        let Ok(output) = inner.output() else {
-            // This machine has no util-linux.
-            return;
-        };
+        let output = inner.output().expect("setpriv starts");
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
             output.status.success() && said.contains("1 passed"),

@@ -1,9 +1,6 @@
 //! Table tests of which assignments are accepted, which are rejected, and how missed updates are detected.
 
-#[path = "world/model.rs"]
-mod model;
-
-use model::{assignment, instance};
+use crate::model::{assignment, instance};
 use skein_agent_core::{Assignments, UpdateOutcome};
 use skein_common::{
     assignment::{AssignmentContent, AssignmentUpdate},

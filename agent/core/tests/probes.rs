@@ -1,13 +1,8 @@
 //! Tests of how probes affect an instance's lifecycle, with a virtual clock and engine.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "world/model.rs"]
-mod model;
-
 use std::time::Duration;
 
-use model::{TestNode, assignment};
+use crate::model::{TestNode, assignment};
 use skein_common::{
     assignment::{Assignment, ReportedFacts},
     instance::{DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts},
@@ -170,7 +165,7 @@ fn probes_do_not_run_while_the_image_is_pulled() {
     let mut world = TestNode { failing: ALL.into(), ..TestNode::default() };
     world.engine.images.clear();
     world.engine.faults = (0..8)
-        .map(|_| model::EngineFault::Pull(skein_agent_core::RuntimeError::Failed("slow".into())))
+        .map(|_| crate::model::EngineFault::Pull(skein_agent_core::RuntimeError::Failed("slow".into())))
         .collect();
     world.set(vec![probed(&ALL, |_| {})]);
     world.settle();

@@ -1,11 +1,8 @@
 //! Property tests: arbitrary events in arbitrary order, followed by a period without events.
 
-#[path = "world/model.rs"]
-mod model;
-
 use std::time::Duration;
 
-use model::{EngineFault, IMAGE, TestNode, assignment, exited, instance};
+use crate::model::{EngineFault, IMAGE, TestNode, assignment, exited, instance};
 use proptest::prelude::*;
 use skein_agent_core::{Assignments, ContainerHealth, ContainerStatus, RuntimeError, UpdateOutcome};
 use skein_common::{

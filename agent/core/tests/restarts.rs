@@ -1,11 +1,8 @@
 //! Tests of when a container is restarted, from which image, and what counts as a failure.
 
-#[path = "world/model.rs"]
-mod model;
-
 use std::time::Duration;
 
-use model::{EngineFault, TestNode, assignment, interrupted};
+use crate::model::{EngineFault, TestNode, assignment, interrupted};
 use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeError};
 use skein_common::{
     assignment::{Assignment, ReportedFacts},
@@ -128,7 +125,7 @@ fn oom_killed_child_does_not_fail_a_successful_process() {
         world.set_status(1, status);
         world.settle();
         assert_eq!((world.progress(1).1, world.observed(1).message.as_str()), (then, message));
-        assert_eq!(world.state.oom_kills(model::instance(1)), 1);
+        assert_eq!(world.state.oom_kills(crate::model::instance(1)), 1);
     }
 }
 
@@ -183,7 +180,7 @@ fn restart_reuses_the_same_image() {
     let images: Vec<_> = world.engine.containers.values().map(|each| each.image.as_str()).collect();
     assert_eq!(images, ["sha256:1", "sha256:1"]);
     // Another instance gets the image that the name refers to.
-    world.engine.images.insert(model::IMAGE.to_owned());
+    world.engine.images.insert(crate::model::IMAGE.to_owned());
     world.set(vec![assignment(2, DesiredState::Run, RestartPolicy::default())]);
     world.settle();
     assert!(world.engine.containers.values().any(|each| each.image == "sha256:2"));
@@ -229,7 +226,8 @@ fn pull_is_retried_while_masters_are_unreachable() {
         let mut world = TestNode::default();
         world.state.set_disconnected(true);
         world.engine.images.clear();
-        let missing = RuntimeError::Image { image: model::IMAGE.to_owned(), reason: "no link".to_owned() };
+        let missing =
+            RuntimeError::Image { image: crate::model::IMAGE.to_owned(), reason: "no link".to_owned() };
         world.engine.faults = vec![EngineFault::Pull(missing); 20];
         let mut assignment = assignment(1, DesiredState::Run, RestartPolicy::default());
         assignment.container.pull = pull;
@@ -238,7 +236,7 @@ fn pull_is_retried_while_masters_are_unreachable() {
         world.pass_time(seconds(600));
         assert!(world.progress(1).1 < InstancePhase::Running, "{pull:?}");
         // The image was loaded manually, or the network has recovered.
-        world.engine.images.insert(model::IMAGE.to_owned());
+        world.engine.images.insert(crate::model::IMAGE.to_owned());
         world.engine.faults.clear();
         world.pass_time(seconds(60));
         assert_eq!(world.progress(1), (1, InstancePhase::Ready), "{pull:?}");

@@ -10,13 +10,14 @@ use skein_common::{
     service::{Mount, MountKind, MountOptions, Protocol},
 };
 
-use crate::sandbox::{FOREIGN_LABEL, IMAGE, PORT, Sandbox, daemon, published, sample};
+use super::sandbox::{FOREIGN_LABEL, IMAGE, PORT, Sandbox, daemon, published, sample};
 
 fn rejected(error: &RuntimeError, part: &str) -> bool {
     matches!(error, RuntimeError::Rejected(why) if why.contains(part))
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn foreign_container_with_the_same_name_is_left_untouched() {
     let sandbox = Sandbox::new().await;
     let config = sample();
@@ -44,6 +45,7 @@ async fn foreign_container_with_the_same_name_is_left_untouched() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn another_nodes_container_is_foreign() {
     let sandbox = Sandbox::new().await;
     let config = sample();
@@ -56,6 +58,7 @@ async fn another_nodes_container_is_foreign() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn port_conflict_with_a_container_is_rejected_and_cleaned_up() {
     let sandbox = Sandbox::new().await;
     let (holder, port) = published(sample());
@@ -69,6 +72,7 @@ async fn port_conflict_with_a_container_is_rejected_and_cleaned_up() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn port_conflict_with_a_process_is_rejected_and_cleaned_up() {
     let sandbox = Sandbox::new().await;
     let process = TcpListener::bind("0.0.0.0:0").expect("a port");
@@ -83,6 +87,7 @@ async fn port_conflict_with_a_process_is_rejected_and_cleaned_up() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn invalid_bind_mounts_are_rejected() {
     let sandbox = Sandbox::new().await;
     let bind = |source: &str, target: &str| Mount {
@@ -106,6 +111,7 @@ async fn invalid_bind_mounts_are_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn missing_image_yields_an_image_error() {
     let sandbox = Sandbox::new().await;
     // No server listens there, so the daemon's connection is refused immediately.

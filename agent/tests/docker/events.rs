@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use skein_agent::runtime::{ContainerHealth, ContainerRuntime, ContainerStatus, RuntimeEvent};
 use tokio::time::timeout;
 
-use crate::{
+use super::{
     lifecycle::with_health,
     sandbox::{Sandbox, daemon, sample},
 };
@@ -19,6 +19,7 @@ async fn next(events: &mut BoxStream<'static, RuntimeEvent>) -> RuntimeEvent {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn external_kill_and_removal_produce_events() {
     let sandbox = Sandbox::new().await;
     let mut events = sandbox.runtime.events(sandbox.owner);
@@ -49,6 +50,7 @@ async fn external_kill_and_removal_produce_events() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn health_changes_produce_events_but_checks_do_not() {
     let sandbox = Sandbox::new().await;
     let mut events = sandbox.runtime.events(sandbox.owner);

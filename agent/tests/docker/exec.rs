@@ -8,7 +8,7 @@ use skein_agent::runtime::{
 };
 use tokio::{io::AsyncWriteExt, time::timeout};
 
-use crate::sandbox::{Sandbox, sample, wait_for};
+use super::sandbox::{Sandbox, sample, wait_for};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -36,6 +36,7 @@ async fn run(sandbox: &Sandbox, id: &str, command: &ExecCommand) -> (String, Str
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn output_exit_code_and_options() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
@@ -62,6 +63,7 @@ async fn output_exit_code_and_options() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn ten_megabytes_go_through_stdin() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
@@ -81,6 +83,7 @@ async fn ten_megabytes_go_through_stdin() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn exec_terminal_can_be_resized() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
@@ -103,6 +106,7 @@ async fn exec_terminal_can_be_resized() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn exec_terminates_on_request_and_with_its_container() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
@@ -119,6 +123,7 @@ async fn exec_terminates_on_request_and_with_its_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn command_that_the_engine_has_forgotten_is_not_running() {
     let sandbox = Sandbox::new().await;
     assert!(!sandbox.runtime.exec_runs(&"0".repeat(64)).await.expect("its state"));

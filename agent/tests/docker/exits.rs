@@ -6,9 +6,10 @@ use bollard::query_parameters::{KillContainerOptions, StopContainerOptions};
 use skein_agent::runtime::{ContainerRuntime, ContainerStatus};
 use skein_agent_core::Interruption;
 
-use crate::sandbox::{Sandbox, daemon, sample};
+use super::sandbox::{Sandbox, daemon, sample};
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn external_stop_is_distinguished_from_a_normal_exit() {
     let sandbox = Sandbox::new().await;
     let docker = daemon().await;
@@ -46,6 +47,7 @@ async fn external_stop_is_distinguished_from_a_normal_exit() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn restart_reuses_the_previous_image() {
     let sandbox = Sandbox::new().await;
     let of = async |name: &str| sandbox.runtime.image_id(name).await.expect("an answer").expect("an image");

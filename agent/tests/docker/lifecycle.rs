@@ -7,9 +7,10 @@ use skein_agent::runtime::{
 };
 use skein_common::Resources;
 
-use crate::sandbox::{PORT, Sandbox, published, sample, try_http_get, wait_for_http_ok, with_environment};
+use super::sandbox::{PORT, Sandbox, published, sample, try_http_get, wait_for_http_ok, with_environment};
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn container_is_created_started_stopped_and_removed() {
     let sandbox = Sandbox::new().await;
     let (runtime, owner) = (&sandbox.runtime, sandbox.owner);
@@ -43,6 +44,7 @@ async fn container_is_created_started_stopped_and_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn exposed_ports_keep_their_host_ports_across_attempts() {
     let sandbox = Sandbox::new().await;
     let mut config = sample();
@@ -66,6 +68,7 @@ async fn exposed_ports_keep_their_host_ports_across_attempts() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn lifecycle_steps_are_idempotent() {
     let sandbox = Sandbox::new().await;
     let runtime = &sandbox.runtime;
@@ -91,6 +94,7 @@ async fn lifecycle_steps_are_idempotent() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn a_running_container_is_removed_with_its_process() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(sample());
@@ -101,6 +105,7 @@ async fn a_running_container_is_removed_with_its_process() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn one_instance_can_be_listed() {
     let sandbox = Sandbox::new().await;
     let (first, second) = (sample(), sample());
@@ -111,6 +116,7 @@ async fn one_instance_can_be_listed() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn container_is_killed_after_the_grace_period() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(with_environment(sample(), &[("SAMPLE_IGNORE_TERM", "1")]));
@@ -123,6 +129,7 @@ async fn container_is_killed_after_the_grace_period() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn container_exit_codes_are_reported() {
     let sandbox = Sandbox::new().await;
     for code in ["0", "7", "255"] {
@@ -135,6 +142,7 @@ async fn container_exit_codes_are_reported() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn oom_kill_is_distinguished_from_other_kills() {
     let sandbox = Sandbox::new().await;
     let (mut config, port) = published(sample());
@@ -143,7 +151,7 @@ async fn oom_kill_is_distinguished_from_other_kills() {
     wait_for_http_ok(port, "/").await;
     assert_eq!(try_http_get(port, "/fill?mib=128"), None);
     // The engine records the exit first and the OOM kill afterwards.
-    let end = crate::sandbox::wait_for("the reason of its end", || async {
+    let end = super::sandbox::wait_for("the reason of its end", || async {
         let end = sandbox.wait_for_exit(&id).await;
         end.1.then_some(end)
     });
@@ -151,6 +159,7 @@ async fn oom_kill_is_distinguished_from_other_kills() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn missing_entrypoint_fails_with_the_reason() {
     let sandbox = Sandbox::new().await;
     let mut config = sample();
@@ -164,17 +173,18 @@ async fn missing_entrypoint_fails_with_the_reason() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn health_follows_the_check() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(with_health(sample()));
     let id = sandbox.run(&config).await;
     assert_eq!(sandbox.health(&id).await, Some(ContainerHealth::Starting));
-    let healthy = crate::sandbox::wait_for("health", || async {
+    let healthy = super::sandbox::wait_for("health", || async {
         (sandbox.health(&id).await? == ContainerHealth::Healthy).then_some(())
     });
     healthy.await;
     wait_for_http_ok(port, "/health?set=fail").await;
-    let output = crate::sandbox::wait_for("illness", || async {
+    let output = super::sandbox::wait_for("illness", || async {
         match sandbox.health(&id).await? {
             ContainerHealth::Unhealthy { output } => Some(output),
             _ => None,

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use skein_agent::runtime::{ContainerRuntime, LogLine, LogQuery, RuntimeError};
 use tokio::time::timeout;
 
-use crate::sandbox::{Sandbox, published, sample, wait_for_http_ok};
+use super::sandbox::{Sandbox, published, sample, wait_for_http_ok};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -15,6 +15,7 @@ fn is(line: &LogLine, stderr: bool, text: &str) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn logs_support_follow_tail_and_since() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(sample());
@@ -55,6 +56,7 @@ async fn read(sandbox: &Sandbox, id: &str, query: LogQuery) -> Vec<LogLine> {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn logs_of_a_missing_container_return_not_found() {
     let sandbox = Sandbox::new().await;
     let mut lines = sandbox.runtime.logs("no-such-container", LogQuery::default());

@@ -9,7 +9,7 @@ use skein_common::{
     service::{Mount, MountKind, MountOptions},
 };
 
-use crate::{
+use super::{
     lifecycle::with_health,
     sandbox::{PORT, Sandbox, daemon, published, sample, with_environment},
 };
@@ -46,6 +46,7 @@ fn everything() -> (ContainerConfig, u16) {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn every_spec_field_reaches_the_engine() {
     let sandbox = Sandbox::new().await;
     let (config, port) = everything();
@@ -107,6 +108,7 @@ fn check_host_config(host: &HostConfig, port: u16) {
 
 /// Uses device files that exist on every machine.
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn container_gets_only_its_assigned_devices() {
     use skein_agent::runtime::docker::DevicePaths;
     use skein_common::placement::DeviceShare;

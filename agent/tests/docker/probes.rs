@@ -10,10 +10,8 @@ use skein_common::{
     service::{ContainerSpec, Probe, ProbeTest, Probes},
 };
 
-use crate::{
-    sandbox::{IMAGE, PORT, Sandbox, free_port, published, sample, try_http_get, wait_for_http_ok},
-    scripted::{MockMasterHandle, ScriptedSession, agent_on, assignment, cluster, within},
-};
+use super::sandbox::{IMAGE, PORT, Sandbox, free_port, published, sample, try_http_get, wait_for_http_ok};
+use crate::scripted::{MockMasterHandle, ScriptedSession, agent_on, assignment, cluster, within};
 
 struct ProbeFixture {
     sandbox: Sandbox,
@@ -96,6 +94,7 @@ fn probed(probes: Probes, environment: &[(&str, &str)]) -> (Assignment, u16) {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn readiness_follows_the_probe_without_a_restart() {
     for test in [http("/healthz"), exec(&["/skein-sample", "--healthcheck"])] {
         let mut node = ProbeFixture::start().await;
@@ -118,6 +117,7 @@ async fn readiness_follows_the_probe_without_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn failed_liveness_probe_restarts_gracefully() {
     let mut node = ProbeFixture::start().await;
     let (given, port) =
@@ -135,6 +135,7 @@ async fn failed_liveness_probe_restarts_gracefully() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn startup_probe_restarts_only_after_the_start_period() {
     let tcp = |start_period| Probe { start_period, ..quick(ProbeTest::Tcp { port: PORT }) };
     let liveness = Some(quick(http("/healthz")));
@@ -169,6 +170,7 @@ async fn startup_probe_restarts_only_after_the_start_period() {
 /// A hung exec probe does not delay anything else. A published port without a listener refuses the probe, because
 /// probes bypass the engine's proxy.
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn hung_exec_probe_times_out_and_tcp_probe_bypasses_the_proxy() {
     let mut node = ProbeFixture::start().await;
     let hanging =

@@ -6,9 +6,10 @@ use skein_agent::runtime::{ContainerRuntime, RuntimeError};
 
 use tokio::time::Instant;
 
-use crate::sandbox::{Sandbox, published, sample, wait_for, wait_for_http_ok};
+use super::sandbox::{Sandbox, published, sample, wait_for, wait_for_http_ok};
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn counters_track_cpu_memory_and_network_usage() {
     let sandbox = Sandbox::new().await;
     let (config, port) = published(sample());
@@ -39,6 +40,7 @@ async fn counters_track_cpu_memory_and_network_usage() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn sampling_a_stopped_container_returns_not_found() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.create(&sample()).await;

@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use skein_agent::runtime::{ContainerPath, ContainerRuntime, ContainerStream, RuntimeError, StreamTarget};
 use tokio::{io::AsyncWriteExt, time::timeout};
 
-use crate::sandbox::{PATIENCE, PORT, Sandbox, sample, wait_for};
+use super::sandbox::{PATIENCE, PORT, Sandbox, sample, wait_for};
 
 /// Sends `bytes` followed by EOF, and returns the output.
 async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeError> {
@@ -24,6 +24,7 @@ async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeE
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn stream_connects_to_an_unpublished_port() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;
@@ -41,6 +42,7 @@ async fn stream_connects_to_an_unpublished_port() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn files_are_copied_in_and_out_without_tar_in_the_image() {
     let sandbox = Sandbox::new().await;
     let id = sandbox.run(&sample()).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_agent::runtime::{ContainerHealth, ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};
 
-use crate::sandbox::{Sandbox, published, sample, try_http_get, wait_for_http_ok};
+use super::sandbox::{Sandbox, published, sample, try_http_get, wait_for_http_ok};
 
 async fn find(sandbox: &Sandbox, name: &str) -> Option<VolumeView> {
     let volumes = sandbox.runtime.volumes(sandbox.owner).await.expect("a list");
@@ -13,6 +13,7 @@ async fn find(sandbox: &Sandbox, name: &str) -> Option<VolumeView> {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn volume_lists_its_users_and_outlives_its_container() {
     let sandbox = Sandbox::new().await;
     let (mut config, port) = published(sample());
@@ -54,6 +55,7 @@ async fn volume_lists_its_users_and_outlives_its_container() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn pause_does_not_freeze_an_exec_that_is_starting() {
     let sandbox = Sandbox::new().await;
     let (id, runtime) = (sandbox.run(&sample()).await, &sandbox.runtime);
@@ -80,8 +82,9 @@ async fn pause_does_not_freeze_an_exec_that_is_starting() {
 }
 
 #[tokio::test]
+#[ignore = "needs Docker"]
 async fn pause_does_not_make_a_container_unhealthy() {
-    let (sandbox, mut config) = (Sandbox::new().await, crate::lifecycle::with_health(sample()));
+    let (sandbox, mut config) = (Sandbox::new().await, super::lifecycle::with_health(sample()));
     config.container.healthcheck.as_mut().expect("a check").interval = Duration::from_hours(1);
     let id = sandbox.run(&config).await;
     sandbox.runtime.pause(&id).await.expect("paused");

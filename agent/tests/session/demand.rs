@@ -16,7 +16,7 @@ use skein_common::{
 use skein_proto::v1::{session_request, session_response};
 use tokio::net::TcpStream;
 
-use super::{
+use crate::{
     ports::ReservedPort,
     scripted::{CALM, MockMasterHandle, ScriptedSession, config},
 };

@@ -11,10 +11,8 @@ use skein_common::ServiceId;
 use skein_proto::v1::{self, session_request, session_response};
 use tokio::net::TcpStream;
 
-use super::{
-    demand::{free_port, scaled_to_zero_update, serve},
-    scripted::{CALM, MockMasterHandle, config, within},
-};
+use super::demand::{free_port, scaled_to_zero_update, serve};
+use crate::scripted::{CALM, MockMasterHandle, config, within};
 
 async fn listened(port: u16) {
     while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_err() {

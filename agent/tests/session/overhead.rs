@@ -10,7 +10,7 @@ use skein_agent::runtime::{
 };
 use skein_common::instance::{DesiredState, InstancePhase};
 
-use super::scripted::{MockMasterHandle, agent_on, assignment, cluster, id};
+use crate::scripted::{MockMasterHandle, agent_on, assignment, cluster, id};
 
 const HOST: &str = "unix:///var/run/docker.sock";
 const IMAGE: &str = "skein-sample:v1";

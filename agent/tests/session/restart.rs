@@ -33,10 +33,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    demand::{free_port, scaled_to_zero_update},
-    scripted::{CALM, MockMasterHandle, config, id, within},
-};
+use super::demand::{free_port, scaled_to_zero_update};
+use crate::scripted::{CALM, MockMasterHandle, config, id, within};
 
 const THREADS: usize = 2;
 

@@ -12,7 +12,7 @@ use skein_common::{
     instance::{DesiredState, InstancePhase},
 };
 
-use super::scripted::{CONTENT, MockMasterHandle, assignment, config, id, within};
+use crate::scripted::{CONTENT, MockMasterHandle, assignment, config, id, within};
 
 fn files(folder: &Path) -> Vec<Vec<u8>> {
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };

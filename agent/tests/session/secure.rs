@@ -25,7 +25,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
-use super::{
+use crate::{
     keys::{MockKeyRegistry, Peer},
     scripted::{CALM, MockMasterHandle, config, within},
 };

@@ -20,7 +20,7 @@ use skein_common::{
 use skein_proto::v1::{self, back_up_volumes::Consistency, session_response, volume_task::Task};
 use tempfile::TempDir;
 
-use super::scripted::{
+use crate::scripted::{
     MockMasterHandle, ScriptedSession, VolumeTaskStream, assignment, cluster, config, id, within,
 };
 

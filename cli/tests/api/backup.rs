@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::{
+use super::{
     CliOutput,
     fake::{FakeMasterServer, serve},
     skein_in, world,

@@ -2,7 +2,7 @@
 
 use skein_proto::v1;
 
-use crate::{fake::serve, skein, world};
+use super::{fake::serve, skein, world};
 
 fn endpoint(name: &str, weight: u32, share: f64) -> v1::EndpointBalance {
     v1::EndpointBalance {

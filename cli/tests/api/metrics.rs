@@ -2,7 +2,7 @@
 
 use skein_proto::v1;
 
-use crate::{
+use super::{
     fake::{serve, violations},
     instance, skein, world,
 };

@@ -2,7 +2,7 @@
 
 use skein_proto::v1;
 
-use crate::{CliOutput, add_service, fake, fake::serve, service, skein_in, world};
+use super::{CliOutput, add_service, fake, fake::serve, service, skein_in, world};
 
 async fn plan(address: &str, text: &str, options: &str) -> CliOutput {
     let folder = tempfile::tempdir().expect("a folder");

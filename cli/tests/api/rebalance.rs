@@ -2,7 +2,7 @@
 
 use skein_proto::v1;
 
-use crate::{fake::serve, skein, world};
+use super::{fake::serve, skein, world};
 
 fn a_move() -> v1::RebalanceMove {
     v1::RebalanceMove {

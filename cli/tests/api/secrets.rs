@@ -5,7 +5,7 @@ use std::path::Path;
 use skein_proto::v1::{self, secret_service_server::SecretService};
 use tonic::{Code, Request, Response, Status};
 
-use crate::{
+use super::{
     CliOutput,
     fake::{FakeMasterServer, not_found, serve, status},
     skein_in, world,

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{CliOutput, skein};
+use super::{CliOutput, skein};
 
 const SERIES: &str =
     "timestamp,value\n2026-03-01 10:00:00,8\n2026-03-01 10:01:00,95\n2026-03-01 10:02:00,8\n";

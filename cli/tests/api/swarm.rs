@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{CliOutput, add_service, fake::serve, service, skein, skein_in, world};
+use super::{CliOutput, add_service, fake::serve, service, skein, skein_in, world};
 
 const RESTARTED: &str = "skein.restarted";
 

@@ -7,7 +7,7 @@ use skein_proto::v1::{
 use tokio_stream::Iter;
 use tonic::{Request, Response, Status};
 
-use crate::{
+use super::{
     fake::{FakeMasterServer, serve},
     skein, world,
 };

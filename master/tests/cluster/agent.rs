@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Endpoint};
 
-use crate::harness::within_timeout;
+use super::harness::within_timeout;
 
 pub struct ScriptedAgent {
     pub hello: Hello,

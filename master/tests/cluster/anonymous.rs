@@ -8,7 +8,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Request, client::Grpc, codec::CompressionEncoding};
 use tonic_prost::ProstCodec;
 
-use crate::{
+use super::{
     harness::within_timeout,
     security::{SecuredCluster, reason},
 };

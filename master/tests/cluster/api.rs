@@ -12,7 +12,7 @@ use skein_proto::v1::{self, alert_service_client::AlertServiceClient};
 use tonic::{Code, Request};
 use tonic_reflection::pb::{v1 as reflection, v1alpha as reflection_alpha};
 
-use crate::harness::{MasterTestCluster, apply_request, details, metadata, reason, until};
+use super::harness::{MasterTestCluster, apply_request, details, metadata, reason, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_bad_request_gets_its_code_and_reason() {

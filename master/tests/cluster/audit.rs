@@ -8,7 +8,7 @@ use skein_proto::v1::{
 };
 use skein_security::TokenText;
 
-use crate::{
+use super::{
     harness::{apply_request, until},
     security::SecuredCluster,
 };

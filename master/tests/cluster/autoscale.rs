@@ -3,7 +3,7 @@
 use prost_types::Timestamp;
 use skein_proto::v1::{self, external_target::Target};
 
-use crate::harness::*;
+use super::harness::*;
 
 fn at(seconds: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds: 1_700_000_000 + seconds, nanos: 0 })

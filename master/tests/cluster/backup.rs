@@ -29,7 +29,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, hello},
     harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
 };

@@ -36,7 +36,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::harness::{MasterTestCluster, until, within_timeout};
+use super::harness::{MasterTestCluster, until, within_timeout};
 
 /// What happens to one connection.
 enum ConnectionFault {

@@ -9,7 +9,7 @@ use skein_proto::v1::{
 };
 use tonic::Status;
 
-use crate::{
+use super::{
     harness::apply_request,
     security::{AuthenticatedChannel, SecuredCluster},
 };

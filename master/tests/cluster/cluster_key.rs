@@ -29,7 +29,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::{
+use super::{
     harness::{until, within_timeout},
     security::{AuthenticatedChannel, NodeTestClient, SecuredCluster, reason},
 };

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::{
+use super::{
     harness::apply_request,
     security::{SecuredCluster, reason},
 };

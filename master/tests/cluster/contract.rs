@@ -5,7 +5,7 @@ use skein_master_planner::testing::{publishing, replicated, spec};
 use skein_proto::v1::{self, watch_events_response};
 use tonic::{Code, Request};
 
-use crate::harness::{MasterTestCluster, apply_request, details, reason, within_timeout};
+use super::harness::{MasterTestCluster, apply_request, details, reason, within_timeout};
 
 /// The names of the fields that caused a call to be rejected.
 fn fields(status: &tonic::Status) -> Vec<String> {

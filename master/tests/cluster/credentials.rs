@@ -18,7 +18,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{
+use super::{
     harness::{until, within_timeout},
     security::SecuredCluster,
 };

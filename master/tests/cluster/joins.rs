@@ -6,7 +6,7 @@ use skein_proto::v1::{
 };
 use tonic::Status;
 
-use crate::{
+use super::{
     agent::hello,
     harness::until,
     security::{NodeTestClient, SecuredCluster},

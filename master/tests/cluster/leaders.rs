@@ -15,7 +15,7 @@ use skein_proto::v1::{
 };
 use tonic::Code;
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, hello, report},
     harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
 };
@@ -172,7 +172,7 @@ async fn unresponsive_node_is_marked_down_and_its_instance_replaced() {
             }
         }
     };
-    let delta = crate::harness::within_timeout("a replacement", beating).await;
+    let delta = super::harness::within_timeout("a replacement", beating).await;
     assert_eq!(delta.upserts.len(), 1);
     let state = cluster.master(0).store().snapshot();
     assert_eq!(state.node(silent.hello.node_id).unwrap().liveness, Liveness::Down);
@@ -228,7 +228,7 @@ async fn node_with_a_hung_engine_is_marked_down_despite_heartbeats() {
             }
         }
     };
-    let delta = crate::harness::within_timeout("a replacement", beating).await;
+    let delta = super::harness::within_timeout("a replacement", beating).await;
     assert_eq!(delta.upserts.len(), 1);
     let node = || cluster.master(0).store().snapshot().node(hung.hello.node_id).unwrap().clone();
     assert_eq!(node().liveness_reason, "the container engine is not responding");

@@ -12,7 +12,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::harness::{MasterTestCluster, details, reason, until};
+use super::harness::{MasterTestCluster, details, reason, until};
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })

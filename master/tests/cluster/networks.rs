@@ -11,7 +11,7 @@ use skein_proto::{
 };
 use tonic::Code;
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, hello},
     harness::MasterTestCluster,
     owners::{apply, in_shop, log_in},

@@ -11,7 +11,7 @@ use skein_proto::v1::{
 };
 use tonic::{Code, Status};
 
-use crate::{
+use super::{
     harness::apply_request,
     security::{AuthenticatedChannel, SecuredCluster},
 };

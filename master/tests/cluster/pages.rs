@@ -4,7 +4,7 @@ use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, secret_service_client::SecretServiceClient,
 };
 
-use crate::security::SecuredCluster;
+use super::security::SecuredCluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_tokens_and_secrets_are_paged_on_request() {

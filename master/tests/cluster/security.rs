@@ -30,7 +30,7 @@ use tonic::{
 use tonic_prost::ProstCodec;
 use tonic_types::StatusExt as _;
 
-use crate::{
+use super::{
     agent::hello,
     harness::{apply_request, eventually, restartable},
 };

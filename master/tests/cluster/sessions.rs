@@ -18,7 +18,7 @@ use skein_proto::{
 };
 use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery};
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, client, hello, report},
     harness::{MasterTestCluster, reason, until, within_timeout},
 };

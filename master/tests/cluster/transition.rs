@@ -8,7 +8,7 @@ use skein_proto::v1::{
 use skein_security::{ClusterKey, ConnectionTrust, key_pair::new_key};
 use tonic::{Code, Status, transport::Endpoint};
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, hello},
     harness::{eventually, restartable},
 };

@@ -14,7 +14,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::harness::{eventually, reason, restartable};
+use super::harness::{eventually, reason, restartable};
 
 const LAST: usize = 2;
 

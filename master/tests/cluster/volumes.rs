@@ -1,6 +1,5 @@
 //! Backups and copies of volumes: scripted agents save and restore, while the leader stops, moves and starts replicas.
 
-#[path = "volumes/tasks.rs"]
 mod tasks;
 
 use std::{
@@ -43,7 +42,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, client, hello, report},
     harness::{apply_request, reason, restartable, until, within_timeout},
 };

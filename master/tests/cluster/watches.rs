@@ -14,7 +14,7 @@ use skein_proto::v1::{
 };
 use tonic::{Code, Status, Streaming, transport::Endpoint};
 
-use crate::{
+use super::{
     agent::{ScriptedAgent, hello},
     harness::{MasterTestCluster, metadata, reason, until, within_timeout},
 };

@@ -15,7 +15,7 @@ use tonic::{
     codegen::http::{HeaderMap, Request},
 };
 
-use crate::harness::{MasterTestCluster, reason, within_timeout};
+use super::harness::{MasterTestCluster, reason, within_timeout};
 
 /// Frame types (RFC 9113, 6).
 const DATA: u8 = 0;

@@ -9,7 +9,7 @@ use skein_master_consensus::raft::{
 use skein_proto::v1;
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     harness::{StoreTestCluster, retry_until_some},
     strangers::{call, client},
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_master_consensus::store::{RaftTiming, StoreOptions};
 use tokio::time::timeout;
 
-use crate::{gate::LinkState, harness::StoreTestCluster};
+use super::{gate::LinkState, harness::StoreTestCluster};
 
 fn never_time_out(options: &mut StoreOptions) {
     options.timing =

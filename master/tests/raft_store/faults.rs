@@ -6,7 +6,7 @@ use skein_master_consensus::store::{ProposeError, RaftTiming, ReadError};
 
 use tokio::time::timeout;
 
-use crate::{
+use super::{
     gate::{LinkState, ONE_WAY},
     harness::{StoreTestCluster, register, register_once, retry_until_some},
 };

@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::gate::{FaultProxy, LinkState};
+use super::gate::{FaultProxy, LinkState};
 
 /// Timeout for every wait; long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@ use skein_master_consensus::{
     store::{Compacted, FatalHandler},
 };
 
-use crate::harness::{StoreTestCluster, register, retry_until_some};
+use super::harness::{StoreTestCluster, register, retry_until_some};
 
 /// No old term or revision is this high.
 const JUMP: u64 = 1 << 32;

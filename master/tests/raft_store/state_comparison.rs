@@ -10,7 +10,7 @@ use skein_master_consensus::{
 };
 use skein_master_state::{ClusterState, Command, CommandKind, FeatureLevel, command::Actor};
 
-use crate::harness::{StoreTestCluster, register, retry_until_some};
+use super::harness::{StoreTestCluster, register, retry_until_some};
 
 /// Three masters with snapshots, at the level of this build.
 async fn start() -> StoreTestCluster {

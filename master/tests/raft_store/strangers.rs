@@ -5,7 +5,7 @@ use skein_master_consensus::raft::network::peers::{CLOCK_KEY, FORMATION_KEY, MEM
 use skein_proto::v1::{self, raft_service_client::RaftServiceClient};
 use tonic::{Code, Request, Status, transport::Channel};
 
-use crate::harness::StoreTestCluster;
+use super::harness::StoreTestCluster;
 
 pub async fn client(cluster: &StoreTestCluster, node: usize) -> RaftServiceClient<Channel> {
     let address = format!("http://{}", cluster.member(node).cluster_address);

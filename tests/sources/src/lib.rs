@@ -1,6 +1,6 @@
 //! Reads the files of this project, for the tests that check them.
 //!
-//! See `tests/tests/tidy.rs` for the rules.
+//! See `tests/tests/integration/tidy.rs` for the rules.
 
 #![allow(clippy::expect_used)] // only tests use this crate
 

@@ -155,6 +155,7 @@ async fn a_master_uses_no_huge_pages() -> Result<()> {
 
 /// Not on a test machine: the packaged unit has no writable working directory, so it would pass there in any case.
 #[tokio::test]
+#[ignore = "needs root and prlimit"]
 async fn a_locked_master_leaves_no_core_dump() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let (api, cluster, directory) =

@@ -146,12 +146,14 @@ async fn deploys(program: &ExampleClient) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the tools of `tests/setup.sh clients`"]
 async fn the_python_example_deploys_and_rolls_back() -> Result<()> {
     let folder = TempDir::new()?;
     Box::pin(deploys(&python(folder.path()).await?)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the tools of `tests/setup.sh clients`"]
 async fn the_go_example_deploys_and_rolls_back() -> Result<()> {
     let folder = TempDir::new()?;
     Box::pin(deploys(&go(folder.path()).await?)).await

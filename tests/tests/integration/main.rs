@@ -1,5 +1,5 @@
 //! Integration tests: three real masters with real gRPC in one process, and agents with simulated containers. One file
-//! for each subject.
+//! for each subject. `tidy` checks the project's sources and documents.
 //!
 //! Invariant: the system assigns the ports, and every wait has a condition. All tests are one executable, because
 //! linking is the most expensive part of building them.
@@ -18,3 +18,4 @@ mod recovery;
 mod reflection;
 mod rollouts;
 mod service;
+mod tidy;

@@ -1,8 +1,6 @@
 //! Checks the page of limits in the manual against the source. A comment in each row names the constant, and the source
 //! must contain the quoted message.
 
-#![allow(clippy::expect_used, reason = "tests")]
-
 use std::{fs, path::Path};
 
 const PAGE: &str = "docs/reference/limits.md";

@@ -82,7 +82,7 @@ fn every_compose_key_is_handled_everywhere() {
     let fields: Vec<_> =
         spec.lines().filter_map(|line| Some(line.strip_prefix("    pub ")?.split_once(':')?.0)).collect();
     check(
-        "handle the key, or list it as an exception in tests/tests/tidy/compose_keys.rs",
+        "handle the key, or list it as an exception in tests/tests/integration/tidy/compose_keys.rs",
         [missing(&files, "\"", &keys, &PLACES_OF_KEYS), missing(&files, ".", &fields, &PLACES_OF_FIELDS)]
             .concat(),
     );

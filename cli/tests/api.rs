@@ -1,7 +1,5 @@
 //! Runs the `skein` binary against fake masters, and checks the requests, the output and the exit codes.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
 mod access;
 mod backup;
 mod balance;
@@ -32,7 +30,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use skein_common::service::{ContainerSpec, ServiceMode, ServiceSpec};
 use skein_proto::v1;
 
-use crate::fake::FakeClusterState;
+use self::fake::FakeClusterState;
 
 /// The output and the exit code of a command.
 #[derive(Debug, PartialEq, Eq)]

@@ -2,8 +2,6 @@
 //!
 //! `BLESS=1` rewrites the tables from the code.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
 use std::{collections::BTreeMap, fs, path::Path};
 
 use skein_agent_core::progress as agent;

@@ -2,8 +2,6 @@
 //!
 //! `BLESS=1` rewrites the tables.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use serde_json::Value;

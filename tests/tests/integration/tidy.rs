@@ -4,19 +4,14 @@
 //! rule against import cycles, and `tidy/vocabulary.rs` the words that users should not read.
 //! Formatting and lints are left to rustfmt and clippy, and licences to cargo-deny.
 
-#![allow(clippy::expect_used)] // the allowance for tests does not reach their helper functions
-
-#[path = "tidy/api_reference.rs"]
 mod api_reference;
-#[path = "tidy/compose_keys.rs"]
 mod compose_keys;
-#[path = "tidy/documents.rs"]
 mod documents;
-#[path = "tidy/modules.rs"]
+mod lifecycle;
+mod limits;
+mod metrics;
 mod modules;
-#[path = "tidy/stored_names.rs"]
 mod stored_names;
-#[path = "tidy/vocabulary.rs"]
 mod vocabulary;
 
 use std::fs;
@@ -158,7 +153,7 @@ fn external_crates_are_used_only_in_allowed_paths() {
             let marker = format!("{library}::");
             let named =
                 file.text.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(&marker));
-            if named && !is_door && file.path != "tests/tests/tidy.rs" {
+            if named && !is_door && file.path != "tests/tests/integration/tidy.rs" {
                 breaches.push(format!("{}: {library} belongs behind {}", file.path, doors.join(", ")));
             }
         }

@@ -2,8 +2,6 @@
 //!
 //! Invariant: time does not advance and nothing exits on its own. The test controls what happens when.
 
-#![allow(dead_code, clippy::expect_used, clippy::panic)] // each test uses a part of it
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

@@ -2,17 +2,10 @@
 //!
 //! These tests cover streams, files and tasks. The agent's decisions are tested in `agent/core`.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // helper functions too
-
 mod demand;
 mod endpoints;
-mod keys;
 mod overhead;
-#[path = "../../../tests/src/ports.rs"]
-#[allow(dead_code)] // a part of it is used here
-mod ports;
 mod restart;
-mod scripted;
 mod secrets;
 mod secure;
 mod volumes;
@@ -27,7 +20,7 @@ use skein_proto::{
     v1::{self, session_request, session_response},
 };
 
-use scripted::{CALM, MockMasterHandle, agent, assignment, cluster, id, progress, wait_held, within};
+use crate::scripted::{CALM, MockMasterHandle, agent, assignment, cluster, id, progress, wait_held, within};
 
 #[tokio::test]
 async fn restarted_agent_reports_and_adopts_running_containers() {
@@ -44,7 +37,7 @@ async fn restarted_agent_reports_and_adopts_running_containers() {
     let second = agent(&[&master], folder.path(), &engine).await;
     let (mut session, hello) = master.accept_hello().await;
     assert_eq!((hello.node_id, hello.incarnation, hello.term), (node, 2, 3));
-    assert_eq!(hello.cluster_id, Some(scripted::cluster()));
+    assert_eq!(hello.cluster_id, Some(crate::scripted::cluster()));
     assert_eq!(hello.instances.len(), 1);
     assert_eq!(progress(&hello.instances[0].news), Some((1, InstancePhase::Ready)));
     session.welcome(3, CALM).await;

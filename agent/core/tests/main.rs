@@ -1,0 +1,10 @@
+//! The integration tests of the agent's decisions. They are one binary, because linking dominates their build time.
+
+#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
+
+mod assignments;
+mod lifecycle;
+mod model;
+mod probes;
+mod properties;
+mod restarts;

@@ -1,0 +1,7 @@
+//! The integration tests of the `skein` command. They are one binary, because linking dominates their build time.
+
+#![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
+
+mod api;
+mod corpus;
+mod schema;
