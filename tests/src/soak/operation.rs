@@ -79,11 +79,7 @@ impl SoakUser<'_> {
             }
             UserOperation::ChangeRoute => self.change_route().await,
             UserOperation::Autoscale => self.autoscale().await,
-            UserOperation::Drain => {
-                self.cluster.skein(&["node", "drain", node]).await?;
-                self.cluster.skein(&["node", "activate", node]).await?;
-                Ok(Impact::Drained(node.to_owned()))
-            }
+            UserOperation::Drain => self.drain(node).await,
             UserOperation::UsePool => self.use_pool().await,
             UserOperation::BackUpAndRestore => {
                 let replica = format!("{NAMED}.1");
@@ -142,6 +138,19 @@ impl SoakUser<'_> {
             self.report.fail(SoakCheck::Requests, &format!("{API}: {:?}", counts.reasons));
         }
         Ok(Impact::None)
+    }
+
+    async fn drain(&self, node: &str) -> Result<Impact> {
+        // Without `--detach`, the command times out if a replica waits for its volume on this node.
+        self.cluster.skein(&["node", "drain", "--detach", node]).await?;
+        wait::until(&format!("{node} is empty"), LIMIT, async || {
+            let all = self.cluster.containers().await.map_err(|error| format!("{error:#}"))?;
+            let left: Vec<_> = all.iter().filter(|one| one.machine == node).map(|one| &one.name).collect();
+            wait::expect(left.is_empty(), || format!("{left:?}"))
+        })
+        .await?;
+        self.cluster.skein(&["node", "activate", node]).await?;
+        Ok(Impact::Drained(node.to_owned()))
     }
 
     /// Runs a service with a volume on a new machine, stops it for a while, and removes it with its volume.
