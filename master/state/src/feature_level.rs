@@ -21,8 +21,10 @@ impl FeatureLevel {
     pub const SECOND: Self = Self(2);
     /// Version 0.3: owners of names, and volume tasks.
     pub const THIRD: Self = Self(3);
+    /// Version 0.4: records of the data on each node, and instances that return with their node.
+    pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 
     #[must_use]
     pub const fn number(self) -> u32 {
@@ -35,7 +37,8 @@ impl FeatureLevel {
         match self.0 {
             0 | 1 => "0.1",
             2 => "0.2",
-            _ => "0.3",
+            3 => "0.3",
+            _ => "0.4",
         }
     }
 
