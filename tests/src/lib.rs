@@ -20,7 +20,6 @@ pub mod manual;
 pub mod ports;
 pub mod process;
 pub mod reflection;
-pub mod sim;
 pub mod soak;
 pub mod spec;
 pub mod status;

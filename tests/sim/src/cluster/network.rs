@@ -10,7 +10,7 @@ use skein_common::{
     InstanceId, assignment::AssignmentUpdate, endpoint::EndpointsUpdate, instance::InstanceReport,
 };
 
-use super::rng::SimRng;
+use crate::rng::SimRng;
 
 pub type StreamId = u64;
 

@@ -11,7 +11,7 @@ use skein_agent_core::{EndpointTable, UpdateOutcome};
 use skein_common::{
     InstanceId, ServiceId,
     assignment::{AssignmentContent, AssignmentUpdate},
-    endpoint::EndpointsUpdate,
+    endpoint::{Endpoint, EndpointsUpdate},
     instance::{DesiredState, Instance, InstancePhase},
 };
 use skein_master_state::{ClusterState, drain, endpoints::touched, state::StateChange};
@@ -35,6 +35,17 @@ pub struct SimBalancer {
 }
 
 impl SimBalancer {
+    /// The endpoints of the service's route, or of all its ports if it has no route.
+    pub fn targets(&self, service: ServiceId) -> impl Iterator<Item = &Endpoint> {
+        self.table.services().filter(move |known| known.service == service).flat_map(|known| {
+            let ports = known
+                .ports
+                .iter()
+                .filter(|port| known.routes.iter().all(|route| route.port == port.container_port));
+            ports.flat_map(|port| &port.endpoints)
+        })
+    }
+
     fn sends_to(&self, instance: InstanceId) -> bool {
         self.endpoints().contains(&instance)
     }
@@ -108,7 +119,7 @@ impl SimCluster {
                 self.fail(early);
             }
             let node = instance.node.and_then(|id| self.nodes.iter().position(|node| node.id == id));
-            if let Some(node) = node.filter(|_| self.mixed) {
+            if let Some(node) = node.filter(|_| self.settings.mixed) {
                 self.after(0, 8, SimEvent::Inbox { master, term, node, instance: instance.id });
             }
         }

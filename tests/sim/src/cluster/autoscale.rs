@@ -20,14 +20,11 @@ use skein_common::{
     },
 };
 use skein_master_autoscaler::Observations;
-use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind, command::Actor, state::Service,
-};
+use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, state::Service};
 
 use super::{SimCluster, SimEvent, raft::ProposalOrigin, user::UserCommand};
+use crate::story::AUTOSCALED as NAME;
 
-/// The service whose number of instances the autoscaler sets.
-pub const NAME: &str = "flex";
 const QUEUE: &str = "queue";
 const PERIOD: u64 = 5_000;
 const MIN: u32 = 1;
@@ -48,7 +45,7 @@ pub struct AutoscaleModel {
 
 impl SimCluster {
     pub(super) fn draw_scaling_command(&mut self) -> Option<UserCommand> {
-        if !self.mixed || !self.dice.percent(8) {
+        if !self.settings.mixed || !self.dice.percent(8) {
             return None;
         }
         let name = NAME.to_owned();
@@ -74,9 +71,13 @@ impl SimCluster {
         if self.calm {
             return;
         }
-        self.scaling.demand = self.dice.range(0..u64::from(MAX) + 2) * EACH;
-        self.scaling.changed = self.now;
+        let replicas = self.dice.range(0..u64::from(MAX) + 2);
+        self.set_demand(replicas);
         self.after(2_000, 25_000, SimEvent::DemandChanges);
+    }
+
+    pub(super) const fn set_demand(&mut self, replicas: u64) {
+        (self.scaling.demand, self.scaling.changed) = (replicas * EACH, self.now);
     }
 
     /// Runs a pass of the leader, sometimes twice, as when the leader does not learn the result of the first one.
@@ -106,10 +107,13 @@ impl SimCluster {
         let sight = Observations { now, reports: &reports, usage: &|_| None, external: &external };
         let decisions = leader.autoscaler.pass(&state, &sight);
         if !decisions.is_empty() {
-            let actor = Actor::Controller("autoscaler".to_owned());
-            let kind = CommandKind::Autoscale { decisions };
-            let command = Command { request: None, at: now, actor, kind };
-            self.propose(master, term, command, ProposalOrigin::Nobody);
+            self.propose_as(
+                "autoscaler",
+                master,
+                term,
+                CommandKind::Autoscale { decisions },
+                ProposalOrigin::Nobody,
+            );
         }
     }
 
@@ -162,23 +166,30 @@ fn replicas(service: &Service) -> u32 {
     service.spec.replicas().unwrap_or_default()
 }
 
-/// Compares two specs, ignoring the number of instances if the service has an autoscale policy.
+/// Compares two specs, ignoring what the masters set: the network mode, and the replicas of an autoscaled service.
 pub fn is_same(kept: &ServiceSpec, asked: &ServiceSpec) -> bool {
-    let number =
-        |spec: &ServiceSpec| ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..spec.clone() };
-    kept == asked || (asked.autoscale.is_some() && number(kept) == number(asked))
+    let mut asked = asked.clone();
+    asked.networking.routed = kept.networking.routed;
+    if asked.autoscale.is_some() {
+        asked.mode = kept.mode;
+    }
+    *kept == asked
 }
 
-fn autoscaled_service_spec() -> ServiceSpec {
-    let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("plain:1") };
+pub fn policy() -> AutoscalePolicy {
     let metric = AutoscaleMetric::External { name: QUEUE.to_owned(), spread: ExternalTargetType::Each };
     let mut policy = AutoscalePolicy { min: MIN, mode: AutoscaleMode::Reactive, ..AutoscalePolicy::new(MAX) };
     policy = policy.with(metric, EACH);
     (policy.up.window, policy.down.window) = (Duration::ZERO, Duration::from_secs(15));
     policy.warm_up = Duration::from_secs(5);
+    policy
+}
+
+fn autoscaled_service_spec() -> ServiceSpec {
+    let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("plain:1") };
     let mut spec = ServiceSpec::new(NAME, container);
     spec.mode = ServiceMode::Replicated { replicas: 2 };
     spec.resources.reservation.cpu_millis = 50;
-    spec.autoscale = Some(Box::new(policy));
+    spec.autoscale = Some(Box::new(policy()));
     spec
 }

@@ -5,14 +5,22 @@
 //! are unique, so a repeated `Create` finds the first container.
 //! See `node` for the duration of each step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skein_agent_core::{
     ActionOutput, ContainerHealth, ContainerStatus, EngineAction, Interruption, RuntimeError, SeenContainer,
 };
-use skein_common::{InstanceId, Timestamp, assignment::Assignment, instance::PortBinding, service::Protocol};
+use skein_common::{
+    InstanceId, Timestamp,
+    assignment::Assignment,
+    instance::PortBinding,
+    service::{ContainerSpec, MountKind, Protocol},
+};
 
-use super::rng::SimRng;
+use crate::{rng::SimRng, story::VOLUME_IMAGE};
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
 pub const REMOTE_IMAGE: &str = "remote:1";
@@ -23,14 +31,38 @@ pub const CRASHING_IMAGE: &str = "crashing:1";
 /// An image with a health check that takes a while to pass.
 pub const CHECKED_IMAGE: &str = "checked:1";
 
+/// The variables that tell a process its version, and the port to listen on.
+pub const VERSION: &str = "VERSION";
+pub const PORT: &str = "PORT";
+
+/// The content of a directory.
+pub type Rows = BTreeSet<usize>;
+
+/// The place on the node's disk to which a container writes.
+#[derive(Debug)]
+pub struct Directory {
+    pub kind: DirectoryKind,
+    pub name: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectoryKind {
+    Volume,
+    BindMount,
+    ImageVolume,
+}
+
+pub fn port(container: &ContainerSpec) -> u16 {
+    container.environment.get(PORT).and_then(|port| port.parse().ok()).unwrap_or(80)
+}
+
 #[derive(Debug, Default)]
 pub struct SimEngine {
+    /// What each container was created from.
+    pub assignments: BTreeMap<String, Arc<Assignment>>,
+    pub disk: BTreeMap<String, Rows>,
     pub containers: BTreeMap<String, SeenContainer>,
     pulled: BTreeSet<String>,
-    /// Containers with a health check.
-    checked: BTreeSet<String>,
-    /// Containers whose process fails.
-    crashing: BTreeSet<String>,
     created: u64,
     pub unavailable: bool,
     /// Percentage of steps that fail.
@@ -73,6 +105,7 @@ impl SimEngine {
             }
             EngineAction::Remove { container, .. } => {
                 self.containers.remove(container);
+                self.assignments.remove(container);
                 Ok(ActionOutput::Done)
             }
         }
@@ -89,7 +122,7 @@ impl SimEngine {
 
     fn create(
         &mut self,
-        assignment: &Assignment,
+        assignment: &Arc<Assignment>,
         attempt: u32,
         exposed: &[PortBinding],
     ) -> Result<ActionOutput, RuntimeError> {
@@ -105,12 +138,7 @@ impl SimEngine {
         }
         self.created += 1;
         let id = format!("{instance}-{attempt}-{}", self.created);
-        if image == CHECKED_IMAGE {
-            self.checked.insert(id.clone());
-        }
-        if image == CRASHING_IMAGE {
-            self.crashing.insert(id.clone());
-        }
+        self.assignments.insert(id.clone(), assignment.clone());
         let mut ports = assignment.ports.clone();
         if image == REMOTE_IMAGE && assignment.is_named {
             ports.push(self.exposed_port(exposed));
@@ -155,12 +183,12 @@ impl SimEngine {
 
     #[must_use]
     pub fn has_check(&self, id: &str) -> bool {
-        self.checked.contains(id)
+        self.assignments.get(id).is_some_and(|one| one.container.image == CHECKED_IMAGE)
     }
 
     #[must_use]
     pub fn is_crashing(&self, id: &str) -> bool {
-        self.crashing.contains(id)
+        self.assignments.get(id).is_some_and(|one| one.container.image == CRASHING_IMAGE)
     }
 
     /// Makes a running container exit.
@@ -198,6 +226,29 @@ impl SimEngine {
 
     pub fn running(&self) -> impl Iterator<Item = &SeenContainer> {
         self.containers.values().filter(|container| container.status.is_running())
+    }
+
+    /// The running containers by ID.
+    pub fn processes(&self) -> impl Iterator<Item = (&String, &Arc<Assignment>)> {
+        self.running().filter_map(|container| self.assignments.get_key_value(&container.id))
+    }
+
+    pub fn directory(&self, id: &str) -> Option<Directory> {
+        let assignment = self.assignments.get(id)?;
+        let (kind, name) = match assignment.container.mounts.first() {
+            Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
+            Some(mount) => (DirectoryKind::Volume, mount.source.clone()),
+            None if assignment.container.image == VOLUME_IMAGE => (DirectoryKind::ImageVolume, id.to_owned()),
+            None => return None,
+        };
+        Some(Directory { kind, name })
+    }
+
+    /// The name of a running replica that mounts the volume.
+    pub fn user_of(&self, volume: &str) -> Option<String> {
+        let (_, user) =
+            self.processes().find(|(id, _)| self.directory(id).is_some_and(|one| one.name == volume))?;
+        Some(format!("{}.{}", user.service_name, user.slot))
     }
 
     /// Records the result of a health check.

@@ -11,7 +11,6 @@ use skein_common::{
     node::{Availability, Liveness},
     service::{JobPhase, RestartCondition, ServiceMode, ServiceSpec},
 };
-use skein_master_consensus::raft::digest::digest;
 use skein_master_planner::orchestrator::{self, PlanScope, PlannerOutput};
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind,
@@ -26,6 +25,8 @@ use super::{STAYS, SimCluster, autoscale::is_same, reload, rules, user::is_bad};
 const DOWN_AFTER: u64 = 10_000;
 /// Time without heartbeats after which a node counts as late. A new leader takes over this state.
 const LATE_AFTER: u64 = 6_000;
+/// Minimum time without heartbeats if other nodes have seen the machine stop responding.
+const WITNESSED_AFTER: u64 = 1_000;
 /// Phrases in explanations which mean that no node has capacity, however long the instance waits.
 const NO_ROOM: [&str; 5] = ["insufficient", "port", "reserved for", "already", "local volumes"];
 
@@ -110,7 +111,16 @@ impl SimCluster {
         for verdict in down {
             let heard = leader.heard.get(&verdict.node).copied().unwrap_or(leader.since).max(leader.since);
             let was_late = heard == leader.since && leader.late.contains(&verdict.node);
-            let patience = if was_late { DOWN_AFTER - LATE_AFTER } else { DOWN_AFTER };
+            let mut silent =
+                self.nodes.iter().filter(|node| node.id == verdict.node && !node.silence.is_empty());
+            let is_witnessed = silent.any(|node| node.silence.end >= heard);
+            let patience = if is_witnessed {
+                WITNESSED_AFTER
+            } else if was_late {
+                DOWN_AFTER - LATE_AFTER
+            } else {
+                DOWN_AFTER
+            };
             if self.now.saturating_sub(heard) < patience {
                 let node = self.raft.state.node_name(verdict.node);
                 return Some(format!("{node} was given up {} ms after it was heard", self.now - heard));
@@ -205,6 +215,9 @@ impl SimCluster {
         let scaling = || self.unconverged_scaling(now);
         nodes
             .or(balancers)
+            .or_else(|| {
+                state.volume_tasks().active().next().map(|task| format!("a task is active: {task:?}"))
+            })
             .or_else(scaling)
             .or_else(services)
             .or_else(missing)
@@ -214,6 +227,9 @@ impl SimCluster {
 
     fn unconverged_node(&self, index: usize) -> Option<String> {
         let (node, state) = (&self.nodes[index], &self.raft.state);
+        if node.destroyed_at.is_some() {
+            return state.node(node.id).map(|_| format!("{} is destroyed, but still a node", node.name));
+        }
         let Some(known) = state.node(node.id) else {
             return Some(format!("{} is not registered", node.name));
         };
@@ -303,7 +319,7 @@ impl SimCluster {
         let wanted = match spec.mode {
             ServiceMode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
             // Jobs do not get here.
-            ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => self.nodes.len(),
+            ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => self.machines().count(),
         };
         // With start-first, a new instance that does not fit stays pending while the old one runs.
         let beside = state.instances_of(service.id).filter(|i| {
@@ -328,9 +344,8 @@ impl SimCluster {
 
     /// Checks that masters would find the other state equal to the current one.
     pub(super) fn check_digest(&mut self, other: &ClusterState) {
-        match (digest(other), digest(&self.raft.state)) {
-            (Ok(other), Ok(own)) if other == own => {}
-            _ => self.fail("equal states have different digests".to_owned()),
+        if reload::bytes(&other.comparable()) != reload::bytes(&self.raft.state.comparable()) {
+            self.fail("equal states have different digests".to_owned());
         }
     }
 }
@@ -423,7 +438,7 @@ fn was_rolled_back(state: &ClusterState, service: &Service, acknowledged: &Servi
     let kept = service.kept.iter().filter_map(|generation| state.spec(service.id, *generation));
     let mut same = kept.map(|kept| ServiceSpec { mode: acknowledged.mode, ..ServiceSpec::clone(kept) });
     let is_number = acknowledged.autoscale.is_some() || service.spec.mode == acknowledged.mode;
-    is_rollback && is_number && same.any(|kept| kept == *acknowledged)
+    is_rollback && is_number && same.any(|kept| is_same(&kept, acknowledged))
 }
 
 /// Checks that a plan stops a live, placed instance only for a reason that is visible in the state.

@@ -20,7 +20,11 @@ use skein_common::{
 };
 use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, state::StateChange};
 
-use super::{SimCluster, SimEvent, user::UserCommand};
+use super::{
+    SimCluster, SimEvent,
+    user::{LONG_COMMAND, UserCommand},
+};
+use crate::story::FAILING_COMMAND;
 
 const NAMES: [&str; 3] = ["batch", "nightly", "ring"];
 /// Allows for differences between the masters' clocks, and for the time that a plan needs to commit.
@@ -74,7 +78,7 @@ impl SimCluster {
         spec.job.backoff_limit = 4;
         spec.job.gang = name == "ring";
         spec.resources.reservation.cpu_millis = 100;
-        if name == "batch" && self.mixed && self.dice.percent(30) {
+        if name == "batch" && self.settings.mixed && self.dice.percent(30) {
             spec.mode = ServiceMode::GlobalJob;
         }
         if name == "nightly" {
@@ -108,13 +112,16 @@ impl SimCluster {
         let known = self.jobs.as_ref().and_then(|_| self.raft.state.instance(instance));
         let spec = known.and_then(|instance| self.raft.state.spec_of(instance));
         if spec.is_some_and(|spec| spec.mode.is_job()) {
-            self.after(200, 9_000, SimEvent::JobEnds { node, container });
+            let is_long = spec.is_some_and(|spec| spec.container.command == [LONG_COMMAND]);
+            self.after(200, if is_long { 90_000 } else { 9_000 }, SimEvent::JobEnds { node, container });
         }
     }
 
     pub(super) fn end_job(&mut self, node: usize, container: &str) {
         let now = self.node_time(node);
-        let fails = !self.calm && self.dice.percent(15);
+        let process = self.nodes[node].engine.assignments.get(container);
+        let fails = process.is_some_and(|process| process.container.command == [FAILING_COMMAND])
+            || (self.is_stormy() && self.dice.percent(15));
         let engine = &mut self.nodes[node].engine;
         let running = engine.containers.get(container).filter(|each| each.status.is_running());
         let Some(instance) = running.map(|each| each.instance) else { return };

@@ -17,10 +17,12 @@ use skein_common::{
 use skein_master_autoscaler::Autoscaler;
 use skein_master_planner::{
     liveness::{FailureDetector, LivenessConfig},
+    node_pools::PoolController,
     orchestrator::{self, PlanScope},
 };
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, FeatureLevel,
+    access::AccessCommand,
     assignment_sync::{SentAssignments, affected_instances},
     command::{Actor, AgentInstanceReport, LivenessChange},
     drain::ConnectionDrains,
@@ -29,13 +31,18 @@ use skein_master_state::{
 };
 
 use super::{
-    SimCluster, SimEvent, check,
+    SimCluster, SimEvent,
+    admission::is_admitted,
+    backups::VolumeDriver,
+    check,
     network::{Direction, SimMessage, StreamId},
     raft::ProposalOrigin,
     rules,
 };
 
 const SILENCE: u64 = 6_000;
+/// Agents report a machine that has been silent for this long.
+const REPORTED_SILENCE: std::ops::Range<u64> = 2_500..10_000;
 const TICK: u64 = 500;
 
 #[derive(Debug)]
@@ -57,6 +64,9 @@ pub struct SimLeader {
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
     liveness: FailureDetector,
     pub(super) autoscaler: Autoscaler,
+    pub(super) pools: PoolController,
+    pub(super) is_scaling_pool: bool,
+    pub(super) volumes: VolumeDriver,
     /// When each node last sent a message. Kept separately from `liveness`, to check it.
     pub heard: BTreeMap<NodeId, u64>,
     /// Nodes that were late when the term began.
@@ -94,6 +104,18 @@ impl SimCluster {
         Command { request: None, at: self.master_time(master), actor, kind }
     }
 
+    pub(super) fn propose_as(
+        &mut self,
+        controller: &str,
+        master: usize,
+        term: u64,
+        kind: CommandKind,
+        origin: ProposalOrigin,
+    ) {
+        let command = self.command(master, Actor::Controller(controller.to_owned()), kind);
+        self.propose(master, term, command, origin);
+    }
+
     pub(super) fn leader(&mut self, master: usize, term: u64) -> Option<&mut SimLeader> {
         self.masters[master].leads.as_deref_mut().filter(|leader| leader.term == term)
     }
@@ -118,6 +140,9 @@ impl SimCluster {
             hellos: BTreeMap::new(),
             liveness,
             autoscaler: Autoscaler::default(),
+            pools: PoolController::new(self.master_time(master), LivenessConfig::default().grace),
+            is_scaling_pool: false,
+            volumes: VolumeDriver::default(),
             heard: BTreeMap::new(),
             late,
             scope: PlanScope::All,
@@ -128,15 +153,20 @@ impl SimCluster {
         }));
         if self.raft.state.cluster_id().is_none() {
             let id = skein_common::ClusterId::from_random(self.dice.bits());
-            let form = self.command(
-                master,
-                Actor::Controller("bootstrap".to_owned()),
-                CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed: false },
-            );
-            self.propose(master, term, form, ProposalOrigin::Nobody);
+            let form =
+                CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed: !self.settings.legacy };
+            self.propose_as("bootstrap", master, term, form, ProposalOrigin::Nobody);
+        }
+        if !self.settings.legacy && !self.raft.state.access().requires_tls {
+            let secure = CommandKind::Access(AccessCommand::RequireTls);
+            self.propose_as("bootstrap", master, term, secure, ProposalOrigin::Nobody);
+        }
+        if self.settings.story {
+            self.scale_pool(master, term);
+            self.drive_volumes(master, term);
         }
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
-        if self.mixed {
+        if self.settings.mixed {
             self.after(0, 5_000, SimEvent::Scale { master, term });
         }
         self.look_at_all_endpoints(master, term);
@@ -157,6 +187,10 @@ impl SimCluster {
             ProposalOrigin::Planner => leader.planning = false,
             ProposalOrigin::Reports => leader.reporting = false,
             ProposalOrigin::Judge => leader.judging = false,
+            ProposalOrigin::Pools => leader.is_scaling_pool = false,
+            ProposalOrigin::Volumes { call } => {
+                self.transition_committed(master, term, call.filter(|_| applied.outcome.is_ok()))
+            }
             ProposalOrigin::Registration { stream } => {
                 self.registered(master, term, stream, applied.outcome.is_ok());
             }
@@ -192,12 +226,13 @@ impl SimCluster {
             self.after(wait, wait + 1, SimEvent::PlanAll { master, term });
         }
         if !empty {
-            let plan = self.command(
+            self.propose_as(
+                "planner",
                 master,
-                Actor::Controller("planner".to_owned()),
+                term,
                 CommandKind::Plan(planned.plan),
+                ProposalOrigin::Planner,
             );
-            self.propose(master, term, plan, ProposalOrigin::Planner);
             self.lose_commit_result(master, term);
         }
     }
@@ -205,7 +240,7 @@ impl SimCluster {
     /// Simulates a plan whose commit is uncertain. The planner examines everything again, and the first plan may be
     /// committed before or after the second.
     fn lose_commit_result(&mut self, master: usize, term: u64) {
-        if !self.mixed || self.calm || !self.dice.percent(4) {
+        if !self.settings.mixed || self.calm || !self.dice.percent(4) {
             return;
         }
         if let Some(leader) = self.leader(master, term) {
@@ -228,8 +263,27 @@ impl SimCluster {
         let silent: Vec<_> =
             leader.sessions.values().filter(|s| now - s.heard > SILENCE).map(|s| s.stream).collect();
         silent.into_iter().for_each(|stream| self.end_session(master, stream));
+        self.hear_witnesses(master);
         self.evaluate_liveness(master, term);
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
+    }
+
+    /// Connected agents report the machines that have stopped responding to them.
+    fn hear_witnesses(&mut self, master: usize) {
+        let Some(leader) = self.masters[master].leads.as_deref_mut() else { return };
+        let silent = self.nodes.iter().filter(|node| {
+            node.silence.contains(&self.now) && REPORTED_SILENCE.contains(&(self.now - node.silence.start))
+        });
+        let silent: Vec<_> = silent.map(|node| node.id).collect();
+        for witness in
+            leader.sessions.keys().map(|node| &self.nodes[*node]).filter(|node| node.is_connected())
+        {
+            leader.liveness.record_silent_machines(
+                witness.id,
+                silent.clone(),
+                Duration::from_millis(self.now),
+            );
+        }
     }
 
     fn evaluate_liveness(&mut self, master: usize, term: u64) {
@@ -243,9 +297,13 @@ impl SimCluster {
         if let Some(rash) = self.premature_down_verdicts(master, &verdicts) {
             self.fail(rash);
         }
-        let actor = Actor::Controller("liveness".to_owned());
-        let command = self.command(master, actor, CommandKind::JudgeNodes { verdicts });
-        self.propose(master, term, command, ProposalOrigin::Judge);
+        self.propose_as(
+            "liveness",
+            master,
+            term,
+            CommandKind::JudgeNodes { verdicts },
+            ProposalOrigin::Judge,
+        );
     }
 
     pub(super) fn master_receives(&mut self, stream: StreamId, message: SimMessage) {
@@ -279,6 +337,7 @@ impl SimCluster {
             SimMessage::Heartbeat => {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node);
+                    self.record_tunnel(master, term, node);
                     self.send(stream, Direction::ToAgent, SimMessage::HeartbeatAnswer);
                 }
             }
@@ -324,6 +383,10 @@ impl SimCluster {
         let (incarnation, held) = hello;
         let (id, description) = (self.nodes[node].id, self.nodes[node].description.clone());
         let Some(leader) = self.leader(master, term) else { return };
+        if !is_admitted(&leader.state, id) {
+            self.admit(master, term, node);
+            return self.send(stream, Direction::ToAgent, SimMessage::Closed);
+        }
         leader.hellos.insert(stream, held);
         // An unchanged registration is not written to the log, so agents can connect even to a leader that cannot
         // commit.
@@ -370,6 +433,7 @@ impl SimCluster {
         if let Some(before) = before.filter(|before| before.stream != stream) {
             self.send(before.stream, Direction::ToAgent, SimMessage::Closed);
         }
+        self.record_tunnel(master, term, node);
         self.collect(master, term, node, held);
         self.send(stream, Direction::ToAgent, SimMessage::Welcome { term });
         self.send_told(master, stream, Some(update), endpoints);
@@ -420,15 +484,13 @@ impl SimCluster {
         }
         leader.reporting = true;
         let reports = std::mem::take(&mut leader.reports);
-        let actor = Actor::Controller("reports".to_owned());
-        let command = self.command(master, actor, CommandKind::Observe { reports });
-        self.propose(master, term, command, ProposalOrigin::Reports);
+        self.propose_as("reports", master, term, CommandKind::Observe { reports }, ProposalOrigin::Reports);
     }
 
     /// Passes applied changes to the dispatcher after a short delay, as the real feed does. Without balancers, stops do
     /// not wait.
     fn feed(&mut self, master: usize, term: u64, changes: &[StateChange]) {
-        if !self.mixed {
+        if !self.settings.mixed {
             self.dispatch_endpoints(master, term, changes);
             return self.dispatch(master, term, changes);
         }
@@ -492,7 +554,8 @@ impl SimCluster {
     fn close_removed_node_sessions(&mut self, master: usize, term: u64) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let Some(leader) = self.leader(master, term) else { return };
-        let unknown = leader.sessions.iter().filter(|(node, _)| leader.state.node(ids[**node]).is_none());
+        let is_member = |id| leader.state.node(id).is_some() && is_admitted(&leader.state, id);
+        let unknown = leader.sessions.iter().filter(|(node, _)| !is_member(ids[**node]));
         let unknown: Vec<_> = unknown.map(|(_, session)| session.stream).collect();
         unknown.into_iter().for_each(|stream| self.end_session(master, stream));
     }

@@ -24,8 +24,7 @@ use skein_master_state::{
     networks::{NetworkBook, NetworkSnapshot},
 };
 use skein_proto::v1;
-
-use super::rng::SimRng;
+use skein_sim::SimRng;
 
 const SEEDS: u64 = 20;
 const STEPS: usize = 400;

@@ -69,11 +69,11 @@ impl SimCluster {
         if self.calm {
             return;
         }
-        let faults = self.faults;
+        let faults = self.settings.faults;
         if let Some(fault) = self.dice.weighted(faults) {
             self.inject_sim_fault(fault);
         }
-        let mean = self.fault_every;
+        let mean = self.settings.fault_every;
         self.after(mean / 4, 2 * mean, SimEvent::Fault);
     }
 
@@ -81,7 +81,6 @@ impl SimCluster {
         let node = self.dice.index(self.nodes.len());
         let name = self.nodes[node].name.clone();
         self.note(format!("FAULT {fault:?} ({name} if it is a node's)"));
-        self.struck += 1;
         match fault {
             SimFault::KillContainer => self.kill_container(node),
             SimFault::CrashAgent => {
@@ -92,7 +91,10 @@ impl SimCluster {
                 self.crash_agent(node);
                 self.after(100, 1_000, SimEvent::AgentStarts { node });
             }
-            SimFault::Reboot => self.reboot(node),
+            SimFault::Reboot => {
+                let until = self.now + self.dice.range(500..40_000);
+                self.power_off(node, until);
+            }
             SimFault::Cut | SimFault::CutOneWay => self.cut(node, fault),
             SimFault::ResetStream => self.reset_stream(node),
             SimFault::CrashLeader => {
@@ -144,16 +146,22 @@ impl SimCluster {
         self.notify(node, instance, id);
     }
 
-    fn reboot(&mut self, node: usize) {
+    pub(super) fn power_off(&mut self, node: usize, until: u64) {
         let now = self.node_time(node);
         self.nodes[node].powered = false;
         self.crash_agent(node);
         self.nodes[node].engine.power_cut(now);
-        self.after(500, 40_000, SimEvent::NodeBoots { node });
+        self.nodes[node].silence = self.now..until;
+        self.at(until, SimEvent::NodeBoots { node });
     }
 
     pub(super) fn boot(&mut self, node: usize) {
-        self.nodes[node].powered = true;
+        let machine = &mut self.nodes[node];
+        if machine.destroyed_at.is_some() {
+            return;
+        }
+        machine.powered = true;
+        machine.silence.end = machine.silence.end.min(self.now);
         self.start_agent(node);
     }
 
@@ -213,12 +221,11 @@ impl SimCluster {
             self.boot(node);
         }
         self.after(0, 1, SimEvent::Activate);
-        self.after(1_000, 1_001, SimEvent::Look4Peace);
     }
 
     /// The user activates drained and paused nodes, one at a time.
     pub(super) fn activate(&mut self) {
-        let closed = (0..self.nodes.len()).find(|node| {
+        let closed = self.machines().find(|node| {
             self.user
                 .availability
                 .get(&self.nodes[*node].id)

@@ -5,7 +5,11 @@
 //! new leader, and before it reports the end of an instance or a new attempt.
 //! See `skein_agent_core` for the decisions and `chaos` for the faults.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 
 use skein_agent_core::{
     ActionOutput, AgentCheckpoint, ContainerCheck, ContainerHealth, ContainerList, ContainerStatus,
@@ -13,21 +17,23 @@ use skein_agent_core::{
     RuntimeError, UpdateOutcome,
 };
 use skein_common::{
-    InstanceId, NodeId, Timestamp,
+    InstanceId, NodeId, Resources, Timestamp,
     assignment::{AssignmentContent, AssignmentUpdate},
     instance::{AttemptProgress, InstanceReport, ReportedStatus},
-    node::NodeDescription,
+    node::{NodeDescription, Platform},
+    placement::GenericResource,
     service::ProbeKind,
 };
 
 use super::{
-    SimCluster, SimEvent,
+    SKEW, SimCluster, SimEvent, SimSettings,
     balancers::SimBalancer,
     check,
     engine::SimEngine,
     network::{Direction, SimMessage, StreamId},
     reload,
 };
+use crate::rng::SimRng;
 
 const HEARTBEAT: u64 = 2_000;
 const SILENCE: u64 = 3 * HEARTBEAT;
@@ -51,6 +57,11 @@ pub struct SimNode {
     pub checkpoint: AgentCheckpoint,
     /// The highest term that the agent has accepted, as observed from outside.
     pub obeyed: u64,
+    /// The latest period in which the machine does not respond to other nodes.
+    pub silence: Range<u64>,
+    /// The last time at which the node was down, or drained by the user.
+    pub unavailable_until: u64,
+    pub destroyed_at: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -76,6 +87,46 @@ pub struct OpenAgentStream {
     heard: u64,
     /// The last generation that was applied in this stream.
     generation: Option<u64>,
+}
+
+impl SimNode {
+    pub fn new(name: String, index: usize, settings: &SimSettings, dice: &mut SimRng) -> Self {
+        let description = NodeDescription {
+            name: name.clone(),
+            address: format!("10.0.0.{}", if settings.one_machine { 1 } else { index + 1 }),
+            labels: BTreeMap::new(),
+            capacity: settings.capacity,
+            reserved: Resources::ZERO,
+            platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
+            agent_version: "sim".to_owned(),
+            runtime_version: "model".to_owned(),
+            generic: vec![GenericResource { name: "gpu".to_owned(), model: String::new(), count: 1 }],
+            // A stopping instance does not wait for a node that has no balancer.
+            balances: settings.mixed && index != 3,
+            pids: 0,
+        };
+        Self {
+            id: NodeId::from_random(dice.bits()),
+            name,
+            description: Arc::new(description),
+            skew: dice.range(0..SKEW),
+            powered: true,
+            cut: [false; 2],
+            engine: SimEngine::default(),
+            life: 0,
+            agent: None,
+            checkpoint: AgentCheckpoint::default(),
+            obeyed: 0,
+            silence: 0..0,
+            unavailable_until: 0,
+            destroyed_at: None,
+        }
+    }
+
+    pub fn is_connected(&self) -> bool {
+        let stream = self.agent.as_ref().and_then(|agent| agent.stream.as_ref());
+        self.cut == [false; 2] && stream.is_some_and(|open| open.welcomed)
+    }
 }
 
 impl SimAgent {
@@ -307,10 +358,10 @@ impl SimCluster {
     fn probe(&mut self, node: usize, life: u64, run: ProbeRun) {
         let failing = match run.kind {
             ProbeKind::Readiness => 40,
-            ProbeKind::Startup | ProbeKind::Liveness if self.illness => 25,
+            ProbeKind::Startup | ProbeKind::Liveness if self.settings.illness => 25,
             ProbeKind::Startup | ProbeKind::Liveness => 0,
         };
-        let outcome = match (self.calm, self.nodes[node].engine.unavailable) {
+        let outcome = match (!self.is_stormy(), self.nodes[node].engine.unavailable) {
             (true, _) => ProbeOutcome::Passed,
             (false, true) => ProbeOutcome::Unknown,
             (false, false) if self.dice.percent(failing) => ProbeOutcome::Failed("503".to_owned()),
@@ -348,6 +399,9 @@ impl SimCluster {
             return;
         }
         self.check_action(node, &action);
+        if self.settings.story {
+            self.check_interruption(node, &action);
+        }
         if let EngineAction::Start { container, .. } = &action
             && self.nodes[node].life != life
         {
@@ -478,7 +532,7 @@ impl SimCluster {
     /// Sends an event about a change in the engine. Some events are lost.
     pub(super) fn notify(&mut self, node: usize, instance: InstanceId, container: String) {
         let life = self.nodes[node].life;
-        if self.calm || !self.dice.percent(2) {
+        if !self.is_stormy() || !self.dice.percent(2) {
             self.after(0, 40, SimEvent::LookAt { node, life, instance, container });
         }
     }

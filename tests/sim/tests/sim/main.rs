@@ -1,12 +1,12 @@
 //! Runs seeds of the simulator, and replays the bugs that it found as named scenarios.
 //!
-//! A failing seed prints its trace and the command that repeats the run.
+//! A failing seed prints its story or its trace, and the command that repeats the run.
 
-#![allow(clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
-use std::collections::BTreeMap;
+mod isolation;
 
-use skein_tests::sim::{self, SimCluster, SimSettings, SimSummary};
+use skein_sim::{CONTROL_PLANE, Promise, SimCluster, SimOutcome, SimSettings, Survey, Workload};
 
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
@@ -60,106 +60,79 @@ const FOUND_IN_THE_MIXTURE: &[(u64, &str)] = &[
 
 /// Runs all seeds. Reports the first failure in full, and each of the others in one line.
 #[track_caller]
-fn run_all(seeds: impl Iterator<Item = u64>) {
-    run_all_by(seeds.collect(), sim::run);
+fn run_all(workload: Workload, seeds: impl Iterator<Item = u64>) -> Survey {
+    let survey = workload.survey(seeds);
+    if let Some((promise, seeds)) = survey.violations.iter().find(|(promise, _)| promise.is_enforced()) {
+        panic!("{}\n{promise:?} is broken by: {seeds:#?}", workload.explain(seeds[0].0, *promise, false));
+    }
+    survey
 }
 
 #[track_caller]
-fn run_all_by(seeds: Vec<u64>, run: fn(u64) -> Result<SimSummary, Box<sim::SimFailure>>) {
-    let (mut commits, mut faults, mut runs, mut failures) = (0, 0, 0, Vec::new());
-    let mut happened = BTreeMap::new();
-    for seed in seeds {
-        match run(seed) {
-            Ok(summary) => {
-                (commits, faults, runs) = (commits + summary.commits, faults + summary.faults, runs + 1);
-                for (what, times) in summary.happened {
-                    *happened.entry(what).or_insert(0) += times;
-                }
-            }
-            Err(failure) => failures.push(failure),
+fn passed(outcome: SimOutcome) {
+    assert!(outcome.violations.is_empty(), "{:#?}", outcome.violations);
+}
+
+#[test]
+fn stories_keep_the_promises() {
+    let survey = run_all(Workload::Story, 0..SEEDS / 2);
+    for reason in ["NodeAdmitted", "NodeDown", "NodeDrained", "NodeRemoved", "RunStarted", "VolumesRestored"]
+    {
+        assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
+    }
+}
+
+#[test]
+fn stories_find_every_known_fault() {
+    let mut missing = Promise::KNOWN_FAULTS.to_vec();
+    for seed in 0..SEEDS * 2 {
+        let found = Workload::Story.run(seed).violations;
+        missing.retain(|promise| !found.contains_key(promise));
+        if missing.is_empty() {
+            return;
         }
     }
-    println!("{runs} runs converged: {commits} commits, {faults} faults, {happened:?}");
-    if let Some(first) = failures.first() {
-        let all: String =
-            failures.iter().map(|each| format!("seed {}: {}\n", each.seed, each.broken)).collect();
-        panic!("{first}\n{} of {} runs failed:\n{all}", failures.len(), runs + failures.len());
-    }
-}
-
-#[track_caller]
-fn passed(run: Result<SimSummary, Box<sim::SimFailure>>) -> SimSummary {
-    match run {
-        Ok(summary) => summary,
-        Err(failure) => panic!("{failure}"),
-    }
+    panic!("no story breaks {missing:?}: if that is fixed, remove it from Promise::KNOWN_FAULTS");
 }
 
 #[test]
 fn even_seeds_converge() {
-    run_all((0..SEEDS).filter(|seed| seed % 2 == 0));
+    run_all(Workload::Storm, (0..SEEDS).step_by(2));
 }
 
 #[test]
 fn odd_seeds_converge() {
-    run_all((0..SEEDS).filter(|seed| seed % 2 == 1));
+    run_all(Workload::Storm, (1..SEEDS).step_by(2));
 }
 
 /// Runs with jobs with and without a schedule, gangs, and manual runs.
 #[test]
 fn jobs_converge() {
-    run_all_by((0..SEEDS / 4).collect(), sim::run_with_jobs);
+    run_all(Workload::StormWithJobs, 0..SEEDS / 4);
 }
 
-/// Runs with all features: stops that wait for balancers, dependencies, bad images, rollouts that users control, drains
-/// with a deadline, and jobs.
 #[test]
-fn runs_with_all_features_converge() {
-    run_all_by((0..SEEDS / 2).collect(), sim::run_mixed);
+fn mixed_storms_converge() {
+    run_all(Workload::MixedStorm, 0..SEEDS / 2);
 }
 
 #[test]
 fn regression_seeds_converge() {
-    for (found, run) in [
-        (FOUND, sim::run as fn(u64) -> Result<SimSummary, Box<sim::SimFailure>>),
-        (FOUND_WITH_JOBS, sim::run_with_jobs),
-        (FOUND_IN_THE_MIXTURE, sim::run_mixed),
+    for (found, workload) in [
+        (FOUND, Workload::Storm),
+        (FOUND_WITH_JOBS, Workload::StormWithJobs),
+        (FOUND_IN_THE_MIXTURE, Workload::MixedStorm),
     ] {
-        for (seed, story) in found {
-            if let Err(failure) = run(*seed) {
-                panic!("{failure}\n(this seed once showed: {story})");
-            }
-        }
+        run_all(workload, found.iter().map(|(seed, _)| *seed));
     }
-}
-
-/// `SKEIN_SIM_SEED=n` repeats one run, and `SKEIN_SIM_SEED=n..m` runs many; without it nothing runs. `SKEIN_SIM_JOBS=1`
-/// adds jobs, and `SKEIN_SIM_MIXED=1` enables all features.
-#[test]
-fn one_seed() {
-    let Ok(wanted) = std::env::var("SKEIN_SIM_SEED") else { return };
-    let (from, to) = wanted.split_once("..").unwrap_or((wanted.as_str(), ""));
-    let from: u64 = from.parse().expect("SKEIN_SIM_SEED is a number or a range n..m");
-    let to = to.parse().unwrap_or(from + 1);
-    if std::env::var_os("SKEIN_SIM_MIXED").is_some() {
-        return run_all_by((from..to).collect(), sim::run_mixed);
-    }
-    if std::env::var_os("SKEIN_SIM_JOBS").is_some() {
-        return run_all_by((from..to).collect(), sim::run_with_jobs);
-    }
-    run_all(from..to);
 }
 
 /// When masters and agents die and streams break, the same containers must keep running.
 #[test]
 fn control_plane_faults_do_not_affect_containers() {
     for seed in 0..20 {
-        let settings = SimSettings {
-            hostile: false,
-            illness: false,
-            faults: sim::CONTROL_PLANE,
-            ..SimSettings::drawn(seed)
-        };
+        let settings =
+            SimSettings { hostile: false, illness: false, faults: CONTROL_PLANE, ..SimSettings::drawn(seed) };
         let mut world = SimCluster::new(seed, settings);
         world.settle();
         let before = world.running();
@@ -173,8 +146,9 @@ fn control_plane_faults_do_not_affect_containers() {
 #[test]
 fn simulation_runs_are_deterministic() {
     for seed in [3, 4] {
-        let (first, second) = (passed(sim::run(seed)), passed(sim::run(seed)));
-        assert_eq!(format!("{first:?}"), format!("{second:?}"));
+        for workload in [Workload::Story, Workload::Storm] {
+            assert_eq!(workload.run(seed), workload.run(seed));
+        }
     }
 }
 

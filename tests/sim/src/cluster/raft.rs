@@ -4,11 +4,12 @@
 //! Invariant: there is one committed log, and a replaced leader commits nothing more.
 //! The real Raft implementation is covered by openraft's tests and by those in `master`.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use skein_common::Revision;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
+    volume_tasks::VolumeTask,
 };
 
 use super::{SimCluster, SimEvent, check, masters::SimLeader, network::StreamId, reload};
@@ -20,6 +21,8 @@ pub enum ProposalOrigin {
     Planner,
     Reports,
     Judge,
+    Pools,
+    Volumes { call: Option<Arc<VolumeTask>> },
     Registration { stream: StreamId },
     User { sequence: u64 },
 }
@@ -66,7 +69,7 @@ impl SimCluster {
             return false;
         }
         // Some writes are slow. The state on which such a proposal was based is then out of date at its commit.
-        let is_slow = self.mixed && !self.calm && self.dice.percent(4);
+        let is_slow = self.settings.mixed && !self.calm && self.dice.percent(4);
         let latency = if is_slow { self.dice.range(50..1_500) } else { self.dice.range(1..15) };
         let raft = &mut self.raft;
         raft.proposed += 1;
@@ -93,8 +96,11 @@ impl SimCluster {
         let before = self.raft.state.clone();
         let applied = self.raft.state.apply(revision, &command);
         self.note(format!("{revision} {}", check::format_applied_command(&command, &applied)));
-        self.commits += 1;
         self.count(&command, &applied);
+        if self.settings.story {
+            self.record_interruptions(&before, &applied);
+            self.record_unavailable_nodes(&before);
+        }
         self.check_commit(&before, &command, &applied);
         self.raft.log.push(command);
         applied

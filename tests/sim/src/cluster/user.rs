@@ -7,14 +7,15 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
-    NodeId, Resources, ServiceId,
+    NodeId, PoolId, Resources, ServiceId,
     cluster::{ClusterConfig, RebalanceGoal},
     node::Availability,
     placement::{DEFAULT_PRIORITY, GenericRequest},
+    pool::PoolSpec,
     rollout::RolloutControl,
     service::{
         ContainerSpec, Dependency, DependencyCondition, DisruptionBudget, FailureAction, Mount, MountKind,
-        MountOptions, PortPublishing, PortSpec, Probe, ProbeTest, Probes, Protocol, RestartCondition,
+        MountOptions, OneOff, PortPublishing, PortSpec, Probe, ProbeTest, Probes, Protocol, RestartCondition,
         RestartPolicy, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
     },
 };
@@ -28,7 +29,10 @@ use super::{
     engine::{ABSENT_IMAGE, CHECKED_IMAGE, CRASHING_IMAGE, REMOTE_IMAGE},
     raft::ProposalOrigin,
 };
+use crate::story::FAILING_COMMAND;
 
+/// The command of one-off runs.
+pub const LONG_COMMAND: &str = "import";
 const NAMES: [&str; 5] = ["web", "api", "db", "log", "job"];
 const MOST_REPLICAS: u64 = 5;
 const MIB: u64 = 1 << 20;
@@ -77,6 +81,11 @@ pub enum UserCommand {
     RunJob {
         name: String,
     },
+    RunCommand {
+        name: String,
+    },
+    ApplyPool(Arc<PoolSpec>),
+    ConfigureBackups,
     Suspend {
         name: String,
         suspend: bool,
@@ -116,18 +125,25 @@ impl UserCommand {
             | Self::Resume { name }
             | Self::Control { name, .. }
             | Self::RunJob { name }
+            | Self::RunCommand { name }
             | Self::Suspend { name, .. } => Some(name),
             Self::Allow { .. }
             | Self::DrainWithin { .. }
             | Self::Label { .. }
             | Self::Rebalance { .. }
             | Self::Rebalancing(_)
+            | Self::ApplyPool(_)
+            | Self::ConfigureBackups
             | Self::Forget { .. } => None,
         }
     }
 }
 
 impl SimUser {
+    pub fn has_drained(&self, node: NodeId) -> bool {
+        self.availability.get(&node) == Some(&Availability::Drained)
+    }
+
     /// Returns whether a command in flight affects this service, so that its state is unknown.
     pub fn has_command_in_flight(&self, name: &str) -> bool {
         self.open.as_ref().is_some_and(|asked| asked.command.service() == Some(name))
@@ -168,7 +184,8 @@ impl SimCluster {
         let Some(term) = self.masters[master].leads.as_ref().map(|leader| leader.term) else { return };
         let Some(kind) = self.translate(&asked) else { return self.record_command_outcome(sequence, None) };
         let request = Some(RequestKey { id: format!("user-{sequence}"), fingerprint: sequence });
-        let command = Command { request, at: self.master_time(master), actor: Actor::User, kind };
+        let actor = if self.settings.legacy { Actor::User } else { Actor::Person("admin".to_owned()) };
+        let command = Command { request, at: self.master_time(master), actor, kind };
         self.propose(master, term, command, ProposalOrigin::User { sequence });
     }
 
@@ -210,6 +227,30 @@ impl SimCluster {
             UserCommand::Control { name, control } => {
                 CommandKind::ControlRollout { id: repeated(id(name))?, expected: None, control: *control }
             }
+            UserCommand::RunCommand { name } => {
+                let mut one_off = OneOff::default();
+                one_off.process.command.push(LONG_COMMAND.to_owned());
+                let run = ServiceId::from_random(self.dice.bits());
+                CommandKind::RunOneOff { id: repeated(id(name))?, run, one_off: Arc::new(one_off) }
+            }
+            other => return self.translate_cluster_command(other),
+        })
+    }
+
+    fn translate_cluster_command(&mut self, command: &UserCommand) -> Option<CommandKind> {
+        let state = &self.raft.state;
+        Some(match command {
+            UserCommand::ApplyPool(spec) => match state.pool_by_name(&spec.name) {
+                Some(pool) => CommandKind::UpdatePool { id: pool.id, expected: None, spec: spec.clone() },
+                None => {
+                    CommandKind::CreatePool { id: PoolId::from_random(self.dice.bits()), spec: spec.clone() }
+                }
+            },
+            UserCommand::ConfigureBackups => {
+                let mut config = ClusterConfig::clone(&state.settings().config);
+                config.volume_backups.location = Some("/backups".to_owned());
+                CommandKind::ConfigureCluster { expected: None, config: Arc::new(config) }
+            }
             UserCommand::DrainWithin { node, seconds } => CommandKind::UpdateNode {
                 id: self.nodes[*node].id,
                 expected: None,
@@ -244,6 +285,7 @@ impl SimCluster {
             UserCommand::Forget { node, force } => {
                 CommandKind::DeleteNode { id: self.nodes[*node].id, expected: None, force: *force }
             }
+            _ => return None,
         })
     }
 
@@ -276,7 +318,10 @@ impl SimCluster {
                     schedule.suspend = suspend;
                 }
             }
-            UserCommand::RunJob { .. } => {}
+            UserCommand::RunJob { .. }
+            | UserCommand::RunCommand { .. }
+            | UserCommand::ApplyPool(_)
+            | UserCommand::ConfigureBackups => {}
             UserCommand::Delete { name } => {
                 expected.remove(&name);
             }
@@ -301,7 +346,7 @@ impl SimCluster {
         if let Some(command) = self.draw_job_command().or_else(|| self.draw_scaling_command()) {
             return command;
         }
-        if self.mixed && self.dice.percent(12) {
+        if self.settings.mixed && self.dice.percent(12) {
             return self.draw_control_command();
         }
         let name = NAMES[self.dice.index(NAMES.len())];
@@ -361,15 +406,23 @@ impl SimCluster {
         UserCommand::Control { name: NAMES[self.dice.index(NAMES.len())].to_owned(), control }
     }
 
-    /// Repairs a service whose image can never run. Returns whether there was one.
+    /// Repairs a service whose image or migration can never run. Returns whether there was one.
     pub(super) fn repair_one(&mut self) -> bool {
-        let is_bad = |spec: &&Arc<ServiceSpec>| is_bad(&spec.container.image);
+        let is_bad = |spec: &&Arc<ServiceSpec>| {
+            is_bad(&spec.container.image)
+                || spec.pre_start.iter().any(|step| step.process.command == [FAILING_COMMAND])
+        };
         // The user may have rolled back to such an image.
-        let kept =
-            self.raft.state.services().filter(|service| !service.deleting).map(|service| &service.spec);
+        let kept = self
+            .raft
+            .state
+            .services()
+            .filter(|service| !service.deleting && service.purpose.is_none())
+            .map(|service| &service.spec);
         let Some(bad) = self.user.expected.values().chain(kept).find(is_bad).cloned() else { return false };
         if self.user.open.is_none() {
             let mut spec = ServiceSpec::clone(&bad);
+            spec.pre_start.clear();
             "plain:1".clone_into(&mut spec.container.image);
             self.ask(UserCommand::Update(Arc::new(spec)));
         }
@@ -421,7 +474,7 @@ impl SimCluster {
 
     fn image(&mut self) -> String {
         let images = [(5, "plain:1"), (2, REMOTE_IMAGE), (3, CHECKED_IMAGE)];
-        if self.mixed && self.dice.percent(14) {
+        if self.settings.mixed && self.dice.percent(14) {
             let bad = if self.dice.percent(40) { ABSENT_IMAGE } else { CRASHING_IMAGE };
             return bad.to_owned();
         }
@@ -462,7 +515,7 @@ impl SimCluster {
         spec.resources.reservation =
             Resources { cpu_millis: self.dice.range(0..1_200), memory_bytes: memory * MIB };
         spec.placement.priority = priority(name);
-        if self.mixed {
+        if self.settings.mixed {
             spec.balance.timeouts.drain = Duration::from_secs(self.dice.range(1..9));
             spec.depends_on = self.dependencies(name);
             self.bind(&mut spec);

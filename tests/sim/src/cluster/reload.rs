@@ -8,10 +8,14 @@
 use skein_agent_core::AgentCheckpoint;
 use skein_master_state::{ClusterState, Command};
 
-pub(super) fn state(state: &ClusterState) -> ClusterState {
+pub(super) fn bytes(state: &ClusterState) -> Vec<u8> {
     let mut bytes = Vec::new();
     state.write_to(&mut bytes).expect("a state is written");
-    ClusterState::read_from(&mut bytes.as_slice()).expect("a written state is read")
+    bytes
+}
+
+pub(super) fn state(state: &ClusterState) -> ClusterState {
+    ClusterState::read_from(&mut bytes(state).as_slice()).expect("a written state is read")
 }
 
 pub(super) fn command(command: &Command) -> Command {

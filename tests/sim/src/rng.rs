@@ -27,6 +27,10 @@ impl SimRng {
         range.start + self.bits() % span
     }
 
+    pub fn below(&mut self, end: u32) -> u32 {
+        u32::try_from(self.range(0..end.into())).unwrap_or(0)
+    }
+
     pub fn index(&mut self, length: usize) -> usize {
         let length = u64::try_from(length).unwrap_or(u64::MAX);
         usize::try_from(self.range(0..length)).unwrap_or(0)

@@ -1,0 +1,383 @@
+//! The simulated cluster and its clock.
+//!
+//! A run has two phases. First faults occur while a user sends commands, and promises are checked after every step.
+//! Then all faults are healed, and the cluster must converge.
+
+mod admission;
+mod autoscale;
+mod availability;
+mod backups;
+mod balancers;
+mod chaos;
+mod check;
+mod data;
+mod engine;
+mod event;
+mod interruptions;
+mod jobs;
+mod masters;
+mod network;
+mod node;
+mod play;
+mod pool;
+mod raft;
+mod reload;
+mod rules;
+mod user;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use skein_common::{InstanceId, Resources, Timestamp};
+use skein_master_planner::volume_tasks::catalog::Snapshot;
+
+pub use self::chaos::CONTROL_PLANE;
+use self::{
+    autoscale::AutoscaleModel,
+    availability::Symptoms,
+    chaos::{ALL, SimFault},
+    data::DataLedger,
+    engine::Rows,
+    event::SimEvent,
+    interruptions::InterruptionLedger,
+    jobs::JobLedger,
+    network::{Direction, SimMessage, SimNetwork, StreamId},
+    node::SimNode,
+    raft::{SimMaster, SimRaft},
+    user::{SimUser, UserCommand},
+};
+use crate::{
+    promise::{Promise, Violation},
+    rng::SimRng,
+    story::App,
+};
+
+/// Real time at the start of a run: a day in 2027.
+const EPOCH: u64 = 1_800_000_000_000;
+/// Every clock is ahead of real time by up to this.
+const SKEW: u64 = 4_000;
+/// Timeout for convergence: more than twice the longest backoff.
+const CONVERGENCE_LIMIT: u64 = 40 * 60_000;
+/// The cluster must stay converged for this time.
+const STAYS: u64 = 30_000;
+const TRACE_LINES: usize = 400;
+
+/// The settings of a run, besides its seed.
+#[derive(Debug, Clone, Copy)]
+pub struct SimSettings {
+    pub nodes: usize,
+    pub faults: &'static [(u64, SimFault)],
+    /// Mean time between two faults, in milliseconds.
+    pub fault_every: u64,
+    /// Duration of the phase with faults, in milliseconds.
+    pub trouble: u64,
+    /// The network duplicates and reorders messages within a stream.
+    pub hostile: bool,
+    /// Startup and liveness probes of containers can fail.
+    pub illness: bool,
+    pub capacity: Resources,
+    /// The cluster uses host ports and plaintext, unlike one from `skein init`.
+    pub legacy: bool,
+    /// All nodes are agents on one machine, so they share its ports. Requires `legacy`.
+    pub one_machine: bool,
+    /// The user also creates jobs, with and without a schedule.
+    pub jobs: bool,
+    /// Nodes balance requests, services depend on others, some images are bad, and users control rollouts.
+    pub mixed: bool,
+    /// A story drives the run, and containers fail only where it says so.
+    pub story: bool,
+}
+
+impl SimSettings {
+    /// Draws the settings from the seed.
+    #[must_use]
+    pub fn drawn(seed: u64) -> Self {
+        let mut dice = SimRng::new(seed ^ 0x5eed);
+        let cpu_millis = if dice.percent(20) { 1_500 } else { 8_000 };
+        let legacy = dice.percent(20);
+        Self {
+            nodes: 2 + dice.index(4),
+            faults: ALL,
+            fault_every: dice.range(400..5_000),
+            trouble: dice.range(20_000..120_000),
+            hostile: dice.percent(30),
+            illness: true,
+            capacity: Resources { cpu_millis, memory_bytes: 8 << 30 },
+            legacy,
+            one_machine: legacy && dice.percent(60),
+            jobs: false,
+            mixed: false,
+            story: false,
+        }
+    }
+
+    const fn of_story(nodes: usize) -> Self {
+        Self {
+            nodes,
+            faults: &[],
+            fault_every: 0,
+            trouble: 0,
+            hostile: false,
+            illness: false,
+            capacity: Resources { cpu_millis: 8_000, memory_bytes: 8 << 30 },
+            legacy: false,
+            one_machine: false,
+            jobs: true,
+            mixed: true,
+            story: true,
+        }
+    }
+}
+
+/// The result of a run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SimOutcome {
+    pub commits: usize,
+    /// Virtual milliseconds.
+    pub duration: u64,
+    /// Number of events by reason.
+    pub happened: BTreeMap<String, u64>,
+    pub violations: BTreeMap<Promise, Violation>,
+}
+
+/// The simulated cluster and its faults.
+#[derive(Debug)]
+pub struct SimCluster {
+    settings: SimSettings,
+    now: u64,
+    queue: BTreeMap<(u64, u64), SimEvent>,
+    queued: u64,
+    dice: SimRng,
+    raft: SimRaft,
+    masters: Vec<SimMaster>,
+    master_skew: Vec<u64>,
+    nodes: Vec<SimNode>,
+    network: SimNetwork,
+    user: SimUser,
+    happened: BTreeMap<String, u64>,
+    /// `None` if the user creates no jobs.
+    jobs: Option<JobLedger>,
+    scaling: AutoscaleModel,
+    unhealthy: BTreeSet<String>,
+    /// When each instance was first instructed to stop.
+    stop_wished: BTreeMap<InstanceId, u64>,
+    /// Containers that started after the death of the agent that had requested the start.
+    late_starts: BTreeSet<String>,
+    calm: bool,
+    /// The services of the story, by name.
+    apps: BTreeMap<&'static str, App>,
+    /// Volume backups, oldest first.
+    repository: Vec<(Snapshot, Rows)>,
+    data: DataLedger,
+    interruptions: InterruptionLedger,
+    symptoms: Symptoms,
+    /// When the last outage of the story ends.
+    disturbed_until: u64,
+    story: Vec<String>,
+    trace: VecDeque<String>,
+    violations: BTreeMap<Promise, Violation>,
+}
+
+impl SimCluster {
+    #[must_use]
+    pub fn new(seed: u64, settings: SimSettings) -> Self {
+        let mut dice = SimRng::new(seed);
+        let nodes = (0..settings.nodes)
+            .map(|index| SimNode::new(format!("n{}", index + 1), index, &settings, &mut dice))
+            .collect();
+        let masters = (0..3).map(|_| SimMaster { up: true, ..SimMaster::default() }).collect();
+        let master_skew = (0..3).map(|_| dice.range(0..SKEW)).collect();
+        let latency = if dice.percent(70) { 5 } else { 300 };
+        let network = SimNetwork::new(settings.hostile, latency);
+        let mut world = Self {
+            settings,
+            now: 0,
+            queue: BTreeMap::new(),
+            queued: 0,
+            dice,
+            raft: SimRaft::default(),
+            masters,
+            master_skew,
+            nodes,
+            network,
+            user: SimUser::default(),
+            happened: BTreeMap::new(),
+            jobs: settings.jobs.then(JobLedger::default),
+            scaling: AutoscaleModel::default(),
+            unhealthy: BTreeSet::new(),
+            stop_wished: BTreeMap::new(),
+            late_starts: BTreeSet::new(),
+            calm: false,
+            apps: BTreeMap::new(),
+            repository: Vec::new(),
+            data: DataLedger::default(),
+            interruptions: InterruptionLedger::default(),
+            symptoms: Symptoms::new(),
+            disturbed_until: 0,
+            story: Vec::new(),
+            trace: VecDeque::new(),
+            violations: BTreeMap::new(),
+        };
+        world.after(0, 1, SimEvent::Elect { term: 0 });
+        (0..settings.nodes).for_each(|node| world.start_agent(node));
+        world
+    }
+
+    /// Runs the phase with faults and user commands for this time.
+    pub fn run_fault_phase(&mut self, milliseconds: u64) {
+        self.after(500, 501, SimEvent::UserTurn);
+        self.after(4_000, 4_001, SimEvent::Fault);
+        if self.settings.mixed {
+            self.after(1_000, 1_001, SimEvent::DemandChanges);
+        }
+        self.at(self.now + milliseconds, SimEvent::Heal);
+        while !self.calm && !self.has_failed() {
+            self.step();
+        }
+    }
+
+    /// Creates a few services and waits until they run. After that the user sends no more commands.
+    pub fn settle(&mut self) {
+        for turn in 0..4 {
+            self.at(5_000 + turn * 5_000, SimEvent::UserTurn);
+        }
+        self.calm = true;
+        self.wait(40_000);
+        self.user.silent = true;
+        // Updates and drains in progress need this time, because they replace one instance at a time.
+        self.wait(180_000);
+        self.calm = false;
+    }
+
+    /// Lets this much virtual time pass.
+    pub fn wait(&mut self, milliseconds: u64) {
+        let end = self.now + milliseconds;
+        while !self.has_failed() && self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= end) {
+            self.step();
+        }
+        self.now = self.now.max(end);
+    }
+
+    /// Heals all faults, and waits until the cluster has converged.
+    #[must_use]
+    pub fn heal_and_converge(mut self) -> SimOutcome {
+        if !self.calm {
+            self.heal();
+        }
+        self.converge();
+        self.wait(STAYS);
+        if let Some(blocker) = self.convergence_blocker() {
+            self.fail(format!("the cluster does not stay converged: {blocker}"));
+        }
+        self.check_replay();
+        SimOutcome {
+            commits: self.raft.log.len(),
+            duration: self.now,
+            happened: self.happened,
+            violations: self.violations,
+        }
+    }
+
+    /// Waits for convergence, while the user does what only a user can.
+    fn converge(&mut self) {
+        let deadline = self.now + CONVERGENCE_LIMIT;
+        while !self.has_failed() {
+            self.wait(1_000);
+            if let Some(node) = self.forgotten_machine().filter(|_| self.user.open.is_none()) {
+                self.ask(UserCommand::Forget { node, force: true });
+            }
+            // A rollout may have rolled back to a spec that cannot run.
+            let is_bad = self.repair_one();
+            self.resume_rollouts();
+            match self.convergence_blocker() {
+                None if !is_bad => return,
+                blocker if self.now > deadline => {
+                    self.fail(format!("the cluster does not converge: {}", blocker.unwrap_or_default()));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the latest steps, one per line.
+    #[must_use]
+    pub fn trace(&self) -> String {
+        self.trace.iter().map(|line| format!("{line}\n")).collect()
+    }
+
+    /// The indexes of the nodes whose machines exist.
+    fn machines(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].destroyed_at.is_none())
+    }
+
+    /// Whether probes, jobs and engine events fail at random.
+    const fn is_stormy(&self) -> bool {
+        !self.calm && !self.settings.story
+    }
+
+    fn step(&mut self) {
+        match self.queue.pop_first() {
+            Some(((at, _), event)) => {
+                self.now = at;
+                self.handle_sim_event(event);
+            }
+            None => self.fail("nothing happens any more".to_owned()),
+        }
+    }
+
+    fn at(&mut self, at: u64, event: SimEvent) {
+        self.queued += 1;
+        self.queue.insert((at, self.queued), event);
+    }
+
+    /// Schedules an event after a random delay from the range, in milliseconds.
+    fn after(&mut self, from: u64, to: u64, event: SimEvent) {
+        let wait = self.dice.range(from..to);
+        self.at(self.now.saturating_add(wait), event);
+    }
+
+    fn wall(&self, skew: u64) -> Timestamp {
+        Timestamp::from_unix_ms(EPOCH + self.now + skew)
+    }
+
+    fn send(&mut self, stream: StreamId, way: Direction, message: SimMessage) {
+        let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
+        if !self.nodes[node].powered || self.nodes[node].cut[way as usize] {
+            return self.network.break_lane(stream, way);
+        }
+        // A second Hello would close the stream, so even a hostile network does not duplicate it.
+        let copies = if matches!(message, SimMessage::Hello { .. }) { 1 } else { 2 };
+        let deliveries = self.network.deliveries(stream, way, self.now, &mut self.dice);
+        for at in deliveries.into_iter().take(copies) {
+            self.at(at, SimEvent::Deliver { stream, way, message: message.clone() });
+        }
+    }
+
+    fn note(&mut self, text: String) {
+        if self.trace.len() == TRACE_LINES {
+            self.trace.pop_front();
+        }
+        self.trace.push_back(format!("{:>8} {text}", self.now));
+    }
+
+    /// Adds a line to the story that a failure prints.
+    fn narrate(&mut self, text: &str) {
+        self.story.push(format!("{:>3}:{:02} {text}", self.now / 60_000, self.now / 1_000 % 60));
+        self.note(text.to_owned());
+    }
+
+    fn violate(&mut self, promise: Promise, message: String) {
+        if !self.violations.contains_key(&promise) && !self.has_failed() {
+            self.narrate(&format!("VIOLATION of {promise:?}: {message}"));
+            let (story, trace) = (self.story.clone(), self.trace.clone().into());
+            self.violations.insert(promise, Violation { message, story, trace });
+        }
+    }
+
+    fn fail(&mut self, message: String) {
+        self.violate(Promise::Invariants, message);
+    }
+
+    fn has_failed(&self) -> bool {
+        self.violations.contains_key(&Promise::Invariants)
+    }
+}

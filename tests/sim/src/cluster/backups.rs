@@ -1,0 +1,165 @@
+//! Simulates volume backups and restores: the leader's loop, the work of agents, and the repository.
+//!
+//! Invariant: the real planner (`skein_master_planner::volume_tasks`) makes the decisions. Its own tests cover failures
+//! of the repository, dumps and retention.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{NodeId, VolumeTaskId, instance::Slot, service::BackupMethod};
+use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner, catalog::Snapshot};
+use skein_master_state::{
+    CommandKind,
+    volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+};
+
+use super::{SimCluster, SimEvent, engine::Rows, raft::ProposalOrigin};
+use crate::promise::Promise;
+
+const PERIOD: u64 = 1_000;
+const FIRST: Slot = Slot::Number(1);
+
+/// The leader's memory of volume tasks.
+#[derive(Debug, Default)]
+pub struct VolumeDriver {
+    requests: Vec<(VolumeWork, NodeId)>,
+    /// The version of each task that an agent is working on, and the agent's response.
+    calls: BTreeMap<VolumeTaskId, (u32, Option<StepResult>)>,
+    is_committing: bool,
+}
+
+impl SimCluster {
+    pub(super) fn request_backup(&mut self, name: &str) -> Option<()> {
+        let state = &self.raft.state;
+        let service = state.service_by_name(name).filter(|service| service.spec.has_local_volumes())?.id;
+        let node = state.data_node(service, FIRST)?;
+        self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
+    }
+
+    pub(super) fn request_restore(&mut self, name: &str, to: Option<NodeId>) -> Option<()> {
+        let service = self.raft.state.service_by_name(name)?.id;
+        let (latest, _) = self.repository.iter().rfind(|(backup, _)| backup.service == name)?;
+        let (backup, volumes) = (Some(latest.source()), latest.volumes.clone());
+        let work = RestoreWork { service, slot: FIRST, backup, volumes, path: String::new(), lost: None };
+        self.request_task(VolumeWork::Restore(work), to.or(self.raft.state.data_node(service, FIRST))?)
+    }
+
+    fn request_task(&mut self, work: VolumeWork, node: NodeId) -> Option<()> {
+        self.masters[self.raft.leader?].leads.as_mut()?.volumes.requests.push((work, node));
+        Some(())
+    }
+
+    pub(super) fn drive_volumes(&mut self, master: usize, term: u64) {
+        if self.leader(master, term).is_none() {
+            return;
+        }
+        self.after(PERIOD, PERIOD + 1, SimEvent::DriveVolumes { master, term });
+        if let Some(Transition { update, calls_agent }) = self.next_transition(master) {
+            let origin = ProposalOrigin::Volumes { call: update.task.clone().filter(|_| calls_agent) };
+            self.propose_as("volumes", master, term, CommandKind::VolumeTask(update), origin);
+        }
+    }
+
+    fn next_transition(&mut self, master: usize) -> Option<Transition> {
+        let (now, id) = (self.master_time(master), VolumeTaskId::from_random(self.dice.bits()));
+        let leader =
+            self.masters[master].leads.as_deref_mut().filter(|leader| !leader.volumes.is_committing)?;
+        let (driver, tasks) = (&mut leader.volumes, leader.state.volume_tasks().clone());
+        driver.calls.retain(|id, (version, _)| tasks.get(*id).is_some_and(|task| task.version == *version));
+        let planner = VolumePlanner {
+            state: Arc::new(leader.state.clone()),
+            tasks,
+            agents: leader.sessions.keys().map(|node| (self.nodes[*node].id, true)).collect(),
+            calls: driver.calls.keys().copied().collect(),
+            now,
+        };
+        // Once the faults are over, the user accepts the data that a failed restore has left.
+        let mut failed =
+            planner.state.stopped_slots().filter(|(.., cause)| self.calm && !cause.is_under_way());
+        let reported = driver
+            .calls
+            .iter()
+            .find_map(|(id, (version, result))| planner.report(*id, *version, result.clone()?));
+        let next = reported
+            .or_else(|| planner.next(id))
+            .or_else(|| driver.requests.pop().and_then(|(work, node)| planner.submit(id, work, node).ok()))
+            .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()))
+            .or_else(|| planner.next_due(id));
+        driver.is_committing = next.is_some();
+        next
+    }
+
+    pub(super) fn transition_committed(&mut self, master: usize, term: u64, call: Option<Arc<VolumeTask>>) {
+        let Some(leader) = self.leader(master, term) else { return };
+        leader.volumes.is_committing = false;
+        if let Some(task) = call {
+            leader.volumes.calls.insert(task.id, (task.version, None));
+            self.after(200, 5_000, SimEvent::VolumeStep { master, term, task });
+        }
+    }
+
+    /// An agent finishes a step, unless its call was closed.
+    pub(super) fn finish_volume_step(&mut self, master: usize, term: u64, task: &VolumeTask) {
+        let Some(leader) = self.leader(master, term) else { return };
+        if leader.state.volume_tasks().get(task.id).is_none_or(|current| current.version != task.version) {
+            return;
+        }
+        leader.volumes.calls.remove(&task.id);
+        let Some(node) = self.nodes.iter().position(|node| node.id == task.node && node.is_connected())
+        else {
+            return;
+        };
+        let result = match self.perform_volume_step(node, task) {
+            Some(()) => {
+                let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
+                StepResult::Done { snapshots, warnings: Vec::new() }
+            }
+            None => {
+                StepResult::Failed { reason: "the volume is missing or in use".to_owned(), unchanged: true }
+            }
+        };
+        if let Some(leader) = self.leader(master, term) {
+            leader.volumes.calls.insert(task.id, (task.version, Some(result)));
+        }
+    }
+
+    fn perform_volume_step(&mut self, node: usize, task: &VolumeTask) -> Option<()> {
+        match (&task.work, task.step) {
+            (VolumeWork::Backup { service, .. }, TaskStep::Saving) => {
+                let spec = self.raft.state.service(*service)?.spec.clone();
+                let volume = &spec.container.mounts.first()?.source;
+                let rows: Rows = self.nodes[node].engine.disk.get(volume)?.clone();
+                let stops = spec.backup.as_ref().is_some_and(|policy| policy.method == BackupMethod::Stop);
+                if let Some(writer) = self.nodes[node].engine.user_of(volume).filter(|_| stops) {
+                    self.violate(
+                        Promise::BackupsAreConsistent,
+                        format!("{writer} uses {volume} during its backup"),
+                    );
+                }
+                let backup = Snapshot {
+                    id: task.id.to_string(),
+                    created_at: task.created_at,
+                    service: spec.name.clone(),
+                    slot: 1,
+                    node: self.nodes[node].name.clone(),
+                    volumes: vec![volume.clone()],
+                    ..Snapshot::default()
+                };
+                self.repository.push((backup, rows));
+            }
+            (VolumeWork::Restore(restore), TaskStep::Writing) => {
+                let (volume, source) = (restore.volumes.first()?, restore.backup.as_ref()?);
+                let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
+                if let Some(writer) = self.nodes[node].engine.user_of(volume) {
+                    self.violate(
+                        Promise::BackupsAreConsistent,
+                        format!("{writer} uses {volume} during its restore"),
+                    );
+                }
+                self.data.record_restore(node, volume, &rows);
+                self.nodes[node].engine.disk.insert(volume.clone(), rows);
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}

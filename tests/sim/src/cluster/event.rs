@@ -1,0 +1,128 @@
+//! The events that the simulation schedules, and their handlers.
+
+use std::sync::Arc;
+
+use skein_agent_core::{
+    ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ProbeResult, RuntimeError,
+};
+use skein_common::InstanceId;
+use skein_master_state::volume_tasks::VolumeTask;
+
+use super::{
+    SimCluster,
+    network::{Direction, SimMessage, StreamId},
+};
+
+/// A scheduled event.
+#[derive(Debug)]
+pub enum SimEvent {
+    Deliver { stream: StreamId, way: Direction, message: SimMessage },
+    Dial { node: usize, life: u64 },
+    Beat { node: usize, life: u64 },
+    Wake { node: usize, life: u64 },
+    Probed { node: usize, life: u64, result: ProbeResult },
+    Store { node: usize, life: u64 },
+    Effect { node: usize, life: u64, action: EngineAction },
+    Answer { node: usize, life: u64, action: EngineAction, outcome: Result<ActionOutput, RuntimeError> },
+    Finish { node: usize, life: u64, glance: Option<ContainerCheck>, finished: Box<FinishedAction> },
+    List { node: usize, life: u64 },
+    Listed { node: usize, life: u64, look: ContainerList },
+    Relist { node: usize, life: u64 },
+    LookAt { node: usize, life: u64, instance: InstanceId, container: String },
+    Glanced { node: usize, life: u64, glance: ContainerCheck },
+    HealthCheck { node: usize, container: String },
+    JobEnds { node: usize, container: String },
+    AgentStarts { node: usize },
+    NodeBoots { node: usize },
+    NodeHeals { node: usize },
+    EngineHeals { node: usize },
+    StreamResets,
+    Commit { id: u64 },
+    Elect { term: u64 },
+    StepDown { master: usize, term: u64 },
+    MasterStarts { master: usize },
+    MasterHeals { master: usize },
+    Tick { master: usize, term: u64 },
+    PlanAll { master: usize, term: u64 },
+    Inbox { master: usize, term: u64, node: usize, instance: InstanceId },
+    Tell { master: usize, term: u64, node: usize },
+    Feed { master: usize, term: u64 },
+    Release { master: usize, term: u64 },
+    Scale { master: usize, term: u64 },
+    ScalePool { master: usize, term: u64 },
+    DriveVolumes { master: usize, term: u64 },
+    VolumeStep { master: usize, term: u64, task: Arc<VolumeTask> },
+    Observe,
+    DemandChanges,
+    RequestsEnd { node: usize, life: u64 },
+    CrashOnStart { node: usize, container: String },
+    UserTurn,
+    UserTries { sequence: u64 },
+    UserArrives { sequence: u64, master: usize },
+    Fault,
+    Heal,
+    Activate,
+}
+
+impl SimCluster {
+    pub(super) fn handle_sim_event(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Deliver { stream, way: Direction::ToMaster, message } => {
+                self.master_receives(stream, message);
+            }
+            SimEvent::Deliver { stream, way: Direction::ToAgent, message } => {
+                self.agent_receives(stream, message);
+            }
+            SimEvent::Dial { node, life } => self.dial(node, life),
+            SimEvent::Beat { node, life } => self.beat(node, life),
+            SimEvent::Wake { node, life } => self.wake(node, life),
+            SimEvent::Probed { node, life, result } => self.probed(node, life, result),
+            SimEvent::Store { node, life } => self.store(node, life),
+            SimEvent::Effect { node, life, action } => self.take_effect(node, life, action),
+            SimEvent::Answer { node, life, action, outcome } => self.answered(node, life, action, outcome),
+            SimEvent::Finish { node, life, glance, finished } => self.finished(node, life, glance, *finished),
+            SimEvent::List { node, life } => self.list(node, life),
+            SimEvent::Listed { node, life, look } => self.listed(node, life, look),
+            SimEvent::Relist { node, life } => self.relist(node, life),
+            SimEvent::LookAt { node, life, instance, container } => {
+                self.look_at(node, life, instance, &container);
+            }
+            SimEvent::Glanced { node, life, glance } => self.on_container_inspected(node, life, glance),
+            SimEvent::HealthCheck { node, container } => self.check_health(node, &container),
+            SimEvent::JobEnds { node, container } => self.end_job(node, &container),
+            SimEvent::AgentStarts { node } => self.start_agent(node),
+            SimEvent::NodeBoots { node } => self.boot(node),
+            SimEvent::NodeHeals { node } => self.nodes[node].cut = [false; 2],
+            SimEvent::EngineHeals { node } => self.heal_engine(node),
+            SimEvent::StreamResets => {
+                let node = self.dice.index(self.nodes.len());
+                self.reset_stream(node);
+            }
+            SimEvent::Commit { id } => self.commit(id),
+            SimEvent::Elect { term } => self.elect(term),
+            SimEvent::StepDown { master, term } => self.step_down(master, term),
+            SimEvent::MasterStarts { master } => self.masters[master].up = true,
+            SimEvent::MasterHeals { master } => self.masters[master].cut = false,
+            SimEvent::Tick { master, term } => self.tick(master, term),
+            SimEvent::PlanAll { master, term } => self.plan_all(master, term),
+            SimEvent::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
+            SimEvent::Tell { master, term, node } => self.send_session_updates(master, term, node),
+            SimEvent::Feed { master, term } => self.fed(master, term),
+            SimEvent::Release { master, term } => self.release(master, term),
+            SimEvent::Scale { master, term } => self.scale(master, term),
+            SimEvent::ScalePool { master, term } => self.scale_pool(master, term),
+            SimEvent::DriveVolumes { master, term } => self.drive_volumes(master, term),
+            SimEvent::VolumeStep { master, term, task } => self.finish_volume_step(master, term, &task),
+            SimEvent::Observe => self.observe(),
+            SimEvent::DemandChanges => self.change_demand(),
+            SimEvent::RequestsEnd { node, life } => self.report_applied_endpoints(node, life),
+            SimEvent::CrashOnStart { node, container } => self.crash_on_start(node, &container),
+            SimEvent::UserTurn => self.user_turn(),
+            SimEvent::UserTries { sequence } => self.user_tries(sequence),
+            SimEvent::UserArrives { sequence, master } => self.user_arrives(sequence, master),
+            SimEvent::Fault => self.fault_turn(),
+            SimEvent::Heal => self.heal(),
+            SimEvent::Activate => self.activate(),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Checks which containers Skein starts and stops: nothing restarts without need, runs twice, or precedes its
+//! migration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_agent_core::EngineAction;
+use skein_common::{
+    InstanceId, ServiceId,
+    assignment::Assignment,
+    instance::{Instance, Slot},
+};
+use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
+
+use super::{SimCluster, engine, user::is_bad};
+use crate::{promise::Promise, story::FAILING_COMMAND};
+
+#[derive(Debug, Default)]
+pub struct InterruptionLedger {
+    /// Instances that the masters have given up although no command of the user requires it.
+    unrequested: BTreeSet<InstanceId>,
+    /// The latest placed instance of each slot.
+    placed: BTreeMap<(ServiceId, Slot), InstanceId>,
+    /// Instances whose direct successor is on the same node.
+    replaced_in_place: BTreeSet<InstanceId>,
+    started_commands: BTreeSet<ServiceId>,
+}
+
+impl SimCluster {
+    pub(super) fn record_interruptions(&mut self, before: &ClusterState, applied: &AppliedCommand) {
+        let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
+        for change in &applied.changes {
+            let StateChange::Instance { instance, deleted: false } = change else { continue };
+            let old = before.instance(instance.id).filter(|old| old.node.is_some());
+            if old.is_some_and(|old| old.is_live()) && !instance.is_live() {
+                ledger.unrequested.insert(instance.id);
+            } else if old.is_none() && instance.node.is_some() {
+                let previous = ledger.placed.insert((instance.service, instance.slot), instance.id);
+                let is_here =
+                    |id: &InstanceId| before.instance(*id).is_some_and(|one| one.node == instance.node);
+                ledger.replaced_in_place.extend(previous.filter(is_here));
+            }
+        }
+        let is_unrequested =
+            |state: &ClusterState, id| state.instance(id).is_some_and(|one| !self.is_requested(state, one));
+        ledger.unrequested.retain(|id| is_unrequested(before, *id) && is_unrequested(after, *id));
+        self.interruptions = ledger;
+    }
+
+    /// Whether a command of the user, or a change in demand, is a reason to stop the instance.
+    fn is_requested(&self, state: &ClusterState, instance: &Instance) -> bool {
+        let Some(service) = state.service(instance.service) else { return true };
+        let slots: BTreeSet<_> =
+            state.instances_of(service.id).filter(|i| i.is_live()).map(|i| i.slot).collect();
+        service.deleting
+            || service.spec.replicas().is_none_or(|replicas| slots.len() > replicas as usize)
+            || service.rolls_out_from().is_some()
+            || state.stopped_for(service.id, instance.slot).is_some()
+            || instance.node.is_some_and(|node| self.user.has_drained(node))
+    }
+
+    pub(super) fn check_interruption(&mut self, node: usize, action: &EngineAction) {
+        let engine = &self.nodes[node].engine;
+        let (EngineAction::Start { container, .. } | EngineAction::Stop { container, .. }) = action else {
+            return;
+        };
+        let Some(process) = engine.assignments.get(container).cloned() else { return };
+        let is_running = engine.running().any(|one| one.id == *container);
+        match (action, is_running) {
+            (EngineAction::Start { .. }, false) => self.check_started(&process),
+            (EngineAction::Stop { .. }, true) if !is_bad(&process.container.image) => {
+                self.check_stopped(&process)
+            }
+            _ => {}
+        }
+    }
+
+    fn check_started(&mut self, process: &Assignment) {
+        let (state, name) = (&self.raft.state, &process.service_name);
+        let is_command =
+            state.service(process.service).is_some_and(|run| run.purpose == Some(RunPurpose::OneOff));
+        let mut steps =
+            state.spec(process.service, process.generation).into_iter().flat_map(|spec| &spec.pre_start);
+        if steps.any(|step| step.process.command == [FAILING_COMMAND]) {
+            let version = &process.container.environment[engine::VERSION];
+            self.violate(
+                Promise::MigrationsRunFirst,
+                format!("version {version} of {name} starts unmigrated"),
+            );
+        }
+        if is_command && !self.interruptions.started_commands.insert(process.service) {
+            self.violate(Promise::CommandsRunOnce, format!("{name} starts a second time"));
+        }
+    }
+
+    fn check_stopped(&mut self, process: &Assignment) {
+        let (state, ledger) = (&self.raft.state, &self.interruptions);
+        let instance = state.instance(process.instance).filter(|one| ledger.unrequested.contains(&one.id));
+        let Some(instance) = instance else { return };
+        let (name, reason) = (state.instance_name(instance), &instance.explanation);
+        if instance.lost && ledger.replaced_in_place.contains(&instance.id) {
+            self.violate(
+                Promise::NoNeedlessRestart,
+                format!("{name} is healthy, but is replaced on its own node"),
+            );
+        } else if !instance.lost && self.is_undisturbed() && self.processes_of(process.service).count() == 1 {
+            self.violate(
+                Promise::NoChosenOutage,
+                format!("{name} is the last container, and stops: {reason}"),
+            );
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Plays a story: turns each step into commands or faults, and finally lets the cluster settle.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use skein_common::{
+    node::Availability,
+    rollout::RolloutControl,
+    service::{PortPublishing, PortSpec, PreStartStep, ProcessOverrides, Protocol, ServiceSpec},
+};
+
+use super::{
+    SimCluster, SimEvent, SimOutcome, SimSettings, autoscale,
+    engine::{self, CRASHING_IMAGE},
+    pool,
+    user::UserCommand,
+};
+use crate::{
+    promise::Promise,
+    story::{AUTOSCALED, Action, Defect, FAILING_COMMAND, NodeAction, ServiceAction, Story},
+};
+
+/// A cluster has settled when nothing has changed for this long. It exceeds every period of the pool and the autoscaler.
+const QUIET: u64 = 60_000;
+/// The number of such intervals after which it must have settled.
+const SETTLING_INTERVALS: usize = 10;
+
+impl SimCluster {
+    #[must_use]
+    pub fn play(story: &Story) -> SimOutcome {
+        let mut cluster = Self::new(story.seed, SimSettings::of_story(story.nodes));
+        cluster.narrate(&format!("the cluster has {} nodes", story.nodes));
+        cluster.wait(10_000);
+        cluster.ask(UserCommand::ConfigureBackups);
+        cluster.observe();
+        for step in &story.steps {
+            while cluster.user.open.is_some() && !cluster.has_failed() {
+                cluster.step();
+            }
+            if let Some(line) = cluster.perform(step.action) {
+                cluster.narrate(&line);
+            }
+            cluster.wait(step.pause * 1_000);
+        }
+        cluster.wait(cluster.disturbed_until.saturating_sub(cluster.now) + QUIET);
+        cluster.narrate("the user activates all nodes, and repairs failed deployments");
+        cluster.heal();
+        cluster.check_settling();
+        cluster.heal_and_converge()
+    }
+
+    fn check_settling(&mut self) {
+        let census = |this: &Self| {
+            let live = this.raft.state.instances().filter(|instance| instance.is_live());
+            (
+                live.map(|instance| instance.id).collect::<BTreeSet<_>>(),
+                this.nodes.len(),
+                this.pool_machines(),
+            )
+        };
+        for _ in 0..SETTLING_INTERVALS {
+            self.converge();
+            let before = census(self);
+            self.wait(QUIET);
+            if census(self) == before && self.convergence_blocker().is_none() || self.has_failed() {
+                return;
+            }
+        }
+        self.violate(
+            Promise::Settles,
+            "instances or machines keep changing under constant demand".to_owned(),
+        );
+    }
+
+    /// Returns the line of the story, or `None` if the action does not apply.
+    fn perform(&mut self, action: Action) -> Option<String> {
+        Some(match action {
+            Action::Deploy(app) if self.user.expected.contains_key(app.name) => return None,
+            Action::Deploy(app) => {
+                let mut spec = app.spec();
+                spec.autoscale = (app.name == AUTOSCALED).then(|| Box::new(autoscale::policy()));
+                listen_on(&mut spec, 80);
+                self.apps.insert(app.name, app);
+                self.ask(UserCommand::Create(Arc::new(spec)));
+                format!("deploy {app}")
+            }
+            Action::Service(name, action) => self.perform_on_service(name, action)?,
+            Action::Node(number, action) => self.perform_on_node(self.select_machine(number), action)?,
+            Action::Pool(min) => {
+                self.ask(UserCommand::ApplyPool(Arc::new(pool::spec(min, self.settings.capacity))));
+                format!("apply a pool with a minimum of {min}")
+            }
+            Action::Reclaim(count) => {
+                let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
+                reclaimed.first()?;
+                reclaimed.iter().for_each(|node| self.destroy(*node));
+                self.disturb(0);
+                let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
+                format!("the provider reclaims {}", names.join(", "))
+            }
+            Action::Demand(replicas) => {
+                self.set_demand(replicas);
+                format!("the load on {AUTOSCALED} needs {replicas} replicas")
+            }
+            Action::Rebalance => {
+                self.ask(UserCommand::Rebalance { consolidate: false });
+                "rebalance".to_owned()
+            }
+            Action::CrashLeader => {
+                self.crash_master(self.raft.leader?);
+                self.disturb(10);
+                "the leader crashes".to_owned()
+            }
+        })
+    }
+
+    fn perform_on_service(&mut self, service: &str, action: ServiceAction) -> Option<String> {
+        let (spec, name) = (self.user.expected.get(service)?.clone(), service.to_owned());
+        let (line, command) = match action {
+            ServiceAction::Release { defect, changes_port } => {
+                self.release_version(&spec, defect, changes_port)
+            }
+            ServiceAction::RollBack => (
+                format!("roll back {name}"),
+                UserCommand::Control { name, control: RolloutControl::Undo { to: None } },
+            ),
+            ServiceAction::Scale(replicas) => {
+                (format!("scale {name} to {replicas}"), UserCommand::Scale { name, replicas })
+            }
+            ServiceAction::Remove => (format!("remove {name}"), UserCommand::Delete { name }),
+            ServiceAction::Run => (format!("run a command in {name}"), UserCommand::RunCommand { name }),
+            ServiceAction::BackUp => {
+                return self.request_backup(service).map(|()| format!("back up {name}.1"));
+            }
+            ServiceAction::Restore(to) => {
+                let to = to.map(|number| &self.nodes[self.select_machine(number)]);
+                let line = format!("restore {name}.1 on {}", to.map_or("its node", |node| &node.name));
+                return self.request_restore(service, to.map(|node| node.id)).map(|()| line);
+            }
+            ServiceAction::Crash => {
+                let (node, container) = self.nodes.iter().enumerate().find_map(|(index, node)| {
+                    Some((
+                        index,
+                        node.engine.processes().find(|(_, one)| one.service_name == name)?.0.clone(),
+                    ))
+                })?;
+                self.crash_on_start(node, &container);
+                self.disturb(0);
+                return Some(format!("a container of {name} crashes"));
+            }
+        };
+        self.ask(command);
+        Some(line)
+    }
+
+    fn release_version(
+        &self,
+        deployed: &ServiceSpec,
+        defect: Option<Defect>,
+        changes_port: bool,
+    ) -> (String, UserCommand) {
+        let (mut spec, version) = (deployed.clone(), self.user.answered);
+        let mut line = format!("deploy version {version} of {}", spec.name);
+        spec.container.environment.insert(engine::VERSION.to_owned(), version.to_string());
+        spec.container.image = self.apps[spec.name.as_str()].spec().container.image;
+        if changes_port {
+            let port = engine::port(&spec.container) + 1;
+            listen_on(&mut spec, port);
+            line += &format!(" on port {port}");
+        }
+        let migration = |command: &str| PreStartStep {
+            image: String::new(),
+            process: ProcessOverrides { command: vec![command.to_owned()], ..ProcessOverrides::default() },
+        };
+        spec.pre_start.fill(migration("migrate"));
+        match defect {
+            Some(Defect::Crashes) => {
+                CRASHING_IMAGE.clone_into(&mut spec.container.image);
+                line += ", which crashes";
+            }
+            Some(Defect::MigrationFails) => {
+                spec.pre_start = vec![migration(FAILING_COMMAND)];
+                line += ", whose migration fails";
+            }
+            None => {}
+        }
+        (line, UserCommand::Update(Arc::new(spec)))
+    }
+
+    fn perform_on_node(&mut self, node: usize, action: NodeAction) -> Option<String> {
+        let name = self.nodes[node].name.clone();
+        Some(match action {
+            NodeAction::Drain => {
+                // The masters react before the user has their response.
+                self.user.availability.insert(self.nodes[node].id, Availability::Drained);
+                self.ask(UserCommand::Allow { node, availability: Availability::Drained });
+                format!("drain {name}")
+            }
+            NodeAction::Activate => {
+                self.ask(UserCommand::Allow { node, availability: Availability::Active });
+                format!("activate {name}")
+            }
+            _ if !self.nodes[node].is_connected() => return None,
+            NodeAction::Unplug { seconds } => {
+                let end = self.disturb(seconds);
+                (self.nodes[node].cut, self.nodes[node].silence) = ([true; 2], self.now..end);
+                self.at(end, SimEvent::NodeHeals { node });
+                format!("{name} loses its network for {seconds} s")
+            }
+            NodeAction::PowerOff { seconds } => {
+                let end = self.disturb(seconds);
+                self.power_off(node, end);
+                format!("{name} loses power for {seconds} s")
+            }
+            NodeAction::RestartAgent => {
+                let end = self.disturb(1);
+                self.crash_agent(node);
+                self.at(end, SimEvent::AgentStarts { node });
+                format!("the agent of {name} restarts")
+            }
+        })
+    }
+
+    fn select_machine(&self, number: usize) -> usize {
+        self.machines().nth(number % self.machines().count()).unwrap_or_default()
+    }
+
+    /// Records an outage, and returns when it ends.
+    fn disturb(&mut self, seconds: u64) -> u64 {
+        let end = self.now + seconds * 1_000;
+        self.disturbed_until = self.disturbed_until.max(end);
+        end
+    }
+}
+
+fn listen_on(spec: &mut ServiceSpec, port: u16) {
+    spec.container.environment.insert(engine::PORT.to_owned(), port.to_string());
+    spec.ports = vec![PortSpec {
+        container_port: port,
+        protocol: Protocol::Tcp,
+        publish: PortPublishing::Ingress { port: None },
+    }];
+    spec.routes.iter_mut().for_each(|route| route.port = port);
+}

@@ -1,0 +1,23 @@
+//! Simulates a whole cluster in one thread and in virtual time. It runs the pure cores of master and agent, with models
+//! of the network, the container engines, the disks, a cloud provider and the replicated log.
+//!
+//! Invariant: a seed repeats a run exactly. There is no clock, no randomness except [`SimRng`], and no map with random
+//! order.
+//!
+//! See `docs/design/simulator.md`. The integration and end-to-end tests cover gRPC, openraft, Docker and tokio.
+
+mod cluster;
+mod promise;
+mod rng;
+mod shrink;
+mod story;
+mod workload;
+
+pub use self::{
+    cluster::{CONTROL_PLANE, SimCluster, SimOutcome, SimSettings},
+    promise::{Promise, Violation},
+    rng::SimRng,
+    shrink::shrink,
+    story::Story,
+    workload::{Survey, Workload},
+};

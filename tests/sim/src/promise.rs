@@ -1,0 +1,69 @@
+//! The promises by which a run is judged.
+
+/// What a user expects of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum Promise {
+    /// The invariants of the state and the protocols hold, and the cluster converges. A violation ends the run.
+    Invariants,
+    /// No machine is deleted with data on it.
+    DataIsKept,
+    /// A replica finds what it wrote, unless its disk was lost or its kind of mount allows a new start.
+    DataStaysWithReplica,
+    /// Services that mount one volume see each other's data.
+    VolumesAreShared,
+    /// Nothing uses a volume while it is restored, or while it is saved with `stop`.
+    BackupsAreConsistent,
+    /// A one-off command starts at most once.
+    CommandsRunOnce,
+    /// An outage does not make Skein replace a healthy container with an identical one on the same node.
+    NoNeedlessRestart,
+    /// A version starts only after its migration has succeeded.
+    MigrationsRunFirst,
+    /// Every balancer reaches a service that has a healthy instance.
+    HealthyServicesAreReachable,
+    /// Nothing that Skein chooses to do stops the last container of a service.
+    NoChosenOutage,
+    /// A machine that the provider has reclaimed leaves the cluster without an operator.
+    LostMachinesAreReplaced,
+    /// A service is not reported as ready while its containers are missing.
+    StatusIsTrue,
+    /// Under constant demand, instances and machines stop changing.
+    Settles,
+}
+
+impl Promise {
+    /// The promises that Skein is known to break. A test requires that seeds still find each of them, so a fix must
+    /// remove its entry, which turns the check on.
+    pub const KNOWN_FAULTS: &[Self] = &[
+        Self::DataIsKept,
+        Self::DataStaysWithReplica,
+        Self::VolumesAreShared,
+        Self::BackupsAreConsistent,
+        Self::CommandsRunOnce,
+        Self::NoNeedlessRestart,
+        // A rollback can choose a version that never ran.
+        Self::MigrationsRunFirst,
+        // Balancers use the port of the latest version for all instances.
+        Self::HealthyServicesAreReachable,
+        // A pool stops a single replica before its replacement runs.
+        Self::NoChosenOutage,
+        // When many nodes fail together, they and their instances keep their status, whatever the provider lists.
+        Self::LostMachinesAreReplaced,
+        Self::StatusIsTrue,
+    ];
+
+    #[must_use]
+    pub fn is_enforced(self) -> bool {
+        !Self::KNOWN_FAULTS.contains(&self)
+    }
+}
+
+/// The first time that a run broke a promise.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    pub message: String,
+    /// What the user did and saw until then, one line each.
+    pub story: Vec<String>,
+    /// The latest commits and engine calls.
+    pub trace: Vec<String>,
+}

@@ -1,0 +1,130 @@
+//! A story: what a user does to a cluster, and which outages occur, in order.
+//!
+//! Invariant: a story is drawn before the run and does not depend on it. An action whose object does not exist does
+//! nothing, so any subset of the steps is also a story. That allows `shrink` to remove steps.
+
+mod app;
+
+pub use self::app::{AUTOSCALED, App, FAILING_COMMAND, VOLUME_IMAGE};
+use crate::rng::SimRng;
+
+const NAMES: [&str; 5] = ["web", "worker", "db", "wiki", AUTOSCALED];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Story {
+    /// Determines latencies, IDs and lost messages.
+    pub seed: u64,
+    /// The number of machines outside the pool.
+    pub nodes: usize,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    pub action: Action,
+    /// Seconds until the next step.
+    pub pause: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Deploy(App),
+    Service(&'static str, ServiceAction),
+    /// The number selects one of the machines that exist at that time.
+    Node(usize, NodeAction),
+    /// Sets the minimum size of the pool, and creates the pool if necessary.
+    Pool(u32),
+    /// The provider takes back this many machines.
+    Reclaim(usize),
+    /// The load changes to what this many replicas can handle.
+    Demand(u64),
+    Rebalance,
+    CrashLeader,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceAction {
+    Release {
+        defect: Option<Defect>,
+        changes_port: bool,
+    },
+    RollBack,
+    Scale(u32),
+    Remove,
+    Run,
+    BackUp,
+    /// Restores the first replica, in place or on the selected machine.
+    Restore(Option<usize>),
+    Crash,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Defect {
+    Crashes,
+    MigrationFails,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeAction {
+    Drain,
+    Activate,
+    Unplug { seconds: u64 },
+    PowerOff { seconds: u64 },
+    RestartAgent,
+}
+
+impl Story {
+    #[must_use]
+    pub fn drawn(seed: u64) -> Self {
+        let mut rng = SimRng::new(seed ^ 0x0057_0127);
+        let mut apps = NAMES.map(|name| App::drawn(name, &mut rng)).to_vec();
+        // With fewer services, more actions meet in one of them.
+        for _ in 0..rng.index(NAMES.len()) {
+            apps.remove(rng.index(apps.len()));
+        }
+        let mut steps = Vec::new();
+        if rng.percent(60) {
+            steps.push(Step { action: Action::Pool(1 + rng.below(3)), pause: 40 });
+        }
+        steps.extend(apps.iter().map(|app| Step { action: Action::Deploy(*app), pause: 0 }));
+        for _ in 0..rng.range(10..30) {
+            let pause = if rng.percent(40) { rng.range(0..5) } else { rng.range(5..60) };
+            steps.push(Step { action: Action::drawn(apps[rng.index(apps.len())], &mut rng), pause });
+        }
+        Self { seed, nodes: 1 + rng.index(4), steps }
+    }
+}
+
+impl Action {
+    fn drawn(app: App, rng: &mut SimRng) -> Self {
+        let (machine, longest) = (rng.index(60), if rng.percent(70) { 30 } else { 180 });
+        let seconds = rng.range(1..longest);
+        let defects = [(3, None), (1, Some(Defect::Crashes)), (1, Some(Defect::MigrationFails))];
+        let (defect, changes_port) = (rng.weighted(&defects).flatten(), rng.percent(25));
+        let (service, node) =
+            (|action| Self::Service(app.name, action), |action| Self::Node(machine, action));
+        let actions = [
+            (6, Self::Deploy(app)),
+            (16, service(ServiceAction::Release { defect, changes_port })),
+            (6, service(ServiceAction::RollBack)),
+            (7, service(ServiceAction::Scale(rng.below(4)))),
+            (2, service(ServiceAction::Remove)),
+            (6, service(ServiceAction::Run)),
+            (8, service(ServiceAction::BackUp)),
+            (6, service(ServiceAction::Restore(rng.percent(30).then_some(machine)))),
+            (4, service(ServiceAction::Crash)),
+            (3, node(NodeAction::Drain)),
+            (5, node(NodeAction::Activate)),
+            (8, node(NodeAction::Unplug { seconds })),
+            (4, node(NodeAction::PowerOff { seconds })),
+            (2, node(NodeAction::RestartAgent)),
+            (4, Self::Pool(0)),
+            (2, Self::Pool(rng.below(4))),
+            (3, Self::Reclaim(1 + rng.index(4))),
+            (4, Self::Demand(rng.range(0..8))),
+            (2, Self::Rebalance),
+            (3, Self::CrashLeader),
+        ];
+        rng.weighted(&actions).unwrap_or(Self::Rebalance)
+    }
+}

@@ -1,0 +1,133 @@
+//! The services of a story. As in public Compose files, most of them declare no reservation, probe or policy.
+
+use std::fmt;
+
+use skein_common::service::{
+    BackupMethod, BackupPolicy, ContainerSpec, Mount, MountKind, MountOptions, Probe, ProbeTest, Route,
+    ServiceMode, ServiceSpec, UpdateOrder,
+};
+
+use crate::rng::SimRng;
+
+/// The service whose number of instances the autoscaler sets.
+pub const AUTOSCALED: &str = "flex";
+/// An image that declares a `VOLUME`.
+pub const VOLUME_IMAGE: &str = "database:1";
+/// A command that exits with 1.
+pub const FAILING_COMMAND: &str = "false";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct App {
+    pub name: &'static str,
+    replicas: u32,
+    storage: Option<Storage>,
+    route: bool,
+    /// A third of a machine's memory.
+    reservation: bool,
+    /// A readiness probe, and updates that start the new instance first.
+    probe: bool,
+    stops_for_backups: bool,
+}
+
+/// Where a service keeps its data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    OwnVolume,
+    SharedVolume,
+    BindMount,
+    ImageVolume,
+}
+
+impl App {
+    pub(super) fn drawn(name: &'static str, rng: &mut SimRng) -> Self {
+        let kinds = [
+            (2, Storage::OwnVolume),
+            (4, Storage::SharedVolume),
+            (2, Storage::BindMount),
+            (2, Storage::ImageVolume),
+        ];
+        let storage = rng.weighted(&kinds).filter(|_| rng.percent(65));
+        let has_volume = matches!(storage, Some(Storage::OwnVolume | Storage::SharedVolume));
+        Self {
+            name,
+            replicas: if rng.percent(65) { 1 } else { 2 + rng.below(2) },
+            storage,
+            route: rng.percent(50),
+            reservation: rng.percent(if name == AUTOSCALED { 60 } else { 10 }),
+            probe: rng.percent(20),
+            stops_for_backups: has_volume && rng.percent(40),
+        }
+    }
+
+    /// The variants of this service that have one setting less.
+    pub fn simplified(self) -> impl Iterator<Item = Self> {
+        let variants = [
+            Self { replicas: 1, ..self },
+            Self { storage: None, stops_for_backups: false, ..self },
+            Self { route: false, ..self },
+            Self { reservation: false, ..self },
+            Self { probe: false, ..self },
+            Self { stops_for_backups: false, ..self },
+        ];
+        variants.into_iter().filter(move |variant| *variant != self)
+    }
+
+    #[must_use]
+    pub fn spec(&self) -> ServiceSpec {
+        let image = if self.storage == Some(Storage::ImageVolume) { VOLUME_IMAGE } else { "plain:1" };
+        let mut spec = ServiceSpec::new(self.name, ContainerSpec::new(image));
+        spec.mode = ServiceMode::Replicated { replicas: self.replicas };
+        spec.container.mounts.extend(self.mount());
+        spec.routes.extend(self.route.then(|| Route::new(format!("{}.example", self.name), "/", 80)));
+        if self.reservation {
+            spec.resources.reservation.memory_bytes = 2_560 << 20;
+        }
+        if self.probe {
+            spec.container.probes.readiness = Some(Box::new(Probe::new(ProbeTest::Tcp { port: 80 })));
+            spec.update.order = UpdateOrder::StartFirst;
+        }
+        let policy = BackupPolicy { method: BackupMethod::Stop, ..BackupPolicy::default() };
+        spec.backup = self.stops_for_backups.then(|| Box::new(policy));
+        spec
+    }
+
+    fn mount(&self) -> Option<Mount> {
+        let (kind, source) = match self.storage? {
+            Storage::OwnVolume => (MountKind::Volume, format!("{}-data", self.name)),
+            Storage::SharedVolume => (MountKind::Volume, "media".to_owned()),
+            Storage::BindMount => (MountKind::Bind, format!("/srv/{}", self.name)),
+            Storage::ImageVolume => return None,
+        };
+        Some(Mount {
+            kind,
+            source,
+            target: "/data".to_owned(),
+            read_only: false,
+            options: MountOptions::default(),
+        })
+    }
+}
+
+impl fmt::Display for App {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)?;
+        if self.replicas != 1 {
+            write!(f, ", with {} replicas", self.replicas)?;
+        }
+        if let Some(mount) = self.mount() {
+            write!(f, ", which mounts {}", mount.source)?;
+        }
+        let settings = [
+            (self.storage == Some(Storage::ImageVolume), "an image volume"),
+            (self.name == AUTOSCALED, "autoscaling"),
+            (self.route, "a route"),
+            (self.reservation, "a reservation"),
+            (self.probe, "a probe and start-first updates"),
+            (self.stops_for_backups, "backups that stop it"),
+        ];
+        settings
+            .iter()
+            .filter(|(is_set, _)| *is_set)
+            .try_for_each(|(_, setting)| write!(f, ", with {setting}"))
+    }
+}

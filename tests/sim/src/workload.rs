@@ -1,0 +1,87 @@
+//! Runs seeds, and reports the promises that they break.
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+
+use crate::{
+    cluster::{SimCluster, SimOutcome, SimSettings},
+    promise::Promise,
+    shrink::shrink,
+    story::Story,
+};
+
+/// What happens to the cluster in a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Workload {
+    /// All features and occasional outages, judged by every promise.
+    Story,
+    /// Services under a fault every few seconds, judged by the invariants.
+    Storm,
+    /// A storm with jobs.
+    StormWithJobs,
+    /// A storm with balancers, dependencies, bad images, controlled rollouts, and usually jobs.
+    MixedStorm,
+}
+
+/// The results of many seeds.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The seeds that broke each promise, with their messages.
+    pub violations: BTreeMap<Promise, Vec<(u64, String)>>,
+    /// Number of events by reason.
+    pub happened: BTreeMap<String, u64>,
+}
+
+impl Workload {
+    #[must_use]
+    pub fn run(self, seed: u64) -> SimOutcome {
+        let (jobs, mixed) = match self {
+            Self::Story => return SimCluster::play(&Story::drawn(seed)),
+            Self::Storm => (false, false),
+            Self::StormWithJobs => (true, false),
+            Self::MixedStorm => (seed % 4 != 3, true),
+        };
+        let settings = SimSettings { jobs, mixed, ..SimSettings::drawn(seed) };
+        let mut cluster = SimCluster::new(seed, settings);
+        cluster.run_fault_phase(settings.trouble);
+        cluster.heal_and_converge()
+    }
+
+    pub fn survey(self, seeds: impl IntoIterator<Item = u64>) -> Survey {
+        let mut survey = Survey::default();
+        for seed in seeds {
+            let outcome = self.run(seed);
+            for (promise, violation) in outcome.violations {
+                survey.violations.entry(promise).or_default().push((seed, violation.message));
+            }
+            for (reason, count) in outcome.happened {
+                *survey.happened.entry(reason).or_default() += count;
+            }
+        }
+        survey
+    }
+
+    /// Describes how the seed breaks the promise: by its shortest story, or by the trace of a storm.
+    #[must_use]
+    pub fn explain(self, seed: u64, promise: Promise, with_trace: bool) -> String {
+        let fails = |story: &Story| SimCluster::play(story).violations.contains_key(&promise);
+        let mut outcome = match self {
+            Self::Story => SimCluster::play(&shrink(Story::drawn(seed), fails)),
+            _ => self.run(seed),
+        };
+        let Some(violation) = outcome.violations.remove(&promise) else { return String::new() };
+        let trace = violation.trace.into_iter().filter(|_| with_trace || self != Self::Story);
+        let lines: Vec<_> = trace.chain(violation.story).collect();
+        format!(
+            "{}\nrepeat: cargo run -p skein-sim -- {seed} --workload {} --promise {}",
+            lines.join("\n"),
+            flag_value(&self),
+            flag_value(&promise)
+        )
+    }
+}
+
+fn flag_value(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
