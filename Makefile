@@ -59,6 +59,7 @@ test-all: setup build ## Run both tiers and the slow repetitions: all chaos case
 	@tests/setup.sh firewalls
 	@tests/setup.sh guest
 	SKEIN_TEST_ALL=1 tests/run.sh
+	$(TARGET)/debug/simulator 0 --count 2000
 	SKEIN_TEST_ALL=1 tests/run.sh --system
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e
 	tests/upgrade.sh 0.3 0.2 0.1

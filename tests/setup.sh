@@ -10,7 +10,7 @@
 #   tests/setup.sh postgres     the image skein-postgres:v1, made of Debian's packages (needs a daemon)
 #   tests/setup.sh stand-ins    Debian's PostgreSQL, Redis and Python, which replace the official images in the tutorial's test
 #   tests/setup.sh machines     what test machines need on their host: systemd, dockerd, nftables, wireguard-go, lintian
-#   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd and RabbitMQ
+#   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd, RabbitMQ and Galera
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
 #   tests/setup.sh firewalls    the packages of ufw and firewalld, which a test installs on its machines
@@ -464,7 +464,7 @@ debian_mirror() {
 
 # A fixed release, because the tests depend on the flags of these servers.
 ensure_servers() {
-    local name=skein-servers:v1 packages=redis-server,etcd-server,etcd-client,rabbitmq-server,netbase digest mirror
+    local name=skein-servers:v1 packages=redis-server,etcd-server,etcd-client,rabbitmq-server,mariadb-server,netbase digest mirror
     is_root || return 0
     digest="$(sha256sum <<<"$packages" | cut -c1-16)"
     if [ "$(image_digest "$name")" != "$digest" ]; then

@@ -199,9 +199,9 @@ async fn with_timeout<T>(
 }
 
 fn to_seen_container(view: ContainerView) -> SeenContainer {
-    let ContainerView { id, identity, image, status, address, ports } = view;
+    let ContainerView { id, identity, image, status, address, ports, volumes } = view;
     let ContainerIdentity { instance, attempt, .. } = identity;
-    SeenContainer { id, instance, attempt, image, status, address, ports }
+    SeenContainer { id, instance, attempt, image, status, address, ports, volumes }
 }
 
 fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {

@@ -25,7 +25,7 @@ pub use skein_agent_core::{
 use skein_agent_network::NetworkHandle;
 use skein_common::{
     ClusterId, InstanceId, NodeId, ServiceId, Timestamp,
-    instance::PortBinding,
+    instance::{ObservedVolume, PortBinding},
     placement::DeviceShare,
     routed::InstanceNetwork,
     service::{ContainerSpec, Generation, ResourceRequirements},
@@ -129,6 +129,7 @@ pub struct ContainerView {
     pub address: Option<IpAddr>,
     /// The host ports that are mapped to the container while it runs.
     pub ports: Vec<PortBinding>,
+    pub volumes: Vec<ObservedVolume>,
 }
 
 /// The result of a command that was run in a container.
@@ -405,7 +406,7 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Sends the stop signal, then SIGKILL after `grace`. It is not an error if the container is stopped or missing.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError>;
 
-    /// Removes a container and its anonymous volumes, killing it if it is running. A missing container is not an error.
+    /// Removes a container and its temporary volumes, killing it if it is running. A missing container is not an error.
     async fn remove(&self, id: &str) -> Result<(), RuntimeError>;
 
     /// Returns the counters of a running container.

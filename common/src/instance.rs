@@ -129,6 +129,21 @@ pub struct ObservedState {
     /// using its published port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub warns: bool,
+    /// The container's named volumes, and the anonymous ones that it has written to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<ObservedVolume>,
+}
+
+/// A volume that a container mounts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObservedVolume {
+    pub name: String,
+    /// The path in the container.
+    pub target: String,
+    pub anonymous: bool,
+    /// `INSTANCE.ATTEMPT` of the container for which the engine created a named volume; empty if it was created in
+    /// another way. It changes when the volume is deleted and created again.
+    pub origin: String,
 }
 
 /// An agent's report on one of its instances.
@@ -175,7 +190,8 @@ pub struct Instance {
     pub devices: Vec<DeviceShare>,
     pub desired: DesiredState,
     pub observed: ObservedState,
-    /// The masters marked the instance as lost while its node was down. It may still be running there.
+    /// The masters marked the instance as lost while its node was down. It may still be running there. While `desired`
+    /// is `Run`, nothing has replaced it, and it continues if the node returns.
     pub lost: bool,
     /// Why no node was found, or why the instance was replaced; empty when there is no reason to report.
     pub explanation: String,
@@ -302,6 +318,7 @@ impl ObservedState {
             restarts: ReportedRestarts::default(),
             exposed: Vec::new(),
             warns: false,
+            volumes: Vec::new(),
         }
     }
 
@@ -321,6 +338,13 @@ impl ObservedState {
     #[must_use]
     pub const fn clock(&self) -> (AttemptProgress, ReadinessCounter) {
         (self.progress, self.readiness)
+    }
+}
+
+impl ReportedStatus {
+    #[must_use]
+    pub const fn has_volumes(&self) -> bool {
+        matches!(self, Self::Observed(observed) if !observed.volumes.is_empty())
     }
 }
 

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     NodeId, Resources, Revision, Timestamp,
     constraint::{Constraint, ConstraintSubject, MANAGER, ROLE_LABEL},
-    placement::GenericResource,
+    placement::{EXCLUSIVE_LABEL, GenericResource},
     routed::NodeNetwork,
+    service::ServiceSpec,
 };
 
 /// The description that an agent sends with every Hello.
@@ -139,6 +140,24 @@ impl Node {
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {
         self.labels.get(name).or_else(|| self.description.labels.get(name)).map(String::as_str)
+    }
+
+    /// Whether a copy on this node can be relied on. A drained node is probably about to be removed.
+    #[must_use]
+    pub fn is_durable(&self) -> bool {
+        self.liveness != Liveness::Down && self.availability != Availability::Drained
+    }
+
+    /// The value that an exclusive node is reserved for, unless the service tolerates it.
+    #[must_use]
+    pub fn untolerated_label(&self, spec: &ServiceSpec) -> Option<&str> {
+        self.label(EXCLUSIVE_LABEL).filter(|value| !spec.placement.tolerates(value))
+    }
+
+    /// Whether the node's labels allow the service, whatever state the node is in.
+    #[must_use]
+    pub fn suits(&self, spec: &ServiceSpec) -> bool {
+        self.satisfies(&spec.placement.constraints) && self.untolerated_label(spec).is_none()
     }
 
     /// Whether the node meets all constraints.

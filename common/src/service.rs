@@ -9,6 +9,7 @@ mod autoscale;
 mod backup;
 mod balance;
 mod command_run;
+mod data;
 mod depends_on;
 mod host_access;
 mod image;
@@ -43,6 +44,7 @@ pub use self::balance::{
     UpstreamProtocol,
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
+pub use self::data::{ANONYMOUS_RETENTION, DataPolicy};
 pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;
@@ -149,6 +151,9 @@ pub struct ServiceSpec {
     /// How its volumes are backed up; `None` = only on demand. Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<BackupPolicy>>,
+    /// Changing it does not restart instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Box<DataPolicy>>,
 }
 
 /// How many instances run, and where.
@@ -518,6 +523,7 @@ impl ServiceSpec {
             networking: ServiceNetworking::default(),
             monitoring_interval: None,
             backup: None,
+            data: None,
         }
     }
 
@@ -538,12 +544,6 @@ impl ServiceSpec {
             parallelism => parallelism,
         };
         self.disruption.map_or(own, |disruption| disruption.max_unavailable(wanted))
-    }
-
-    /// Whether instances have local volumes and must therefore run where their data is.
-    #[must_use]
-    pub fn has_local_volumes(&self) -> bool {
-        self.container.mounts.iter().any(Mount::is_local_volume)
     }
 
     /// The stack of the service; empty = none.
@@ -575,7 +575,7 @@ impl ServiceSpec {
         let Self {
             container, resources, restart, placement, ports, mode, pre_start,
             name: _, labels: _, update: _, rollback: _, disruption: _, job: _, schedule: _, depends_on: _, balance: _,
-            routes: _, autoscale: _, aliases: _, monitoring_interval: _, backup: _, networking: _,
+            routes: _, autoscale: _, aliases: _, monitoring_interval: _, backup: _, networking: _, data: _,
         } = self;
         *container == other.container
             && *resources == other.resources

@@ -3404,9 +3404,28 @@ pub struct Node {
     /// For a drain with a deadline, when the remaining instances are stopped regardless of disruption limits.
     #[prost(message, optional, tag = "14")]
     pub drain_by: ::core::option::Option<::prost_types::Timestamp>,
-    /// Data that exists only on this node. Set only by GetNode.
+    /// The named volumes that bind replicas to this node. Set only by GetNode.
     #[prost(message, repeated, tag = "15")]
     pub local_volumes: ::prost::alloc::vec::Vec<LocalVolume>,
+    /// All data that would be lost with this node. Set only by GetNode.
+    #[prost(message, repeated, tag = "16")]
+    pub data: ::prost::alloc::vec::Vec<NodeData>,
+}
+/// Data that exists on only one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeData {
+    /// How it is stored.
+    #[prost(enumeration = "DataKind", tag = "1")]
+    pub kind: i32,
+    /// The name of the volume or image, or the path on the node.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// The replica, such as `db.1`, or the stack of an image.
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    /// Whether its owner still needs it.
+    #[prost(enumeration = "DataNeed", tag = "4")]
+    pub need: i32,
 }
 /// A volume in a node's container engine.
 #[derive(Debug)]
@@ -3674,6 +3693,88 @@ pub struct NodeChange {
     /// The node's current state, or its last state if it was deleted.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Node>,
+}
+/// How data is stored on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DataKind {
+    /// Never sent.
+    Unspecified = 0,
+    /// A named volume.
+    Volume = 1,
+    /// An anonymous volume or an image's volume, to which a container has written.
+    AnonymousVolume = 2,
+    /// A writable bind mount.
+    BindMount = 3,
+    /// The last copy of a pushed image.
+    PushedImage = 4,
+}
+impl DataKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DATA_KIND_UNSPECIFIED",
+            Self::Volume => "DATA_KIND_VOLUME",
+            Self::AnonymousVolume => "DATA_KIND_ANONYMOUS_VOLUME",
+            Self::BindMount => "DATA_KIND_BIND_MOUNT",
+            Self::PushedImage => "DATA_KIND_PUSHED_IMAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DATA_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "DATA_KIND_VOLUME" => Some(Self::Volume),
+            "DATA_KIND_ANONYMOUS_VOLUME" => Some(Self::AnonymousVolume),
+            "DATA_KIND_BIND_MOUNT" => Some(Self::BindMount),
+            "DATA_KIND_PUSHED_IMAGE" => Some(Self::PushedImage),
+            _ => None,
+        }
+    }
+}
+/// Whether data is still needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DataNeed {
+    /// Never sent.
+    Unspecified = 0,
+    /// An instance uses it.
+    InUse = 1,
+    /// Its replica is not running, and will use it again.
+    Stopped = 2,
+    /// Its service or its mount was removed.
+    Removed = 3,
+    /// Its replica continues with another copy.
+    LeftBehind = 4,
+}
+impl DataNeed {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DATA_NEED_UNSPECIFIED",
+            Self::InUse => "DATA_NEED_IN_USE",
+            Self::Stopped => "DATA_NEED_STOPPED",
+            Self::Removed => "DATA_NEED_REMOVED",
+            Self::LeftBehind => "DATA_NEED_LEFT_BEHIND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DATA_NEED_UNSPECIFIED" => Some(Self::Unspecified),
+            "DATA_NEED_IN_USE" => Some(Self::InUse),
+            "DATA_NEED_STOPPED" => Some(Self::Stopped),
+            "DATA_NEED_REMOVED" => Some(Self::Removed),
+            "DATA_NEED_LEFT_BEHIND" => Some(Self::LeftBehind),
+            _ => None,
+        }
+    }
 }
 /// Whether instances can be scheduled on a node. Set by the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5875,6 +5976,9 @@ pub struct ServiceSpec {
     /// instances.
     #[prost(message, optional, boxed, tag = "52")]
     pub backup: ::core::option::Option<::prost::alloc::boxed::Box<BackupPolicy>>,
+    /// Exceptions to the rule that a replica stays with its data. Changing them does not restart instances.
+    #[prost(message, optional, tag = "72")]
+    pub data: ::core::option::Option<DataPolicy>,
     /// The service mode. Default: replicated with one replica.
     #[prost(oneof = "service_spec::Mode", tags = "3, 4, 14, 15")]
     pub mode: ::core::option::Option<service_spec::Mode>,
@@ -5912,6 +6016,22 @@ pub mod service_spec {
         #[prost(uint32, tag = "13")]
         MinAvailable(u32),
     }
+}
+/// Which mounts do not bind a replica to its node, and how long the others do.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DataPolicy {
+    /// Paths in the container whose mounts have the same content on every node.
+    #[prost(string, repeated, tag = "1")]
+    pub shared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths in the container whose content may be lost.
+    #[prost(string, repeated, tag = "2")]
+    pub disposable: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long a replica waits for a node that is down before it leaves a bind mount or an anonymous volume behind.
+    /// Default: 45 s.
+    #[prost(message, optional, tag = "3")]
+    pub failover_after: ::core::option::Option<::prost_types::Duration>,
 }
 /// How a service's volumes are backed up. Each replica has its own backups.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9606,6 +9726,27 @@ pub struct Observed {
     /// The message is a warning: the instance is healthy, but something on its node needs attention.
     #[prost(bool, tag = "10")]
     pub warns: bool,
+    /// The container's named local volumes, and the anonymous ones that it has written to.
+    #[prost(message, repeated, tag = "11")]
+    pub volumes: ::prost::alloc::vec::Vec<ObservedVolume>,
+}
+/// A volume that a container mounts.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ObservedVolume {
+    /// The volume's name in the container engine.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The path in the container.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// The image declares the volume, or the spec does not name it.
+    #[prost(bool, tag = "3")]
+    pub anonymous: bool,
+    /// An opaque value that changes when a named volume is deleted and created again.
+    #[prost(string, tag = "4")]
+    pub origin: ::prost::alloc::string::String,
 }
 /// Restarts of one instance on its node.
 #[derive(Debug)]
@@ -20556,6 +20697,9 @@ pub struct Volume {
     /// The volume holds data that a restore replaced.
     #[prost(bool, tag = "7")]
     pub moved_aside: bool,
+    /// Services that share this volume run on different nodes, so they see different files.
+    #[prost(bool, tag = "8")]
+    pub split: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

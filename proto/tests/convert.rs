@@ -447,6 +447,11 @@ prop_compose! {
             autoscale: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(autoscale(container_port))),
             networking: skein_common::service::ServiceNetworking { dnsrr: replicas.is_some(), ..Default::default() },
             aliases: replicas.map(|_| "db.internal".to_owned()).into_iter().collect(),
+            data: replicas.map(|replicas| Box::new(skein_common::service::DataPolicy {
+                shared: ["/media".to_owned()].into(),
+                disposable: ["/cache".to_owned()].into(),
+                failover_after: Some(Duration::from_secs(u64::from(replicas % 3))),
+            })),
             monitoring_interval: replicas.map(|replicas| Duration::from_secs(1 + u64::from(replicas % 30))),
             backup: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(backup())),
         }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, owner_service_client::OwnerServiceClient};
+use skein_proto::v1::{self, PortSpec, service_service_client::ServiceServiceClient};
 
 use crate::{
     client::reason,
@@ -196,13 +196,12 @@ impl UpgradeRun {
 
     /// Makes a call that requires the latest feature level.
     async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let owner = v1::Owner {
-            kind: v1::NameKind::Host.into(),
-            name: "new.example".to_owned(),
-            ..Default::default()
-        };
-        let request = v1::SetOwnerRequest { owner: Some(owner), ..Default::default() };
-        OwnerServiceClient::new(self.cluster.client.master(master)).set_owner(request).await.map(drop)
+        let spec =
+            v1::ServiceSpec { data: Some(v1::DataPolicy::default()), ..service("marked").replicas(0).into() };
+        let request = v1::ApplyServiceRequest { spec: Some(spec), ..Default::default() };
+        ServiceServiceClient::new(self.cluster.client.master(master)).apply_service(request).await?;
+        let request = v1::DeleteServiceRequest { service: "marked".to_owned(), ..Default::default() };
+        ServiceServiceClient::new(self.cluster.client.master(master)).delete_service(request).await.map(drop)
     }
 
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.

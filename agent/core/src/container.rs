@@ -6,7 +6,10 @@
 
 use std::net::IpAddr;
 
-use skein_common::{InstanceId, Timestamp, instance::PortBinding};
+use skein_common::{
+    InstanceId, Timestamp,
+    instance::{ObservedVolume, PortBinding},
+};
 
 use crate::interruption::Interruption;
 
@@ -85,6 +88,7 @@ pub struct SeenContainer {
     pub address: Option<IpAddr>,
     /// Host ports mapped to the container, while it runs.
     pub ports: Vec<PortBinding>,
+    pub volumes: Vec<ObservedVolume>,
 }
 
 impl ContainerStatus {

@@ -6,6 +6,7 @@
 //! See the `agent` crate for Docker, gRPC and disk access.
 
 pub mod action;
+pub mod anonymous_volumes;
 pub mod assignments;
 pub mod backoff;
 pub mod balance;

@@ -94,10 +94,12 @@ pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_
     }
     let Some(container) = current(record, situation) else {
         record.set_container("", now);
+        record.set_volumes(&[], now);
         return;
     };
     record.set_container(&container.id, now);
     record.set_image(&container.image);
+    record.set_volumes(&container.volumes, now);
     if let ContainerStatus::Running { health, started_at } = &container.status {
         record.process_began(*started_at);
         if let InstanceGoal::Run(assignment) = situation.goal {

@@ -254,6 +254,7 @@ impl NodeState {
                     status: ContainerStatus::Created,
                     address: None,
                     ports: Vec::new(),
+                    volumes: Vec::new(),
                 };
                 self.seen.add(at, container);
             }

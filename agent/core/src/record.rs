@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, Timestamp,
     assignment::ReportedFacts,
-    instance::{self, AttemptProgress, InstancePhase, ObservedState, PortBinding, ReadinessCounter},
+    instance::{
+        self, AttemptProgress, InstancePhase, ObservedState, ObservedVolume, PortBinding, ReadinessCounter,
+    },
     service::{DEFAULT_STOP_GRACE, RestartCondition, RestartPolicy},
 };
 
@@ -46,6 +48,9 @@ pub struct InstanceRecord {
     oom_kills: u32,
     /// Ports that the image exposes, as they were published for the last container that ran.
     exposed: Vec<PortBinding>,
+    /// The volumes of the current container.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    volumes: Vec<ObservedVolume>,
     /// The exit code of the attempt that ended last.
     exit_code: Option<i64>,
     /// Why the last attempt ended.
@@ -192,6 +197,7 @@ impl InstanceRecord {
             oom_kills: 0,
             started_at: None,
             exposed: Vec::new(),
+            volumes: Vec::new(),
             exit_code: None,
             cause: String::new(),
             obstacle: String::new(),
@@ -247,6 +253,7 @@ impl InstanceRecord {
             readiness: self.readiness,
             restarts: self.restarts.to_reported(self.not_before),
             exposed: self.exposed.clone(),
+            volumes: self.volumes.clone(),
             warns,
             ..ObservedState::of(self.progress, self.at)
         }
@@ -317,6 +324,13 @@ impl InstanceRecord {
     pub(crate) fn set_exposed(&mut self, exposed: Vec<PortBinding>, now: Timestamp) {
         if self.exposed != exposed {
             self.exposed = exposed;
+            self.touch(now);
+        }
+    }
+
+    pub(crate) fn set_volumes(&mut self, volumes: &[ObservedVolume], now: Timestamp) {
+        if self.volumes != volumes {
+            volumes.clone_into(&mut self.volumes);
             self.touch(now);
         }
     }

@@ -133,6 +133,7 @@ impl ModelEngine {
                     status: ContainerStatus::Created,
                     address: None,
                     ports,
+                    volumes: Vec::new(),
                 });
                 Ok(ActionOutput::Created(id))
             }

@@ -5,6 +5,7 @@
 //!
 //! See `agent/core` and `executor` for retries, backoff and the order of steps.
 
+mod anonymous_volumes;
 mod bind_addresses;
 mod body;
 mod bridge;
@@ -32,6 +33,7 @@ mod requirements;
 mod resolv_conf;
 mod stats;
 mod view;
+mod volume_watch;
 mod volumes;
 
 use std::{
@@ -79,6 +81,7 @@ use self::network::RoutedNetwork;
 use self::pause::PausedContainerIds;
 use self::profile::EngineProfileCache;
 use self::pull::LastPullProgress;
+use self::volume_watch::VolumeWatch;
 use super::{
     ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
     EngineProfile, ExecCommand, ExecCompletion, ImageOrigin, ImageStore, LogLine, LogQuery, MainProcess,
@@ -113,6 +116,7 @@ pub struct DockerRuntime {
     routed: RoutedNetwork,
     resolver: watch::Sender<ContainerResolver>,
     resolver_files: Option<Arc<Path>>,
+    volume_watch: Option<Arc<VolumeWatch>>,
     /// Serializes cgroup reads. Each takes microseconds, and every additional thread would retain memory.
     reading: Arc<Mutex<()>>,
 }
@@ -145,6 +149,7 @@ impl DockerRuntime {
             routed: RoutedNetwork::default(),
             resolver: watch::Sender::default(),
             resolver_files: None,
+            volume_watch: None,
             reading: Arc::default(),
         })
     }
@@ -172,6 +177,12 @@ impl DockerRuntime {
     #[must_use]
     pub fn with_resolver_files_in(self, directory: &Path) -> Self {
         Self { resolver_files: Some(directory.into()), ..self }
+    }
+
+    /// Sets the directory for the ledger of anonymous volumes. Without it they are removed with their container.
+    #[must_use]
+    pub fn with_volume_ledger_in(self, directory: &Path) -> Self {
+        Self { volume_watch: Some(Arc::new(VolumeWatch::new(directory.into()))), ..self }
     }
 
     /// Returns the address of the agent's name server; `None` if it is disabled or does not start listening in time.
@@ -374,7 +385,11 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError> {
-        let Some(container) = self.inspect_raw(id).await? else { return Ok(None) };
+        let Some(container) = self.inspect_raw(id).await? else {
+            self.volume_watch.iter().for_each(|watch| watch.forget(id));
+            return Ok(None);
+        };
+        let mounted = volume_watch::mounted(&container);
         let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
@@ -382,11 +397,15 @@ impl ContainerRuntime for DockerRuntime {
         self.ends
             .fill_in_interruption(&self.connection, &mut view, stop_grace.unwrap_or(DEFAULT_STOP_GRACE))
             .await?;
+        if let Some(watch) = &self.volume_watch {
+            view.volumes = watch.observe(&self.connection, &view, mounted).await?;
+        }
         Ok(Some(view))
     }
 
     fn events(&self, owner: Owner) -> BoxStream<'static, RuntimeEvent> {
-        events::events(self.connection.clone(), owner)
+        let writes = self.volume_watch.clone().map(|watch| watch.events(Arc::new(self.clone()), owner));
+        stream::select(events::events(self.connection.clone(), owner), stream::iter(writes).flatten()).boxed()
     }
 
     async fn has_image(&self, image: &str) -> Result<bool, RuntimeError> {
@@ -450,6 +469,9 @@ impl ContainerRuntime for DockerRuntime {
         let chosen = image::choose(&self.connection, config).await?;
         let mut body = Box::pin(self.connected_body(owner, config, &chosen.exposed)).await?;
         body.image = Some(chosen.reference);
+        if self.volume_watch.is_some() {
+            anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
+        }
         // Boxed, because the request body makes the future large.
         let answer =
             Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
@@ -498,7 +520,9 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
-        let options = RemoveContainerOptions { v: true, force: true, ..RemoveContainerOptions::default() };
+        let retains = self.volume_watch.as_ref().is_some_and(|watch| watch.retains_volumes_of(id));
+        let options =
+            RemoveContainerOptions { v: !retains, force: true, ..RemoveContainerOptions::default() };
         let limit = self.connection.limits.change;
         let answer = self
             .connection

@@ -30,7 +30,10 @@ pub struct VolumeView {
 /// A container that uses a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeUser {
+    pub id: String,
+    /// Its name.
     pub container: String,
+    pub can_write: bool,
     /// `None` = the container does not belong to the owner.
     pub instance: Option<ContainerIdentity>,
     /// Also true for a paused container.

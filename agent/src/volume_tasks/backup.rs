@@ -5,7 +5,7 @@
 //!
 //! If the container has to be stopped for the backup, the masters stop it.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use skein_proto::v1::{self, back_up_volumes::Consistency};
 use skein_volumes_protocol::{
@@ -34,6 +34,7 @@ pub(super) async fn back_up(
         Some(Consistency::Dump(_)) => Vec::new(),
         _ => folders(node, &volumes).await?,
     };
+    let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let options = BackupOptions { excludes, waits_for_start: true };
     let work = RepositoryOperation::BackUp { replica, volumes, options };
     let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
@@ -51,10 +52,21 @@ pub(super) async fn back_up(
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
-            let pause = pause::pause(node, container).await?;
+            let (mut writers, mut pauses) = (writers(node, &saved).await?, Vec::new());
+            writers.insert(container.to_owned());
+            // In sorted order, so that two backups cannot wait for each other.
+            for writer in &writers {
+                pauses.push(pause::pause(node, writer).await?);
+            }
             input.start().await;
             wait_until_copied(&mut output, progress).await?;
-            pause.end().await;
+            let latecomers = !self::writers(node, &saved).await?.is_subset(&writers);
+            for pause in pauses {
+                pause.end().await;
+            }
+            if latecomers {
+                return Err("another container started to use the volumes during the backup".to_owned());
+            }
         }
         Some(Consistency::Hold(program)) => {
             let mut program = ConsistencyCommand::start(node, container, program, true).await?;
@@ -73,6 +85,17 @@ pub(super) async fn back_up(
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
+}
+
+/// The IDs of our running containers that can write to these volumes.
+async fn writers(node: &VolumeTaskContext, names: &[String]) -> Result<BTreeSet<String>, String> {
+    let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
+    let users =
+        volumes.into_iter().filter(|volume| names.contains(&volume.name)).flat_map(|volume| volume.users);
+    Ok(users
+        .filter(|user| user.is_running && user.can_write && user.instance.is_some())
+        .map(|user| user.id)
+        .collect())
 }
 
 /// Waits until all volumes have been read.

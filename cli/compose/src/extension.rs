@@ -8,7 +8,7 @@ use skein_common::{
     placement::{
         Affinity, AffinityKind, GenericRequest, PlacementStrategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
     },
-    service::{DisruptionBudget, ServiceMode, ServiceSpec, UpdateOrder},
+    service::{DataPolicy, DisruptionBudget, ServiceMode, ServiceSpec, UpdateOrder},
 };
 
 use super::{
@@ -89,6 +89,7 @@ pub fn read(
     if let Some(field) = section.get("backup") {
         spec.backup = backup::read(&field, volumes, origins, report).map(Box::new);
     }
+    spec.data = section.get("data").and_then(|field| data(&field, origins, report)).map(Box::new);
     if let Some(field) = section.get("restart") {
         restart(&field, spec, origins, report);
     }
@@ -104,6 +105,18 @@ pub fn read(
             spec.update.progress_deadline = deadline;
         }
     }
+}
+
+fn data(field: &Field<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticReport) -> Option<DataPolicy> {
+    let section = field.section(keys::DATA, report)?;
+    for (key, field) in section.all() {
+        origins.add(format!("spec.data.{key}"), &field.path, field.node.at);
+    }
+    let [shared, disposable] = ["shared", "disposable"].map(|key| {
+        section.get(key).iter().flat_map(Field::one_or_more).filter_map(|path| path.text(report)).collect()
+    });
+    let failover_after = section.get("failover_after").and_then(|field| field.duration(report));
+    Some(DataPolicy { shared, disposable, failover_after })
 }
 
 fn placement(

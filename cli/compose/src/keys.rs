@@ -243,6 +243,7 @@ pub const EXTENSION: KeyTable = &[
     ("backup", Read),
     ("balance", Read),
     ("canary", Read),
+    ("data", Read),
     ("devices", Read),
     ("disruption", Read),
     ("job", Read),
@@ -258,6 +259,7 @@ pub const EXTENSION: KeyTable = &[
     ("strategy", Read),
     ("tolerations", Read),
 ];
+pub const DATA: KeyTable = &[("disposable", Read), ("failover_after", Read), ("shared", Read)];
 pub const MONITORING: KeyTable = &[("interval", Read)];
 pub const BACKUP: KeyTable = &[
     ("dump", Read),

@@ -1,11 +1,9 @@
 //! Reads `deploy.placement` and generic resources, which restrict the nodes for a service.
 
-use std::path::Path;
-
 use skein_common::{
     constraint::Constraint,
     placement::{GenericRequest, TopologyKey, WHOLE_MILLIS},
-    service::{ContainerSpec, Mount, MountKind, PlacementPolicy, ServiceSpec},
+    service::{ContainerSpec, Mount, PlacementPolicy, ServiceSpec},
 };
 
 use super::{
@@ -17,9 +15,6 @@ use super::{
 
 const ROLE: &str = "node.role";
 const ENGINE_LABELS: &str = "engine.labels.";
-/// Paths that exist on every node, including the container engine's socket. Bind mounts of them are not local data.
-const OF_EVERY_NODE: [&str; 7] =
-    ["/dev", "/etc/localtime", "/etc/timezone", "/proc", "/run", "/sys", "/var/run"];
 
 /// Reads the section, and returns the indexes of the constraints that require a role.
 pub fn read(
@@ -92,10 +87,7 @@ fn is_role_constraint(text: &str) -> bool {
 /// Returns the path where the container writes data that stays on its node. On another node the service would start
 /// without it.
 pub fn local_data_path(container: &ContainerSpec) -> Option<&str> {
-    let is_own = |mount: &Mount| !OF_EVERY_NODE.iter().any(|path| Path::new(&mount.source).starts_with(path));
-    let is_data = |mount: &&Mount| {
-        !mount.read_only && (mount.is_local_volume() || (mount.kind == MountKind::Bind && is_own(mount)))
-    };
+    let is_data = |mount: &&Mount| !mount.read_only && mount.is_node_local();
     container.mounts.iter().find(is_data).map(|mount| mount.target.as_str())
 }
 

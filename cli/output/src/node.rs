@@ -2,9 +2,29 @@
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_proto::v1::{Liveness, Node, NodeCondition, NodeDescription};
+use skein_proto::v1::{DataNeed, Liveness, Node, NodeCondition, NodeData, NodeDescription};
 
 use super::{Column, TableRow, column, json, text, wide};
+
+/// The data on a node that is still needed, such as `shop_db.1 (volume shop_data)`.
+#[must_use]
+pub fn needed_data(node: &Node) -> Vec<String> {
+    // Masters before version 0.4 know only named volumes.
+    if node.data.is_empty() {
+        return node
+            .local_volumes
+            .iter()
+            .map(|one| format!("{} (volume {})", one.instance_name, one.name))
+            .collect();
+    }
+    node.data.iter().filter(|one| one.need() != DataNeed::LeftBehind).map(describe_data).collect()
+}
+
+#[must_use]
+pub fn describe_data(data: &NodeData) -> String {
+    let kind = data.kind().as_str_name().trim_start_matches("DATA_KIND_").to_lowercase().replace('_', " ");
+    format!("{} ({kind} {})", data.owner, data.source)
+}
 
 impl TableRow for Node {
     const COLUMNS: &'static [Column] = &[

@@ -1,5 +1,7 @@
 //! Table rows for volumes and their backups.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::{
@@ -7,10 +9,32 @@ use skein_proto::{
     v1::{Volume, VolumeBackup, VolumeTaskStatus},
 };
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{
+    Column, TableRow,
+    check::{CheckResult, CheckStatus},
+    column, json, text, wide,
+};
 
 /// Length of the backup ID prefix that tables show. Commands accept this prefix.
 const SHORT_ID: usize = 8;
+
+/// Describes each volume that is split, and how to repair it.
+#[must_use]
+pub fn split_warnings(volumes: &[Volume]) -> Vec<CheckResult> {
+    let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for volume in volumes.iter().filter(|volume| volume.split) {
+        copies.entry(&volume.name).or_default().push(format!(
+            "{} on {}",
+            volume.replicas.join(", "),
+            volume.node
+        ));
+    }
+    let warnings = copies.into_iter().map(|(name, copies)| {
+        let problem = format!("{name} is split, so its services see different files: {}", copies.join("; "));
+        CheckStatus::Warning.of("volumes", problem, "merge the copies; see docs/deploy/data.md")
+    });
+    warnings.collect()
+}
 
 impl TableRow for Volume {
     const COLUMNS: &'static [Column] = &[
@@ -32,7 +56,11 @@ impl TableRow for Volume {
             self.name.clone(),
             self.node.clone(),
             self.size_bytes.map(text::bytes).unwrap_or_default(),
-            if self.moved_aside { "replaced by a restore".to_owned() } else { self.replicas.join(",") },
+            if self.moved_aside {
+                "replaced by a restore".to_owned()
+            } else {
+                self.replicas.join(",") + if self.split { " (split)" } else { "" }
+            },
             text::age(self.created_at.as_ref(), now),
             last,
         ]

@@ -5,6 +5,7 @@
 
 pub mod files;
 mod https;
+mod order;
 
 use std::{collections::HashMap, path::PathBuf, time::Duration};
 
@@ -27,6 +28,7 @@ use crate::{
     progress::{self, WaitArgs, WaitGoal},
 };
 
+const MOUNTS: &str = "spec.container.mounts";
 const DEPENDENCIES: &str = "spec.depends_on";
 
 /// Create or update services from a Compose file
@@ -109,7 +111,7 @@ pub async fn deploy(
     let missing = files::missing(app, &stack).await?;
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
     // Every service is validated first, so that an invalid one does not leave half a stack deployed.
-    let mut refused = Vec::new();
+    let (mut refused, mut warned) = (Vec::new(), Vec::new());
     for service in &stack.services {
         match app
             .api
@@ -118,6 +120,7 @@ pub async fn deploy(
         {
             Ok(answer) => {
                 warn(app, &stack, service, &answer.warnings);
+                warned.extend_from_slice(&answer.warnings);
                 if options.dry_run {
                     let verb = verb(answer.result());
                     app.terminal.print_line(&format!("{} would be {verb}", service.spec.name))?;
@@ -145,9 +148,14 @@ pub async fn deploy(
     files::renew_etags(app, &changed.rolled_out, &mut etags).await?;
     files::create_configs(app, &missing.configs).await?;
     let (mut goals, mut backed_up) = (Vec::new(), Vec::new());
-    for service in &stack.services {
+    let specs: Vec<_> = stack.services.iter().map(|service| &service.spec).collect();
+    for position in order::application_order(&specs, |new| known.iter().any(|service| name(service) == new)) {
+        let service = &stack.services[position];
         let etag = etags.get(&service.spec.name).map_or("", String::as_str);
-        let answer = app.api.apply_at(ServiceSpec::from(&service.spec), etag).await?;
+        let mut answer = app.api.apply_at(ServiceSpec::from(&service.spec), etag).await?;
+        // Warnings about shared volumes depend on the services that were just created.
+        answer.warnings.retain(|warning| warning.starts_with(MOUNTS) && !warned.contains(warning));
+        warn(app, &stack, service, &answer.warnings);
         let applied = answer.service.clone().unwrap_or_default();
         report_reverted_changes(app, &known, Some(&applied));
         app.print_done(&applied, &format!("{} {}", service.spec.name, verb(answer.result())))?;

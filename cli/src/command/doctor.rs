@@ -147,6 +147,10 @@ async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failur
             format!("run skein doctor on that machine; if it is gone, run skein node rm {}", name(node));
         results.push(Failed.of("nodes", format!("{}: {}", name(node), node.liveness_reason), remedy));
     }
+    match app.api.volumes().await {
+        Ok(listed) => results.extend(skein_output::volume::split_warnings(&listed.volumes)),
+        Err(_) => results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls")),
+    }
     conditions(app, &up, results).await
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use skein_output::{node::name, text};
+use skein_output::{node::name, node::needed_data, text};
 use skein_proto::v1::{Availability, Liveness, MemberRole, Node};
 use tokio::time::timeout;
 
@@ -125,14 +125,11 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
              next: check skein cluster status on another master, or run skein leave --force"
                 .to_owned())
         }
-        (_, Some(node), _) if !node.local_volumes.is_empty() => {
-            let volumes: Vec<_> = node.local_volumes.iter().map(|volume| volume.name.as_str()).collect();
-            Err(format!(
-                "this node has the only copy of these volumes: {}\n\
-                 next: move them (see skein volume --help), or abandon them with skein leave --force",
-                volumes.join(", ")
-            ))
-        }
+        (_, Some(node), _) if !needed_data(node).is_empty() => Err(format!(
+            "this node has the only copy of this data: {}\n\
+             next: move it (see skein volume --help), or abandon it with skein leave --force",
+            needed_data(node).join(", ")
+        )),
         (_, None, Some(id)) if host.has_node() => {
             match DockerEndpoint::of(&host.agent.settings).containers(&id, false).await?.len() {
                 0 => Ok(()),

@@ -3,8 +3,8 @@
 use std::{collections::HashMap, time::Duration};
 
 use clap_complete::ArgValueCompleter;
-use skein_output::node::name;
-use skein_proto::v1::{Availability, LocalVolume};
+use skein_output::node::{describe_data, name, needed_data};
+use skein_proto::v1::{Availability, DataKind, DataNeed, Node};
 
 use super::each;
 use crate::{
@@ -142,7 +142,7 @@ Examples:
 pub struct RmArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// Remove nodes even if they are up, have instances, or hold the only copy of a local volume; instances are
+    /// Remove nodes even if they are up, have instances, or hold the only copy of data; instances are
     /// replaced on other nodes without that data
     #[arg(long)]
     pub force: bool,
@@ -160,9 +160,8 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
 }
 
 /// Describes the data that existed only on a node that has been removed.
-fn lost_volumes(volumes: &[LocalVolume]) -> String {
-    let volumes: Vec<String> =
-        volumes.iter().map(|volume| format!("{} (volume {})", volume.instance_name, volume.name)).collect();
+fn lost_volumes(node: &Node) -> String {
+    let volumes = needed_data(node);
     if volumes.is_empty() {
         return String::new();
     }
@@ -199,6 +198,9 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
         }
         NodeCommand::Drain(args) => {
             let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
+            for node in &args.nodes.nodes {
+                warn_of_data_left_behind(app, node).await;
+            }
             let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
             progress::wait(app, drained, &args.wait).await
         }
@@ -214,11 +216,23 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = if args.force { app.api.node(&node).await.ok() } else { None };
                 app.api.delete_node(&node, args.force).await?;
-                let lost = known.map(|node| lost_volumes(&node.local_volumes)).unwrap_or_default();
+                let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
                 app.report(&format!("{node} removed{lost}\n"))
             })
             .await?;
             Ok(())
+        }
+    }
+}
+
+/// The drain itself reports a node that cannot be read.
+async fn warn_of_data_left_behind(app: &App, node: &str) {
+    for data in app.api.node(node).await.map(|node| node.data).unwrap_or_default() {
+        if data.need() == DataNeed::InUse
+            && matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
+        {
+            app.terminal
+                .print_stderr(&format!("warning: {} leaves its data behind on {node}", describe_data(&data)));
         }
     }
 }

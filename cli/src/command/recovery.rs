@@ -57,6 +57,16 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(NOT_OPEN);
         return Ok(());
     };
+    for image in app.api.images(None).await.unwrap_or_default() {
+        if image.nodes.is_empty() && !image.services.is_empty() {
+            app.terminal.print_stderr(&format!(
+                "warning: no node has the pushed image {} of {}: deploy stack {} again with --build",
+                image.name,
+                image.services.join(", "),
+                image.stack
+            ));
+        }
+    }
     let backup = format!("The restored state dates from {}.", text::rfc3339_seconds(created));
     let next = if recovery.findings.iter().any(|one| one.needs_discard) {
         "Containers would be lost: resolve the issues listed above, then run skein recovery finish."

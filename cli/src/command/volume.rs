@@ -175,6 +175,9 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     let mut listed = app.api.volumes().await?;
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
     app.print_list(&listed.volumes)?;
+    for warning in skein_output::volume::split_warnings(&listed.volumes) {
+        app.terminal.print_stderr(&warning.to_string());
+    }
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
         app.terminal.print_stderr(&format!(
             "Could not list volumes on {}: the node {}.",

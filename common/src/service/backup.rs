@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Mount, Schedule, ServiceSpec,
+    Schedule, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
 use crate::{Timestamp, Violations};
@@ -146,7 +146,7 @@ impl ServiceSpec {
     pub fn is_fenced(&self) -> bool {
         self.backup.as_ref().is_some_and(|policy| !policy.unfenced)
             && !self.mode.is_per_node()
-            && self.container.mounts.iter().any(Mount::is_local_volume)
+            && self.has_local_volumes()
     }
 }
 
@@ -190,9 +190,8 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
 }
 
 fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violations) {
-    let mounts = &spec.container.mounts;
     for (position, name) in policy.volumes.iter().enumerate() {
-        if !mounts.iter().any(|mount| mount.is_local_volume() && mount.source == *name) {
+        if !spec.local_volumes().any(|mount| mount.source == *name) {
             let text = format!("{name} is not a local volume of the service");
             found.add(format!("spec.backup.volumes[{position}]"), text);
         }
@@ -205,7 +204,7 @@ fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violatio
             );
         }
         BackupMethod::Dump { .. } => {}
-        _ if !mounts.iter().any(Mount::is_local_volume) => {
+        _ if !spec.has_local_volumes() => {
             found.add("spec.backup", "the service has no local volume: mount one, or set dump and load");
         }
         _ => {}

@@ -77,6 +77,7 @@ impl ServiceSpec {
             autoscale.check_for(self, &mut found);
         }
         backup::check(self, &mut found);
+        super::data::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);
         if self.disruption == Some(DisruptionBudget::MaxUnavailable(0)) {
             found.add("spec.max_unavailable", "must be at least 1: 0 would block rollouts and drains");

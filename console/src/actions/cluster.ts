@@ -4,7 +4,7 @@ import { type Alert, AlertPhase, AlertService, type Silence } from '$proto/alert
 import { BackupService } from '$proto/backup_pb';
 import { CertificateService } from '$proto/certificate_pb';
 import type { Instance } from '$proto/instance_pb';
-import { Availability, type LocalVolume, type Node, NodeService } from '$proto/node_pb';
+import { Availability, DataKind, DataNeed, type Node, type NodeData, NodeService } from '$proto/node_pb';
 import { cluster } from '../api/cluster.svelte';
 import { call, stream } from '../api/rpc.svelte';
 import { session } from '../api/session.svelte';
@@ -14,10 +14,12 @@ import { alertState } from '../model/state';
 import { download } from '../ui/download';
 import { type Action, offered } from './action';
 
-function effectOfDrain(instance: Instance, volumes: LocalVolume[]): string {
+function effectOfDrain(instance: Instance, data: NodeData[]): string {
   const service = cluster.service(instance.serviceId);
-  const volume = volumes.find(({ instanceName }) => instanceName === instance.name);
-  if (volume) return `${instance.name} cannot move, because its volume ${volume.name} exists only on this node`;
+  const own = data.filter(({ owner, need }) => owner === instance.name && need === DataNeed.IN_USE);
+  const volume = own.find(({ kind }) => kind === DataKind.VOLUME);
+  if (volume) return `${instance.name} cannot move, because its volume ${volume.source} exists only on this node`;
+  if (own[0]) return `${instance.name} leaves its data in ${own[0].source} behind`;
   if (service && isJob(service)) return `${instance.name} runs until it finishes`;
   return `${instance.name} ${service?.spec?.mode.case === 'global' ? 'stops' : 'moves to another node if one fits'}`;
 }
@@ -30,11 +32,11 @@ function setAvailability(node: Node, label: string, availability: Availability, 
       subject: nodeName(node),
       method: updateNode,
       async plan() {
-        const { etag, localVolumes = [] } = (await call(getNode, { node: node.id })).node ?? {};
+        const { etag, data = [] } = (await call(getNode, { node: node.id })).node ?? {};
         const affected = availability === Availability.DRAINED ? cluster.instancesOn(node).filter(isActive) : [];
         return {
           summary,
-          details: affected.map((instance) => effectOfDrain(instance, localVolumes)),
+          details: affected.map((instance) => effectOfDrain(instance, data)),
           command: skein('node', label.toLowerCase(), nodeName(node)),
           apply: (requestId) => call(updateNode, { node: node.id, availability, etag, requestId }),
         };

@@ -1,7 +1,9 @@
 <!-- @component One node. -->
 <script lang="ts">
+  import { DataKind, DataNeed, NodeService } from '$proto/node_pb';
   import { nodeActions } from '../actions/cluster';
   import { cluster } from '../api/cluster.svelte';
+  import { query } from '../api/query.svelte';
   import { bytes, cores, percent } from '../model/format';
   import { nodeLabels, nodeName } from '../model/objects';
   import { isProblem, nodeState } from '../model/state';
@@ -13,6 +15,7 @@
   import Metrics from '../ui/Metrics.svelte';
   import RecentEvents from '../ui/RecentEvents.svelte';
   import Section from '../ui/Section.svelte';
+  import Table from '../ui/Table.svelte';
   import Conditions from '../why/Conditions.svelte';
   import Verdict from '../why/Verdict.svelte';
   import InstanceTable from './InstanceTable.svelte';
@@ -20,6 +23,22 @@
 
   const { id }: { id: string } = $props();
   const node = $derived(cluster.node(id));
+  const details = query(NodeService.method.getNode, () => ({ node: id }), 5000);
+
+  const KINDS: Record<DataKind, string> = {
+    [DataKind.UNSPECIFIED]: '',
+    [DataKind.VOLUME]: 'Volume',
+    [DataKind.ANONYMOUS_VOLUME]: 'Anonymous volume',
+    [DataKind.BIND_MOUNT]: 'Bind mount',
+    [DataKind.PUSHED_IMAGE]: 'Last copy of an image',
+  };
+  const NEEDS: Record<DataNeed, string> = {
+    [DataNeed.UNSPECIFIED]: '',
+    [DataNeed.IN_USE]: 'In use',
+    [DataNeed.STOPPED]: 'Replica stopped',
+    [DataNeed.REMOVED]: 'Service or mount removed',
+    [DataNeed.LEFT_BEHIND]: 'Left behind',
+  };
 </script>
 
 {#if node?.description}
@@ -39,6 +58,18 @@
     }))}
   />
   <InstanceTable instances={cluster.instancesOn(node)} />
+  <Table
+    title="Data"
+    source={details}
+    rows={details.data?.node?.data}
+    empty="No data exists only on this node."
+    columns={[
+      { title: 'Source', cell: (row) => row.source },
+      { title: 'Kind', cell: (row) => KINDS[row.kind], minor: true },
+      { title: 'Owner', cell: (row) => row.owner },
+      { title: 'State', cell: (row) => NEEDS[row.need] },
+    ]}
+  />
   <div class="tiles">
     <Section title="Details" padded>
       <Facts

@@ -38,6 +38,9 @@
       .map(({ node, reason }) => `${node} ${reason}`)
       .join('; ')}.
   </p>{/if}
+{#each new Set(volumes.data?.volumes.filter(({ split }) => split).map(({ name }) => name)) as name}
+  <p class="callout" data-tone="warn">{name} is split: its services run on different nodes and see different files.</p>
+{/each}
 {#each backups.data?.warnings ?? [] as warning}<p class="callout" data-tone="warn">{warning}</p>{/each}
 <Table
   title="Volumes"

@@ -7,6 +7,8 @@
 //! functions.
 
 pub mod connection;
+pub mod data_placement;
+pub mod data_warnings;
 pub mod liveness;
 pub mod network_warnings;
 pub mod node_loss;

@@ -217,9 +217,10 @@ impl PoolController {
                 note.insert(format!("node {} is unused and will be removed in {left} s", one.node));
             }
         }
-        if let Some(why) = unsure {
-            for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-                self.notes.entry(pool.id).or_insert_with(|| format!("scale-down is suspended: {why}"));
+        for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
+            let suspended = unsure.as_ref().map(|why| format!("scale-down is suspended: {why}"));
+            if let Some(note) = suspended.or_else(|| shrink::data_note(state, pool, now)) {
+                self.notes.entry(pool.id).or_insert(note);
             }
         }
         steps

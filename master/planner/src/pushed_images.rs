@@ -4,11 +4,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use skein_common::{
-    NodeId, Timestamp,
-    image::ImageBlob,
-    node::{Availability, Liveness, Node},
-};
+use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness};
 use skein_master_state::{
     ClusterState,
     images::{ImageCommand, PushedImage},
@@ -29,18 +25,13 @@ pub struct StoredBlob {
     pub idle: Duration,
 }
 
-/// A drained node is probably about to be removed.
-fn is_durable(node: &Node) -> bool {
-    node.liveness != Liveness::Down && node.availability != Availability::Drained
-}
-
 /// The nodes that can receive an image of this stack, best first. Nodes with its recent images have most of the layers.
 /// The order is otherwise stable, so that an interrupted push finds its data, and differs between stacks.
 #[must_use]
 pub fn candidates(state: &ClusterState, stack: &str) -> Vec<NodeId> {
     let mut nodes: Vec<_> = state.nodes().filter(|node| node.liveness == Liveness::Ready).collect();
-    if nodes.iter().any(|node| is_durable(node)) {
-        nodes.retain(|node| is_durable(node));
+    if nodes.iter().any(|node| node.is_durable()) {
+        nodes.retain(|node| node.is_durable());
     }
     let images: Vec<_> = state.images().filter(|image| image.spec.stack == stack).collect();
     nodes.sort_by_cached_key(|node| {
@@ -52,7 +43,7 @@ pub fn candidates(state: &ClusterState, stack: &str) -> Vec<NodeId> {
 }
 
 fn durable_copies(state: &ClusterState, image: &PushedImage) -> usize {
-    image.holders.iter().filter_map(|id| state.node(*id)).filter(|node| is_durable(node)).count()
+    image.holders.iter().filter_map(|id| state.node(*id)).filter(|node| node.is_durable()).count()
 }
 
 /// The nodes that could take a missing copy of the image, best first. Empty if it has enough copies.
@@ -62,15 +53,8 @@ pub fn repair_targets(state: &ClusterState, image: &PushedImage) -> Vec<NodeId> 
         return Vec::new();
     }
     let mut nodes = candidates(state, &image.spec.stack);
-    nodes.retain(|id| !image.holders.contains(id) && state.node(*id).is_some_and(|node| is_durable(node)));
+    nodes.retain(|id| !image.holders.contains(id) && state.node(*id).is_some_and(|node| node.is_durable()));
     nodes
-}
-
-/// Whether removing this drained node could lose an image.
-#[must_use]
-pub fn is_last_holder(state: &ClusterState, node: &Node) -> bool {
-    node.liveness != Liveness::Down
-        && state.images().any(|image| image.holders.contains(&node.id) && durable_copies(state, image) == 0)
 }
 
 /// Deletions of the images that are no longer needed.

@@ -159,7 +159,13 @@ impl VolumePlanner {
         }
         match (task.step, &task.work) {
             (TaskStep::Queued, _) => self.start(task),
-            (TaskStep::Stopping, _) if !self.held_by(task).into_iter().all(|one| self.has_stopped(one)) => {
+            (TaskStep::Stopping, _)
+                if !self
+                    .held_by(task)
+                    .into_iter()
+                    .chain(self.replicas_of(task))
+                    .all(|one| self.has_stopped(one)) =>
+            {
                 None
             }
             (TaskStep::Stopping, VolumeWork::Restore(restore)) => {

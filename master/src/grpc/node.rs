@@ -8,7 +8,7 @@ use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     command::Precondition,
-    state::{NodeOccupancy, StateChange, volume},
+    state::{DataNeed, NodeData, NodeOccupancy, StateChange},
 };
 use skein_proto::v1::{self, node_service_client::NodeServiceClient, node_service_server::NodeService};
 use tonic::{Request, Response};
@@ -85,7 +85,7 @@ impl NodeService for Api {
         match read::find(&self.store, |state| read::node(state, &reference)).await {
             Ok(node) => {
                 if !force {
-                    check_no_local_volumes(&self.store.snapshot(), &node)?;
+                    check_no_data(&self.store.snapshot(), &node)?;
                 }
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
                 write.run(&self.store, kind).await?;
@@ -109,18 +109,18 @@ impl NodeService for Api {
     }
 }
 
-/// Rejects the loss of local volumes unless the user forces it. This is checked here rather than in the state machine,
+/// Rejects the loss of data unless the user forces it. This is checked here rather than in the state machine,
 /// because masters running an earlier version apply the same command.
-fn check_no_local_volumes(state: &ClusterState, node: &Node) -> Result<(), CallError> {
-    let volumes = state.volumes_on(node.id);
-    if volumes.is_empty() {
+fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
+    let mut data = state.data_on(node.id, state.time());
+    data.retain(|one| one.need != DataNeed::LeftBehind);
+    if data.is_empty() {
         return Ok(());
     }
-    let (name, list) = (&node.description.name, volume::list(&volumes));
+    let (name, list) = (&node.description.name, NodeData::list(&data, 10));
     let message = format!(
-        "node {name} has the only copy of these local volumes: {list}; restart its agent to keep them, or \
-         run skein node rm {name} --force to abandon them. If they have backups, first run skein volume \
-         restore --node {name}"
+        "node {name} has the only copy of this data: {list}; restart its agent to keep it, or run skein node rm \
+         {name} --force to abandon it. If there are backups, first run skein volume restore --node {name}"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }

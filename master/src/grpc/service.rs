@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
-use skein_master_planner::{network_warnings::network_warnings, spec_warnings::spec_warnings};
+use skein_master_planner::{
+    data_warnings::data_warnings, network_warnings::network_warnings, spec_warnings::spec_warnings,
+};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
     command::ObjectKind, state::Service,
@@ -212,6 +214,7 @@ fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) -> Vec<Stri
     [
         spec_warnings(state, spec),
         network_warnings(state, spec),
+        data_warnings(state, spec),
         foreign_name_warnings(state, spec),
         reserved::warnings(store, state, spec),
     ]

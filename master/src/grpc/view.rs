@@ -18,7 +18,7 @@ use skein_master_planner::orchestrator::{
 use skein_master_state::{
     ClusterState,
     command_runs::RunPurpose,
-    state::{Service, volume::SlotVolumes},
+    state::{DataKind, DataNeed, NodeData, Service, volume::SlotVolumes},
 };
 use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
@@ -290,10 +290,11 @@ pub fn node(state: &ClusterState, node: &Node) -> v1::Node {
         modified_revision: node.modified_revision.0,
         etag: etag(node.modified_revision),
         local_volumes: Vec::new(),
+        data: Vec::new(),
     }
 }
 
-/// The node, with the volumes whose data exists only there.
+/// The node, with the data that exists only there.
 #[must_use]
 pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
     let wire = |slot: SlotVolumes| {
@@ -304,8 +305,25 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
     };
     v1::Node {
         local_volumes: state.volumes_on(one.id).into_iter().flat_map(wire).collect(),
+        data: state.data_on(one.id, state.time()).into_iter().map(node_data).collect(),
         ..node(state, one)
     }
+}
+
+fn node_data(NodeData { kind, source, owner, need }: NodeData) -> v1::NodeData {
+    let kind = match kind {
+        DataKind::Volume => v1::DataKind::Volume,
+        DataKind::AnonymousVolume => v1::DataKind::AnonymousVolume,
+        DataKind::BindMount => v1::DataKind::BindMount,
+        DataKind::Image => v1::DataKind::PushedImage,
+    };
+    let need = match need {
+        DataNeed::InUse => v1::DataNeed::InUse,
+        DataNeed::Stopped => v1::DataNeed::Stopped,
+        DataNeed::Removed => v1::DataNeed::Removed,
+        DataNeed::LeftBehind => v1::DataNeed::LeftBehind,
+    };
+    v1::NodeData { kind: kind.into(), source, owner, need: need.into() }
 }
 
 #[must_use]

@@ -11,11 +11,12 @@ mod replica;
 mod restore;
 mod tasks;
 
-use std::{pin::Pin, sync::Arc};
+use std::{collections::BTreeSet, pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt as _, future::join_all};
 use skein_common::{NodeId, Violations, service::is_volume_name};
-use skein_master_state::ClusterState;
+use skein_master_planner::data_warnings::split_volumes;
+use skein_master_state::{ClusterState, state::DataNeed};
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService},
@@ -83,10 +84,10 @@ impl VolumeService for Api {
             let (leader, name) = (&leader, node.description.name.clone());
             async move { (node.id, leader.volumes.of_node(node.id).await, name) }
         });
-        let mut answer = v1::ListVolumesResponse::default();
+        let (mut answer, split) = (v1::ListVolumesResponse::default(), split_volumes(&state));
         for (id, found, node) in join_all(asked).await {
             match found {
-                Ok(found) => answer.volumes.extend(volumes(&state, id, &node, found)),
+                Ok(found) => answer.volumes.extend(volumes(&state, id, &node, found, &split)),
                 Err(error) => answer.unreached.push(v1::UnreachedNode { node, reason: reason(error) }),
             }
         }
@@ -266,24 +267,30 @@ fn volumes(
     node: NodeId,
     node_name: &str,
     found: Vec<v1::NodeVolume>,
+    split: &BTreeSet<String>,
 ) -> impl Iterator<Item = v1::Volume> {
-    let users = state.volume_users(node);
+    let (users, data) = (state.volume_users(node), state.data_on(node, state.time()));
     found.into_iter().map(move |volume| {
-        let users = users.get(&volume.name).map(Vec::as_slice).unwrap_or_default();
-        let replicas = users.iter().filter_map(|(service, slot)| {
-            state.service(*service).map(|service| state.slot_name(service, *slot))
+        let owners = data.iter().filter(|one| one.source == volume.name && one.need != DataNeed::LeftBehind);
+        // A removed service is named only if no other one uses the volume.
+        let has_user = owners.clone().any(|one| one.need != DataNeed::Removed);
+        let replicas: Vec<_> = owners
+            .filter(|one| !has_user || one.need != DataNeed::Removed)
+            .map(|one| one.owner.clone())
+            .collect();
+        // The backup of any user contains the volume, unless its policy selects others.
+        let backups = users.get(&volume.name).into_iter().flatten().filter_map(|(service, slot)| {
+            let saved = state.saved_volumes(state.service(*service)?, *slot, node);
+            state
+                .backups_of(*service, *slot)
+                .last
+                .filter(|_| saved.is_empty() || saved.contains(&volume.name))
         });
-        let last = users.iter().map(|(service, slot)| state.backups_of(*service, *slot).last).min().flatten();
-        // This distinguishes the data of a removed service from its stale copies.
-        let retained =
-            state.retained_volumes_on(node).find(|one| users.is_empty() && one.volume == volume.name);
-        let removed = retained.map(|one| match one.slot {
-            0 => format!("{}.{node_name}", one.service),
-            slot => format!("{}.{slot}", one.service),
-        });
-        let last = last.or(retained.and_then(|one| one.last));
+        let retained = state.retained_volumes_on(node).filter(|one| !has_user && one.volume == volume.name);
+        let last = backups.chain(retained.filter_map(|one| one.last)).max();
         v1::Volume {
-            replicas: replicas.chain(removed).collect(),
+            replicas,
+            split: has_user && split.contains(&volume.name),
             last_backup_at: last.map(timestamp_to_wire),
             name: volume.name,
             node: node_name.to_owned(),

@@ -52,6 +52,7 @@ const MISSED: u32 = 3;
 const PER_AGENT: Duration = Duration::from_millis(10);
 /// Maximum length of a string in a report, because reports are written to the Raft log.
 const MAX_TEXT_BYTES: usize = 4096;
+const MAX_VOLUMES: usize = 128;
 
 pub(super) type SessionRequestStream = Streaming<v1::SessionRequest>;
 
@@ -100,6 +101,8 @@ struct Session<'a> {
     recovers: bool,
     /// Reassembles the assignments that the agent sends in parts.
     assigned: Joiner<v1::AssignmentSet>,
+    /// Reports whose volumes the masters cannot store until their upgrade is complete.
+    early_reports: BTreeMap<InstanceId, InstanceReport>,
 }
 
 /// The session's registration, which is removed on drop however the session closes.
@@ -167,6 +170,7 @@ impl<'a> Session<'a> {
             engine_silent: false,
             recovers: context.store.snapshot().recovery().is_some(),
             assigned: Joiner::default(),
+            early_reports: BTreeMap::new(),
             outbox,
             context,
         })
@@ -338,6 +342,10 @@ impl<'a> Session<'a> {
     }
 
     async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> Result<(), SessionCloseReason> {
+        if !self.early_reports.is_empty() && self.context.store.snapshot().tracks_data() {
+            let reports = std::mem::take(&mut self.early_reports);
+            self.report(reports.into_values());
+        }
         let status = wire.network.map(NetworkStatus::try_from).transpose()?;
         self.network.record(&self.context, &self.entry.mailbox, status).await?;
         let host = wire.host.map(HostUsage::try_from).transpose()?;
@@ -384,9 +392,16 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn report(&self, reports: impl IntoIterator<Item = InstanceReport>) {
+    fn report(&mut self, reports: impl IntoIterator<Item = InstanceReport>) {
+        let is_early = !self.context.store.snapshot().tracks_data();
+        let reports = reports.into_iter().inspect(|report| {
+            self.early_reports.remove(&report.instance);
+            if is_early && report.news.has_volumes() {
+                self.early_reports.insert(report.instance, report.clone());
+            }
+        });
         let node = self.entry.mailbox.node;
-        self.context.receivers.observer.record(reports.into_iter().map(|report| AgentInstanceReport {
+        self.context.receivers.observer.record(reports.map(|report| AgentInstanceReport {
             node,
             instance: report.instance,
             news: shortened(report.news),
@@ -536,7 +551,10 @@ fn instance_id(text: &str) -> Result<InstanceId, InvalidMessage> {
 /// Truncates long strings, because the reports of many agents share one command.
 fn shortened(mut news: ReportedStatus) -> ReportedStatus {
     if let ReportedStatus::Observed(observed) = &mut news {
-        for text in [&mut observed.message, &mut observed.container_id] {
+        observed.volumes.truncate(MAX_VOLUMES);
+        let volumes =
+            observed.volumes.iter_mut().flat_map(|one| [&mut one.name, &mut one.target, &mut one.origin]);
+        for text in volumes.chain([&mut observed.message, &mut observed.container_id]) {
             text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
         }
     }

@@ -23,9 +23,11 @@ mod idempotent_requests;
 mod images;
 mod job;
 mod liveness;
+mod lost_instances;
 mod network_mode;
 mod networks;
 mod node;
+mod node_data;
 mod observe;
 mod owners;
 mod plan;
@@ -162,8 +164,12 @@ impl ApplyContext<'_> {
         {
             self.state.inherit_volumes(&service);
         }
+        let marks = self.state.service(service.id).and_then(|before| before.spec.data.clone());
         let service = Arc::new(service);
         self.state.put_service(service.clone());
+        if marks != service.spec.data {
+            node_data::apply_marks(self, &service.spec);
+        }
         self.changes.push(StateChange::Service { service, deleted: false });
     }
 

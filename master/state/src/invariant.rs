@@ -130,7 +130,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
     for (old, new) in before.instances().filter_map(|old| Some((old, after.instance(old.id)?))) {
         forward(old.observed.clock() <= new.observed.clock(), "progress", &old.id);
         forward(old.desired <= new.desired, "desired", &old.id);
-        forward(!old.lost || new.lost, "lost", &old.id);
+        forward(!old.lost || new.lost || new.desired == DesiredState::Run, "lost", &old.id);
         forward(old.node.is_none() || old.node == new.node, "node", &old.id);
         forward(
             (old.service, old.slot, old.generation) == (new.service, new.slot, new.generation),

@@ -12,6 +12,7 @@ mod autoscale;
 mod certificates;
 mod images;
 mod index;
+mod node_data;
 mod owners;
 mod past_objects;
 mod read;
@@ -40,6 +41,7 @@ use skein_common::{
 pub use self::autoscale::{
     AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
 };
+pub use self::node_data::{DataKind, DataNeed, DataRecord, NodeData};
 pub use self::volume_identity::VolumeRecord;
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::scaling_decision::ForeseenNeed;
@@ -87,6 +89,8 @@ pub struct ClusterState {
     pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
     /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
     pub(crate) retained_volumes: OrdSet<VolumeRecord>,
+    /// Where replicas have stored data. Empty below [`FeatureLevel::FOURTH`].
+    pub(crate) data: OrdMap<node_data::DataOwner, Vec<DataRecord>>,
     pub(crate) volume_tasks: VolumeTasks,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.

@@ -3,8 +3,8 @@
 use skein_common::{
     InstanceId, Timestamp,
     instance::{
-        AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, PortBinding,
-        ReadinessCounter, ReportedRestarts, ReportedStatus,
+        AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, ObservedVolume,
+        PortBinding, ReadinessCounter, ReportedRestarts, ReportedStatus,
     },
     service::Protocol,
 };
@@ -89,6 +89,7 @@ impl From<&ObservedState> for v1::Observed {
             restarts: restarts_to_wire(&observed.restarts),
             exposed: observed.exposed.iter().map(v1::PortBinding::from).collect(),
             warns: observed.warns,
+            volumes: observed.volumes.iter().cloned().map(Into::into).collect(),
         }
     }
 }
@@ -111,7 +112,20 @@ impl TryFrom<v1::Observed> for ObservedState {
             restarts: wire.restarts.map(ReportedRestarts::try_from).transpose()?.unwrap_or_default(),
             exposed: wire.exposed.into_iter().map(PortBinding::try_from).collect::<Result<_, _>>()?,
             warns: wire.warns,
+            volumes: wire.volumes.into_iter().map(Into::into).collect(),
         })
+    }
+}
+
+impl From<ObservedVolume> for v1::ObservedVolume {
+    fn from(ObservedVolume { name, target, anonymous, origin }: ObservedVolume) -> Self {
+        Self { name, target, anonymous, origin }
+    }
+}
+
+impl From<v1::ObservedVolume> for ObservedVolume {
+    fn from(v1::ObservedVolume { name, target, anonymous, origin }: v1::ObservedVolume) -> Self {
+        Self { name, target, anonymous, origin }
     }
 }
 

@@ -6,9 +6,10 @@ use skein_common::{
     FieldViolation, Resources, Violations,
     config::ConfigMount,
     service::{
-        ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DisruptionBudget, HealthTest, Healthcheck,
-        HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol,
-        PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, Ulimit,
+        ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget, HealthTest,
+        Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing, PortSpec,
+        Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
+        ServiceSpec, Ulimit,
     },
 };
 
@@ -93,6 +94,13 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             aliases: wire.aliases,
             networking: super::networking::of_service(&mut door, wire.networking.unwrap_or_default()),
             monitoring_interval: door.duration("spec.monitoring_interval", wire.monitoring_interval),
+            data: wire.data.map(|data| {
+                Box::new(DataPolicy {
+                    shared: data.shared.into_iter().collect(),
+                    disposable: data.disposable.into_iter().collect(),
+                    failover_after: door.duration("spec.data.failover_after", data.failover_after),
+                })
+            }),
             backup: wire.backup.map(|wire| Box::new(backup_policy(&mut door, *wire))),
         };
         if let Some(autoscale) = &spec.autoscale {
@@ -366,6 +374,11 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             aliases: spec.aliases.clone(),
             networking: super::networking::service_to_wire(&spec.networking),
             monitoring_interval: spec.monitoring_interval.map(duration_to_wire),
+            data: spec.data.as_ref().map(|data| v1::DataPolicy {
+                shared: data.shared.iter().cloned().collect(),
+                disposable: data.disposable.iter().cloned().collect(),
+                failover_after: data.failover_after.map(duration_to_wire),
+            }),
             backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
         }
     }

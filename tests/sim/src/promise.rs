@@ -13,7 +13,7 @@ pub enum Promise {
     VolumesAreShared,
     /// Nothing uses a volume while it is restored, or while it is saved with `stop`.
     BackupsAreConsistent,
-    /// A one-off command starts at most once.
+    /// A one-off command starts at most once, unless its node is lost.
     CommandsRunOnce,
     /// An outage does not make Skein replace a healthy container with an identical one on the same node.
     NoNeedlessRestart,
@@ -35,17 +35,11 @@ impl Promise {
     /// The promises that Skein is known to break. A test requires that seeds still find each of them, so a fix must
     /// remove its entry, which turns the check on.
     pub const KNOWN_FAULTS: &[Self] = &[
-        Self::DataIsKept,
-        Self::DataStaysWithReplica,
-        Self::VolumesAreShared,
-        Self::BackupsAreConsistent,
-        Self::CommandsRunOnce,
-        Self::NoNeedlessRestart,
         // A rollback can choose a version that never ran.
         Self::MigrationsRunFirst,
         // Balancers use the port of the latest version for all instances.
         Self::HealthyServicesAreReachable,
-        // A pool stops a single replica before its replacement runs.
+        // Pools and rebalancing stop a single replica before its replacement runs.
         Self::NoChosenOutage,
         // When many nodes fail together, they and their instances keep their status, whatever the provider lists.
         Self::LostMachinesAreReplaced,

@@ -2,14 +2,8 @@
 //!
 //! Invariant: a known fault is reported, but does not fail the run. Remove its entry in the change that fixes it.
 
-const KNOWN_FAULTS: &[(SoakCheck, &str)] = &[
-    (SoakCheck::SharedVolume, "services that share a volume are placed on different nodes"),
-    (SoakCheck::AnonymousVolume, "a restart empties anonymous and image volumes"),
-    (SoakCheck::BindMount, "an update moves a replica away from its bind mount"),
-    (SoakCheck::PoolVolume, "a pool deletes a machine that holds the volume of a stopped replica"),
-    (SoakCheck::ReturningReplica, "a network outage restarts replicas that were not replaced"),
-    (SoakCheck::RollbackAfterFailure, "a rollback returns to a version whose migration failed"),
-];
+const KNOWN_FAULTS: &[(SoakCheck, &str)] =
+    &[(SoakCheck::RollbackAfterFailure, "a rollback returns to a version whose migration failed")];
 
 /// A promise to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -65,6 +65,32 @@ impl ClusteredStack {
         self.cluster.node_down("n3").await
     }
 
+    /// Cuts off and freezes nodes. No member may restart, and `script` must print `expected` after each outage.
+    async fn survives_outages(self, script: &str, expected: &str) -> Result<()> {
+        self.prints(script, expected).await?;
+        self.cluster.ready(self.service, 3, LIMIT).await?;
+        let (before, nodes) =
+            (self.cluster.containers().await?, [self.cluster.node("n3")?, self.cluster.node("n2")?]);
+        let cuts = [(1, 1), (4, 1), (5, 2), (12, 1), (30, 1)].map(|(seconds, count)| (seconds, count, false));
+        for (seconds, count, freezes) in cuts.into_iter().chain([1, 12, 30].map(|seconds| (seconds, 1, true)))
+        {
+            eprintln!("outage of {count} nodes for {seconds} s, frozen: {freezes}");
+            for node in &nodes[..count] {
+                if freezes { node.freeze().await } else { node.unplug() }?;
+            }
+            wait::let_pass(Duration::from_secs(seconds)).await;
+            for node in &nodes[..count] {
+                if freezes { node.thaw().await } else { node.plug() }?;
+            }
+            self.cluster.all_nodes_ready().await?;
+            self.prints(script, expected).await?;
+            self.cluster.ready(self.service, 3, LIMIT).await?;
+            self.cluster.check_untouched(&before).await?;
+        }
+        self.cluster.machines.passed();
+        Ok(())
+    }
+
     async fn restore_node(&self) -> Result<()> {
         self.cluster.node("n3")?.boot().await?;
         self.cluster.all_nodes_ready().await
@@ -148,6 +174,20 @@ pub async fn etcd_survives_a_rollout_and_a_lost_node() -> Result<()> {
     stack.prints(read, "2 2 2").await?;
     stack.cluster.machines.passed();
     Ok(())
+}
+
+pub async fn etcd_keeps_its_members_through_short_outages() -> Result<()> {
+    let stack = ClusteredStack::deploy(include_str!("clustered/etcd.yaml"), "app_etcd").await?;
+    stack
+        .survives_outages("for n in 1 2 3; do etcdctl --endpoints etcd-$n:2379 put key $n; done", "OK OK OK")
+        .await
+}
+
+pub async fn galera_keeps_its_members_through_short_outages() -> Result<()> {
+    let stack = ClusteredStack::deploy(include_str!("clustered/galera.yaml"), "app_db").await?;
+    let script = "mariadb -e 'create user if not exists probe; create or replace database shop'
+        for n in 1 2 3; do mariadb -h db-$n -u probe -Nse \"show status like 'wsrep_local_state_comment'\" | cut -f 2; done";
+    stack.survives_outages(script, "Synced Synced Synced").await
 }
 
 pub async fn rabbitmq_survives_a_rollout_and_a_lost_node() -> Result<()> {

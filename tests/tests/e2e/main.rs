@@ -17,6 +17,7 @@ mod commands;
 mod configs;
 mod console;
 mod continuity;
+mod data;
 mod dead_machines;
 mod edge;
 mod engine;
@@ -82,6 +83,10 @@ fn regular_tests() -> Vec<MachineTest> {
         configs::config_edits_roll_out_and_restarts_work_without_masters,
         console::smoke,
         continuity::killing_an_instance_fails_no_retryable_request,
+        data::crashes_scaling_and_updates_treat_mounts_as_documented,
+        data::a_drain_treats_mounts_as_documented,
+        data::a_lost_node_treats_mounts_as_documented,
+        data::backups_cover_all_writers_and_notice_a_deleted_volume,
         edge::host_mode_ports_and_proxy_protocol_work,
         engine::an_ordinary_user_deploys_copies_and_attaches,
         engine::services_run_with_another_data_root_systemd_cgroups_and_ipv6,
@@ -150,6 +155,8 @@ fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<Machi
 
 fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
+        clustered::etcd_keeps_its_members_through_short_outages,
+        clustered::galera_keeps_its_members_through_short_outages,
         clustered::etcd_survives_a_rollout_and_a_lost_node,
         clustered::rabbitmq_survives_a_rollout_and_a_lost_node,
         clustered::redis_cluster_survives_a_lost_node_and_a_rollout,

@@ -86,7 +86,11 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
     security_options.extend(spec.no_new_privileges.then(|| "no-new-privileges".to_owned()));
     HostConfig {
         mounts: Some(
-            spec.mounts.iter().map(|one| mount(owner, one)).chain(config.files.iter().map(file)).collect(),
+            spec.mounts
+                .iter()
+                .map(|one| mount(owner, &config.identity, one))
+                .chain(config.files.iter().map(file))
+                .collect(),
         ),
         cpu_period: (limit.cpu_millis > 0).then_some(signed(CPU_PERIOD_MICROS)),
         cpu_quota: (limit.cpu_millis > 0).then(|| cpu_quota(limit)),
@@ -202,7 +206,7 @@ fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.max(Duration::from_millis(1)).as_nanos()).unwrap_or(i64::MAX)
 }
 
-fn mount(owner: Owner, mount: &Mount) -> EngineMount {
+fn mount(owner: Owner, identity: &ContainerIdentity, mount: &Mount) -> EngineMount {
     let of_kind = |kind| Some(&mount.options).filter(|_| mount.kind == kind);
     EngineMount {
         typ: Some(match mount.kind {
@@ -216,7 +220,7 @@ fn mount(owner: Owner, mount: &Mount) -> EngineMount {
         // Since API 1.42, the engine rejects options that belong to another mount type.
         bind_options: of_kind(MountKind::Bind).and_then(bind_options),
         volume_options: of_kind(MountKind::Volume)
-            .and_then(|options| volume_options(owner, &mount.source, options)),
+            .and_then(|options| volume_options(owner, identity, &mount.source, options)),
         tmpfs_options: of_kind(MountKind::Tmpfs).and_then(tmpfs_options),
         ..EngineMount::default()
     }
@@ -227,8 +231,13 @@ fn bind_options(options: &MountOptions) -> Option<MountBindOptions> {
     Some(MountBindOptions { propagation, ..MountBindOptions::default() })
 }
 
-/// A named volume outlives its container. If it is created now, it is labeled with its owner.
-fn volume_options(owner: Owner, name: &str, options: &MountOptions) -> Option<MountVolumeOptions> {
+/// A named volume outlives its container. If it is created now, it is labeled with its owner and origin.
+fn volume_options(
+    owner: Owner,
+    identity: &ContainerIdentity,
+    name: &str,
+    options: &MountOptions,
+) -> Option<MountVolumeOptions> {
     let has_driver = !options.driver.is_empty() || !options.driver_options.is_empty();
     let is_plain = !options.no_copy && options.subpath.is_empty() && options.labels.is_empty();
     if is_plain && !has_driver && name.is_empty() {
@@ -238,6 +247,7 @@ fn volume_options(owner: Owner, name: &str, options: &MountOptions) -> Option<Mo
     let mut labels = map(&options.labels);
     if !name.is_empty() {
         labels::write_owner(&mut labels, owner);
+        labels.insert(labels::ORIGIN.to_owned(), format!("{}.{}", identity.instance, identity.attempt));
     }
     Some(MountVolumeOptions {
         no_copy: Some(options.no_copy),

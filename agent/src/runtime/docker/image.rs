@@ -50,6 +50,7 @@ impl ImageInspect {
 #[serde(rename_all = "PascalCase")]
 struct ImageConfig {
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
+    volumes: Option<BTreeMap<String, IgnoredAny>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -65,6 +66,8 @@ pub(super) struct SelectedImage {
     pub reference: String,
     /// The exposed ports in the engine's format, such as `5432/tcp`.
     pub exposed: Vec<String>,
+    /// The paths that the image declares as volumes.
+    pub volumes: Vec<String>,
 }
 
 /// Chooses the image for the next container. A missing image is still returned, because the engine's error on create is
@@ -75,7 +78,7 @@ pub(super) async fn choose(
 ) -> Result<SelectedImage, RuntimeError> {
     let name = config.container.image.as_str();
     if config.exposed.is_none() && config.image.is_empty() {
-        return Ok(SelectedImage { reference: name.to_owned(), exposed: Vec::new() });
+        return Ok(SelectedImage { reference: name.to_owned(), ..SelectedImage::default() });
     }
     let by_name = inspect(connection, name).await?;
     let is_same = by_name.as_ref().is_some_and(|found| found.id.as_deref() == Some(&config.image));
@@ -89,8 +92,10 @@ pub(super) async fn choose(
 }
 
 fn chosen(reference: &str, found: Option<ImageInspect>) -> SelectedImage {
-    let exposed = found.and_then(|found| found.config?.exposed_ports).unwrap_or_default();
-    SelectedImage { reference: reference.to_owned(), exposed: exposed.into_keys().collect() }
+    let config = found.and_then(|found| found.config);
+    let lists = config.map(|config| [config.exposed_ports, config.volumes]).unwrap_or_default();
+    let [exposed, volumes] = lists.map(|list| list.unwrap_or_default().into_keys().collect());
+    SelectedImage { reference: reference.to_owned(), exposed, volumes }
 }
 
 /// Returns `None` if the image is not on this node.

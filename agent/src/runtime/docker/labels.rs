@@ -19,6 +19,11 @@ const SLOT: &str = "io.skein.slot";
 pub(super) const INSTANCE: &str = "io.skein.instance";
 const ATTEMPT: &str = "io.skein.attempt";
 const GENERATION: &str = "io.skein.generation";
+/// The volumes of a container that the agent has named, separated by commas, or [`TEMPORARY`].
+pub(super) const ANONYMOUS_VOLUMES: &str = "io.skein.anonymous-volumes";
+pub(super) const TEMPORARY: &str = "-";
+/// A volume label: see `ObservedVolume::origin`. The engine ignores the labels of a mount if the volume exists.
+pub(super) const ORIGIN: &str = "io.skein.origin";
 /// A volume label: the name of the volume whose previous content this one holds.
 const MOVED_FROM: &str = "io.skein.moved-from";
 
@@ -42,6 +47,14 @@ pub(super) fn write(labels: &mut HashMap<String, String>, owner: Owner, identity
 pub(super) fn filter(owner: Owner, only: Option<InstanceId>) -> Vec<String> {
     let owners = [format!("{CLUSTER}={}", owner.cluster), format!("{NODE}={}", owner.node)];
     owners.into_iter().chain(only.map(|instance| format!("{INSTANCE}={instance}"))).collect()
+}
+
+/// Selects the containers that share anonymous volumes with this one.
+pub(super) fn replica_filter(owner: Owner, identity: &ContainerIdentity) -> Vec<String> {
+    let ContainerIdentity { service, slot, generation, .. } = identity;
+    let own =
+        [format!("{SERVICE}={service}"), format!("{SLOT}={slot}"), format!("{GENERATION}={generation}")];
+    filter(owner, None).into_iter().chain(own).collect()
 }
 
 /// Returns the owner of a container; `None` = no agent created it.

@@ -58,6 +58,7 @@ pub(super) fn view(
         id: container.id?,
         image: container.image.unwrap_or_default(),
         ports,
+        volumes: Vec::new(),
         address: address(network),
         identity: labels::read(&labels)?,
         status,

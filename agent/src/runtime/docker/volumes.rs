@@ -36,10 +36,11 @@ impl VolumeRuntime for DockerRuntime {
             .await;
         let mut users: HashMap<String, Vec<VolumeUser>> = HashMap::new();
         for container in listed.map_err(|error| error.on_read("list"))? {
-            let user = user(owner, &container);
-            let names = container.mounts.into_iter().flatten().filter_map(|mount| mount.name);
-            for name in names.collect::<BTreeSet<_>>() {
-                users.entry(name).or_default().push(user.clone());
+            let mounts = || container.mounts.iter().flatten();
+            for name in mounts().filter_map(|mount| mount.name.as_ref()).collect::<BTreeSet<_>>() {
+                let can_write =
+                    mounts().any(|mount| mount.name.as_ref() == Some(name) && mount.rw != Some(false));
+                users.entry(name.clone()).or_default().push(user(owner, &container, can_write));
             }
         }
         let view = |volume: Volume| {
@@ -109,11 +110,13 @@ fn view(volume: Volume) -> VolumeView {
     }
 }
 
-fn user(owner: Owner, container: &ContainerSummary) -> VolumeUser {
+fn user(owner: Owner, container: &ContainerSummary, can_write: bool) -> VolumeUser {
     let labels = container.labels.as_ref().filter(|labels| labels::belongs_to(labels, owner));
     let name = container.names.as_ref().and_then(|names| names.first());
     let name = name.map(|name| name.trim_start_matches('/')).or(container.id.as_deref());
     VolumeUser {
+        id: container.id.clone().unwrap_or_default(),
+        can_write,
         container: name.unwrap_or_default().to_owned(),
         instance: labels.and_then(labels::read),
         is_running: matches!(

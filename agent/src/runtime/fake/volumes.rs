@@ -72,6 +72,8 @@ impl VolumeRuntime for FakeRuntime {
         let views = engine.volumes.known.values().map(|volume| {
             let users = engine.containers().filter(|container| container.volumes.contains(&volume.name));
             let users = users.map(|container| VolumeUser {
+                id: container.view.id.clone(),
+                can_write: true,
                 container: container.view.id.clone(),
                 instance: Some(container.view.identity.clone()).filter(|_| container.owner == owner),
                 is_running: container.view.status.is_running(),

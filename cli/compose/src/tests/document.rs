@@ -171,6 +171,7 @@ const EXTENSION: [(&str, KeyTable); 33] = [
     ("job.", keys::JOB),
     ("schedule.", keys::SCHEDULE),
     ("monitoring.", keys::MONITORING),
+    ("data.", keys::DATA),
     ("backup.", keys::BACKUP),
     ("backup.keep.", keys::BACKUP_KEEP),
 ];

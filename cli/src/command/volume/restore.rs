@@ -1,20 +1,30 @@
 //! `skein volume restore`: restores one replica, or all replicas of a lost node.
 
-use std::{collections::BTreeSet, time::SystemTime};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::SystemTime,
+};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
 use skein_output::{text, volume::short_id};
-use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
+use skein_proto::v1::{
+    RestoreVolumeBackupRequest, VolumeBackup, restore_volume_backup_response::News as RestoreNews,
+};
 
 use super::{ProgressMeter, ended_early};
-use crate::{app::App, command::logs::parse_since, completion, failure::Failure};
+use crate::{
+    app::App,
+    command::{each, logs::parse_since},
+    completion,
+    failure::Failure,
+};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
 /// The replica is stopped during the restore. The previous contents of the volumes are kept on the node; skein volume
 /// ls shows where.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein volume restore shop_db.1                             restore the latest backup
@@ -90,9 +100,7 @@ async fn replicas_on(app: &App, node: &str) -> Result<BTreeSet<String>, Failure>
 /// Replicas that share a volume move together, so one without a backup may leave the node with another one.
 async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
     if app.api.node(node).await?.liveness() == skein_proto::v1::Liveness::Ready {
-        return Err(Failure::Failed(format!(
-            "{node} is up, and its volumes are newer than their backups\nnext: skein volume restore REPLICA --to NODE"
-        )));
+        return restore_rebuilt_node(app, args, node).await;
     }
     let (all, mut failures) = (replicas_on(app, node).await?, Vec::new());
     let mut left = all.clone();
@@ -110,6 +118,41 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!("{count} of {} replicas were not restored", all.len()))),
     }
+}
+
+/// A new machine has the name of a lost one. Restores the replicas that have no data from their backups yet.
+async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
+    let joined = app.api.node(node).await?;
+    let (node, joined) = (skein_output::node::name(&joined), text::instant(joined.created_at.as_ref()));
+    let mut backups = app.api.volume_backups("", false).await?.backups;
+    backups.sort_by_key(|backup| text::instant(backup.created_at.as_ref()));
+    let replica = |backup: &VolumeBackup| match backup.slot {
+        0 => format!("{}.{}", backup.service, backup.node),
+        slot => format!("{}.{slot}", backup.service),
+    };
+    let mut latest: BTreeMap<_, _> = backups.iter().map(|backup| (replica(backup), backup)).collect();
+    let (listed, services) = (app.api.volumes().await?, app.api.services(&[]).await?);
+    let mut settled = BTreeSet::new();
+    for other in &listed.unreached {
+        settled.extend(replicas_on(app, &other.node).await?);
+    }
+    settled.extend(
+        listed.volumes.into_iter().filter(|one| one.last_backup_at.is_some()).flat_map(|one| one.replicas),
+    );
+    latest.retain(|name, backup| {
+        backup.node == node
+            && text::instant(backup.created_at.as_ref()) < joined
+            && !settled.contains(name)
+            && services.iter().any(|service| skein_output::service::name(service) == backup.service)
+    });
+    if latest.is_empty() {
+        return Err(Failure::Failed(format!(
+            "{node} is up, and its volumes are newer than their backups\nnext: skein volume restore REPLICA --to NODE"
+        )));
+    }
+    let args = &RestoreArgs { to: args.to.clone().or_else(|| Some(node.to_owned())), ..args.clone() };
+    let names: Vec<_> = latest.into_keys().collect();
+    each(app, &names, |name| async move { restore(app, args, &name).await }).await.map(drop)
 }
 
 async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Failure> {

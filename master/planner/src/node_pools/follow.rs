@@ -14,14 +14,13 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{DELETE_FAILED, PoolChange, PoolStep},
-    state::ClusterState,
+    state::{ClusterState, DataKind, NodeData},
 };
 
 use super::{
     CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, fresh,
     is_machine, machine_of, provision_timeout,
 };
-use crate::pushed_images::is_last_holder;
 
 /// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
 const MOOT_AFTER: Duration = Duration::from_secs(60);
@@ -149,10 +148,15 @@ fn next(
             if is_wanted {
                 return Some((PoolChange::Keep, "reactivated by a user".to_owned()));
             }
+            // A container may have written since the decision. Images are copied to other nodes during the drain.
+            let data = node.map(|node| state.data_on(node.id, now)).unwrap_or_default();
+            if data.iter().any(|data| data.kind != DataKind::Image) {
+                return Some((PoolChange::Keep, format!("it has {}", NodeData::list(&data, 1))));
+            }
             let empty = record.node.is_none_or(|id| state.occupancy(id).instances == 0);
             match record.phase {
                 PoolPhase::Cordoned => Some((PoolChange::Drain, String::new())),
-                _ if node.is_some_and(|node| is_last_holder(state, node)) => None,
+                _ if !data.is_empty() && node.is_some_and(|node| node.liveness != Liveness::Down) => None,
                 _ => empty.then(|| (PoolChange::Delete, String::new())),
             }
         }

@@ -1,7 +1,7 @@
 //! Finds nodes that can be removed because their instances fit elsewhere with headroom.
 //!
 //! Invariant: a node is not removed if that would leave a placed instance without a node, if it runs a job or holds
-//! local volumes, or while a machine is being provisioned. Nor is it removed during the cooldown after a scale-up,
+//! data, or while a machine is being provisioned. Nor is it removed during the cooldown after a scale-up,
 //! unless a user requests fewer nodes.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
@@ -12,7 +12,7 @@ use skein_common::{
     node::{Availability, Liveness},
     pool::{Pool, PoolNode, PoolPhase},
 };
-use skein_master_state::state::ClusterState;
+use skein_master_state::state::{ClusterState, DataKind, DataNeed, NodeData};
 
 use super::{NodeOperation, ProviderListings, fresh, grow, is_held, quiet_period, trial::PlacementTrial};
 
@@ -149,7 +149,8 @@ fn of_pool<'a>(
         let node = record.node.and_then(|id| state.node(id))?;
         let well = node.liveness == Liveness::Ready && node.availability == Availability::Active;
         let live: Vec<_> = state.instances_on(node.id).filter(|i| i.occupies().is_some()).collect();
-        let movable = live.iter().all(|instance| is_movable(state, instance));
+        let movable = live.iter().all(|instance| is_movable(state, instance))
+            && immovable_data(state, node.id, now).is_empty();
         let instances = live.iter().filter(|i| !is_per_node(state, i)).count();
         (well && movable).then_some(RemovalCandidate { pool, record, id: node.id, instances, at_once })
     })
@@ -159,7 +160,32 @@ fn is_per_node(state: &ClusterState, instance: &Instance) -> bool {
     state.spec_of(instance).is_some_and(|spec| spec.mode.is_per_node())
 }
 
-/// Whether the instance can be moved. Moving would restart a job and lose local volumes.
+/// Whether the instance can be moved. Moving would restart a job.
 fn is_movable(state: &ClusterState, instance: &Instance) -> bool {
-    state.spec_of(instance).is_some_and(|spec| !spec.mode.is_job() && !spec.has_local_volumes())
+    state.spec_of(instance).is_some_and(|spec| !spec.mode.is_job())
+}
+
+/// Images are copied to other nodes during a drain.
+fn immovable_data(state: &ClusterState, node: NodeId, now: Timestamp) -> Vec<NodeData> {
+    state.data_on(node, now).into_iter().filter(|data| data.kind != DataKind::Image).collect()
+}
+
+/// Explains which data keeps a pool above its minimum, and how to release the node that is needed least.
+pub(super) fn data_note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
+    let nodes =
+        pool.nodes.values().filter(|_| pool.staying() > pool.spec.min).filter_map(|record| record.node);
+    let kept = nodes.map(|node| (state.node_name(node), immovable_data(state, node, now)));
+    let (name, data) = kept.max_by_key(|(_, data)| data.first().map(|first| first.need))?;
+    let first = data.first()?;
+    let remedy = match (first.need, first.kind) {
+        (DataNeed::InUse | DataNeed::Stopped, _) => {
+            "list the mount in x-skein.data.disposable, or run ".to_owned()
+        }
+        (_, DataKind::BindMount) => "run ".to_owned(),
+        _ => format!("run skein volume rm {} --node {name} or ", first.source),
+    };
+    Some(format!(
+        "node {name} is kept for {}; to give that up, {remedy}skein node rm {name} --force",
+        NodeData::list(&data, 1)
+    ))
 }

@@ -24,6 +24,7 @@ use skein_master_state::{
 
 pub use self::queue::explain;
 use super::{PlannerOutput, dependencies, image_pulls::ImagePulls, retries, scope::MAX_PARTS};
+use crate::data_placement::PlannedNodes;
 
 pub(super) struct PlanDraft<'a> {
     pub(super) state: &'a ClusterState,
@@ -38,6 +39,7 @@ pub(super) struct PlanDraft<'a> {
     changed: BTreeSet<InstanceId>,
     /// The subset that is abandoned because its node is down.
     lost: BTreeSet<InstanceId>,
+    planned: PlannedNodes,
     wake_at: Option<Timestamp>,
     /// Cache of the unmet dependencies of each service.
     awaited: BTreeMap<ServiceId, Option<String>>,
@@ -61,6 +63,7 @@ impl<'a> PlanDraft<'a> {
             omitted: 0,
             changed: BTreeSet::new(),
             lost: BTreeSet::new(),
+            planned: PlannedNodes::new(),
             wake_at: None,
             awaited: BTreeMap::new(),
         }
@@ -186,12 +189,15 @@ impl<'a> PlanDraft<'a> {
         }
     }
 
-    /// Frees the slot of an instance whose node is down.
+    /// Frees the slot of an instance whose node is down. The state machine stops it once it is replaced.
     pub(super) fn mark_lost(&mut self, instance: &Instance, reason: String) {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let desired = DesiredState::Remove;
+            let may_return = self.state.tracks_data()
+                && instance.is_live()
+                && self.state.service(instance.service).is_some_and(|service| !service.deleting);
+            let desired = if may_return { DesiredState::Run } else { DesiredState::Remove };
             let instance = instance.id;
             self.plan.desire.push(DesiredChange { instance, desired, lost: true, only_live: false, reason });
         }

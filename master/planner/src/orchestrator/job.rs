@@ -25,7 +25,7 @@ use super::{
     draft::PlanDraft,
     retries::{self, SlotRetry},
     rollout,
-    slots::{ServiceSlots, SlotHolder, misplaced, suits},
+    slots::{ServiceSlots, SlotHolder, misplaced},
 };
 
 /// Maximum number of nodes listed in a job's result.
@@ -141,7 +141,7 @@ fn skipped_nodes(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> String {
         (Liveness::Unknown | Liveness::Ready, Availability::Active) => "not ready",
     };
     let missed =
-        draft.state.nodes().filter(|node| !slots.is_completed(Slot::Node(node.id)) && suits(node, spec));
+        draft.state.nodes().filter(|node| !slots.is_completed(Slot::Node(node.id)) && node.suits(spec));
     let mut missed: Vec<_> =
         missed.map(|node| format!("{} ({})", node.description.name, reason(node))).collect();
     if missed.is_empty() {

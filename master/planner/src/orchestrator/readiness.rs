@@ -15,7 +15,7 @@ use skein_common::{
 
 use skein_master_state::state::{ClusterState, Service};
 
-use super::{dependencies, pre_start, retries::has_exhausted_restarts, slots::suits};
+use super::{dependencies, pre_start, retries::has_exhausted_restarts};
 
 /// What a deployment should do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -233,7 +233,7 @@ fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (
     let takes = state.nodes().filter(|node| {
         node.liveness == Liveness::Ready
             && node.availability == Availability::Active
-            && suits(node, &service.spec)
+            && node.suits(&service.spec)
     });
     takes.fold((0, 0), |(ready, wanted), node| {
         let slot = Slot::Node(node.id);

@@ -202,7 +202,7 @@ fn may_leave(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool 
             && (other.has_failed() || other.beside == Some(instance.id))
             && now.since(other.observed.at.max(other.created_at)) < BACKOFF_TRUST
     });
-    reachable && !failed && state.is_current(instance)
+    reachable && !failed && state.is_current(instance) && state.data_of(instance).is_empty()
 }
 
 /// How many more instances of the service may be moved now.
@@ -210,7 +210,7 @@ fn budget(service: &Service, ready: usize, moving: usize) -> usize {
     let spec = &service.spec;
     let Some(replicas) = spec.replicas() else { return 0 };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.is_in_progress());
-    if service.deleting || rolls || spec.has_local_volumes() {
+    if service.deleting || rolls {
         return 0;
     }
     let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);

@@ -55,7 +55,12 @@ impl<'a> RetryFilter<'a> {
         let is_looked_at = self.services.is_none_or(|services| services.contains(&service));
         let displaces = self.displaces_from.is_some_and(|least| priority >= least);
         let mut relations = spec.placement.affinities.iter().map(|affinity| affinity.service.as_str());
-        if is_looked_at || displaces || relations.any(|other| self.names.contains(other)) {
+        // The node of a shared volume depends on other services.
+        if is_looked_at
+            || displaces
+            || spec.has_local_volumes()
+            || relations.any(|other| self.names.contains(other))
+        {
             RetryProspect::Good
         } else if self.nodes.is_empty() {
             RetryProspect::None

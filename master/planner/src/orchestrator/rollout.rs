@@ -343,8 +343,7 @@ fn is_pinned_to_unschedulable_node(
     let Some(node) = instance.node.filter(|node| node.availability == Availability::Paused) else {
         return false;
     };
-    let has_data = || draft.state.home(service.id, instance.slot) == Some(node.id);
-    service.spec.mode.is_per_node() || service.spec.has_local_volumes() && has_data()
+    draft.successor_item(instance, service.generation).pinned == Some(node.id)
 }
 
 /// Why a replicated instance has to leave its node. (Slots of global services are removed when their node is no longer

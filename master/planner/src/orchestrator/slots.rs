@@ -15,7 +15,6 @@ use std::{
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
-    placement::EXCLUSIVE_LABEL,
     service::{Generation, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::state::Service;
@@ -179,7 +178,7 @@ impl<'a> ServiceSlots<'a> {
         for node in draft.state.nodes() {
             let takes = node.liveness == Liveness::Ready && node.availability == Availability::Active;
             let slot = Slot::Node(node.id);
-            if takes && !self.is_held(slot) && suits(node, spec) {
+            if takes && !self.is_held(slot) && node.suits(spec) {
                 self.create(draft, slot, SlotRetry::default());
             }
         }
@@ -371,7 +370,7 @@ fn holder<'a>(
         .filter(|instance| instance.is_live() && !draft.is_instance_lost(instance))
         .copied()
         .collect();
-    let wanted = records.iter().filter(|i| i.desired == DesiredState::Run && !i.is_live());
+    let wanted = records.iter().filter(|i| i.desired == DesiredState::Run && !i.is_live() && !i.lost);
     let mut ended: Vec<InstanceWithNode<'a>> = wanted.copied().collect();
     ended.sort_by_key(|instance| (instance.created_revision, instance.id));
     // The original instance comes first, then its successor.
@@ -405,23 +404,13 @@ fn is_completed(draft: &PlanDraft<'_>, instance: &Instance) -> bool {
     }
 }
 
-/// The value that an exclusive node is reserved for, unless the service tolerates it.
-fn untolerated_label<'n>(node: &'n Node, spec: &ServiceSpec) -> Option<&'n str> {
-    node.label(EXCLUSIVE_LABEL).filter(|value| !spec.placement.tolerates(value))
-}
-
-/// Whether the node's labels allow the service, whatever state the node is in.
-pub(super) fn suits(node: &Node, spec: &ServiceSpec) -> bool {
-    node.satisfies(&spec.placement.constraints) && untolerated_label(node, spec).is_none()
-}
-
 /// Why a service with this spec must not stay on the node.
 pub(super) fn misplaced(node: &Node, spec: &ServiceSpec) -> Option<String> {
     let name = &node.description.name;
     if node.availability == Availability::Drained {
         return Some(format!("node {name} is drained"));
     }
-    if let Some(value) = untolerated_label(node, spec) {
+    if let Some(value) = node.untolerated_label(spec) {
         return Some(format!("node {name} is exclusive to {value}"));
     }
     let constraints = &spec.placement.constraints;

@@ -1,9 +1,11 @@
-//! The steps of a backup: open the repository, stop the replica if its policy says so, and save.
+//! The steps of a backup: open the repository, stop all writers if the policy requires it, and save.
 //!
 //! Invariant: nothing is stopped before the repository has been opened. Data that is incomplete, or that does not
 //! descend from the existing backups, is not saved without a user's confirmation.
 
-use skein_common::service::BackupMethod;
+use std::collections::BTreeSet;
+
+use skein_common::{NodeId, instance::Instance, service::BackupMethod};
 use skein_master_state::{
     volume_backups::{StopCause, VolumeChange},
     volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
@@ -53,11 +55,47 @@ impl VolumePlanner {
             return self
                 .fail(task, "no replica is stopped during a recovery: run skein recovery finish first");
         }
-        self.enter(
-            task,
-            TaskStep::Stopping,
-            vec![change(replica, VolumeChange::Stop { cause: StopCause::Backup })],
-        )
+        let replicas = self.replicas_of(task);
+        let unstoppable = replicas.iter().find_map(|(id, slot)| {
+            let (service, known) = (self.state.service(*id)?, self.state.backups_of(*id, *slot));
+            (service.spec.mode.is_job() || known.lacks_data() || known.stopped_for.is_some())
+                .then_some(&service.spec.name)
+        });
+        if let Some(name) = unstoppable {
+            return self.fail(
+                task,
+                &format!(
+                    "{name} also uses its volumes, and cannot be stopped now: retry when it has finished"
+                ),
+            );
+        }
+        let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
+        self.enter(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
+    }
+
+    /// The other replicas that a backup with `stop` must stop, because they can write to the volumes that it saves.
+    pub(super) fn other_writers(&self, replica: ReplicaKey, node: NodeId) -> Vec<ReplicaKey> {
+        let state = &*self.state;
+        let stops = self.policy(replica.0).is_some_and(|policy| policy.method == BackupMethod::Stop);
+        let Some(service) = state.service(replica.0).filter(|_| stops) else { return Vec::new() };
+        let saved = state.saved_volumes(service, replica.1, node);
+        let writes = |instance: &Instance| {
+            state.names_of(instance).is_some_and(|names| {
+                let mut mounts = names.spec.container.mounts.iter().filter(|mount| !mount.read_only);
+                mounts.any(|mount| saved.contains(&names.fill(&mount.source)))
+            })
+        };
+        let running = state.instances_on(node).filter(|one| one.occupies().is_some() && writes(one));
+        let mut writers: BTreeSet<_> = running.map(|one| (one.service, one.slot)).collect();
+        let is_held = |(id, slot, cause): &(_, _, &StopCause)| {
+            let volumes =
+                state.service(*id).map(|other| state.volume_names(other, *slot)).unwrap_or_default();
+            **cause == StopCause::Backup
+                && state.data_node(*id, *slot).is_none_or(|home| home == node)
+                && volumes.iter().any(|name| saved.contains(name))
+        };
+        writers.extend(state.stopped_slots().filter(is_held).map(|(id, slot, _)| (id, slot)));
+        writers.into_iter().filter(|writer| *writer != replica && state.service(writer.0).is_some()).collect()
     }
 
     pub(super) fn end_backup(

@@ -86,7 +86,10 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     // An agent may have saved these very volumes without the masters learning of it.
     let node = state.data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
     let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
-    if latest.is_local(state) && there.any(|one| one.created_at < latest.created_at) {
+    let mut records = state.data_records(state.service(service)?, slot).iter();
+    let was_recreated =
+        records.any(|record| Some(record.node) == node && record.recreated_at > Some(latest.created_at));
+    if latest.is_local(state) && !was_recreated && there.any(|one| one.created_at < latest.created_at) {
         return None;
     }
     let name = state.slot_name(state.service(service)?, slot);

@@ -21,6 +21,7 @@ impl VolumePlanner {
                 false
             }
             (work, _) if work.replica() == Some(replica) => true,
+            (VolumeWork::Backup { .. }, StopCause::Backup) => self.replicas_of(task).contains(&replica),
             (VolumeWork::Restore(restore), StopCause::Restore { volumes, node, .. }) => {
                 *node == task.node && !volumes.is_empty() && *volumes == restore.volumes
             }

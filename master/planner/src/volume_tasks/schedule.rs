@@ -61,6 +61,7 @@ impl VolumePlanner {
     pub(super) fn replicas_of(&self, task: &VolumeTask) -> Vec<ReplicaKey> {
         let others = match &task.work {
             VolumeWork::Restore(restore) => sharers(&self.state, restore, task.node),
+            VolumeWork::Backup { service, slot, .. } => self.other_writers((*service, *slot), task.node),
             VolumeWork::Copy(copy) if task.step <= TaskStep::Saving => {
                 self.state.volume_users(copy.from).remove(&copy.volume).unwrap_or_default()
             }

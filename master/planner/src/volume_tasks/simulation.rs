@@ -72,7 +72,11 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64, without: Option<Safeguard>) -> Self {
         let (mut random, mut cluster) = (SplitMix64::new(seed), Cluster::new(3));
-        let level = if random.below(5) == 0 { FeatureLevel::SECOND } else { FeatureLevel::THIRD };
+        let level = match random.below(5) {
+            0 => FeatureLevel::SECOND,
+            1 => FeatureLevel::THIRD,
+            _ => FeatureLevel::NEWEST,
+        };
         cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
         let spec = user::set_up(&mut cluster, &mut random);
         let machines = cluster.state.nodes().map(|node| (node.id, Machine::default())).collect();

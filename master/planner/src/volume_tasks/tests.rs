@@ -47,7 +47,7 @@ impl Leader {
         let mut cluster = Cluster::new(3);
         cluster.accept(CommandKind::FormCluster {
             id: ClusterId::from_random(1),
-            level: FeatureLevel::THIRD,
+            level: FeatureLevel::NEWEST,
             routed: false,
         });
         set_location(&mut cluster);

@@ -41,7 +41,11 @@ pub(super) fn form(
 /// The level never decreases.
 pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
+        let tracked_data = step.state.tracks_data();
         step.state.level = level;
+        if step.state.tracks_data() && !tracked_data {
+            super::node_data::record_existing(step);
+        }
         owners::derive(step.state);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());

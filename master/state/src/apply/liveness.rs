@@ -25,6 +25,9 @@ pub(super) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) ->
         }
         step.put_node(node.clone());
         emit_liveness_event(step, &node);
+        if before.liveness == Liveness::Down && node.liveness != Liveness::Down {
+            super::lost_instances::on_node_return(step, node.id);
+        }
     }
     Ok(CommandOutcome::Done)
 }

@@ -145,6 +145,7 @@ fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescript
         let message = format!("node {} is ready again", node.description.name);
         step.node_event(EventSeverity::Info, "NodeReady", &node, message);
         if before.liveness == Liveness::Down {
+            super::lost_instances::on_node_return(step, node.id);
             rebalance::on_node_available(step, node.id, "is back");
         }
     }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use skein_common::{
     Revision,
     event::EventSeverity,
-    instance::{DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus, Slot},
+    instance::{DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus},
 };
 
 use super::{
@@ -50,7 +50,14 @@ fn advance(step: &mut ApplyContext<'_>, before: &Instance, observed: &ObservedSt
     let failed_revision = failed_revision(step, before, &observed);
     let instance = Instance { observed, ready_since, failed_revision, ..before.clone() };
     step.put_instance(instance.clone());
-    pin_volumes(step, &instance);
+    // The last report of an instance may have no container, but the retention of its volumes starts now.
+    if instance.observed.volumes.is_empty()
+        && !before.observed.volumes.is_empty()
+        && before.occupies().is_some()
+    {
+        super::node_data::record(step, before);
+    }
+    super::node_data::record(step, &instance);
     emit_progress_event(step, &before.observed, &instance);
     emit_readiness_event(step, &before.observed, &instance);
     emit_warning_event(step, &before.observed, &instance);
@@ -64,25 +71,6 @@ fn failed_revision(step: &ApplyContext<'_>, before: &Instance, now: &ObservedSta
         phase != known.progress.phase && matches!(phase, InstancePhase::Failed | InstancePhase::Rejected);
     let has_failed = has_ended || now.failed_attempts() > known.failed_attempts();
     if has_failed { step.state.revision } else { before.failed_revision }
-}
-
-/// From the first run on, the local volumes of the slot can contain data.
-pub(super) fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
-    let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
-    let key = (instance.service, instance.slot);
-    let runs = instance.observed.progress.phase.is_running() && !instance.lost;
-    if !runs || step.state.homes.get(&key) == Some(&node) || step.state.service(instance.service).is_none() {
-        return;
-    }
-    if step.state.spec_of(instance).is_some_and(|spec| spec.has_local_volumes()) {
-        // A recovery can adopt an instance that was restored on another node after the state was saved.
-        let former = step.state.homes.insert(key, node).filter(|_| step.state.tracks_volumes());
-        if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
-            let copies = &mut std::sync::Arc::make_mut(known).former_copies;
-            copies.insert(former);
-            copies.remove(&node);
-        }
-    }
 }
 
 /// Whether the report shows later progress, or newer details of the same progress (ordered by the agent's clock).
@@ -103,6 +91,10 @@ fn is_newer_report(instance: &Instance, reported: &ObservedState) -> bool {
 }
 
 fn gone(step: &mut ApplyContext<'_>, instance: &Instance) {
+    // The retention of its anonymous volumes starts now.
+    if instance.occupies().is_some() && !instance.observed.volumes.is_empty() {
+        super::node_data::record(step, instance);
+    }
     let is_orphan = !step.state.services.contains_key(&instance.service);
     let desired = if is_orphan { DesiredState::Remove } else { instance.desired };
     let before = instance.observed.progress;

@@ -21,7 +21,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, devices, job, networks,
+    ApplyCommandResult, ApplyContext, devices, job, lost_instances, networks, node_data,
     progress::{self, ProgressEvent, ProgressOutcome},
     rebalance, rollout, scheduled_jobs,
 };
@@ -156,7 +156,7 @@ fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
     };
     if let Some((node, ports)) = &new.placed {
         assign(&mut instance, *node, ports, &new.devices);
-        networks::assign_address(step, &mut instance);
+        admit(step, &mut instance);
     }
     step.put_instance(instance);
     true
@@ -174,8 +174,15 @@ fn place(step: &mut ApplyContext<'_>, placement: &Placement) {
     let mut instance = Instance::clone(&before);
     instance.observed.at = step.state.time;
     assign(&mut instance, *node, ports, devices);
-    networks::assign_address(step, &mut instance);
+    admit(step, &mut instance);
     step.put_instance(instance);
+}
+
+/// Completes the placement of an instance that has been assigned a node.
+fn admit(step: &mut ApplyContext<'_>, instance: &mut Instance) {
+    networks::assign_address(step, instance);
+    lost_instances::replace(step, instance);
+    node_data::warn_of_data_left_behind(step, instance);
 }
 
 fn assign(instance: &mut Instance, node: NodeId, ports: &[PortBinding], devices: &[DeviceShare]) {

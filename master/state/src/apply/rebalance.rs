@@ -2,7 +2,7 @@
 //!
 //! Invariant: only one rebalancing run is active at a time.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId,
@@ -13,6 +13,7 @@ use skein_common::{
 use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, RebalanceStep, Rejection},
+    feature_level::FeatureLevel,
     state::ClusterSettings,
 };
 
@@ -41,10 +42,19 @@ pub(super) fn begin(
 
 /// A node has become available for instances, so a rebalancing run may start.
 pub(super) fn on_node_available(step: &mut ApplyContext<'_>, node: NodeId, what: &str) {
-    let settings = &step.state.settings;
-    if settings.config.scheduling.rebalance.enabled() && settings.rebalance.is_none() {
-        let cause = format!("node {} {what}", step.state.node_name(node));
-        start(step, RebalanceGoal::Even, None, cause);
+    let settings = Arc::clone(&step.state.settings);
+    match settings.rebalance.clone() {
+        _ if !settings.config.scheduling.rebalance.enabled() => {}
+        None => {
+            let cause = format!("node {} {what}", step.state.node_name(node));
+            start(step, RebalanceGoal::Even, None, cause);
+        }
+        // The start identifies a run. With a new one, a conclusion that did not consider this node is skipped.
+        Some(run) if step.state.level >= FeatureLevel::FOURTH => {
+            let run = RebalanceRun { started_at: run.started_at + Duration::from_millis(1), ..run };
+            step.put_settings(ClusterSettings { rebalance: Some(run), ..ClusterSettings::clone(&settings) });
+        }
+        Some(_) => {}
     }
 }
 
@@ -91,5 +101,30 @@ fn end(step: &mut ApplyContext<'_>, reason: &'static str, how: &str) {
     if let Some(run) = run.filter(|run| run.moves > 0) {
         let message = format!("rebalancing {how} after {} moves ({})", run.moves, run.cause);
         step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::cluster::ClusterConfig;
+
+    use super::*;
+    use crate::{
+        CommandKind,
+        command::Plan,
+        testing::{Cluster, node},
+    };
+
+    #[test]
+    fn a_run_does_not_end_before_it_has_considered_a_new_node() {
+        let (mut cluster, mut config) = (Cluster::new(1), ClusterConfig::default());
+        config.scheduling.rebalance.enabled = Some(true);
+        cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+        cluster.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+        cluster.add_node(node("n2"));
+        let began = cluster.state.settings.rebalance.as_ref().map(|run| run.started_at);
+        cluster.add_node(node("n3"));
+        cluster.apply_plan(Plan { rebalance: Some(RebalanceStep::End { began }), ..Plan::default() });
+        assert!(cluster.state.settings.rebalance.is_some());
     }
 }

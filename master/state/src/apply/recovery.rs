@@ -14,7 +14,7 @@ use skein_common::{
     service::{ServiceMode, ServiceSpec},
 };
 
-use super::{ApplyCommandResult, ApplyContext, networks, observe, volume_tasks};
+use super::{ApplyCommandResult, ApplyContext, networks, node_data, volume_tasks};
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
     feature_level::FeatureLevel,
@@ -98,7 +98,7 @@ fn adopt(
     step.state.specs.insert((new.service, new.generation), spec);
     networks::adopt_address(step, &instance);
     step.put_instance(instance.clone());
-    observe::pin_volumes(step, &instance);
+    node_data::record(step, &instance);
     true
 }
 

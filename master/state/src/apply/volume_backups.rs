@@ -9,12 +9,13 @@ use std::sync::Arc;
 use skein_common::{
     NodeId, ServiceId,
     event::EventSeverity,
-    instance::{DesiredState, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
 };
 
-use super::{ApplyCommandResult, ApplyContext, plan, precondition};
+use super::{ApplyCommandResult, ApplyContext, job, plan, precondition};
 use crate::{
-    command::{CommandOutcome, DesiredChange, ObjectKind, Precondition, Rejection},
+    command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
+    command_runs::RunPurpose,
     state::Service,
     volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
 };
@@ -30,7 +31,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> App
         |known: &ReplicaBackups| (known.stopped_for.clone(), known.former_copies.clone(), known.lacks_data());
     let is_news = matters(&known) != matters(&next);
     put(step, id, slot, next);
-    if is_news {
+    if is_news && let Some(service) = step.state.service(id).cloned() {
         // Triggers planning for the service and an endpoint update for the balancers.
         step.put_service(Service::clone(&service));
     }
@@ -200,7 +201,17 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     }
     let running =
         step.state.instances_in(service.id, slot).filter(|instance| instance.desired == DesiredState::Run);
-    let running: Vec<_> = running.map(|instance| instance.id).collect();
+    // Stopping an instance that has completed would make it run again.
+    let has_completed =
+        |one: &Instance| step.state.tracks_data() && one.observed.progress.phase == InstancePhase::Stopped;
+    let running: Vec<_> = running.filter(|one| !has_completed(one)).map(|instance| instance.id).collect();
+    if step.state.tracks_data() && service.purpose == Some(RunPurpose::OneOff) && !running.is_empty() {
+        let (verdict, reason) = (JobVerdict::Fail, format!("canceled, because {why}"));
+        job::conclude(
+            step,
+            &JobStep { service: service.id, generation: service.generation, verdict, reason },
+        );
+    }
     for instance in running {
         let (desired, reason) = (DesiredState::Stop, why.to_owned());
         plan::desire(step, &DesiredChange { instance, desired, lost: false, only_live: false, reason });

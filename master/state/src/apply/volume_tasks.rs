@@ -11,7 +11,7 @@ use crate::{
     command::{CommandOutcome, Precondition, Rejection},
     state::VolumeRecord,
     volume_backups::ReplicaBackups,
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+    volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> ApplyCommandResult {
@@ -64,9 +64,16 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
     Ok(())
 }
 
-/// Records the outcome of a task that does not belong to a replica.
+/// Records the effects of a task that do not belong to a replica.
 fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
     match (&task.work, task.step) {
+        (
+            VolumeWork::Restore(RestoreWork { volumes, .. }) | VolumeWork::Extract { volumes, .. },
+            TaskStep::Writing,
+        ) => step.state.forget_origins(task.node, volumes),
+        (VolumeWork::Copy(copy), TaskStep::Writing) => {
+            step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume))
+        }
         (VolumeWork::Extract { backup, volumes, service, slot, path }, TaskStep::Succeeded) => {
             let (home, last) = (Some(task.node), backup.created_at.filter(|_| path.is_empty()));
             for volume in volumes {

@@ -24,7 +24,7 @@ use skein_common::{
     service::{ContainerSpec, HealthTest, ServiceSpec},
 };
 
-use super::{Actor, Command, CommandKind};
+use super::{Actor, Command, CommandKind, RecoveryCommand};
 use crate::{access::AccessCommand, feature_level::FeatureLevel};
 
 /// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
@@ -36,6 +36,21 @@ impl Command {
     /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
+        // Sessions report these again when the level has been raised.
+        if level < FeatureLevel::FOURTH
+            && let CommandKind::Observe { reports } = &mut self.kind
+        {
+            for report in reports {
+                if let ReportedStatus::Observed(observed) = &mut report.news {
+                    observed.volumes.clear();
+                }
+            }
+        }
+        if level < FeatureLevel::FOURTH
+            && let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind
+        {
+            adopt.iter_mut().for_each(|instance| instance.observed.volumes.clear());
+        }
         if level < FeatureLevel::THIRD {
             // Version 0.2 ignores these keys, so files that have them can be deployed during an upgrade.
             if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } =
@@ -147,7 +162,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. }
             if spec.acme_hosts().next().is_some() =>
         {
-            FeatureLevel::THIRD
+            level_of_spec(spec).max(FeatureLevel::THIRD)
         }
         CommandKind::Network(_) => FeatureLevel::THIRD,
         CommandKind::ConfigureCluster { config, .. } if has_routing_settings(&config.networking) => {
@@ -170,6 +185,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
             second_if(replaces.is_some())
         }
         CommandKind::CreateConfig { id: _, spec } => second_if(spec.content.len() > FIRST_CONFIG_BYTES),
+        CommandKind::Observe { reports } if reports.iter().any(|report| report.news.has_volumes()) => {
+            FeatureLevel::FOURTH
+        }
         CommandKind::Observe { reports } => {
             second_if(reports.iter().any(|report| has_new_details(&report.news)))
         }
@@ -206,10 +224,13 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
 #[rustfmt::skip] // One field on each line would take a page.
 fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
-        container, ports, backup, networking, pre_start,
+        container, ports, backup, networking, pre_start, data,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
+    if data.is_some() {
+        return FeatureLevel::FOURTH;
+    }
     if !networking.is_default() {
         return FeatureLevel::THIRD;
     }
@@ -269,6 +290,7 @@ mod tests {
     #[test]
     fn route_rules_require_the_third_level() {
         let mut route = skein_common::service::Route::new("shop.example", "/", 80);
+        assert_eq!(required(creates(|spec| spec.data = Some(Box::default()))), FeatureLevel::FOURTH);
         assert_eq!(required(creates(|spec| spec.routes.push(route.clone()))), FeatureLevel::FIRST);
         route.rules.compress = true;
         assert_eq!(required(creates(|spec| spec.routes.push(route))), FeatureLevel::THIRD);

@@ -103,6 +103,7 @@ impl ClusterState {
     pub(crate) fn drop_service(&mut self, id: ServiceId) -> Option<Arc<Service>> {
         let service = self.services.remove(&id)?;
         self.retain_volumes(&service);
+        self.forget_expired_data();
         self.forget_homes(|owner, _| owner == id);
         self.forget_backups(|owner, _| owner == id);
         self.forget_demand(id, |_| true);

@@ -19,6 +19,7 @@ use skein_common::{
 use super::{
     ClusterSettings, ClusterState, CreatedNetwork, DemandHistory, RecordedRequest, Service, VolumeRecord,
     WrittenObjects,
+    node_data::{DataOwner, DataRecord},
 };
 use crate::{
     access::AccessState,
@@ -78,6 +79,8 @@ pub(super) struct Stored {
     volume_tasks: Vec<Arc<VolumeTask>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     volume_sequence: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    data: Vec<(DataOwner, Vec<DataRecord>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -118,6 +121,7 @@ impl From<ClusterState> for Stored {
             access: state.access,
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
+            data: state.data.into_iter().collect(),
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
             retained_volumes: state.retained_volumes.iter().cloned().collect(),
             volume_tasks: state.volume_tasks.all().cloned().collect(),
@@ -153,6 +157,7 @@ impl From<Stored> for ClusterState {
         stored.instances.into_iter().for_each(|instance| state.put_instance(instance));
         state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
         state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
+        state.data.extend(stored.data);
         state.retained_volumes.extend(stored.retained_volumes);
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();

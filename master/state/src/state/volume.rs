@@ -148,15 +148,14 @@ impl ClusterState {
         // The names of volumes do not depend on the instance, because instances are replaced.
         let instance = InstanceId::from_random(1);
         let names = PlaceholderValues { node, service: service.id, spec: &service.spec, instance, slot };
-        let mounts = service.spec.container.mounts.iter();
-        let local = mounts.filter(|mount| mount.is_local_volume() && is_wanted(mount));
+        let local = service.spec.local_volumes().filter(|mount| is_wanted(mount));
         local.map(|mount| names.fill(&mount.source)).collect()
     }
 }
 
 /// `pgdata of db.1, cache of api.2`.
 #[must_use]
-pub fn list(volumes: &[SlotVolumes]) -> String {
+pub(crate) fn list(volumes: &[SlotVolumes]) -> String {
     const MOST: usize = 10;
     let named = volumes.iter().take(MOST);
     let mut named: Vec<_> =

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 
-use super::{ClusterState, Service};
+use super::{ClusterState, DataRecord, Service};
 use crate::{
     feature_level::FeatureLevel,
     volume_backups::{ReplicaBackups, StopCause},
@@ -58,6 +58,12 @@ impl ClusterState {
     /// The volumes with current data on this node whose services do not exist.
     pub fn retained_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
         self.retained_volumes.iter().filter(move |record| record.home == Some(node))
+    }
+
+    /// The nodes on which removed services have left one of these volumes of a slot.
+    pub fn retained_homes(&self, slot: Slot, volumes: &[String]) -> impl Iterator<Item = NodeId> {
+        let records = self.retained_volumes.iter().filter(|record| volumes.contains(&record.volume));
+        records.filter(move |record| record.replica_slot() == Some(slot)).filter_map(|record| record.home)
     }
 
     /// The names of all local volumes of a slot. Placeholders refer to its node, or to any node if it has none.
@@ -230,6 +236,7 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
+        self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(
             |one| one.volume == volume,
             |one| {
@@ -247,6 +254,10 @@ impl ClusterState {
         if !self.tracks_volumes() {
             return;
         }
+        self.change_data(
+            |_, record| record.node == node,
+            |record| Some(DataRecord { node: successor?, ..record }),
+        );
         for key in self.slots_at_home(node) {
             if let Some(known) = self.backups.get_mut(&key) {
                 Arc::make_mut(known).last = None;

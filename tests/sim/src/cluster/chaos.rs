@@ -247,6 +247,7 @@ impl SimCluster {
     pub(super) fn resume_rollouts(&mut self) {
         let is_paused = |service: &Service| {
             service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused)
+                || self.raft.state.step_run(service).is_some_and(|run| !run.runs_now())
         };
         let paused = self.raft.state.services().find(|service| is_paused(service));
         let name = paused.map(|service| service.spec.name.clone());

@@ -12,11 +12,12 @@ use std::{
 
 use skein_agent_core::{
     ActionOutput, ContainerHealth, ContainerStatus, EngineAction, Interruption, RuntimeError, SeenContainer,
+    anonymous_volumes::VolumeScope,
 };
 use skein_common::{
-    InstanceId, Timestamp,
+    InstanceId, NodeId, Timestamp,
     assignment::Assignment,
-    instance::PortBinding,
+    instance::{ObservedVolume, PortBinding},
     service::{ContainerSpec, MountKind, Protocol},
 };
 
@@ -151,6 +152,7 @@ impl SimEngine {
             status: ContainerStatus::Created,
             address: None,
             ports,
+            volumes: anonymous_volumes(assignment),
         };
         self.containers.insert(id.clone(), container);
         Ok(ActionOutput::Created(id))
@@ -238,8 +240,7 @@ impl SimEngine {
         let (kind, name) = match assignment.container.mounts.first() {
             Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
             Some(mount) => (DirectoryKind::Volume, mount.source.clone()),
-            None if assignment.container.image == VOLUME_IMAGE => (DirectoryKind::ImageVolume, id.to_owned()),
-            None => return None,
+            None => (DirectoryKind::ImageVolume, self.containers.get(id)?.volumes.first()?.name.clone()),
         };
         Some(Directory { kind, name })
     }
@@ -259,6 +260,18 @@ impl SimEngine {
             *known = health;
         }
     }
+}
+
+/// Like a database, the image with a volume writes to it as soon as it starts.
+fn anonymous_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
+    if assignment.container.image != VOLUME_IMAGE || !assignment.is_named {
+        return Vec::new();
+    }
+    let Assignment { service, ref service_name, slot, generation, .. } = *assignment;
+    // Each simulated node has its own engine, so the names need not differ.
+    let name =
+        VolumeScope { node: NodeId::from_random(1), service, service_name, slot, generation }.name("/data");
+    vec![ObservedVolume { name, target: "/data".to_owned(), anonymous: true, origin: String::new() }]
 }
 
 fn refusal(action: &EngineAction, dice: &mut SimRng) -> RuntimeError {

@@ -30,9 +30,14 @@ impl SimCluster {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
         for change in &applied.changes {
             let StateChange::Instance { instance, deleted: false } = change else { continue };
+            if instance.lost {
+                ledger.started_commands.remove(&instance.service);
+            }
             let old = before.instance(instance.id).filter(|old| old.node.is_some());
             if old.is_some_and(|old| old.is_live()) && !instance.is_live() {
                 ledger.unrequested.insert(instance.id);
+            } else if old.is_some() && instance.is_live() {
+                ledger.unrequested.remove(&instance.id);
             } else if old.is_none() && instance.node.is_some() {
                 let previous = ledger.placed.insert((instance.service, instance.slot), instance.id);
                 let is_here =

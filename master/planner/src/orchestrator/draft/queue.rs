@@ -18,6 +18,7 @@ use skein_common::{
 use skein_master_state::{
     command::{PendingExplanation, Placement},
     state::ClusterState,
+    volume_backups::StopCause,
 };
 
 use super::{
@@ -28,6 +29,7 @@ use super::{
     },
     PlanDraft,
 };
+use crate::data_placement::{DataPin, PlannedNodes, Replica};
 use crate::scheduler::{
     BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
     PlacementItem, Preemption, Scheduler,
@@ -75,10 +77,18 @@ impl QueuedInstance {
         }
     }
 
+    fn replica<'a>(&self, state: &'a ClusterState) -> Option<Replica<'a>> {
+        Some(Replica { state, service: state.service(self.service)?, slot: self.slot })
+    }
+
+    fn pin(&self, state: &ClusterState, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
+        self.replica(state)?.pin(self.generation, planned, now)
+    }
+
     /// What the scheduler needs to know about the instance.
-    fn item(&self, state: &ClusterState, now: Timestamp) -> PlacementItem {
+    fn item(&self, state: &ClusterState, planned: &PlannedNodes, now: Timestamp) -> PlacementItem {
         let follows = state.spec(self.service, self.generation).is_some_and(|spec| spec.has_local_volumes());
-        let home = state.home(self.service, self.slot).filter(|_| follows);
+        let home = self.pin(state, planned, now).map(|pin| pin.node);
         let pinned = match self.slot {
             Slot::Number(_) => home,
             Slot::Node(node) => Some(node),
@@ -91,7 +101,17 @@ impl QueuedInstance {
         failed.sort_by_key(|other| (other.created_revision, other.id));
         let failed_on = failed.into_iter().filter_map(|other| other.node).collect();
         let is_home = home.is_some();
-        PlacementItem { pinned, is_home, former_copies, failed_on, ..PlacementItem::new(self.instance) }
+        let is_first = follows && pinned.is_none() && self.slot == Slot::Number(1);
+        let common = self.replica(state).filter(|_| is_first).and_then(Replica::node_for_group);
+        let bound = common.map(|to| MoveTarget { to, from: None });
+        PlacementItem {
+            pinned,
+            bound,
+            is_home,
+            former_copies,
+            failed_on,
+            ..PlacementItem::new(self.instance)
+        }
     }
 }
 
@@ -105,7 +125,7 @@ pub fn explain(
 ) -> Option<PlacementExplanation> {
     let spec = state.spec_of(instance)?;
     let others = state.without(instance.id);
-    let items = vec![QueuedInstance::of(instance).item(&others, state.time())];
+    let items = vec![QueuedInstance::of(instance).item(&others, &PlannedNodes::new(), state.time())];
     let group = PlacementGroup { service: instance.service, items, spec };
     Some(Scheduler::new(&others).with_measured(measured).explain(&group, nodes))
 }
@@ -211,8 +231,11 @@ impl<'a> PlanDraft<'a> {
         }
         // A command must not use its owner's volumes while they are being restored.
         let owner = run.filter(|run| run.spec.has_local_volumes()).and_then(|run| run.purpose.and(run.owner));
-        if let Some(cause) =
-            owner.into_iter().chain([waiting.service]).find_map(|id| self.state.stopped_for(id, waiting.slot))
+        if let Some(cause) = owner
+            .into_iter()
+            .chain([waiting.service])
+            .find_map(|id| self.state.stopped_for(id, waiting.slot))
+            .or_else(|| self.volume_task_of_sharer(waiting))
         {
             self.explain(waiting, &cause.to_string());
             return false;
@@ -228,6 +251,19 @@ impl<'a> PlanDraft<'a> {
         !vacating
     }
 
+    /// The backup or restore for which another user of the instance's volumes is stopped.
+    fn volume_task_of_sharer(&self, waiting: &QueuedInstance) -> Option<&'a StopCause> {
+        let state = self.state;
+        let service = state.service(waiting.service).filter(|service| service.spec.has_local_volumes())?;
+        let own = state.volume_names(service, waiting.slot);
+        let node = state.data_node(service.id, waiting.slot);
+        state.stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(|(id, slot, cause)| {
+            let is_there = node.is_none() || node == state.data_node(id, slot);
+            let shares = state.volume_names(state.service(id)?, slot).iter().any(|name| own.contains(name));
+            (is_there && shares).then_some(cause)
+        })
+    }
+
     fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {
         let PendingGroup { service, spec, waiting: group, .. } = crowd;
         let items = group.iter().map(|waiting| self.item(waiting)).collect();
@@ -239,8 +275,19 @@ impl<'a> PlanDraft<'a> {
         let (mut homeless, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
-                PlacementDecision::Placed(placed) => self.assign(waiting, placed),
-                PlacementDecision::Unplaced { explanation } => {
+                PlacementDecision::Placed(placed) => {
+                    self.planned
+                        .extend(spec.has_local_volumes().then_some(((*service, waiting.slot), placed.node)));
+                    self.assign(waiting, placed);
+                }
+                PlacementDecision::Unplaced { mut explanation } => {
+                    if item.is_home
+                        && let Some(DataPin { until: Some(until), .. }) =
+                            waiting.pin(self.state, &self.planned, self.now)
+                    {
+                        explanation += &format!("; it starts elsewhere without them at {until}");
+                        self.wake(until);
+                    }
                     self.explain(waiting, &explanation);
                     // Preemption may choose any node, including one with a stale copy of the volumes.
                     homeless += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
@@ -330,7 +377,10 @@ impl<'a> PlanDraft<'a> {
             let beside = beside.and_then(|beside| self.state.instance(beside));
             MoveTarget { to, from: beside.and_then(|beside| beside.node) }
         });
-        let item = waiting.item(self.state, self.now);
+        let item = waiting.item(self.state, &self.planned, self.now);
+        if item.is_home || item.bound.is_some() {
+            return item;
+        }
         let pulled =
             self.pulls.as_ref().and_then(|pulls| pulls.targets.get(&(waiting.service, waiting.slot)));
         let pulled = pulled.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node));

@@ -1,0 +1,197 @@
+//! Gives anonymous volumes stable names, so that they outlive a container, and deletes them when they have expired.
+//!
+//! Invariant: only volumes in the ledger are deleted, so losing the ledger leaks volumes but loses no data. Jobs keep
+//! the engine's own anonymous volumes, which are removed with their container.
+//!
+//! See `volume_watch` for how the volumes of containers are reported.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bollard::{
+    models::{ContainerCreateBody, Mount, MountType},
+    query_parameters::ListContainersOptions,
+};
+use skein_agent_core::anonymous_volumes::{VolumeScope, has_expired, is_written};
+use skein_common::Timestamp;
+
+use super::{
+    super::{ContainerConfig, Owner, RuntimeError, VolumeView},
+    connection::EngineConnection,
+    labels,
+};
+
+/// Names the volumes that have no name in the request, and those at `image_paths` that no mount covers.
+pub(super) async fn name(
+    connection: &EngineConnection,
+    owner: Owner,
+    config: &ContainerConfig,
+    image_paths: &[String],
+    body: &mut ContainerCreateBody,
+) -> Result<(), RuntimeError> {
+    let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
+    let container_labels = body.labels.get_or_insert_default();
+    // Only jobs have no service name.
+    if config.exposed.is_none() {
+        container_labels.insert(labels::ANONYMOUS_VOLUMES.to_owned(), labels::TEMPORARY.to_owned());
+        return Ok(());
+    }
+    for path in image_paths.iter().filter(|path| path.starts_with('/')) {
+        if mounts.iter().all(|mount| mount.target.as_deref().map(Path::new) != Some(Path::new(path))) {
+            mounts.push(Mount {
+                typ: Some(MountType::VOLUME),
+                target: Some(path.clone()),
+                ..Mount::default()
+            });
+        }
+    }
+    let is_unnamed = |mount: &&mut Mount| mount.typ == Some(MountType::VOLUME) && mount.source.is_none();
+    let unnamed: Vec<_> = mounts.iter_mut().filter(is_unnamed).collect();
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    let (identity, mut earlier) = (&config.identity, earlier_volumes(connection, owner, config).await?);
+    let scope = VolumeScope {
+        node: owner.node,
+        service: identity.service,
+        service_name: &identity.service_name,
+        slot: identity.slot,
+        generation: identity.generation,
+    };
+    let mut names = Vec::new();
+    for mount in unnamed {
+        let target = mount.target.as_deref().unwrap_or_default();
+        names.push(earlier.remove(Path::new(target)).unwrap_or_else(|| scope.name(target)));
+        mount.source = names.last().cloned();
+        labels::write_owner(
+            mount.volume_options.get_or_insert_default().labels.get_or_insert_default(),
+            owner,
+        );
+    }
+    container_labels.insert(labels::ANONYMOUS_VOLUMES.to_owned(), names.join(","));
+    Ok(())
+}
+
+/// The volumes of the replica's latest container, by path. Those from before version 0.4 have random names.
+async fn earlier_volumes(
+    connection: &EngineConnection,
+    owner: Owner,
+    config: &ContainerConfig,
+) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
+    let filters = HashMap::from([("label".to_owned(), labels::replica_filter(owner, &config.identity))]);
+    let options = ListContainersOptions { all: true, limit: Some(1), filters: Some(filters), size: false };
+    let listed = connection
+        .call(connection.limits.read, |docker| async move { docker.list_containers(Some(options)).await });
+    let mounts = listed
+        .await
+        .map_err(|error| error.on_read("list"))?
+        .into_iter()
+        .filter_map(|one| one.mounts)
+        .flatten();
+    Ok(mounts.filter_map(|mount| Some((mount.destination?.into(), mount.name?))).collect())
+}
+
+/// Whether a container has written a file to the volume with this content directory. Blocks.
+pub(super) fn has_data(content: &Path) -> io::Result<bool> {
+    let time = |seconds: i64, nanos: i64| {
+        Timestamp::default() + Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0))
+    };
+    // The engine changes the parent directory only when it creates the volume.
+    let volume = content.parent().unwrap_or(content).metadata()?;
+    let (created, mut open) = (time(volume.mtime(), volume.mtime_nsec()), vec![content.to_owned()]);
+    while let Some(directory) = open.pop() {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            let file = entry.metadata()?;
+            let (modified, changed) =
+                (time(file.mtime(), file.mtime_nsec()), time(file.ctime(), file.ctime_nsec()));
+            if file.is_dir() {
+                open.push(entry.path());
+            } else if file.is_file() && is_written(created, modified, changed) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// A directory with a file for each anonymous volume. The file is empty while a container has the volume, and then
+/// holds the time since which none has. All methods block.
+#[derive(Debug, Clone)]
+pub(super) struct VolumeLedger(pub PathBuf);
+
+/// The content of an entry whose volume a service has mounted by name.
+const ADOPTED: &str = "adopted";
+
+impl VolumeLedger {
+    /// Records that a container mounts the volume.
+    pub fn record_use(&self, name: &str, is_anonymous: bool) -> io::Result<()> {
+        let path = self.0.join(name);
+        match (fs::read_to_string(&path).ok().as_deref(), is_anonymous) {
+            (Some(ADOPTED), _) | (None, false) => Ok(()),
+            (Some(_), false) => skein_os::durable_file::replace(&self.0, name, ADOPTED.as_bytes()),
+            (_, true) => fs::create_dir_all(&self.0).and_then(|()| fs::write(path, "")),
+        }
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+
+    /// Updates an entry, and returns whether its volume should be deleted. `None` = the engine no longer has it.
+    pub fn is_garbage(&self, name: &str, volume: Option<&VolumeView>, now: Timestamp) -> io::Result<bool> {
+        let path = self.0.join(name);
+        let Some(volume) = volume else { return fs::remove_file(path).map(|()| false) };
+        let entry = fs::read_to_string(&path)?;
+        if entry == ADOPTED || !volume.users.is_empty() {
+            return Ok(false);
+        }
+        if let Ok(unused_since) = entry.parse() {
+            return Ok(has_expired(Timestamp::from_unix_ms(unused_since), now));
+        }
+        fs::write(path, now.unix_ms().to_string())?;
+        // A volume that cannot be read may have data.
+        Ok(volume.mounts.is_none() && has_data(&volume.folder).is_ok_and(|has_data| !has_data))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use skein_common::service::ANONYMOUS_RETENTION;
+
+    use super::*;
+
+    /// Returns whether the volume is deleted when its container is gone, at the end of the retention, and after it.
+    fn fate(modified: SystemTime, uses: &[bool]) -> [bool; 3] {
+        let root = tempfile::tempdir().unwrap();
+        let (ledger, folder) = (VolumeLedger(root.path().join("ledger")), root.path().join("volume/_data"));
+        fs::create_dir_all(folder.join("base")).unwrap();
+        fs::File::create(folder.join("base/rows")).unwrap().set_modified(modified).unwrap();
+        uses.iter().for_each(|is_anonymous| ledger.record_use("v", *is_anonymous).unwrap());
+        let (name, users) = ("v".to_owned(), Vec::new());
+        let volume =
+            VolumeView { name, folder, created_at: None, mounts: None, owner: None, moved_from: None, users };
+        [0, 1, 2].map(|n| {
+            ledger.is_garbage("v", Some(&volume), Timestamp::default() + ANONYMOUS_RETENTION * n).unwrap()
+        })
+    }
+
+    #[test]
+    fn only_written_volumes_are_retained() {
+        assert!(fate(SystemTime::UNIX_EPOCH, &[true])[0], "the file is from the image");
+        assert_eq!(fate(SystemTime::now() + Duration::from_hours(1), &[true]), [false, false, true]);
+    }
+
+    #[test]
+    fn a_volume_that_was_mounted_by_name_never_expires() {
+        assert_eq!(fate(SystemTime::UNIX_EPOCH, &[true, false, true]), [false; 3]);
+    }
+}

@@ -1,0 +1,223 @@
+//! Observes the volumes of containers: where each named volume comes from, and which anonymous ones have data.
+//!
+//! The engine has no event for a write, so an anonymous volume is scanned until it has data.
+
+use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
+
+use bollard::models::ContainerInspectResponse;
+use futures_util::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
+use skein_common::{InstanceId, instance::ObservedVolume};
+use tokio::{
+    task,
+    time::{self, Instant},
+};
+
+use super::{
+    super::{ContainerStatus, ContainerView, Owner, RuntimeError, RuntimeEvent, VolumeRuntime},
+    anonymous_volumes::{VolumeLedger, has_data},
+    connection::EngineConnection,
+    labels,
+};
+
+const TICK: Duration = Duration::from_secs(1);
+/// A container's scans take at most one part in this many of the time.
+const SCAN_SHARE: u32 = 500;
+const SWEEP_EVERY: Duration = Duration::from_hours(1);
+
+/// A volume of a container.
+#[derive(Debug, Clone)]
+pub(super) struct MountedVolume {
+    observed: ObservedVolume,
+    /// The content of an anonymous volume in which no data has been found yet.
+    unwritten: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone)]
+struct WatchedContainer {
+    instance: InstanceId,
+    volumes: Vec<MountedVolume>,
+    /// `None` = the container cannot write anything new.
+    scan_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct VolumeWatch {
+    ledger: VolumeLedger,
+    containers: Mutex<HashMap<String, WatchedContainer>>,
+    sweep_at: Mutex<Instant>,
+}
+
+/// The volumes that outlive the container.
+pub(super) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume> {
+    let label =
+        container.config.as_ref().and_then(|config| config.labels.as_ref()?.get(labels::ANONYMOUS_VOLUMES));
+    let label = label.map_or("", String::as_str);
+    let requested = || container.host_config.iter().flat_map(|host| host.mounts.iter().flatten());
+    let volumes = container.mounts.iter().flatten().filter_map(|mount| {
+        let (name, target) = (mount.name.clone()?, mount.destination.clone()?);
+        let anonymous =
+            label.split(',').any(|one| one == name) || requested().all(|one| one.source != mount.name);
+        let unwritten = anonymous.then(|| mount.source.clone().unwrap_or_default().into());
+        let observed = ObservedVolume { name, target, anonymous, origin: String::new() };
+        let is_local = mount.driver.as_deref() == Some("local");
+        (is_local && !(anonymous && label == labels::TEMPORARY))
+            .then_some(MountedVolume { observed, unwritten })
+    });
+    let mut volumes: Vec<_> = volumes.collect();
+    volumes.sort_by(|one, other| one.observed.target.cmp(&other.observed.target));
+    volumes
+}
+
+impl VolumeWatch {
+    pub fn new(directory: PathBuf) -> Self {
+        Self {
+            ledger: VolumeLedger(directory),
+            containers: Mutex::default(),
+            sweep_at: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Returns the volumes to report for a container that has just been inspected.
+    pub async fn observe(
+        &self,
+        connection: &EngineConnection,
+        view: &ContainerView,
+        mut volumes: Vec<MountedVolume>,
+    ) -> Result<Vec<ObservedVolume>, RuntimeError> {
+        let is_new = !volumes.is_empty() && !self.containers.lock().contains_key(&view.id);
+        if is_new {
+            for MountedVolume { observed, .. } in &mut volumes {
+                self.register(connection, observed).await?;
+            }
+            let watched =
+                WatchedContainer { instance: view.identity.instance, volumes, scan_at: Some(Instant::now()) };
+            self.containers.lock().entry(view.id.clone()).or_insert(watched);
+        }
+        let has_exited = matches!(view.status, ContainerStatus::Exited { .. });
+        if is_new || has_exited {
+            self.scan(&view.id, has_exited).await;
+        }
+        let containers = self.containers.lock();
+        let volumes = containers.get(&view.id).into_iter().flat_map(|watched| &watched.volumes);
+        Ok(volumes
+            .filter(|volume| volume.unwritten.is_none())
+            .map(|volume| volume.observed.clone())
+            .collect())
+    }
+
+    async fn register(
+        &self,
+        connection: &EngineConnection,
+        volume: &mut ObservedVolume,
+    ) -> Result<(), RuntimeError> {
+        let (ledger, entry, name) = (self.ledger.clone(), volume.clone(), volume.name.as_str());
+        if let Ok(Err(error)) =
+            task::spawn_blocking(move || ledger.record_use(&entry.name, entry.anonymous)).await
+        {
+            tracing::warn!(volume = name, %error, "failed to record the use of an anonymous volume");
+        }
+        if !volume.anonymous {
+            match connection
+                .call(connection.limits.read, |docker| async move { docker.inspect_volume(name).await })
+                .await
+            {
+                Ok(mut found) => volume.origin = found.labels.remove(labels::ORIGIN).unwrap_or_default(),
+                Err(error) if error.is(404) => {}
+                Err(error) => return Err(error.on_read(name)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an event if the container has written to another volume.
+    async fn scan(&self, id: &str, is_last: bool) -> Option<RuntimeEvent> {
+        let watched = self.containers.lock().get(id).filter(|watched| watched.scan_at.is_some())?.clone();
+        let scan = task::spawn_blocking(move || {
+            let started = std::time::Instant::now();
+            let directories = watched.volumes.into_iter().filter_map(|volume| volume.unwritten);
+            (
+                directories.filter(|content| has_data(content).unwrap_or(false)).collect::<Vec<_>>(),
+                started.elapsed(),
+            )
+        });
+        let (written, took) = scan.await.ok()?;
+        let mut containers = self.containers.lock();
+        let watched = containers.get_mut(id)?;
+        watched
+            .volumes
+            .iter_mut()
+            .for_each(|volume| drop(volume.unwritten.take_if(|one| written.contains(one))));
+        let continues = !is_last && watched.volumes.iter().any(|volume| volume.unwritten.is_some());
+        watched.scan_at = continues.then(|| Instant::now() + took * SCAN_SHARE);
+        (!written.is_empty())
+            .then(|| RuntimeEvent::Changed { instance: watched.instance, container: id.to_owned() })
+    }
+
+    /// Whether the container has anonymous volumes that must not be removed with it.
+    pub fn retains_volumes_of(&self, id: &str) -> bool {
+        self.containers
+            .lock()
+            .get(id)
+            .is_some_and(|watched| watched.volumes.iter().any(|one| one.observed.anonymous))
+    }
+
+    /// The container no longer exists.
+    pub fn forget(&self, id: &str) {
+        if self.retains_volumes_of(id) {
+            *self.sweep_at.lock() = Instant::now();
+        }
+        self.containers.lock().remove(id);
+    }
+
+    /// Reports first writes, and deletes expired volumes, for as long as it is polled.
+    pub fn events(
+        self: Arc<Self>,
+        engine: Arc<dyn VolumeRuntime>,
+        owner: Owner,
+    ) -> impl Stream<Item = RuntimeEvent> {
+        let ticks = stream::repeat((self, engine)).then(move |(this, engine)| async move {
+            time::sleep(TICK).await;
+            let now = Instant::now();
+            let is_due =
+                |(_, watched): &(&String, &WatchedContainer)| watched.scan_at.is_some_and(|at| at <= now);
+            let due: Vec<_> =
+                this.containers.lock().iter().filter(is_due).map(|(id, _)| id.clone()).collect();
+            let mut events = Vec::new();
+            for id in due {
+                events.extend(this.scan(&id, false).await);
+            }
+            if *this.sweep_at.lock() <= now {
+                *this.sweep_at.lock() = now + SWEEP_EVERY;
+                this.sweep(&*engine, owner).await;
+            }
+            stream::iter(events)
+        });
+        ticks.flatten()
+    }
+
+    /// The next sweep retries whatever fails.
+    async fn sweep(&self, engine: &dyn VolumeRuntime, owner: Owner) -> Option<()> {
+        // The ledger is read first, so that a volume which is created in between is not taken for a deleted one.
+        let ledger = self.ledger.clone();
+        let (names, ledger) = task::spawn_blocking(move || (ledger.names(), ledger)).await.ok()?;
+        names.first()?;
+        let volumes = engine.volumes(owner).await.ok()?;
+        let garbage = task::spawn_blocking(move || {
+            let is_garbage = |name: &String| {
+                let volume = volumes.iter().find(|volume| volume.name == *name);
+                ledger.is_garbage(name, volume, skein_os::clock::now()).unwrap_or(false)
+            };
+            names.into_iter().filter(is_garbage).collect::<Vec<_>>()
+        });
+        for volume in garbage.await.ok()? {
+            match engine.remove_volume(&volume).await {
+                Ok(()) => {
+                    tracing::info!(volume, "deleted an anonymous volume that had no data or had expired")
+                }
+                Err(error) => tracing::info!(volume, %error, "failed to delete an anonymous volume"),
+            }
+        }
+        Some(())
+    }
+}

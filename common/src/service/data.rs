@@ -1,0 +1,150 @@
+//! Decides which mounts of a service hold data that exists on only one node.
+//!
+//! See `node_data` in `master/state` for where that data is.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Mount, MountKind, ServiceSpec};
+use crate::Violations;
+
+/// How long an anonymous volume with data is kept after its last container.
+pub const ANONYMOUS_RETENTION: Duration = Duration::from_hours(7 * 24);
+/// Longer than a network outage of 30 s and the reconnection after it.
+const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
+const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
+const MAX_PATHS: usize = 64;
+const MAX_PATH_BYTES: usize = 4_096;
+
+/// Everything below these paths belongs to the machine, not to a service.
+const SYSTEM_TREES: [&str; 9] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/var/lib/docker/containers",
+    "/var/run",
+];
+/// Monitoring tools mount these directories as a whole.
+const SYSTEM_DIRECTORIES: [&str; 6] =
+    ["/", "/etc", "/tmp", "/var/lib/docker", "/var/lib/docker/volumes", "/var/log"];
+
+/// What a user has declared about the data of a service. Paths are those in the container.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataPolicy {
+    /// Mounts that have the same content on every node.
+    pub shared: BTreeSet<String>,
+    /// Mounts whose content may be lost.
+    pub disposable: BTreeSet<String>,
+    /// `None` = the default.
+    pub failover_after: Option<Duration>,
+}
+
+impl Mount {
+    /// Whether the container can store data on its node through this mount, which has a name or a host path.
+    #[must_use]
+    pub fn is_node_local(&self) -> bool {
+        if self.kind != MountKind::Bind {
+            return self.is_local_volume();
+        }
+        let source = Path::new(&self.source);
+        let is_socket = |path: &String| path.ends_with(".sock") || path.ends_with(".socket");
+        !(self.read_only
+            || [&self.source, &self.target].into_iter().any(is_socket)
+            || SYSTEM_TREES.iter().any(|tree| source.starts_with(tree))
+            || SYSTEM_DIRECTORIES.iter().any(|directory| source == Path::new(directory)))
+    }
+}
+
+impl ServiceSpec {
+    /// Whether the mount at this path matters: the user has not marked it as shared or disposable.
+    #[must_use]
+    pub fn protects(&self, target: &str) -> bool {
+        let mut marked = self.data.iter().flat_map(|policy| policy.shared.union(&policy.disposable));
+        marked.all(|path| Path::new(path) != Path::new(target))
+    }
+
+    /// The local volumes and bind mounts with data. Only agents know the anonymous volumes.
+    pub fn data_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.container.mounts.iter().filter(|mount| mount.is_node_local() && self.protects(&mount.target))
+    }
+
+    pub fn local_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.data_mounts().filter(|mount| mount.kind == MountKind::Volume)
+    }
+
+    /// Whether instances have local volumes and must therefore run where their data is.
+    #[must_use]
+    pub fn has_local_volumes(&self) -> bool {
+        self.local_volumes().next().is_some()
+    }
+
+    /// How long a replica waits for a node that is down, before it leaves a bind mount or anonymous volume behind.
+    #[must_use]
+    pub fn failover_after(&self) -> Duration {
+        self.data.as_ref().and_then(|policy| policy.failover_after).unwrap_or(DEFAULT_FAILOVER_AFTER)
+    }
+}
+
+pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
+    let Some(DataPolicy { shared, disposable, failover_after }) = spec.data.as_deref() else { return };
+    for (field, paths) in [("spec.data.shared", shared), ("spec.data.disposable", disposable)] {
+        if paths.len() > MAX_PATHS || paths.iter().any(|path| path.len() > MAX_PATH_BYTES) {
+            found.add(field, format!("must be at most {MAX_PATHS} paths of {MAX_PATH_BYTES} bytes each"));
+            continue;
+        }
+        let mounts = &spec.container.mounts;
+        for path in paths.iter().filter(|path| mounts.iter().all(|mount| mount.target != **path)) {
+            if let Some(mount) = mounts.iter().find(|mount| mount.source == *path) {
+                found.add(
+                    field,
+                    format!("{path:?} is the source of a mount: use its target, {}", mount.target),
+                );
+            } else if !path.starts_with('/') {
+                found.add(field, format!("{path:?} is not an absolute path in the container"));
+            }
+        }
+    }
+    if failover_after.is_some_and(|delay| delay > MAX_FAILOVER_AFTER) {
+        found.add("spec.data.failover_after", "must be at most 365 days");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{ContainerSpec, MountOptions};
+
+    fn binding(source: &str, read_only: bool) -> ServiceSpec {
+        let (source, target, options) = (source.to_owned(), "/data".to_owned(), MountOptions::default());
+        let mounts = vec![Mount { kind: MountKind::Bind, source, target, read_only, options }];
+        ServiceSpec::new("db", ContainerSpec { mounts, ..ContainerSpec::new("db:1") })
+    }
+
+    #[test]
+    fn sockets_and_system_directories_are_not_data() {
+        for source in ["/srv/db", "/var/log/shop", "/devices", "/etc/letsencrypt"] {
+            let counts = [false, true].map(|read_only| binding(source, read_only).data_mounts().count());
+            assert_eq!(counts, [1, 0], "{source}");
+        }
+        for source in ["/var/run/docker.sock", "/srv/app.sock", "/run/mysqld", "/dev/dri", "/", "/var/log/"] {
+            assert_eq!(binding(source, false).data_mounts().count(), 0, "{source}");
+        }
+    }
+
+    #[test]
+    fn a_mark_refers_to_the_path_in_the_container() {
+        for (path, mounts, errors) in
+            [("/data", 0, 0), ("/data/", 0, 0), ("/cache", 1, 0), ("/srv/db", 1, 1), ("data", 1, 1)]
+        {
+            let policy = DataPolicy { shared: [path.to_owned()].into(), ..DataPolicy::default() };
+            let spec = ServiceSpec { data: Some(Box::new(policy)), ..binding("/srv/db", false) };
+            assert_eq!((spec.data_mounts().count(), spec.violations().0.len()), (mounts, errors), "{path}");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Replicas stay with their data. `tests/tests/e2e/data.rs` checks the manual's table on machines.
+
+use std::{sync::Arc, time::Duration};
+
+use skein_common::{
+    instance::{Instance, InstancePhase, ObservedState, ObservedVolume, ReportedStatus},
+    service::{ANONYMOUS_RETENTION, DataPolicy, Mount, MountKind, MountOptions, OneOff},
+};
+use skein_master_state::{
+    CommandKind, FeatureLevel,
+    command::AgentInstanceReport,
+    state::DataNeed,
+    volume_backups::{StopCause, VolumeChange, VolumeCommand},
+};
+
+use super::*;
+use crate::{
+    data_warnings::{data_warnings, split_volumes},
+    testing::{Cluster, Planning as _, replicated, with_image},
+};
+
+const FIRST: Slot = Slot::Number(1);
+
+fn cluster_at(level: FeatureLevel) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.accept(CommandKind::RaiseLevel { level });
+    cluster
+}
+
+/// Sources that start with a slash are bind mounts.
+fn mounting(name: &str, sources: &[&str]) -> ServiceSpec {
+    let mount = |source: &&str| Mount {
+        kind: if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume },
+        source: (*source).to_owned(),
+        target: format!("/mnt/{}", source.trim_start_matches('/')),
+        read_only: false,
+        options: MountOptions::default(),
+    };
+    let mut spec = replicated(name, 1);
+    spec.container.mounts = sources.iter().map(mount).collect();
+    spec
+}
+
+fn on(node: &str, mut spec: ServiceSpec) -> ServiceSpec {
+    spec.placement.constraints.push(format!("node.hostname == {node}").parse().unwrap());
+    spec
+}
+
+fn running(sources: &[&str]) -> (Cluster, Arc<Instance>, NodeId) {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let service = cluster.create(mounting("db", sources));
+    cluster.settle();
+    let instance = cluster.live(service).remove(0);
+    let node = instance.node.unwrap();
+    (cluster, instance, node)
+}
+
+fn node_of(cluster: &mut Cluster, service: ServiceId) -> Option<NodeId> {
+    cluster.settle();
+    cluster.live(service)[0].node
+}
+
+fn report_volume(cluster: &mut Cluster, service: ServiceId, anonymous: bool, origin: &str) {
+    let instance = cluster.live(service).remove(0);
+    let (name, target, origin) = ("data".to_owned(), "/mnt/data".to_owned(), origin.to_owned());
+    let volumes = vec![ObservedVolume { name, target, anonymous, origin }];
+    let news = ReportedStatus::Observed(ObservedState { volumes, ..instance.observed.clone() });
+    let report = AgentInstanceReport { node: instance.node.unwrap(), instance: instance.id, news };
+    cluster.accept(CommandKind::Observe { reports: vec![report] });
+}
+
+fn needs(cluster: &Cluster, node: NodeId) -> Vec<DataNeed> {
+    cluster.state.data_on(node, cluster.now).iter().map(|data| data.need).collect()
+}
+
+fn events(cluster: &Cluster, reason: &str) -> usize {
+    cluster.state.events().filter(|event| &*event.reason == reason).count()
+}
+
+#[test]
+fn services_that_are_connected_by_volumes_start_on_a_node_that_suits_all() {
+    for node in ["n1", "n2", "n3"] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let specs =
+            [mounting("a", &["one"]), mounting("b", &["two"]), on(node, mounting("c", &["one", "two"]))];
+        for service in specs.clone().map(|spec| cluster.create(spec)) {
+            assert_eq!(node_of(&mut cluster, service), Some(cluster.node(node)));
+        }
+        assert!(specs.iter().all(|spec| data_warnings(&cluster.state, spec).is_empty()));
+        assert!(split_volumes(&cluster.state).is_empty());
+    }
+}
+
+#[test]
+fn a_volume_that_cannot_be_shared_is_reported() {
+    let spread = ServiceSpec { mode: replicated("", 3).mode, ..mounting("web", &["media"]) };
+    for spec in [on("n2", mounting("web", &["media"])), spread] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        cluster.create(on("n1", mounting("worker", &["media"])));
+        let web = cluster.create(spec.clone());
+        assert!(data_warnings(&cluster.state, &spec)[0].contains("volume media"));
+        cluster.settle();
+        assert!(cluster.live(web).iter().all(|instance| instance.is_ready()));
+        assert_eq!(split_volumes(&cluster.state), ["media".to_owned()].into());
+    }
+}
+
+#[test]
+fn data_outlives_its_replica_and_its_service() {
+    for source in ["data", "/data"] {
+        let (mut cluster, db, node) = running(&[source]);
+        assert_eq!(needs(&cluster, node), [DataNeed::InUse]);
+        cluster.scale(db.service, 0);
+        cluster.settle();
+        assert_eq!(needs(&cluster, node), [DataNeed::Stopped]);
+        cluster.accept(CommandKind::DeleteService { id: db.service, expected: None });
+        cluster.create(on(&cluster.state.node_name(node), replicated("crowd", 5)));
+        cluster.settle();
+        assert_eq!(needs(&cluster, node), [DataNeed::Removed]);
+        let again = cluster.create(mounting("db", &[source]));
+        assert_eq!(node_of(&mut cluster, again), Some(node));
+    }
+}
+
+#[test]
+fn a_mark_releases_the_node_without_a_restart() {
+    for source in ["data", "/data"] {
+        let (mut cluster, db, node) = running(&[source]);
+        let policy = DataPolicy { disposable: ["/mnt/data".to_owned()].into(), ..DataPolicy::default() };
+        cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..mounting("db", &[source]) });
+        cluster.settle();
+        assert_eq!((cluster.live(db.service)[0].id, needs(&cluster, node)), (db.id, Vec::new()));
+        cluster.judge(node, Liveness::Down);
+        assert!(node_of(&mut cluster, db.service).is_some());
+    }
+}
+
+#[test]
+fn a_returning_node_keeps_only_what_was_not_replaced() {
+    for (sources, seconds, is_kept) in
+        [(&["data"][..], 600, true), (&["/data"], 30, true), (&["/data"], 60, false), (&[], 0, false)]
+    {
+        let (mut cluster, db, node) = running(sources);
+        cluster.judge(node, Liveness::Down);
+        cluster.settle();
+        cluster.pass(Duration::from_secs(seconds));
+        cluster.settle();
+        cluster.judge(node, Liveness::Ready);
+        cluster.settle();
+        let instances: Vec<_> =
+            cluster.state.instances().map(|one| (one.id == db.id, one.is_live())).collect();
+        assert_eq!(instances, [(is_kept, true)], "{sources:?} after {seconds} s");
+        assert_eq!(events(&cluster, "DataLeftBehind"), usize::from(seconds == 60));
+    }
+}
+
+#[test]
+fn an_update_names_a_written_anonymous_volume_which_expires_later() {
+    let (mut cluster, db, node) = running(&[]);
+    report_volume(&mut cluster, db.service, true, "");
+    cluster.pass(ANONYMOUS_RETENTION * 2);
+    assert_eq!(needs(&cluster, node), [DataNeed::InUse]);
+    let update = with_image(mounting("db", &[]), "db:2");
+    cluster.update(db.service, update.clone());
+    assert!(data_warnings(&cluster.state, &update)[0].contains("/mnt/data"));
+    cluster.settle();
+    assert_eq!((needs(&cluster, node), events(&cluster, "DataLeftBehind")), (vec![DataNeed::LeftBehind], 1));
+    cluster.pass(ANONYMOUS_RETENTION * 2);
+    assert_eq!(needs(&cluster, node), []);
+}
+
+#[test]
+fn a_volume_with_a_new_origin_does_not_descend_from_its_backups() {
+    let (mut cluster, db, _) = running(&["data"]);
+    let change = VolumeChange::BackedUp { at: cluster.now };
+    cluster.accept(CommandKind::Volumes(VolumeCommand { service: db.service, slot: FIRST, change }));
+    for (origin, is_new) in [("a.1", false), ("a.1", false), ("b.1", true)] {
+        for replicas in [0, 1] {
+            cluster.scale(db.service, replicas);
+            cluster.settle();
+        }
+        report_volume(&mut cluster, db.service, false, origin);
+        assert_eq!(cluster.state.backups_of(db.service, FIRST).last.is_none(), is_new);
+        assert_eq!(events(&cluster, "VolumeRecreated"), usize::from(is_new));
+    }
+}
+
+#[test]
+fn a_restore_ends_a_command_instead_of_repeating_it() {
+    let (mut cluster, db, node) = running(&["data"]);
+    let run = ServiceId::from_random(7);
+    cluster.accept(CommandKind::RunOneOff { id: db.service, run, one_off: Arc::new(OneOff::default()) });
+    cluster.plan_out();
+    cluster.report(cluster.live(run)[0].id, InstancePhase::Ready);
+    let (backup, volumes, problem) = ("b".to_owned(), vec!["data".to_owned()], String::new());
+    let cause = StopCause::Restore { backup, volumes, node, lost: None, problem };
+    for change in [VolumeChange::Stop { cause }, VolumeChange::Release { home: Some(node) }] {
+        cluster.accept(CommandKind::Volumes(VolumeCommand { service: run, slot: FIRST, change }));
+        cluster.plan_out();
+    }
+    assert_eq!((cluster.live(run), events(&cluster, "JobFailed")), (Vec::new(), 1));
+}
+
+#[test]
+fn an_upgrade_records_existing_data_and_moves_nothing() {
+    let mut cluster = cluster_at(FeatureLevel::THIRD);
+    let db = cluster.create(mounting("db", &["/data"]));
+    for node in ["n1", "n2"] {
+        cluster.create(on(node, mounting(node, &["media"])));
+    }
+    let node = node_of(&mut cluster, db);
+    let service = cluster.state.service(db).unwrap().clone();
+    assert_eq!(cluster.state.data_records(&service, FIRST), []);
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+    assert!(cluster.plan().plan.is_empty());
+    assert_eq!(cluster.state.latest_data(&service, service.generation, FIRST).map(|data| data.node), node);
+}

@@ -1,0 +1,105 @@
+//! Warns about deployments that separate a service from data, and finds shared volumes that are already split.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{
+    NodeId, ServiceId,
+    instance::Slot,
+    service::{ANONYMOUS_RETENTION, ServiceSpec},
+};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, Service},
+};
+
+use crate::data_placement::{Replica, conflict};
+
+const FIRST: Slot = Slot::Number(1);
+
+/// Returns one sentence per warning, prefixed with the field. The spec has been applied to `state`.
+#[must_use]
+pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
+    let Some(service) = state.service_by_name(&spec.name) else { return Vec::new() };
+    let mut warnings = renewed_volumes(state, service);
+    let sharers: Vec<_> =
+        Replica { state, service, slot: FIRST }.sharers().filter(|one| is_deployed(one)).collect();
+    for (volume, mount) in state.volume_names(service, FIRST).iter().zip(spec.local_volumes()) {
+        let position = spec.container.mounts.iter().position(|one| one == mount).unwrap_or_default();
+        let is_per_replica = !state.volume_names(service, Slot::Number(2)).contains(volume);
+        let mut sharers = sharers.iter().filter(|other| state.volume_names(other, FIRST).contains(volume));
+        warnings.extend(sharers.find_map(|other| {
+            let cause = separation(state, service, other, is_per_replica)?;
+            Some(format!(
+                "spec.container.mounts[{position}]: {} and {} will not all see the same files in volume {volume}, \
+                 because {cause}; constrain both to one node, or use shared storage",
+                spec.name, other.spec.name
+            ))
+        }));
+    }
+    warnings
+}
+
+const fn is_deployed(service: &Service) -> bool {
+    service.owner.is_none() && !service.deleting
+}
+
+/// The anonymous volumes with data that this update replaces.
+fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
+    let outdated = state.instances_of(service.id).filter(|one| one.is_live() && !state.is_current(one));
+    let written =
+        outdated.flat_map(|one| state.data_of(one)).filter(|data| data.kind == DataKind::AnonymousVolume);
+    let written =
+        written.filter(|data| service.spec.local_volumes().all(|mount| mount.source != data.source));
+    let by_path: BTreeMap<_, _> = written.map(|data| (data.target.clone(), data)).collect();
+    let warnings = by_path.into_iter().map(|(path, data)| {
+        format!(
+            "spec.container.image: {} has written to the anonymous volume at {path}, and the update starts without \
+             that data. It remains in volume {} on {} for {} days. Mount a named volume there, or list the path in \
+             x-skein.data.disposable",
+            service.spec.name,
+            data.source,
+            state.node_name(data.node),
+            ANONYMOUS_RETENTION.as_secs() / 86_400
+        )
+    });
+    warnings.collect()
+}
+
+/// Why two services do not have a single copy of a volume.
+fn separation(state: &ClusterState, one: &Service, other: &Service, is_per_replica: bool) -> Option<String> {
+    if one.spec.mode.is_per_node() && other.spec.mode.is_per_node() {
+        return None;
+    }
+    let nodes = |service: &Service| -> BTreeSet<NodeId> {
+        let pinned = state.data_node(service.id, FIRST);
+        let suiting = state.nodes().filter(|node| node.suits(&service.spec)).map(|node| node.id);
+        suiting.filter(|node| pinned.is_none_or(|pinned| pinned == *node)).collect()
+    };
+    let is_spread = |spec: &ServiceSpec| {
+        let most = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.replicas());
+        (spec.mode.is_per_node() || (most > Some(1) && !is_per_replica))
+            && state.nodes().filter(|node| node.suits(spec)).count() > 1
+    };
+    if let Some(spread) = [one, other].into_iter().find(|service| is_spread(&service.spec)) {
+        return Some(format!("{} has replicas on several nodes, each with its own copy", spread.spec.name));
+    }
+    (conflict(&one.spec, &other.spec) || nodes(one).is_disjoint(&nodes(other)))
+        .then(|| "their placement rules or their existing data keep them on different nodes".to_owned())
+}
+
+/// The volumes that several services mount, but not on the same nodes.
+#[must_use]
+pub fn split_volumes(state: &ClusterState) -> BTreeSet<String> {
+    let mut users: BTreeMap<String, BTreeMap<ServiceId, BTreeSet<NodeId>>> = BTreeMap::new();
+    for service in state.services().filter(|service| is_deployed(service) && service.spec.has_local_volumes())
+    {
+        for instance in state.instances_of(service.id).filter(|instance| instance.is_live()) {
+            let Some(node) = state.data_node(service.id, instance.slot) else { continue };
+            for volume in state.volume_names(service, instance.slot) {
+                users.entry(volume).or_default().entry(service.id).or_default().insert(node);
+            }
+        }
+    }
+    users.retain(|_, nodes| nodes.values().collect::<BTreeSet<_>>().len() > 1);
+    users.into_keys().collect()
+}

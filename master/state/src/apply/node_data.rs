@@ -1,0 +1,166 @@
+//! Records where replicas store data, and warns when a replica starts without its data.
+
+use std::sync::Arc;
+
+use skein_common::{
+    Revision,
+    event::EventSeverity,
+    instance::{Instance, Slot},
+    service::{ANONYMOUS_RETENTION, ServiceSpec},
+};
+
+use super::ApplyContext;
+use crate::state::{DataKind, DataRecord};
+
+/// Records the data of an instance whose container may have run.
+pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
+    pin_volumes(step, instance);
+    let observed = &instance.observed;
+    if !step.state.tracks_data() || !(observed.progress.phase.is_running() || observed.exit_code.is_some()) {
+        return;
+    }
+    for mut new in step.state.data_of(instance) {
+        let Some(service) = step.state.service(instance.service) else { return };
+        let owner = step.state.data_owner(service, instance.slot);
+        let mut records = step.state.data_records(service, instance.slot).to_vec();
+        let old = records.extract_if(.., |old| is_same(old, &new)).next();
+        let is_news = new.origin.is_some() && old.as_ref().is_none_or(|old| old.origin != new.origin);
+        if is_news && new.kind == DataKind::Volume {
+            detect_deletion(step, instance, &mut new);
+        }
+        if let Some(old) = old {
+            new.origin = new.origin.or(old.origin);
+            new.recreated_at = new.recreated_at.or(old.recreated_at);
+            (new.instance, new.generation) =
+                (new.instance, new.generation).max((old.instance, old.generation));
+        }
+        records.retain(|record| !step.state.has_expired(record, step.state.time));
+        records.push(new);
+        step.state.data.insert(owner, records);
+    }
+}
+
+/// From the first run on, the local volumes of the slot can contain data.
+fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
+    let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
+    let key = (instance.service, instance.slot);
+    // A short job can finish before it is reported as running.
+    let has_completed = step.state.tracks_data()
+        && instance.observed.exit_code == Some(0)
+        && !step.state.homes.contains_key(&key);
+    let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
+    if !runs || step.state.homes.get(&key) == Some(&node) || step.state.service(instance.service).is_none() {
+        return;
+    }
+    if step.state.spec_of(instance).is_some_and(|spec| spec.has_local_volumes()) {
+        // A recovery can adopt an instance that was restored on another node after the state was saved.
+        let former = step.state.homes.insert(key, node).filter(|_| step.state.tracks_volumes());
+        if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
+            let copies = &mut Arc::make_mut(known).former_copies;
+            copies.insert(former);
+            copies.remove(&node);
+        }
+    }
+}
+
+fn is_same(one: &DataRecord, other: &DataRecord) -> bool {
+    one.node == other.node && one.source == other.source
+}
+
+/// A volume with a new origin was deleted outside Skein. Its backups must not be superseded by the empty one.
+fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut DataRecord) {
+    let is_creator = new.origin.as_ref().is_some_and(|origin| origin.starts_with(&instance.id.to_string()));
+    let mut known = step.state.data.values().flatten().filter(|old| is_same(old, new));
+    let was_deleted = known.any(|old| match old.origin {
+        Some(_) => old.origin != new.origin,
+        None => is_creator && old.used_at < instance.created_at,
+    });
+    if !was_deleted {
+        return;
+    }
+    new.recreated_at = Some(step.state.time);
+    let renew = |old| Some(DataRecord { origin: new.origin.clone(), recreated_at: new.recreated_at, ..old });
+    step.state.change_data(|_, old| is_same(old, new), renew);
+    for user in step.state.volume_users(new.node).remove(&new.source).unwrap_or_default() {
+        step.state.backups.get_mut(&user).into_iter().for_each(|backups| Arc::make_mut(backups).last = None);
+    }
+    let (name, node) = (step.state.instance_name(instance), step.state.node_name(new.node));
+    let message = format!(
+        "{name} has started with an empty volume, because {} was deleted on {node} outside Skein; if it has \
+         backups, run skein volume restore {name}",
+        new.source
+    );
+    step.instance_event(EventSeverity::Warning, "VolumeRecreated", instance, message);
+}
+
+/// Records the data that exists when the cluster reaches the fourth feature level.
+pub(super) fn record_existing(step: &mut ApplyContext<'_>) {
+    let state = step.state.clone();
+    for ((id, slot), node) in &state.homes {
+        let Some(service) = state.service(*id).filter(|service| service.owner.is_none()) else { continue };
+        let volumes = state.volume_names(service, *slot).into_iter().zip(service.spec.local_volumes());
+        for (source, mount) in volumes {
+            step.state.data.entry(state.data_owner(service, *slot)).or_default().push(DataRecord {
+                node: *node,
+                kind: DataKind::Volume,
+                source,
+                target: mount.target.clone(),
+                generation: service.generation,
+                instance: Revision::default(),
+                used_at: state.time,
+                origin: None,
+                recreated_at: None,
+            });
+        }
+    }
+    state.instances().filter(|instance| instance.is_live()).for_each(|instance| record(step, instance));
+}
+
+/// Follows a change of the mounts that are marked as shared or disposable.
+pub(super) fn apply_marks(step: &mut ApplyContext<'_>, spec: &ServiceSpec) {
+    step.state.change_data(|owner, record| owner.0 == spec.name && !spec.protects(&record.target), |_| None);
+    let state = step.state.clone();
+    let Some(service) = state.service_by_name(&spec.name) else { return };
+    for instance in state.instances_of(service.id).filter(|instance| instance.is_live()) {
+        record(step, instance);
+    }
+}
+
+/// Reports the bind mounts and anonymous volumes that a newly placed instance does not get from its predecessor.
+pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &Instance) {
+    let Some(service) = step.state.service(instance.service).filter(|_| !step.state.data.is_empty()) else {
+        return;
+    };
+    let is_own =
+        |record: &&DataRecord| matches!(instance.slot, Slot::Number(_)) || Some(record.node) == instance.node;
+    let records = || step.state.data_records(service, instance.slot).iter().filter(is_own);
+    let latest = records().map(|record| record.instance).max();
+    let mut messages = Vec::new();
+    for record in records().filter(|record| Some(record.instance) == latest) {
+        let DataRecord { kind, source, target, .. } = record;
+        let moves = Some(record.node) != instance.node;
+        let is_adopted = service.spec.local_volumes().any(|mount| mount.source == *source);
+        let is_renewed =
+            record.generation != instance.generation || record.instance < service.created_revision;
+        let duration = match kind {
+            DataKind::BindMount if moves && service.spec.data_mounts().any(|one| one.target == *target) => {
+                String::new()
+            }
+            DataKind::AnonymousVolume
+                if (moves || (is_renewed && !is_adopted))
+                    && service.owner.is_none()
+                    && !step.state.has_expired(record, step.state.time) =>
+            {
+                format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
+            }
+            _ => continue,
+        };
+        let (name, node) = (step.state.instance_name(instance), step.state.node_name(record.node));
+        messages.push(format!(
+            "{name} starts without its data in {target}, which remains in {kind} {source} on {node}{duration}"
+        ));
+    }
+    for message in messages {
+        step.instance_event(EventSeverity::Warning, "DataLeftBehind", instance, message);
+    }
+}

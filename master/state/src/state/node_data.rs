@@ -1,0 +1,284 @@
+//! Answers one question for every component: what data is on this node, and who needs it?
+//!
+//! Invariant: a record outlives its instance and its service. It is deleted only with its data or its node, or when
+//! the user marks the mount as shared or disposable.
+//!
+//! See `apply/node_data.rs` for how records are written, and `docs/design/data.md` for the rationale.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+use skein_common::{
+    NodeId, Revision, Timestamp,
+    instance::{Instance, Slot},
+    service::{ANONYMOUS_RETENTION, Generation, MountKind, ServiceSpec},
+};
+
+use super::{ClusterState, Service};
+use crate::feature_level::FeatureLevel;
+
+/// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.
+pub(crate) type DataOwner = (String, u32);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DataKind {
+    Volume,
+    AnonymousVolume,
+    BindMount,
+    /// The last copy of a pushed image.
+    Image,
+}
+
+/// A place where a replica has stored data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataRecord {
+    pub node: NodeId,
+    pub kind: DataKind,
+    /// The name of the volume, or the path on the node.
+    pub source: String,
+    /// The path in the container.
+    pub target: String,
+    /// The generation and the `created_revision` of the last instance that used it.
+    pub generation: Generation,
+    pub instance: Revision,
+    pub used_at: Timestamp,
+    /// See [`skein_common::instance::ObservedVolume::origin`]; `None` = not known yet.
+    pub origin: Option<String>,
+    /// When the volume turned out to have been deleted outside Skein.
+    pub recreated_at: Option<Timestamp>,
+}
+
+/// Who needs data, most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DataNeed {
+    InUse,
+    /// Its replica is not running, and will use it again.
+    Stopped,
+    /// Its service or its mount was removed. A deployment can bring them back.
+    Removed,
+    /// Its replica continues with another copy.
+    LeftBehind,
+}
+
+/// Data that would be lost with its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeData {
+    pub kind: DataKind,
+    /// The name of the volume or image, or the path on the node.
+    pub source: String,
+    /// The replica, or the stack of an image.
+    pub owner: String,
+    pub need: DataNeed,
+}
+
+impl ClusterState {
+    /// Masters of version 0.3 must arrive at the same state, and they have no records.
+    #[must_use]
+    pub fn tracks_data(&self) -> bool {
+        self.level >= FeatureLevel::FOURTH
+    }
+
+    /// All data on the node, most urgent first.
+    #[must_use]
+    pub fn data_on(&self, node: NodeId, now: Timestamp) -> Vec<NodeData> {
+        let mut found = BTreeMap::new();
+        // The sources overlap. Each is more authoritative than the ones after it.
+        let mut add = |kind, source, (service, slot): DataOwner, need| {
+            let slot = if slot == 0 { Slot::Node(node) } else { Slot::Number(slot) };
+            found.entry((kind, source, self.named(&service, slot))).or_insert(need);
+        };
+        for instance in
+            self.instances_on(node).filter(|instance| instance.occupies().is_some() && !instance.lost)
+        {
+            let Some(service) = self.service(instance.service) else { continue };
+            for record in self.data_of(instance) {
+                add(record.kind, record.source, self.data_owner(service, instance.slot), DataNeed::InUse);
+            }
+        }
+        let homes = self.slots_at_home(node).into_iter().map(|(id, slot)| (id, slot, DataNeed::Stopped));
+        let stale =
+            self.former_copies_on(node).into_iter().map(|(id, slot, _)| (id, slot, DataNeed::LeftBehind));
+        for (id, slot, need) in homes.chain(stale) {
+            let Some(service) = self.service(id) else { continue };
+            for volume in self.local_volumes(service, slot, node, |_| true) {
+                add(DataKind::Volume, volume, self.data_owner(service, slot), need);
+            }
+        }
+        for one in self
+            .retained_volumes
+            .iter()
+            .filter(|one| one.home == Some(node) || one.former_copies.contains(&node))
+        {
+            let need = if one.home == Some(node) { DataNeed::Removed } else { DataNeed::LeftBehind };
+            add(DataKind::Volume, one.volume.clone(), (one.service.clone(), one.slot), need);
+        }
+        for (owner, records) in &self.data {
+            for record in
+                records.iter().filter(|record| record.node == node && !self.has_expired(record, now))
+            {
+                add(record.kind, record.source.clone(), owner.clone(), self.need_of(owner, record));
+            }
+        }
+        let is_spare = |id: &NodeId| *id != node && self.node(*id).is_some_and(|other| other.is_durable());
+        for image in
+            self.images().filter(|image| image.holders.contains(&node) && !image.holders.iter().any(is_spare))
+        {
+            found.insert(
+                (DataKind::Image, image.spec.name.clone(), image.spec.stack.clone()),
+                DataNeed::InUse,
+            );
+        }
+        let mut found: Vec<_> = found
+            .into_iter()
+            .map(|((kind, source, owner), need)| NodeData { kind, source, owner, need })
+            .collect();
+        found.sort_by_key(|data| data.need);
+        found
+    }
+
+    /// The data that a placed instance has on its node.
+    #[must_use]
+    pub fn data_of(&self, instance: &Instance) -> Vec<DataRecord> {
+        let (Some(names), Some(service)) = (self.names_of(instance), self.service(instance.service)) else {
+            return Vec::new();
+        };
+        let reported = &instance.observed.volumes;
+        let mounts = names.spec.container.mounts.iter().filter(|mount| mount.is_node_local()).map(|mount| {
+            let kind = if mount.kind == MountKind::Bind { DataKind::BindMount } else { DataKind::Volume };
+            (kind, names.fill(&mount.source), &mount.target)
+        });
+        let anonymous = reported.iter().filter(|volume| volume.anonymous);
+        let anonymous =
+            anonymous.map(|volume| (DataKind::AnonymousVolume, volume.name.clone(), &volume.target));
+        let record = |(kind, source, target): (_, String, &String)| DataRecord {
+            node: names.node.id,
+            kind,
+            origin: reported.iter().find(|volume| volume.name == source).map(|volume| volume.origin.clone()),
+            source,
+            target: target.clone(),
+            generation: instance.generation,
+            // A command borrows its owner's data, so it does not decide which copy is the latest.
+            instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
+            used_at: self.time,
+            recreated_at: None,
+        };
+        mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
+    }
+
+    /// Every place where the replica has stored data.
+    #[must_use]
+    pub fn data_records(&self, service: &Service, slot: Slot) -> &[DataRecord] {
+        self.data.get(&self.data_owner(service, slot)).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The latest data that a new instance of this generation would find again on its node.
+    #[must_use]
+    pub fn latest_data(&self, service: &Service, generation: Generation, slot: Slot) -> Option<&DataRecord> {
+        let spec = self.spec(service.id, generation)?;
+        let records =
+            self.data_records(service, slot).iter().filter(|record| !self.has_expired(record, self.time));
+        records
+            .filter(|record| record.is_mounted_by(service, generation, spec))
+            .max_by_key(|record| record.instance)
+    }
+
+    /// A run stores data on behalf of its owner.
+    pub(crate) fn data_owner(&self, service: &Service, slot: Slot) -> DataOwner {
+        let service = service.owner.and_then(|owner| self.service(owner)).map_or(service, AsRef::as_ref);
+        (service.spec.name.clone(), if let Slot::Number(number) = slot { number } else { 0 })
+    }
+
+    fn need_of(&self, owner: &DataOwner, record: &DataRecord) -> DataNeed {
+        let mut others = self
+            .data
+            .get(owner)
+            .into_iter()
+            .flatten()
+            .filter(|other| owner.1 > 0 || other.node == record.node);
+        let is_superseded =
+            others.any(|other| other.target == record.target && other.instance > record.instance);
+        match self.service_by_name(&owner.0) {
+            _ if is_superseded => DataNeed::LeftBehind,
+            Some(service) if record.is_mounted_by(service, service.generation, &service.spec) => {
+                DataNeed::Stopped
+            }
+            _ if record.kind == DataKind::AnonymousVolume => DataNeed::LeftBehind,
+            _ => DataNeed::Removed,
+        }
+    }
+
+    /// Whether the agent may have deleted the data.
+    pub(crate) fn has_expired(&self, record: &DataRecord, now: Timestamp) -> bool {
+        let mounts = |one: &Instance| one.observed.volumes.iter().any(|volume| volume.name == record.source);
+        record.kind == DataKind::AnonymousVolume
+            && record.used_at + ANONYMOUS_RETENTION < now
+            && !self.instances_on(record.node).any(|one| one.occupies().is_some() && mounts(one))
+    }
+
+    pub(super) fn forget_expired_data(&mut self) {
+        let expired: Vec<_> =
+            self.data.values().flatten().filter(|one| self.has_expired(one, self.time)).cloned().collect();
+        self.change_data(|_, record| expired.contains(record), |_| None);
+    }
+
+    /// Replaces or deletes the records that match.
+    pub(crate) fn change_data(
+        &mut self,
+        matches: impl Fn(&DataOwner, &DataRecord) -> bool,
+        change: impl Fn(DataRecord) -> Option<DataRecord>,
+    ) {
+        for (owner, records) in &self.data.clone() {
+            if records.iter().any(|record| matches(owner, record)) {
+                let next =
+                    |record: DataRecord| if matches(owner, &record) { change(record) } else { Some(record) };
+                let records: Vec<_> = records.iter().cloned().filter_map(next).collect();
+                self.data.remove(owner);
+                self.data.extend((!records.is_empty()).then(|| (owner.clone(), records)));
+            }
+        }
+    }
+
+    /// A restore may have created these volumes, so their next origin is not a sign of a deletion.
+    pub(crate) fn forget_origins(&mut self, node: NodeId, volumes: &[String]) {
+        let is_restored =
+            |_: &_, record: &DataRecord| record.node == node && volumes.contains(&record.source);
+        self.change_data(is_restored, |record| Some(DataRecord { origin: None, ..record }));
+    }
+}
+
+impl DataRecord {
+    fn is_mounted_by(&self, service: &Service, generation: Generation, spec: &ServiceSpec) -> bool {
+        if self.kind == DataKind::AnonymousVolume {
+            return self.generation == generation && self.instance > service.created_revision;
+        }
+        // The target identifies a source with placeholders, and a directory that the user has moved.
+        spec.data_mounts().any(|mount| mount.source == self.source || mount.target == self.target)
+    }
+}
+
+impl NodeData {
+    /// `volume pgdata of db.1, bind mount /srv/media of web.2`.
+    #[must_use]
+    pub fn list(all: &[Self], limit: usize) -> String {
+        let mut listed: Vec<_> = all
+            .iter()
+            .take(limit)
+            .map(|one| format!("{} {} of {}", one.kind, one.source, one.owner))
+            .collect();
+        if all.len() > limit {
+            listed.push(format!("{} more", all.len() - limit));
+        }
+        listed.join(", ")
+    }
+}
+
+impl fmt::Display for DataKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Volume => "volume",
+            Self::AnonymousVolume => "anonymous volume",
+            Self::BindMount => "bind mount",
+            Self::Image => "pushed image",
+        })
+    }
+}
