@@ -228,7 +228,7 @@ fn check_programs(method: &BackupMethod, found: &mut Violations) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{ContainerSpec, MountKind, MountOptions, ServiceMode};
+    use crate::service::{ContainerSpec, Mount, MountKind, MountOptions, ServiceMode};
 
     fn spec(policy: BackupPolicy) -> ServiceSpec {
         let mut spec = ServiceSpec::new("db", ContainerSpec::new("postgres:16"));

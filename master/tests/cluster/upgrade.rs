@@ -99,7 +99,7 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
         cluster.get_status(v1::GetStatusRequest {}).await.unwrap().into_inner()
     };
     let mixed = status().await;
-    assert_eq!((mixed.level, mixed.supported_level), (1, 3));
+    assert_eq!((mixed.level, mixed.supported_level), (1, 4));
     assert_eq!(mixed.upgrade_waits_for, "m3 runs an earlier version: upgrade it");
 
     let earlier = masters.remove(LAST);
@@ -110,7 +110,7 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
     eventually(async || set_secret(root(folder, 1)).await.ok()).await;
     eventually(async || set_user(root(folder, 3)).await.ok()).await;
     let upgraded = status().await;
-    assert_eq!((upgraded.level, upgraded.upgrade_waits_for), (3, String::new()));
+    assert_eq!((upgraded.level, upgraded.upgrade_waits_for), (4, String::new()));
     for master in masters {
         master.halt().await;
     }

@@ -72,7 +72,7 @@ pub struct SimSettings {
     pub trouble: u64,
     /// The network duplicates and reorders messages within a stream.
     pub hostile: bool,
-    /// Startup and liveness probes of containers can fail.
+    /// The probes of containers can fail.
     pub illness: bool,
     pub capacity: Resources,
     /// The cluster uses host ports and plaintext, unlike one from `skein init`.

@@ -405,9 +405,17 @@ mod tests {
     #[test]
     fn mount_options_are_passed_to_the_engine() {
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
+        let identity = ContainerIdentity {
+            instance: skein_common::InstanceId::from_random(3),
+            attempt: 2,
+            service: skein_common::ServiceId::from_random(4),
+            service_name: "db".to_owned(),
+            slot: 1,
+            generation: skein_common::service::Generation(1),
+        };
         let from = |source: &str, kind, options| {
             let (source, target) = (source.to_owned(), "/data".to_owned());
-            mount(owner, &Mount { kind, source, target, read_only: false, options })
+            mount(owner, &identity, &Mount { kind, source, target, read_only: false, options })
         };
         let made = |kind, options| from("data", kind, options);
         let plain = from("", MountKind::Volume, MountOptions::default());
@@ -418,6 +426,7 @@ mod tests {
             Some(owner),
             "a volume with a name says whose it is"
         );
+        assert_eq!(named.labels.expect("labels")[labels::ORIGIN], format!("{}.2", identity.instance));
         let driver_options = BTreeMap::from([("type".to_owned(), "nfs".to_owned())]);
         let options = MountOptions { driver_options, size_bytes: 9, ..MountOptions::default() };
         let made_of_all = made(MountKind::Volume, options);

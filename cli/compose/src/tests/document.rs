@@ -139,7 +139,7 @@ fn generated_key_reference_is_current() {
 }
 
 /// The sections of `x-skein`, and how the reference writes their keys.
-const EXTENSION: [(&str, KeyTable); 33] = [
+const EXTENSION: [(&str, KeyTable); 34] = [
     ("", keys::EXTENSION),
     ("affinity[].", keys::AFFINITY),
     ("spread[].", keys::SPREAD),

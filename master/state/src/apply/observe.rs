@@ -12,7 +12,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext,
+    ApplyCommandResult, ApplyContext, node_data,
     progress::{self, ProgressEvent, ProgressOutcome},
 };
 use crate::command::{AgentInstanceReport, CommandOutcome};
@@ -24,6 +24,10 @@ pub(super) fn observe(step: &mut ApplyContext<'_>, reports: &[AgentInstanceRepor
         let Some(instance) = step.state.instances.get(&report.instance).cloned() else { continue };
         if instance.node != Some(report.node) {
             continue;
+        }
+        // This report may be the last one, and have no container. The retention of anonymous volumes counts from it.
+        if instance.occupies().is_some() && instance.observed.volumes.iter().any(|volume| volume.anonymous) {
+            node_data::record(step, &instance);
         }
         match &report.news {
             ReportedStatus::Observed(observed) => advance(step, &instance, observed),
@@ -50,14 +54,7 @@ fn advance(step: &mut ApplyContext<'_>, before: &Instance, observed: &ObservedSt
     let failed_revision = failed_revision(step, before, &observed);
     let instance = Instance { observed, ready_since, failed_revision, ..before.clone() };
     step.put_instance(instance.clone());
-    // The last report of an instance may have no container, but the retention of its volumes starts now.
-    if instance.observed.volumes.is_empty()
-        && !before.observed.volumes.is_empty()
-        && before.occupies().is_some()
-    {
-        super::node_data::record(step, before);
-    }
-    super::node_data::record(step, &instance);
+    node_data::record(step, &instance);
     emit_progress_event(step, &before.observed, &instance);
     emit_readiness_event(step, &before.observed, &instance);
     emit_warning_event(step, &before.observed, &instance);
@@ -91,10 +88,6 @@ fn is_newer_report(instance: &Instance, reported: &ObservedState) -> bool {
 }
 
 fn gone(step: &mut ApplyContext<'_>, instance: &Instance) {
-    // The retention of its anonymous volumes starts now.
-    if instance.occupies().is_some() && !instance.observed.volumes.is_empty() {
-        super::node_data::record(step, instance);
-    }
     let is_orphan = !step.state.services.contains_key(&instance.service);
     let desired = if is_orphan { DesiredState::Remove } else { instance.desired };
     let before = instance.observed.progress;

@@ -29,8 +29,8 @@ impl SimCluster {
     pub(super) fn record_interruptions(&mut self, before: &ClusterState, applied: &AppliedCommand) {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
         for change in &applied.changes {
-            let StateChange::Instance { instance, deleted: false } = change else { continue };
-            if instance.lost {
+            let StateChange::Instance { instance, .. } = change else { continue };
+            if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {
                 ledger.started_commands.remove(&instance.service);
             }
             let old = before.instance(instance.id).filter(|old| old.node.is_some());

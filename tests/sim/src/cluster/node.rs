@@ -357,9 +357,9 @@ impl SimCluster {
     /// Runs a probe. During the phase with faults it may fail, or not be executed at all.
     fn probe(&mut self, node: usize, life: u64, run: ProbeRun) {
         let failing = match run.kind {
+            _ if !self.settings.illness => 0,
             ProbeKind::Readiness => 40,
-            ProbeKind::Startup | ProbeKind::Liveness if self.settings.illness => 25,
-            ProbeKind::Startup | ProbeKind::Liveness => 0,
+            ProbeKind::Startup | ProbeKind::Liveness => 25,
         };
         let outcome = match (!self.is_stormy(), self.nodes[node].engine.unavailable) {
             (true, _) => ProbeOutcome::Passed,
