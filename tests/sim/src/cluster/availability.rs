@@ -75,8 +75,10 @@ impl SimCluster {
         let entry = entries.find(|node| !self.responds(node, service.id))?;
         let name = &service.spec.name;
         Some(format!(
-            "requests to {name} fail on {}, although {name}.{} is healthy",
-            entry.name, healthy.slot
+            "requests to {name} fail on {}, although replica {} is healthy on port {}",
+            entry.name,
+            healthy.slot,
+            engine::port(&healthy.container)
         ))
     }
 

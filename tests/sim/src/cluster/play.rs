@@ -28,7 +28,7 @@ impl SimCluster {
     #[must_use]
     pub fn play(story: &Story) -> SimOutcome {
         let mut cluster = Self::new(story.seed, SimSettings::of_story(story.nodes));
-        cluster.narrate(&format!("the cluster has {} nodes", story.nodes));
+        cluster.narrate(&format!("create a cluster of size {}", story.nodes));
         cluster.wait(10_000);
         cluster.ask(UserCommand::ConfigureBackups);
         cluster.observe();
