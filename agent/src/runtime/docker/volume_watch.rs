@@ -213,7 +213,7 @@ impl VolumeWatch {
         for volume in garbage.await.ok()? {
             match engine.remove_volume(&volume).await {
                 Ok(()) => {
-                    tracing::info!(volume, "deleted an anonymous volume that had no data or had expired")
+                    tracing::info!(volume, "deleted an anonymous volume that had no data or had expired");
                 }
                 Err(error) => tracing::info!(volume, %error, "failed to delete an anonymous volume"),
             }

@@ -16,7 +16,7 @@ use skein_master_state::{
 use super::*;
 use crate::{
     data_warnings::{data_warnings, split_volumes},
-    testing::{Cluster, Planning as _, replicated, with_image},
+    testing::{Cluster, Planning as _, replicated, reserving, with_image},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -152,6 +152,24 @@ fn a_returning_node_keeps_only_what_was_not_replaced() {
         assert_eq!(instances, [(is_kept, true)], "{sources:?} after {seconds} s");
         assert_eq!(events(&cluster, "DataLeftBehind"), usize::from(seconds == 60));
     }
+}
+
+#[test]
+fn an_instance_that_never_ran_does_not_return_to_split_a_volume() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let large = |spec| reserving(spec, 3_000, 0);
+    let [web, worker] =
+        [large(mounting("web", &["media"])), mounting("worker", &["media"])].map(|spec| cluster.create(spec));
+    cluster.plan_out();
+    let node = cluster.live(web)[0].node.unwrap();
+    let crowd = cluster.create(large(replicated("crowd", 2)));
+    cluster.plan_out();
+    for liveness in [Liveness::Down, Liveness::Ready] {
+        cluster.judge(node, liveness);
+        cluster.plan_out();
+    }
+    cluster.scale(crowd, 0);
+    assert_eq!(node_of(&mut cluster, web), node_of(&mut cluster, worker));
 }
 
 #[test]

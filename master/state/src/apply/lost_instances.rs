@@ -12,6 +12,7 @@ use skein_common::{
 };
 
 use super::ApplyContext;
+use crate::ClusterState;
 
 /// Oldest first.
 fn undecided<'a>(instances: impl Iterator<Item = &'a Arc<Instance>>) -> Vec<Instance> {
@@ -38,7 +39,8 @@ pub(super) fn on_node_return(step: &mut ApplyContext<'_>, node: NodeId) {
     for lost in undecided(step.state.instances_on(node)) {
         let live = step.state.instances_in(lost.service, lost.slot).filter(|other| other.is_live());
         let live: Vec<_> = live.map(|other| (other.id, other.node)).collect();
-        let (DesiredState::Run, &[(replacement, None)]) = (lost.desired, live.as_slice()) else {
+        let is_wanted = lost.desired == DesiredState::Run && !would_split_volume(step.state, &lost);
+        let (true, &[(replacement, None)]) = (is_wanted, live.as_slice()) else {
             step.put_instance(Instance { desired: DesiredState::Remove, ..lost });
             continue;
         };
@@ -50,4 +52,17 @@ pub(super) fn on_node_return(step: &mut ApplyContext<'_>, node: NodeId) {
         let message = format!("{name} continues on {node}, because nothing has replaced it");
         step.instance_event(EventSeverity::Info, "InstanceReturned", &kept, message);
     }
+}
+
+/// Whether the instance was lost before its first run, and a service that shares its volumes has started elsewhere.
+fn would_split_volume(state: &ClusterState, lost: &Instance) -> bool {
+    let Some(service) = state.service(lost.service).filter(|service| service.spec.has_local_volumes()) else {
+        return false;
+    };
+    let own = state.volume_names(service, lost.slot);
+    state.home(service.id, lost.slot).is_none()
+        && state.services().any(|other| {
+            state.data_node(other.id, lost.slot).is_some_and(|node| Some(node) != lost.node)
+                && state.volume_names(other, lost.slot).iter().any(|name| own.contains(name))
+        })
 }

@@ -72,7 +72,7 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
             TaskStep::Writing,
         ) => step.state.forget_origins(task.node, volumes),
         (VolumeWork::Copy(copy), TaskStep::Writing) => {
-            step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume))
+            step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume));
         }
         (VolumeWork::Extract { backup, volumes, service, slot, path }, TaskStep::Succeeded) => {
             let (home, last) = (Some(task.node), backup.created_at.filter(|_| path.is_empty()));

@@ -155,7 +155,9 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its restore"),
                     );
                 }
-                self.data.record_restore(node, volume, &rows);
+                let home = self.raft.state.data_node(restore.service, restore.slot);
+                let from = self.nodes.iter().position(|node| Some(node.id) == home);
+                self.data.record_restore(from, node, volume, &rows);
                 self.nodes[node].engine.disk.insert(volume.clone(), rows);
             }
             _ => {}

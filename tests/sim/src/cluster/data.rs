@@ -34,11 +34,13 @@ struct WrittenRow {
 }
 
 impl DataLedger {
-    /// The user has replaced the volume on this node with a backup of the first replica.
-    pub fn record_restore(&mut self, node: usize, volume: &str, rows: &Rows) {
+    /// The user has replaced the volume on this node with a backup of the first replica. Replicas that used the same
+    /// directory as the first one move with it.
+    pub fn record_restore(&mut self, from: Option<usize>, node: usize, volume: &str, rows: &Rows) {
         let key = (volume.to_owned(), 1);
         let first = self.latest.remove(&key).zip(rows.last());
-        self.latest.retain(|(name, _), written| (name.as_str(), written.node) != (volume, node));
+        self.latest
+            .retain(|(name, _), written| name != volume || ![from, Some(node)].contains(&Some(written.node)));
         self.latest.extend(first.map(|(written, row)| (key, WrittenRow { row: *row, node, ..written })));
     }
 }
