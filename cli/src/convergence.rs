@@ -285,7 +285,13 @@ pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) 
             "{name} drained; these instances stay down until the node is reactivated: {}",
             waiting.join(", ")
         );
-        return GoalStatus::new(text, false);
+        let stuck = UnmetGoal {
+            name: name.to_owned(),
+            obstacle: UnmetGoalReason::VolumesOnNode,
+            message: text.clone(),
+            next: format!("skein node activate {name}"),
+        };
+        return GoalStatus { stuck: Some(stuck), ..GoalStatus::new(text, false) };
     }
     let shown = left.iter().take(5).copied().collect::<Vec<_>>().join(", ");
     let more = if left.len() > 5 { ", ..." } else { "" };
@@ -487,6 +493,6 @@ mod tests {
             status.text,
             "n1 drained; these instances stay down until the node is reactivated: db.1 (volume pgdata)"
         );
-        assert!(!status.reached);
+        assert!(!status.reached && status.stuck.is_some());
     }
 }

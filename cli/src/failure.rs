@@ -69,6 +69,8 @@ pub enum UnmetGoalReason {
     DependencyFailed,
     PreStartFailed,
     RecoveryOpen,
+    /// A drained node has the volumes of instances that cannot run elsewhere.
+    VolumesOnNode,
 }
 
 impl UnmetGoalReason {
@@ -80,6 +82,7 @@ impl UnmetGoalReason {
             Self::RolledBack => "rolled-back",
             Self::AwaitingPromotion => "awaiting-promotion",
             Self::InstancesFailed => "instances-failed",
+            Self::VolumesOnNode => "volumes-on-node",
             Self::JobFailed => "job-failed",
             Self::DependencyFailed => "dependency-failed",
             Self::PreStartFailed => "pre-start-failed",

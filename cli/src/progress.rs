@@ -270,6 +270,7 @@ impl<'a> GoalTracker<'a> {
                     let node = app.api.node(id).await?;
                     let mut standing = of_drained(name, &on_node, &node.local_volumes);
                     standing.reached &= node.instances == 0;
+                    standing.stuck.take_if(|_| node.instances > 0);
                     if let Some(why) = unplaced(app, &on_node).await? {
                         standing.text = format!("{}; {why}", standing.text);
                     }

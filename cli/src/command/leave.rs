@@ -131,13 +131,21 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
             needed_data(node).join(", ")
         )),
         (_, None, Some(id)) if host.has_node() => {
-            match DockerEndpoint::of(&host.agent.settings).containers(&id, false).await?.len() {
-                0 => Ok(()),
+            let docker = DockerEndpoint::of(&host.agent.settings);
+            let (name, volumes) =
+                (host.agent.settings.get("name").unwrap_or(&id), docker.volumes(&id).await?);
+            match docker.containers(&id, false).await?.len() {
+                0 if volumes.is_empty() => Ok(()),
+                // Only the masters know whether a replica still needs them.
+                0 => Err(format!(
+                    "this node may have the only copy of these volumes: {}\n\
+                     next: check skein node inspect {name} on a master, then run skein leave --force",
+                    volumes.join(", ")
+                )),
                 count => Err(format!(
                     "this node runs {}, and cannot be drained from here\n\
-                     next: first run skein node drain {} on a master, or run skein leave --force",
-                    text::count(count, "container"),
-                    host.agent.settings.get("name").unwrap_or(&id)
+                     next: first run skein node drain {name} on a master, or run skein leave --force",
+                    text::count(count, "container")
                 )),
             }
         }

@@ -36,6 +36,17 @@ impl DockerEndpoint {
         Ok(own.filter_map(|one| one["Id"].as_str().map(str::to_owned)).collect())
     }
 
+    /// The names of the volumes that a node has created.
+    pub async fn volumes(&self, node: &str) -> Result<Vec<String>, String> {
+        let listed = self.get("/volumes").await?;
+        let own = listed["Volumes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|one| one["Labels"]["io.skein.node"] == node);
+        Ok(own.filter_map(|one| one["Name"].as_str().map(str::to_owned)).collect())
+    }
+
     /// Stops a container gracefully and removes it. Its volumes are kept.
     pub async fn remove(&self, id: &str) -> Result<(), String> {
         let _killed_below = self.call(Method::POST, &format!("/containers/{id}/stop")).await;

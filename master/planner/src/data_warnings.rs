@@ -1,6 +1,9 @@
 //! Warns about deployments that separate a service from data, and finds shared volumes that are already split.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use skein_common::{
     NodeId, ServiceId,
@@ -21,6 +24,7 @@ const FIRST: Slot = Slot::Number(1);
 pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let Some(service) = state.service_by_name(&spec.name) else { return Vec::new() };
     let mut warnings = renewed_volumes(state, service);
+    warnings.extend(unmatched_marks(state, service));
     let sharers: Vec<_> =
         Replica { state, service, slot: FIRST }.sharers().filter(|one| is_deployed(one)).collect();
     for (volume, mount) in state.volume_names(service, FIRST).iter().zip(spec.local_volumes()) {
@@ -63,6 +67,27 @@ fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
         )
     });
     warnings.collect()
+}
+
+/// Marks that are probably mistyped: they match no known mount, while another mount is unmarked.
+fn unmatched_marks(state: &ClusterState, service: &Service) -> Vec<String> {
+    let Some((policy, unmarked)) = service.spec.data.as_ref().zip(service.spec.data_mounts().next()) else {
+        return Vec::new();
+    };
+    let reported =
+        state.instances_of(service.id).flat_map(|one| &one.observed.volumes).map(|one| &one.target);
+    let targets = service.spec.container.mounts.iter().map(|mount| &mount.target).chain(reported);
+    let targets: BTreeSet<_> = targets.map(Path::new).collect();
+    let mut warnings = Vec::new();
+    for (field, paths) in [("shared", &policy.shared), ("disposable", &policy.disposable)] {
+        warnings.extend(paths.iter().filter(|path| !targets.contains(Path::new(path))).map(|path| {
+            format!(
+                "spec.data.{field}: nothing is mounted at {path}, unless the image declares a volume there; {} \
+                 still binds the service to its node",
+unmarked.target)
+}));
+    }
+    warnings
 }
 
 /// Why two services do not have a single copy of a volume.

@@ -119,7 +119,7 @@ fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     }
     let (name, list) = (&node.description.name, NodeData::list(&data, 10));
     let message = format!(
-        "node {name} has the only copy of this data: {list}; restart its agent to keep it, or run skein node rm \
+        "node {name} has the only copy of this data: {list}; keep the node, or run skein node rm \
          {name} --force to abandon it. If there are backups, first run skein volume restore --node {name}"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())

@@ -131,6 +131,9 @@ pub async fn setup_mistakes_are_rejected_or_explained() -> Result<()> {
     fails(c, &once, "no uses left").await?;
     fails(b, "skein init", "already a node").await?;
     fails(a, "skein leave", "only master").await?;
+    let id = a.run("skein node ls | awk '$1 == \"b\" { print $2 }'").await?;
+    b.run(&format!("docker volume create --label io.skein.node={} rows", id.trim())).await?;
+    fails(b, "skein leave", "these volumes: rows").await?;
     a.run(DEPLOY).await?;
     fails(b, "skein leave", "skein node drain b").await?;
     shows(b, "skein doctor", "responds to containers").await?;

@@ -136,6 +136,15 @@ fn a_mark_releases_the_node_without_a_restart() {
 }
 
 #[test]
+fn a_mistyped_mark_is_reported() {
+    let (mut cluster, db, _) = running(&["data"]);
+    let policy = DataPolicy { shared: ["/mnt/dtaa".to_owned()].into(), ..DataPolicy::default() };
+    let spec = ServiceSpec { data: Some(Box::new(policy)), ..mounting("db", &["data"]) };
+    cluster.update(db.service, spec.clone());
+    assert!(data_warnings(&cluster.state, &spec)[0].contains("nothing is mounted at /mnt/dtaa"));
+}
+
+#[test]
 fn a_returning_node_keeps_only_what_was_not_replaced() {
     for (sources, seconds, is_kept) in
         [(&["data"][..], 600, true), (&["/data"], 30, true), (&["/data"], 60, false), (&[], 0, false)]
