@@ -73,7 +73,7 @@ impl SimCluster {
         match (action, is_running) {
             (EngineAction::Start { .. }, false) => self.check_started(&process),
             (EngineAction::Stop { .. }, true) if !is_bad(&process.container.image) => {
-                self.check_stopped(&process)
+                self.check_stopped(&process);
             }
             _ => {}
         }

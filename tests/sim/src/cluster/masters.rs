@@ -189,7 +189,7 @@ impl SimCluster {
             ProposalOrigin::Judge => leader.judging = false,
             ProposalOrigin::Pools => leader.is_scaling_pool = false,
             ProposalOrigin::Volumes { call } => {
-                self.transition_committed(master, term, call.filter(|_| applied.outcome.is_ok()))
+                self.transition_committed(master, term, call.filter(|_| applied.outcome.is_ok()));
             }
             ProposalOrigin::Registration { stream } => {
                 self.registered(master, term, stream, applied.outcome.is_ok());
