@@ -83,10 +83,6 @@ fn regular_tests() -> Vec<MachineTest> {
         configs::config_edits_roll_out_and_restarts_work_without_masters,
         console::smoke,
         continuity::killing_an_instance_fails_no_retryable_request,
-        data::crashes_scaling_and_updates_treat_mounts_as_documented,
-        data::a_drain_treats_mounts_as_documented,
-        data::a_lost_node_treats_mounts_as_documented,
-        data::backups_cover_all_writers_and_notice_a_deleted_volume,
         edge::host_mode_ports_and_proxy_protocol_work,
         engine::an_ordinary_user_deploys_copies_and_attaches,
         engine::services_run_with_another_data_root_systemd_cgroups_and_ipv6,
@@ -122,7 +118,6 @@ fn regular_tests() -> Vec<MachineTest> {
         packages::packages_install_upgrade_and_purge,
         pools::a_pool_scales_up_and_down_across_leader_failovers,
         pools::the_example_provider_starts_and_stops_an_agent,
-        postgres::a_database_fails_over_with_all_rows_of_its_backup,
         power::a_node_that_loses_power_is_replaced_and_rejoins,
         power::a_node_that_returns_in_time_restarts_its_instances_in_place,
         power::a_frozen_node_is_replaced_and_removes_its_containers_later,
@@ -139,6 +134,16 @@ fn regular_tests() -> Vec<MachineTest> {
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         transition::tls_migration_and_key_rotation_work_under_traffic,
         up::up_starts_a_secured_cluster_and_down_stops_it,
+    ]
+}
+
+fn data_tests() -> Vec<MachineTest> {
+    tests![
+        data::crashes_scaling_and_updates_treat_mounts_as_documented,
+        data::a_drain_treats_mounts_as_documented,
+        data::a_lost_node_treats_mounts_as_documented,
+        data::backups_cover_all_writers_and_notice_a_deleted_volume,
+        postgres::a_database_fails_over_with_all_rows_of_its_backup,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ]
 }
@@ -185,6 +190,7 @@ fn slow_tests() -> Vec<MachineTest> {
 
 fn main() -> ExitCode {
     let mut tests = regular_tests();
+    tests.extend(data_tests());
     tests.extend(network_mode_tests("", DeploymentSetup::default));
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(slow_tests().into_iter().map(slow));
