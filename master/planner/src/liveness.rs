@@ -1,7 +1,7 @@
 //! The failure detector: tracks each node's last heartbeat and decides which nodes are alive.
 //!
 //! A node that misses heartbeats first becomes Unknown, then Down. Only a heartbeat makes it Ready again, even under a
-//! new leader. A new leader gives every node that was Ready one grace period, because agents need time to find it.
+//! new leader. A new leader gives every node that is not Down one grace period, because agents need time to find it.
 //!
 //! **Dead machines.** A node is Down sooner if its heartbeat is overdue and other nodes report that its machine has
 //! stopped responding (`witnesses`). This applies only while too few nodes are overdue for the brake to engage.
@@ -54,7 +54,7 @@ pub struct LivenessConfig {
     pub down_after: Duration,
     /// Whether a node is Down before `down_after` if other nodes report that its machine has stopped responding.
     pub uses_witnesses: bool,
-    /// Grace period that a new leader grants to nodes that were Ready; longer in large clusters.
+    /// Grace period that a new leader grants to nodes that are not Down; longer in large clusters.
     pub grace: Duration,
     /// The brake engages when more than this many nodes …
     pub brake_nodes: u32,
@@ -168,7 +168,7 @@ impl FailureDetector {
             .map(|node| {
                 let (unknown_at, down_at) = match node.liveness {
                     Liveness::Ready => (now + grace.saturating_sub(rest), now + grace),
-                    Liveness::Unknown => (now, now + rest + grace.saturating_sub(config.grace)),
+                    Liveness::Unknown => (now, now + grace),
                     Liveness::Down => (now, now),
                 };
                 let believed = node.liveness;

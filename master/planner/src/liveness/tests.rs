@@ -110,7 +110,7 @@ fn wake_time_is_the_next_possible_liveness_change() {
 }
 
 #[test]
-fn new_leader_grants_ready_nodes_a_grace_period() {
+fn new_leader_grants_ready_and_unknown_nodes_a_grace_period() {
     let mut leader = TestLeader::new(4);
     let [unknown, down] = ["n3", "n4"].map(|name| leader.cluster.node(name));
     leader.cluster.judge(unknown, Liveness::Unknown);
@@ -118,11 +118,9 @@ fn new_leader_grants_ready_nodes_a_grace_period() {
     leader.liveness = TestLeader::begin(&leader.cluster, s(100));
     for (until, then) in [
         (100, "RRUD"),
-        (103, "RRUD"),
-        // The node that was already late gets the rest of its time …
-        (104, "RRDD"),
-        (106, "RUDD"),
-        // … and the others get all of it.
+        (106, "RUUD"),
+        // The node that was already late may have been waiting for the previous leader.
+        (109, "RUUD"),
         (110, "RDDD"),
     ] {
         leader.run(&["n1"], until, until);
