@@ -40,26 +40,24 @@ use tracing::Instrument;
 
 pub use crate::connection::LeaderSessionStatus;
 use crate::{
-    checkpoint::{self, LoadedCheckpoint},
-    configs_and_secrets::MountedFiles,
+    configs_and_secrets::{MountedFiles, secrets_directory::SecretsDirectory},
     credentials::{Credentials, JoinTarget, OpenCredentialsError},
-    engine_health,
-    exec::ExecServer,
     identity::{OpenIdentityError, PersistentIdentity},
-    image_puller::ImagePuller,
-    image_tasks::ImageTaskServer,
-    images::{ImageCleaner, PulledImageTracker},
-    logs::LogPusher,
+    images::{ImageCleaner, PulledImageTracker, puller::ImagePuller, tasks::ImageTaskServer},
     metrics,
-    names::{NameDirectory, NameServer, NamesConfig},
-    node_checks::NodeChecks,
-    port_filter::{FirewallConfig, PortFilter},
-    runtime::{ContainerResolver, ContainerRuntime},
-    secrets_directory::SecretsDirectory,
-    session::{Session, SessionComponents, SessionConfig},
+    network::{
+        names::{NameDirectory, NameServer, NamesConfig},
+        node_checks::NodeChecks,
+        port_filter::{FirewallConfig, PortFilter},
+    },
+    runtime::{ContainerResolver, ContainerRuntime, engine_health},
+    session::{Session, SessionComponents, SessionConfig, exec::ExecServer, logs::LogPusher},
     usage::{HostSampler, UsageReport, UsageSampler},
     volume_tasks::{NodeSettings, VolumeTaskServer, complete_interrupted_restore},
-    worker::{Worker, WorkerHandle, WorkerInputs},
+    worker::{
+        Worker, WorkerHandle, WorkerInputs,
+        checkpoint::{self, LoadedCheckpoint},
+    },
 };
 
 /// `EX_IOERR`: the agent's data is unusable.

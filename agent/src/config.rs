@@ -19,7 +19,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Deserialize;
 use skein_agent_balancer::{AccessLogTarget, ProxyConfig};
 use skein_agent_network::NetworkConfig;
-use skein_common::{Resources, constraint::POOL_LABEL, pool::PROVIDER_ID_LABEL};
+use skein_common::{Resources, placement::constraint::POOL_LABEL, pool::PROVIDER_ID_LABEL};
 use skein_os::{
     logs::LogFormat,
     settings::{self, ConfigError, check_name},
@@ -29,8 +29,7 @@ use self::amount::{CpuAmount, MemoryAmount};
 use crate::{
     agent::AgentConfig,
     credentials::{JoinTarget, LocalMaster, knows_masters},
-    names::NamesConfig,
-    port_filter::FirewallConfig,
+    network::{names::NamesConfig, port_filter::FirewallConfig},
     runtime::docker::{DockerCredentialStore, DockerRuntime, InvalidHost},
     usage,
 };

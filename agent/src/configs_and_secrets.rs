@@ -9,6 +9,7 @@
 //! See `master` for which instance may read which config, and `runtime` for the mounts.
 
 mod access;
+pub mod secrets_directory;
 
 use std::{
     collections::BTreeSet,
@@ -26,10 +27,10 @@ use skein_os::durable_file::StagedFile;
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
 use tokio::{sync::watch, task, time::timeout};
 
+use self::secrets_directory::{SecretsDirectory, SecretsDirectoryError};
 use crate::{
     connection::{LeaderSessionStatus, MasterTarget, connect},
     runtime::{EngineProfile, FileMount, RegistryLogin},
-    secrets_directory::{SecretsDirectory, SecretsDirectoryError},
 };
 
 const FOLDER: &str = "configs";
@@ -99,7 +100,7 @@ impl MountedFiles {
             // The file may become available later, so this does not count as a failure of the instance.
             let source = self.file(instance, mount).await.map_err(runtime_error)?;
             if engine.selinux {
-                crate::selinux::label_for_containers(&source).map_err(|error| {
+                crate::host::selinux::label_for_containers(&source).map_err(|error| {
                     RuntimeError::Rejected(format!(
                         "failed to set the SELinux label of {}: {error}",
                         mount.config

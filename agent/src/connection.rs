@@ -3,6 +3,8 @@
 //! The session discovers the leader. Everything else that needs the leader (logs, exec, files) reads its address from
 //! here and opens its own connection.
 
+pub(crate) mod leader_streams;
+
 use std::time::Duration;
 
 use skein_security::ConnectionTrust;

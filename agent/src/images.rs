@@ -8,6 +8,9 @@
 //!
 //! See `agent_core::image_cleanup` for which images are removed.
 
+pub(crate) mod puller;
+pub(crate) mod tasks;
+
 use std::{
     collections::BTreeSet,
     io,

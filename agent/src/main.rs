@@ -8,9 +8,9 @@ use std::{error::Error, path::Path, process::ExitCode};
 use skein_agent::{
     agent::Agent,
     config::{AgentCommand, AgentRunConfig},
+    configs_and_secrets::secrets_directory::SecretsDirectory,
     identity::PersistentIdentity,
-    names,
-    secrets_directory::SecretsDirectory,
+    network::names,
 };
 use skein_agent_balancer::SocketStore;
 use skein_os::{

@@ -6,6 +6,7 @@
 //! See `agent/core` for which step runs when, and `executor` for how steps are run.
 
 pub mod docker;
+pub(crate) mod engine_health;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod volumes;
@@ -34,7 +35,7 @@ use tokio::io::AsyncWrite;
 
 pub use self::volumes::{VolumeRuntime, VolumeUser, VolumeView};
 
-use crate::kernel_stats::{Stalls, network::Traffic};
+use crate::host::kernel_stats::{Stalls, network::Traffic};
 
 /// The kernel's CPU scheduling period. A CPU limit is set as a quota of this period, because the engine's `NanoCpus`
 /// rejects more cores than the node has. A limit above the node's core count has no effect.

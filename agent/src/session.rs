@@ -8,6 +8,8 @@
 
 mod applied_endpoints;
 mod dialer;
+pub(crate) mod exec;
+pub(crate) mod logs;
 mod orphans;
 mod sent_reports;
 mod stream;

@@ -25,9 +25,9 @@ use futures_util::{StreamExt, stream};
 use rand::RngExt;
 use skein_common::{
     InstanceId,
-    assignment::Assignment,
+    instance::assignment::Assignment,
+    metric::usage::{HostUsage, InstanceUsage},
     monitoring::SamplingSettings,
-    usage::{HostUsage, InstanceUsage},
 };
 use skein_os::clock::now;
 use tokio::{
@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::{capacity::capacity, host::HostSampler};
 use self::{history::History, host::HostCounters, rounds::SamplingSchedule};
 use crate::{
-    kernel_stats::permille,
+    host::kernel_stats::permille,
     runtime::{ContainerRuntime, ContainerSample, Throttling},
 };
 
@@ -313,7 +313,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        kernel_stats::network::{DirectionCounters, Traffic},
+        host::kernel_stats::network::{DirectionCounters, Traffic},
         runtime::{DiskBytes, MemoryGauges},
     };
 

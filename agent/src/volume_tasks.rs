@@ -40,8 +40,10 @@ use tonic::{Streaming, transport::Channel};
 pub(crate) use self::journal::complete_interrupted_restore;
 use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues};
 use crate::{
-    connection::MasterTarget,
-    leader_streams::{Admission, LeaderStreams},
+    connection::{
+        MasterTarget,
+        leader_streams::{Admission, LeaderStreams},
+    },
     runtime::{ContainerRuntime, Owner},
     worker::WorkerHandle,
 };

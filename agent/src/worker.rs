@@ -7,10 +7,14 @@
 //!
 //! See `agent/core` for the decisions, and `session` for the streams to masters.
 
+mod attach_gate;
+pub mod checkpoint;
 mod checkpoint_writes;
 mod engine_watch;
+mod executor;
 mod held_instances;
 mod instance_log;
+mod prober;
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -20,7 +24,7 @@ use skein_agent_core::{AgentCheckpoint, HeldInstances, NodeState, ProbeResult, U
 use skein_agent_network::HostPorts;
 use skein_common::{
     ClusterId, InstanceId,
-    assignment::{Assignment, AssignmentUpdate},
+    instance::assignment::{Assignment, AssignmentUpdate},
 };
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -31,18 +35,18 @@ use tokio_util::sync::CancellationToken;
 use self::{
     checkpoint_writes::CheckpointWriter,
     engine_watch::{EngineObservation, EngineWatch},
+    executor::{CompletedStep, Executor},
     held_instances::InstancePublisher,
     instance_log::InstanceLog,
+    prober::Prober,
 };
 use crate::{
-    clock::Clock,
     configs_and_secrets::{self, MountedFiles},
     connection::LeaderSessionStatus,
-    executor::{CompletedStep, Executor},
+    host::clock::Clock,
     identity::PersistentIdentity,
-    image_puller::ImagePuller,
-    local_containers::LocalContainers,
-    prober::Prober,
+    images::puller::ImagePuller,
+    network::local_containers::LocalContainers,
     runtime::{ContainerRuntime, Owner},
     usage::RunningContainer,
 };

@@ -18,8 +18,10 @@ use skein_agent::{
 use skein_agent_core::HeldInstances;
 use skein_common::{
     ClusterId, InstanceId, Resources, ServiceId,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
-    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus},
+    instance::{
+        DesiredState, InstancePhase, InstanceReport, ReportedStatus,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
+    },
     node::Platform,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };

@@ -8,8 +8,10 @@ use skein_agent::{
 };
 use skein_common::{
     ClusterId, InstanceId, NodeId, ServiceId,
-    assignment::{Assignment, ReportedFacts},
-    instance::DesiredState,
+    instance::{
+        DesiredState,
+        assignment::{Assignment, ReportedFacts},
+    },
     monitoring::SamplingSettings,
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };

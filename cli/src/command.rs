@@ -52,7 +52,7 @@ pub mod volume;
 
 use std::time::Duration;
 
-use skein_compose::suggest;
+use skein_compose::diagnostic::suggest;
 
 use crate::{
     app::App,

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use skein_common::constraint::ROLE_LABEL;
-use skein_compose::{self as compose, ComposeSource, RoleCounts, Stack, encoding};
+use skein_common::placement::constraint::ROLE_LABEL;
+use skein_compose::{self as compose, ComposeSource, RoleCounts, Stack, input::encoding};
 use skein_proto::v1::Node;
 
 use crate::{app::App, failure::Failure, files};

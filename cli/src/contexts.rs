@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skein_common::{Timestamp, access::Digest};
-use skein_compose::suggest;
+use skein_compose::diagnostic::suggest;
 use skein_os::durable_file::StagedFile;
 use skein_output::{Column, TableRow, column};
 

@@ -10,7 +10,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{image::is_pushed, service::ServiceSpec};
 use skein_compose::{
     Stack, StackService,
-    image_pins::{self, CONCURRENT_QUERIES, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen, ResolvedImage},
+    stack::image_pins::{
+        self, CONCURRENT_QUERIES, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen, ResolvedImage,
+    },
 };
 use skein_output::text::printable;
 use skein_proto::v1;

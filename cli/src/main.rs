@@ -1,6 +1,6 @@
 //! The `skein` command.
 //!
-//! Invariant: this crate reaches a cluster only through the public API. See `cli/compose` for Compose files,
+//! Invariant: this crate reaches a cluster only through the public API. See `master/compose` for Compose files,
 //! `cli/output` for tables and JSON, and `cli/simulate` for simulations.
 
 mod api;

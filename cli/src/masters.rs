@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
-use skein_common::backoff::Backoff;
+use skein_common::time::backoff::Backoff;
 use skein_output::text::exact_duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status, transport::Endpoint};

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value as Json, json};
-use skein_compose::foreign_labels;
+use skein_compose::stack::foreign_labels;
 
 use self::json::{NonEmptyMap, text};
 

@@ -5,6 +5,9 @@
 //!
 //! See `skein-master-state` for the role that each command requires, and `skein-security` for cryptography.
 
+pub mod credential;
+pub mod htpasswd;
+
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     SilenceId, Timestamp,
-    credential::{CredentialField, HasCredentials},
+    access::credential::{CredentialField, HasCredentials},
 };
 
 pub use self::check::{MAX_RECEIVERS, MAX_ROUTES, MAX_RULES, matcher, wrong_label};

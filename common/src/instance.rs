@@ -3,6 +3,7 @@
 //! Invariant: only masters write `desired`, and only agents write `observed`. `ObservedState::clock` is monotonic, so
 //! duplicate and reordered reports are harmless (SwarmKit's task model).
 
+pub mod assignment;
 mod history;
 
 use std::{fmt, net::Ipv4Addr};

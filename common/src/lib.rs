@@ -7,25 +7,16 @@
 //! crates.
 
 pub mod access;
-pub mod acme;
 pub mod alert;
-pub mod amount;
-pub mod assignment;
-pub mod backoff;
 pub mod batches;
-pub mod cidr;
 pub mod cluster;
 pub mod config;
-pub mod constraint;
-pub mod credential;
 pub mod endpoint;
 pub mod error;
 pub mod event;
-pub mod htpasswd;
 pub mod id;
 pub mod image;
 pub mod instance;
-pub mod load;
 pub mod metric;
 pub mod monitoring;
 pub mod network;
@@ -37,11 +28,9 @@ pub mod pool;
 pub mod random;
 pub mod resources;
 mod revision;
-pub mod rollout;
 pub mod routed;
 pub mod service;
 pub mod time;
-pub mod usage;
 
 pub use error::{FieldViolation, Violations};
 pub use id::{

@@ -6,8 +6,10 @@
 
 pub mod catalogue;
 pub mod exposition;
+pub mod load;
 pub mod process;
 mod selector;
+pub mod usage;
 
 use std::{fmt, sync::Arc};
 

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the host bits of the base address are zero, so equal ranges are equal values.
 
+pub mod acme;
+pub mod cidr;
+
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};

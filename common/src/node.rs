@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     NodeId, Resources, Revision, Timestamp,
-    constraint::{Constraint, ConstraintSubject, MANAGER, ROLE_LABEL},
-    placement::{EXCLUSIVE_LABEL, GenericResource},
+    placement::{
+        EXCLUSIVE_LABEL, GenericResource,
+        constraint::{Constraint, ConstraintSubject, MANAGER, ROLE_LABEL},
+    },
     routed::NodeNetwork,
     service::ServiceSpec,
 };

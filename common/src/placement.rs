@@ -6,13 +6,15 @@
 //! See `master/planner/src/scheduler` for how a node is chosen.
 
 mod check;
+pub mod constraint;
 mod device;
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{constraint::Constraint, omit_defaults::is_left_out};
+use self::constraint::Constraint;
+use crate::omit_defaults::is_left_out;
 
 pub use self::device::{DeviceShare, GenericRequest, GenericResource, WHOLE_MILLIS};
 
@@ -161,7 +163,7 @@ impl FromStr for TopologyKey {
         let trimmed = text.trim();
         match trimmed.to_ascii_lowercase().as_str() {
             "node" | "node.id" | "node.name" | "node.hostname" => Ok(Self::Node),
-            "node.pool" => Ok(Self::Label(crate::constraint::POOL_LABEL.to_owned())),
+            "node.pool" => Ok(Self::Label(constraint::POOL_LABEL.to_owned())),
             _ => match trimmed.split_at_checked(LABELS.len()) {
                 // Letter case matters in the names of labels.
                 Some((prefix, label)) if prefix.eq_ignore_ascii_case(LABELS) && !label.is_empty() => {
@@ -181,7 +183,7 @@ impl fmt::Display for TopologyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node => f.write_str("node"),
-            Self::Label(label) if label == crate::constraint::POOL_LABEL => f.write_str("node.pool"),
+            Self::Label(label) if label == constraint::POOL_LABEL => f.write_str("node.pool"),
             Self::Label(label) => write!(f, "node.labels.{label}"),
         }
     }

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     NodeId, PoolId, Resources, Revision, Timestamp,
-    backoff::Backoff,
-    credential::{CredentialField, HasCredentials},
+    access::credential::{CredentialField, HasCredentials},
     node::Platform,
     placement::GenericResource,
+    time::backoff::Backoff,
 };
 
 /// The label that holds the provider's name for a node.

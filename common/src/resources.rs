@@ -1,5 +1,7 @@
 //! Amounts of CPU and memory.
 
+pub mod amount;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

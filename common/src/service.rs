@@ -3,7 +3,7 @@
 //! Invariant: a `ServiceSpec` accepted by the API has passed [`ServiceSpec::violations`]. An unchanged spec does not
 //! create a new generation.
 //!
-//! See `instance` for the observed state, and `cli/compose` for the Compose syntax.
+//! See `instance` for the observed state, and `master/compose` for the Compose syntax.
 
 mod autoscale;
 mod backup;
@@ -18,6 +18,7 @@ mod logging;
 mod mount;
 mod networking;
 mod probe;
+pub mod rollout;
 mod route;
 mod schedule;
 mod update;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing here reads a clock. The current time is always an argument.
 
+pub mod backoff;
+
 use std::{
     fmt,
     ops::{Add, Sub},

@@ -4,7 +4,7 @@
 //! Invariant: at most one stream is accepted per request, and only within [`OPENED_WITHIN`]. A stream without a pending
 //! request is rejected.
 //!
-//! See `grpc/logs.rs`, `grpc/exec.rs` and `volumes` for the content of the streams.
+//! See `grpc/instance/logs.rs`, `grpc/instance/exec.rs` and `volumes` for the content of the streams.
 
 pub mod exec;
 pub mod logs;

@@ -8,57 +8,40 @@
 mod access;
 pub mod agent;
 mod alert;
-mod audit_details;
 mod autoscale;
 mod backup;
 mod balance;
 mod certificate;
 pub mod cluster;
-mod cluster_key;
 pub mod config;
 mod console;
-pub mod decode;
-mod etag;
 pub mod event;
-mod exec;
-mod explain;
-pub mod field_mask;
-pub mod forward_to_leader;
 mod image;
 pub mod instance;
-mod join;
-mod logs;
 mod metrics;
 pub mod network;
 mod node;
-mod owner;
-pub mod page;
-mod plan;
 pub mod pool;
-pub mod read;
-mod recovery;
-mod reserved;
-mod scaling;
-mod secret;
+pub mod request;
+pub mod response;
 pub mod service;
-mod service_watch;
-mod update;
 pub mod usage;
-pub mod view;
 mod volume;
-pub mod watch;
-pub mod write;
 
 use skein_master_consensus::{shared::ErasedArc, store::Store};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
-use crate::security::Security;
-use crate::{backup::BackupManager, blocking, credentials::CredentialReader, leadership::LeaderHandle};
-use exec::ExecCalls;
-use forward_to_leader::Forwarder;
-use logs::LogCalls;
-use watch::WatchSpawner;
+use crate::{
+    backup::BackupManager,
+    blocking,
+    leadership::LeaderHandle,
+    security::{Security, credentials::CredentialReader},
+};
+use instance::exec::ExecCalls;
+use instance::logs::LogCalls;
+use request::forward_to_leader::Forwarder;
+use response::watch::WatchSpawner;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 

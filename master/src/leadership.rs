@@ -24,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     agent_streams::{exec::ExecStreams, logs::LogStreams},
     backup::BackupManager,
-    cluster_metrics::{ClusterMetrics, recorder},
     controllers::{
         alerts::{self, LeaderAlerts},
         autoscaler::{self, LeaderAutoscaling},
@@ -37,11 +36,13 @@ use crate::{
         sources, state_comparison, upgrade,
     },
     images::LeaderImages,
-    measurements::Measurements,
+    measurements::{
+        Measurements,
+        cluster_metrics::{ClusterMetrics, recorder},
+    },
     notify::Notifier,
-    pool_join_tokens::PoolJoinTokens,
     provider::ProviderContext,
-    security::Security,
+    security::{Security, pool_join_tokens::PoolJoinTokens},
     sessions::{
         DispatchState, ReportSinks, SessionContext, admission::SessionAdmission, dispatcher::Dispatcher,
     },

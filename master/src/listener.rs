@@ -5,6 +5,9 @@
 //!
 //! See `server/access_check.rs` for authorization.
 
+pub mod anonymous;
+pub mod coalescing_stream;
+
 use std::{
     collections::HashMap,
     convert::Infallible,
@@ -30,10 +33,8 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    anonymous::{AnonymousBudget, ConnectionAccount, SLICE_BYTES},
-    security::{HeldKey, Security},
-};
+use self::anonymous::{AnonymousBudget, ConnectionAccount, SLICE_BYTES};
+use crate::security::{HeldKey, Security};
 
 /// The first byte of a TLS connection. The HTTP/2 preface starts with `P`.
 const TLS_HANDSHAKE: u8 = 22;

@@ -3,16 +3,19 @@
 //! Invariant: a node without a session has neither usage nor load, which means "unknown", never "zero". Its history
 //! remains.
 
+pub mod cluster_metrics;
 mod history;
+pub mod load;
+pub mod node_conditions;
+pub mod usage;
 
 use std::sync::Arc;
 
 use skein_common::NodeId;
 
 pub use self::history::{LONGEST_RANGE, MetricHistory};
-use crate::{
-    certificates::ServedCertificates, load::LoadStore, node_conditions::NodeConditions, usage::UsageStore,
-};
+use self::{load::LoadStore, node_conditions::NodeConditions, usage::UsageStore};
+use crate::certificates::ServedCertificates;
 
 /// The leader's measurements. All clones share the same data.
 #[derive(Debug, Clone, Default)]

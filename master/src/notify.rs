@@ -14,15 +14,15 @@ use std::{error::Error, path::PathBuf};
 use futures_util::future::BoxFuture;
 use skein_common::{
     Timestamp,
+    access::credential::redact_url,
     alert::{AlertReceiverSpec, ReceiverKind},
-    credential::redact_url,
 };
 use skein_master_metrics::alerting::DueNotification;
 use tokio::time::timeout;
 
 use crate::{
-    credentials::{CredentialError, CredentialReader},
     http_client::{self, HttpCall, HttpError, HttpLimits},
+    security::credentials::{CredentialError, CredentialReader},
 };
 
 /// Maximum size of a receiver's response body, which is ignored.

@@ -16,7 +16,7 @@ use skein_common::pool::{PoolSpec, ProviderSpec};
 use skein_master_planner::node_pools::{NodeFailures, ProviderCall, ProviderListing};
 
 use self::{exec::ExecutableProvider, externalgrpc::ExternalGrpc, r#static::StaticPoolProvider};
-use crate::{
+use crate::security::{
     credentials::{CredentialError, CredentialReader},
     pool_join_tokens::PoolJoinTokens,
 };

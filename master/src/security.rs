@@ -6,8 +6,10 @@
 //!
 //! See `listener.rs` for accepting connections and `server/access_check.rs` for authorizing calls.
 
+pub mod credentials;
 mod key_files;
 mod key_ring;
+pub mod pool_join_tokens;
 
 use std::{
     collections::BTreeMap,

@@ -55,17 +55,18 @@ use self::{
     ports::{ServerContext, drain},
     routes::Routes,
 };
-
 use crate::{
     backup::{BackupManager, BackupPlan},
     certificates::present_console_certificate,
-    cluster_metrics,
     controllers::autoscaler::DEFAULT_PERIOD,
-    credentials::{self, CredentialReader},
-    grpc::{Api, ApiParts, watch::WatchSpawner},
+    grpc::{Api, ApiParts, response::watch::WatchSpawner},
     leadership::{self, LeaderHandle, LeadershipSupervisor},
+    measurements::cluster_metrics,
     notify::{Notifier, leaderless},
-    security::{KeyFiles, KeyRing, Security},
+    security::{
+        KeyFiles, KeyRing, Security,
+        credentials::{self, CredentialReader},
+    },
 };
 
 /// Timeout for the transfer of leadership when stopping.

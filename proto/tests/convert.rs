@@ -6,14 +6,14 @@ use proptest::prelude::*;
 use skein_common::config::{ConfigMount, ConfigRef};
 use skein_common::{
     Resources, Timestamp, Violations,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     endpoint::{BalancedPort, Endpoint, EndpointPlace, EndpointsUpdate, ServiceEndpoints},
     id::{InstanceId, NodeId, ServiceId},
     instance::{
         AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, PortBinding,
         ReadinessCounter, ReportedRestarts, ReportedStatus,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     },
-    load::{
+    metric::load::{
         EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad,
         RequestCounts, ResultCounts,
     },

@@ -5,6 +5,12 @@
 //! it is sent to and however often.
 //! See `watch` for watches. Compose files are deployed with `skein`, through `process`.
 
+pub mod reflection;
+pub mod spec;
+pub mod status;
+pub mod watch;
+pub mod writer;
+
 use std::{
     sync::atomic::{AtomicU64, AtomicUsize, Ordering},
     time::{Duration, Instant},

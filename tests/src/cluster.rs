@@ -17,10 +17,12 @@ use tonic::Code;
 
 use self::machine::{AgentMachine, MasterMachine};
 use crate::{
-    client::RetryingClient,
-    status::{self, show_nodes},
+    client::{
+        RetryingClient,
+        status::{self, show_nodes},
+        watch::Watcher,
+    },
     wait,
-    watch::Watcher,
 };
 
 /// Heartbeat timeout after which a node is marked as down. Short for fast tests, but long enough for two busy cores.

@@ -3,6 +3,10 @@
 //!
 //! The client and the `skein` command run outside of the machines, like those of a user.
 
+pub mod cloud;
+pub mod continuity;
+pub mod kill_latency;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -15,13 +19,14 @@ use futures_util::future::try_join_all;
 use skein_proto::v1::{Instance, Liveness};
 
 use crate::{
-    client::RetryingClient,
-    docker::InspectedContainer,
+    client::{
+        RetryingClient,
+        status::{self, show_nodes},
+    },
     http,
-    machines::{Machine, MachineSet, SHARED, SystemdUnit, join_token},
-    process,
-    status::{self, show_nodes},
-    wait, warnings,
+    machines::{Machine, MachineSet, SHARED, SystemdUnit, docker::InspectedContainer, join_token},
+    process::{self, warnings},
+    wait,
 };
 
 const FORM_LIMIT: Duration = Duration::from_secs(40);

@@ -7,10 +7,13 @@
 //! process, mount, cgroup, namespace or file remains. `machines/machine.sh` has the privileged steps.
 
 mod cluster;
+pub mod docker;
 mod machine;
+pub mod manual;
 mod namespace;
 mod switch;
 mod unit;
+pub mod wall_clock;
 
 use std::{
     panic,

@@ -3,6 +3,9 @@
 //! Invariant: signals are sent only to a child that this value started and has not reaped yet, so the pid cannot belong
 //! to another process. Dropping the value kills the process.
 
+pub mod log;
+pub mod warnings;
+
 use std::{
     fs::{self, File, OpenOptions},
     path::{Path, PathBuf},
@@ -12,7 +15,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::{log, wait};
+use crate::wait;
 
 /// How long a process may take to exit after it was asked to.
 const END_TIMEOUT: Duration = Duration::from_secs(20);

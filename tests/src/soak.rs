@@ -32,8 +32,10 @@ use self::{
     workload::{ROUTE_PORT, Shop},
 };
 use crate::{
-    cloud::{self, TestCloud},
-    deployment::{Deployment, DeploymentSetup},
+    deployment::{
+        Deployment, DeploymentSetup,
+        cloud::{self, TestCloud},
+    },
     traffic::{Traffic, TrafficShape},
 };
 

@@ -16,15 +16,12 @@ use anyhow::{Context as _, Result};
 use skein_proto::v1::{self, PortSpec, service_service_client::ServiceServiceClient};
 
 use crate::{
-    client::reason,
+    client::{reason, spec::service, writer::BackgroundWriter},
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
-    docker::InspectedContainer,
     http,
-    machines::{BINARIES, SystemdUnit},
-    spec::service,
+    machines::{BINARIES, SystemdUnit, docker::InspectedContainer},
     traffic::{Traffic, TrafficCounts, TrafficShape},
     wait,
-    writer::BackgroundWriter,
 };
 
 const LIMIT: Duration = Duration::from_secs(90);

@@ -5,11 +5,17 @@
 //!
 //! See `port_listeners`, `http`, `tcp` and `udp` for the data path, and `agent/core` for endpoint selection.
 
+pub(crate) mod certificates;
 mod down_nodes;
 mod endpoint_feed;
+mod health_checks;
 mod host_names;
+pub(crate) mod load_meter;
 mod port_warnings;
+pub(crate) mod saved_endpoints;
 mod service_firewall;
+pub(crate) mod service_names;
+mod shared_port_table;
 mod udp_ports;
 mod virtual_addresses;
 
@@ -40,25 +46,28 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{
+    certificates::{CertificateCache, FetchCertificate},
     endpoint_feed::{EndpointFeed, EndpointSnapshot},
+    load_meter::{LoadMeter, PortKey},
+    saved_endpoints::{EndpointsToSave, SavedEndpoints},
+    service_names::ServiceNames,
+    shared_port_table::SharedPortTable,
     virtual_addresses::VirtualAddresses,
 };
 pub use self::{host_names::HostNames, port_warnings::PortWarnings};
 use super::{
     access_log::AccessLog,
-    certificates::{CertificateCache, FetchCertificate},
-    client_filter::ClientFilter,
-    firewall_table::FirewallTable,
-    health_checks,
-    load_meter::{LoadMeter, PortKey},
-    lost_nodes::LostAddresses,
     port_listeners::{ListenerThreads, OpenPort},
-    saved_endpoints::{EndpointsToSave, SavedEndpoints},
-    service_names::ServiceNames,
     service_port::{PortSignals, ServicePort},
     shared_port::PortOwner,
-    shared_port_table::SharedPortTable,
-    socket_store::{ListeningPart, SocketStore},
+};
+use crate::{
+    host::{
+        firewall_table::FirewallTable,
+        socket_store::{ListeningPart, SocketStore},
+    },
+    service_port::client_filter::ClientFilter,
+    transport::lost_nodes::LostAddresses,
 };
 
 /// Delay before retrying a port that is in use or a host name that did not resolve.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::{sync::OwnedSemaphorePermit, time};
 use tokio_util::sync::CancellationToken;
 
-use super::{file_descriptors::DescriptorPermit, shared_port::AdmittedClient};
+use super::shared_port::AdmittedClient;
+use crate::host::file_descriptors::DescriptorPermit;
 
 /// After a port is closed, a connection that is inactive for this long is assumed to have no request in transit.
 pub(crate) const LAST_CALL: Duration = Duration::from_millis(200);

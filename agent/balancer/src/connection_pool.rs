@@ -37,13 +37,11 @@ use tokio::{
 };
 
 pub(crate) use self::http1_connection::Http1Connection;
-use super::{
+use super::{forward_error::ConnectError, http1::MAX_HEAD_BYTES, request_body::RequestBody};
+use crate::transport::{
     coalescing_stream::CoalescingStream,
     dial::{dial, dial_shared},
-    forward_error::ConnectError,
-    http1::MAX_HEAD_BYTES,
     local_executor::LocalExecutor,
-    request_body::RequestBody,
 };
 
 /// Maximum number of idle connections per instance and thread.

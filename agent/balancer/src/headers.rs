@@ -12,7 +12,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
     http::uri::{Authority, PathAndQuery, Scheme},
 };
-use skein_common::{cidr::Cidr, service::UpstreamProtocol};
+use skein_common::{network::cidr::Cidr, service::UpstreamProtocol};
 
 /// Headers that proxies use to describe the original request. They are removed unless the client is a trusted proxy.
 /// Vendor-specific headers such as `CF-Connecting-IP` are kept: an application that reads one has decided to trust it.

@@ -15,6 +15,8 @@
 
 mod attempts;
 mod client_connection;
+mod coarse_timer;
+mod error_response;
 mod ruled_request;
 mod tunnel;
 
@@ -44,7 +46,6 @@ use self::{client_connection::HttpClientConnection, ruled_request::RuledRequest}
 use super::{
     access_log::{self, AccessLogRecord},
     connection_pool::InstanceBody,
-    error_response,
     forward_error::ForwardError,
     headers::{self, BadTarget},
     request_body::{ClientBody, RequestBody, UploadLimits},

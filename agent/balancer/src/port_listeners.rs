@@ -6,6 +6,8 @@
 //!
 //! See `balancer` for which ports are open, and `socket_store` for how they stay open while the agent restarts.
 
+mod passthrough;
+
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, UdpSocket},
@@ -29,19 +31,25 @@ use tokio_util::{
     task::TaskTracker,
 };
 
+use self::passthrough::TlsDestination;
 use super::{
-    client_stream::ClientStream,
     connection_permit::ConnectionPermit,
     connection_pool::ConnectionPool,
-    file_descriptors::{DescriptorPermit, FileDescriptors, OF_A_CLIENT},
     http,
-    lost_nodes::{self, LostAddresses},
-    passthrough::{self, TlsDestination},
-    proxy_header,
     service_port::ServicePort,
     shared_port::{PortOwner, SharedPortTls},
-    socket_store::{ListeningPart, SocketKey, SocketStore},
-    tcp, tls, udp, udp_socket,
+    tcp, tls, udp,
+};
+use crate::{
+    host::{
+        file_descriptors::{DescriptorPermit, FileDescriptors, OF_A_CLIENT},
+        socket_store::{ListeningPart, SocketKey, SocketStore},
+    },
+    transport::{
+        client_stream::ClientStream,
+        lost_nodes::{self, LostAddresses},
+        proxy_header, udp_socket,
+    },
 };
 
 /// Length of the accept queue per thread; the default maximum of Linux. All new connections are queued while the agent

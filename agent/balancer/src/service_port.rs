@@ -4,6 +4,9 @@
 //! started with. At most `limits.pending` requests wait, each for at most the connect timeout, or at most `hold` if
 //! there are no endpoints at all.
 
+mod client_affinity;
+pub(crate) mod client_filter;
+
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -24,18 +27,15 @@ use skein_agent_core::balance::{
 };
 use skein_common::{
     InstanceId,
-    load::{EjectionStatus, FrontLoad, InstanceLoad, RequestCounts},
+    metric::load::{EjectionStatus, FrontLoad, InstanceLoad, RequestCounts},
     random::SplitMix64,
     service::{ActiveCheck, BalancePolicy},
 };
 use tokio::{sync::Notify, time};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    access_log::{AccessLog, AccessLogRecord},
-    client_affinity::ClientAffinity,
-    client_filter::ClientFilter,
-};
+use self::{client_affinity::ClientAffinity, client_filter::ClientFilter};
+use super::access_log::{AccessLog, AccessLogRecord};
 
 thread_local! {
     /// One for each thread.

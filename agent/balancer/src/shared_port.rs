@@ -3,6 +3,8 @@
 //! Invariant: the routes and certificates form one value that is replaced atomically. A connection keeps the
 //! certificate it started with, and a request keeps its route.
 
+pub(crate) mod challenges;
+
 use std::{
     net::IpAddr,
     sync::{
@@ -15,11 +17,11 @@ use std::{
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use skein_agent_core::routes::{RouteTable, matcher::RouteMatcher};
-use skein_common::{cidr::Cidr, service::BalancePolicy};
+use skein_common::{network::cidr::Cidr, service::BalancePolicy};
 use tokio::sync::Notify;
 
+use self::challenges::Challenges;
 use super::{
-    challenges::Challenges,
     rules::ActiveRules,
     service_port::{ConnectedClient, ServicePort},
 };

@@ -35,11 +35,13 @@ use tokio::{
 use super::{
     access_log::AccessLogRecord,
     connection_permit::{ConnectionPermit, LAST_CALL},
+    service_port::{EndpointHint, LeasedEndpoint, ServicePort},
+};
+use crate::transport::{
     dial::dial,
     idle_connections::{ConnectionActivity, until_timeout},
     lost_nodes::NodeWatch,
     proxy_header,
-    service_port::{EndpointHint, LeasedEndpoint, ServicePort},
 };
 
 const BUFFER_BYTES: usize = 32 << 10;

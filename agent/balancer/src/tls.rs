@@ -15,7 +15,8 @@ use skein_agent_core::routes::RouteTable;
 use tokio::{net::TcpStream, time};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
-use super::{coalescing_stream::CoalescingStream, shared_port::SharedPort};
+use super::shared_port::SharedPort;
+use crate::transport::coalescing_stream::CoalescingStream;
 
 /// A client that has not completed the handshake by then is disconnected.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 10 });

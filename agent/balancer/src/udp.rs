@@ -29,9 +29,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     access_log::AccessLogRecord,
-    file_descriptors::{DescriptorPermit, FileDescriptors},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
-    udp_socket::{self, DatagramAddresses},
+};
+use crate::{
+    host::file_descriptors::{DescriptorPermit, FileDescriptors},
+    transport::udp_socket::{self, DatagramAddresses},
 };
 
 /// Maximum number of sessions per port and thread. Each session needs a socket.

@@ -2,11 +2,14 @@
 //!
 //! Invariant: names and ids make every action idempotent, so it can be retried after a crash.
 //!
-//! See `agent/src/executor` for how actions are executed, and for their timeouts.
+//! See `agent/src/worker/executor` for how actions are executed, and for their timeouts.
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{InstanceId, assignment::Assignment, instance::PortBinding};
+use skein_common::{
+    InstanceId,
+    instance::{PortBinding, assignment::Assignment},
+};
 
 use crate::{
     container::RuntimeError,

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate},
+    instance::assignment::{Assignment, AssignmentContent, AssignmentUpdate},
 };
 
 /// The set of assignments, and how current it is.

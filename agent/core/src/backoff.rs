@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_common::{InstanceId, Timestamp, backoff::Backoff, random::SplitMix64, service::RestartPolicy};
+use skein_common::{
+    InstanceId, Timestamp, random::SplitMix64, service::RestartPolicy, time::backoff::Backoff,
+};
 
 /// The delay before the second restart, which doubles from then on (Kubernetes starts at 10 s, with the first restart).
 const RESTART_FIRST: Duration = Duration::from_secs(1);

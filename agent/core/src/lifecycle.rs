@@ -11,9 +11,8 @@ use std::sync::Arc;
 
 use skein_common::{
     Timestamp,
-    assignment::Assignment,
     image::is_pushed,
-    instance::{DesiredState, InstancePhase, PortBinding},
+    instance::{DesiredState, InstancePhase, PortBinding, assignment::Assignment},
     service::{Probes, PullPolicy, RestartCondition},
 };
 

@@ -4,13 +4,13 @@
 //! current run is ignored. Probes start after the container's process does, so the time spent pulling the image never
 //! counts.
 //!
-//! See `agent/src/prober` for the checks themselves, and `lifecycle` for the consequences of a verdict.
+//! See `agent/src/worker/prober` for the checks themselves, and `lifecycle` for the consequences of a verdict.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use skein_common::{
     InstanceId, Timestamp,
-    assignment::Assignment,
+    instance::assignment::Assignment,
     service::{Probe, ProbeKind, ProbeTest, Probes, Protocol},
 };
 

@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
-    assignment::AssignmentUpdate,
-    instance::{InstancePhase, ReportedStatus},
+    instance::{InstancePhase, ReportedStatus, assignment::AssignmentUpdate},
 };
 
 use crate::{

@@ -10,9 +10,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, Timestamp,
-    assignment::ReportedFacts,
     instance::{
         self, AttemptProgress, InstancePhase, ObservedState, ObservedVolume, PortBinding, ReadinessCounter,
+        assignment::ReportedFacts,
     },
     service::{DEFAULT_STOP_GRACE, RestartCondition, RestartPolicy},
 };

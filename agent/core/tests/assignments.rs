@@ -3,8 +3,10 @@
 use crate::model::{assignment, instance};
 use skein_agent_core::{Assignments, UpdateOutcome};
 use skein_common::{
-    assignment::{AssignmentContent, AssignmentUpdate},
-    instance::DesiredState,
+    instance::{
+        DesiredState,
+        assignment::{AssignmentContent, AssignmentUpdate},
+    },
     service::RestartPolicy,
 };
 

@@ -14,10 +14,10 @@ use skein_agent_core::{
 };
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     instance::{
         AttemptProgress, DesiredState, InstancePhase, ObservedState, PortBinding, ReadinessCounter,
         ReportedStatus,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     },
     service::{ContainerSpec, Generation, ProbeKind, Protocol, ResourceRequirements, RestartPolicy},
 };

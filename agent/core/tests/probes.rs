@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use crate::model::{TestNode, assignment};
 use skein_common::{
-    assignment::{Assignment, ReportedFacts},
-    instance::{DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts},
+    instance::{
+        DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts,
+        assignment::{Assignment, ReportedFacts},
+    },
     service::{Probe, ProbeKind, ProbeTest, Probes, Protocol, RestartPolicy},
 };
 

@@ -6,8 +6,10 @@ use crate::model::{EngineFault, IMAGE, TestNode, assignment, exited, instance};
 use proptest::prelude::*;
 use skein_agent_core::{Assignments, ContainerHealth, ContainerStatus, RuntimeError, UpdateOutcome};
 use skein_common::{
-    assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{DesiredState, InstancePhase, ReportedStatus},
+    instance::{
+        DesiredState, InstancePhase, ReportedStatus,
+        assignment::{AssignmentContent, AssignmentUpdate},
+    },
     service::{RestartCondition, RestartPolicy},
 };
 

@@ -5,8 +5,10 @@ use std::time::Duration;
 use crate::model::{EngineFault, TestNode, assignment, interrupted};
 use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeError};
 use skein_common::{
-    assignment::{Assignment, ReportedFacts},
-    instance::{DesiredState, InstancePhase},
+    instance::{
+        DesiredState, InstancePhase,
+        assignment::{Assignment, ReportedFacts},
+    },
     service::{PullPolicy, RestartCondition, RestartPolicy},
 };
 

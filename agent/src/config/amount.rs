@@ -20,7 +20,7 @@ impl FromStr for MemoryAmount {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        skein_common::amount::parse_bytes(text.trim()).map(Self)
+        skein_common::resources::amount::parse_bytes(text.trim()).map(Self)
     }
 }
 

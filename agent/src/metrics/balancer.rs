@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use skein_agent_balancer::{MeasuredDescriptors, MeasuredInstance, MeasuredPort};
-use skein_common::{
+use skein_common::metric::{
+    exposition::ExpositionWriter,
     load::{EjectionCause, LatencyHistogram, RequestCounts, bucket_start},
-    metric::exposition::ExpositionWriter,
 };
 
 use super::page::ScrapePage;

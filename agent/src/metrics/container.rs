@@ -1,10 +1,10 @@
 //! Container metrics, with cAdvisor's metric names and labels that use Skein's terms.
 
-use skein_common::{Resources, assignment::Assignment, metric::MetricLabels};
+use skein_common::{Resources, instance::assignment::Assignment, metric::MetricLabels};
 
 use super::page::ScrapePage;
 use crate::{
-    kernel_stats::Stall,
+    host::kernel_stats::Stall,
     runtime::{CPU_PERIOD_MICROS, ContainerIdentity, ContainerSample, container_name},
     usage::RunningContainer,
 };

@@ -6,7 +6,7 @@ use skein_common::metric::MetricLabels;
 
 use super::page::ScrapePage;
 use crate::{
-    kernel_stats::{Stall, network::Traffic},
+    host::kernel_stats::{Stall, network::Traffic},
     usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY},
 };
 

@@ -5,16 +5,21 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 use skein_agent_balancer::{MeasuredInstance, MeasuredPort};
 use skein_common::{
     InstanceId, Resources, ServiceId,
-    assignment::{Assignment, ReportedFacts},
-    instance::DesiredState,
-    load::{EjectionCause, EjectionStatus, FrontLoad, LatencyHistogram, RequestCounts, ResultCounts},
-    metric::{MetricType, catalogue::AGENTS},
+    instance::{
+        DesiredState,
+        assignment::{Assignment, ReportedFacts},
+    },
+    metric::{
+        MetricType,
+        catalogue::AGENTS,
+        load::{EjectionCause, EjectionStatus, FrontLoad, LatencyHistogram, RequestCounts, ResultCounts},
+    },
     service::{ContainerSpec, Generation, Protocol, ResourceRequirements, RestartPolicy},
 };
 
 use super::*;
 use crate::{
-    kernel_stats::{
+    host::kernel_stats::{
         Stall, Stalls,
         network::{DirectionCounters, Interface, Traffic},
     },

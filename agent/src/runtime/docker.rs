@@ -8,13 +8,10 @@
 mod anonymous_volumes;
 mod bind_addresses;
 mod body;
-mod bridge;
 mod call_error;
 mod cgroup;
 mod connection;
 mod container_stream;
-mod copy_limits;
-mod devices;
 mod events;
 mod exec;
 mod exit_cause;
@@ -22,15 +19,12 @@ mod exposed;
 mod image;
 mod labels;
 mod log_config;
-mod login;
 mod logs;
 mod network;
 mod pause;
 mod probe_exec;
 mod profile;
-mod pull;
 mod requirements;
-mod resolv_conf;
 mod stats;
 mod view;
 mod volume_watch;
@@ -68,20 +62,21 @@ use tokio::{
     time::{self, Instant},
 };
 
-use self::bind_addresses::{BindAddresses, address_of, is_local_address};
-use self::call_error::CallError;
-use self::connection::EngineConnection;
+pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
-pub use self::devices::DevicePaths;
-use self::exit_cause::ExitCauseCache;
-use self::log_config::DefaultLogCache;
-pub use self::login::DockerCredentialStore;
-use self::login::PullCredentials;
-use self::network::RoutedNetwork;
-use self::pause::PausedContainerIds;
-use self::profile::EngineProfileCache;
-use self::pull::LastPullProgress;
-use self::volume_watch::VolumeWatch;
+pub use self::image::login::DockerCredentialStore;
+use self::{
+    bind_addresses::{BindAddresses, address_of, is_local_address},
+    call_error::CallError,
+    connection::EngineConnection,
+    exit_cause::ExitCauseCache,
+    image::{login::PullCredentials, pull::LastPullProgress},
+    log_config::DefaultLogCache,
+    network::RoutedNetwork,
+    pause::PausedContainerIds,
+    profile::EngineProfileCache,
+    volume_watch::VolumeWatch,
+};
 use super::{
     ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
     EngineProfile, ExecCommand, ExecCompletion, ImageOrigin, ImageStore, LogLine, LogQuery, MainProcess,
@@ -245,7 +240,7 @@ impl DockerRuntime {
                 body = body::body(owner, config, &self.devices, has_services.then_some(endpoint.gateway));
                 network::join_routed(&mut body, &endpoint);
                 if let Some(directory) = self.resolver_files.as_ref().filter(|_| has_services) {
-                    let file = resolv_conf::mount(
+                    let file = network::resolv_conf::mount(
                         directory,
                         config,
                         endpoint.gateway,

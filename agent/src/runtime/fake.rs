@@ -32,7 +32,7 @@ use super::{
     MainProcess, MemoryGauges, Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StoredImage,
     StreamTarget, TerminalSize,
 };
-use crate::clock::Clock;
+use crate::host::clock::Clock;
 
 /// How many events a slow subscriber may lag behind before it has to list containers again.
 const EVENTS: usize = 64;

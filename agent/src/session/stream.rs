@@ -12,7 +12,7 @@ use skein_agent_balancer::BalancerHandle;
 use skein_agent_core::{HeldInstances, UpdateOutcome};
 use skein_agent_network::NetworkHandle;
 use skein_common::{
-    ClusterId, NodeId, Timestamp, assignment::AssignmentUpdate, endpoint::EndpointsUpdate,
+    ClusterId, NodeId, Timestamp, endpoint::EndpointsUpdate, instance::assignment::AssignmentUpdate,
     monitoring::SamplingSettings,
 };
 use skein_os::clock::now;
@@ -28,14 +28,14 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
-use super::{applied_endpoints::AppliedReports, sent_reports::SentReports};
+use super::{
+    applied_endpoints::AppliedReports, exec::ExecServer, logs::LogPusher, sent_reports::SentReports,
+};
 use crate::{
     connection::MasterTarget,
     credentials::CredentialsError,
-    exec::ExecServer,
-    image_tasks::ImageTaskServer,
-    logs::LogPusher,
-    node_checks::NodeChecks,
+    images::tasks::ImageTaskServer,
+    network::node_checks::NodeChecks,
     usage::UsageReport,
     volume_tasks::VolumeTaskServer,
     worker::{JoinError, WorkerHandle},

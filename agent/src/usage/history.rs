@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use imbl::Vector;
-use skein_common::usage::{HostUsage, InstanceUsage};
+use skein_common::metric::usage::{HostUsage, InstanceUsage};
 
 /// Leaders record every 15 s.
 const APART: Duration = Duration::from_secs(14);

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_common::{Timestamp, usage::HostUsage};
+use skein_common::{Timestamp, metric::usage::HostUsage};
 
 pub use self::{
     disks::{Disk, DiskCounters},
@@ -21,7 +21,7 @@ pub use self::{
     stat::{CpuTime, ProcStatCounters},
 };
 use super::per_second;
-use crate::kernel_stats::{
+use crate::host::kernel_stats::{
     Stalls, fields,
     network::{self, Interface, Traffic},
 };

@@ -23,7 +23,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::checkpoint;
+use super::checkpoint;
 
 /// The delay between non-urgent writes, because in a small cluster the masters fsync to the same disk.
 const PAUSE: Duration = Duration::from_millis(250);

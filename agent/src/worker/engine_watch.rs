@@ -14,10 +14,11 @@ use futures_util::{
     stream::{BoxStream, FuturesUnordered},
 };
 use skein_agent_core::{ContainerCheck, ContainerList, RuntimeError};
-use skein_common::{InstanceId, backoff::Backoff};
+use skein_common::{InstanceId, time::backoff::Backoff};
 use tokio::time::{self, Instant};
 
-use crate::{executor::Executor, runtime::RuntimeEvent};
+use super::executor::Executor;
+use crate::runtime::RuntimeEvent;
 
 /// A safety net in case events are missed, not the usual way to notice changes.
 const RELIST: Duration = Duration::from_secs(30);

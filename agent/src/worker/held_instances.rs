@@ -17,7 +17,7 @@ use skein_common::{
 };
 use tokio::sync::watch;
 
-use crate::{local_containers::LocalContainers, usage::RunningContainer};
+use crate::{network::local_containers::LocalContainers, usage::RunningContainer};
 
 pub(super) struct InstancePublisher {
     holdings: watch::Sender<HeldInstances>,

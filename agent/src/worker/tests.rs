@@ -4,15 +4,19 @@ use std::{path::Path, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId,
-    assignment::{Assignment, AssignmentContent, ReportedFacts},
-    instance::{DesiredState, InstancePhase, ReportedStatus},
+    instance::{
+        DesiredState, InstancePhase, ReportedStatus,
+        assignment::{Assignment, AssignmentContent, ReportedFacts},
+    },
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };
 use tokio::task::JoinHandle;
 
-use super::*;
-use crate::{
+use super::{
     checkpoint::{self, LoadedCheckpoint},
+    *,
+};
+use crate::{
     connection::LeaderSessionStatus,
     runtime::fake::{FakeRuntime, Faults},
 };

@@ -5,8 +5,7 @@ use std::{path::Path, time::Duration};
 use skein_agent::agent::AgentHandle;
 use skein_common::{
     InstanceId,
-    assignment::Assignment,
-    instance::{DesiredState, InstancePhase, ObservedState, ReportedStatus},
+    instance::{DesiredState, InstancePhase, ObservedState, ReportedStatus, assignment::Assignment},
     service::{ContainerSpec, Probe, ProbeTest, Probes},
 };
 

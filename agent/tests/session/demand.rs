@@ -10,7 +10,7 @@ use skein_agent_balancer::ProxyConfig;
 use skein_common::{
     ServiceId,
     endpoint::{BalancedPort, EndpointsUpdate, ServiceEndpoints},
-    load::LoadReport,
+    metric::load::LoadReport,
     service::{BalancePolicy, Protocol},
 };
 use skein_proto::v1::{session_request, session_response};

@@ -13,8 +13,7 @@ use skein_agent::{
     runtime::{Owner, VolumeRuntime, fake::FakeRuntime},
 };
 use skein_common::{
-    assignment::Assignment,
-    instance::{DesiredState, InstancePhase},
+    instance::{DesiredState, InstancePhase, assignment::Assignment},
     service::{Mount, MountKind, MountOptions},
 };
 use skein_proto::v1::{self, back_up_volumes::Consistency, session_response, volume_task::Task};

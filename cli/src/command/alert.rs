@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use skein_common::alert::AlertConfig;
 use skein_compose::{
     alerts::{self, AlertFile},
-    suggest,
+    diagnostic::suggest,
 };
 use skein_output::{OutputFormat, pretty, text, yaml};
 use skein_proto::{

@@ -8,7 +8,7 @@ mod placement;
 
 use std::path::Path;
 
-use skein_compose::encoding;
+use skein_compose::input::encoding;
 use skein_output::{OutputFormat, pretty, yaml};
 use skein_simulate::TextFile;
 

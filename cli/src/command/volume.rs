@@ -7,7 +7,7 @@ mod restore;
 use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
-use skein_compose::suggest;
+use skein_compose::diagnostic::suggest;
 use skein_output::{text, volume::short_id};
 use skein_proto::v1::{
     CopyVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,

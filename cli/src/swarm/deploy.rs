@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
-use skein_compose::foreign_labels::LabelTranslation;
+use skein_compose::stack::foreign_labels::LabelTranslation;
 
 use super::json::{NonEmptyMap, duration, duration_or_zero, items, number, size, text};
 

@@ -9,7 +9,8 @@ use super::{
     LabelSet, ReceiverKind,
 };
 use crate::{
-    Violations, credential,
+    Violations,
+    access::credential,
     metric::{LabelMatcher, MatchOp},
 };
 

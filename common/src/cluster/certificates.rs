@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Violations,
-    acme::{self, AUTO},
     config::ConfigRef,
+    network::acme::{self, AUTO},
     service::host_error,
 };
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{MAX_POOL_NODES, NodeTemplate, PoolPace, PoolSpec, ProviderSpec};
-use crate::{Violations, constraint::POOL_LABEL};
+use crate::{Violations, placement::constraint::POOL_LABEL};
 
 /// Node names start with the name of their pool.
 const MAX_NAME: usize = 40;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cidr::Cidr;
+use crate::network::cidr::Cidr;
 
 /// Consecutive failures after which an instance is ejected (Envoy's default).
 pub const DEFAULT_EJECTION_FAILURES: u32 = 5;

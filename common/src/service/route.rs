@@ -91,7 +91,7 @@ impl RouteTls {
             found
                 .add(format!("{field}.tls"), "auto cannot be combined with a certificate, key or thumbprint");
         }
-        if let Some(why) = crate::acme::host_error(host) {
+        if let Some(why) = crate::network::acme::host_error(host) {
             found.add(format!("{field}.tls"), why);
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use instant_acme::{ChallengeStatus, ChallengeType, Order, OrderStatus};
-use skein_common::backoff::Backoff;
+use skein_common::time::backoff::Backoff;
 use skein_master_state::certificates::FailureKind;
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_common::{Revision, Timestamp, backoff::Backoff, cluster::AcmeConfig};
+use skein_common::{Revision, Timestamp, cluster::AcmeConfig, time::backoff::Backoff};
 use skein_master_state::{
     ClusterState,
     certificates::{FailureKind, HostChange, HostRecord, OrderFailure},

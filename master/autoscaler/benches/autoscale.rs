@@ -16,9 +16,11 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, ServiceId,
     instance::{Instance, InstancePhase},
-    load::{FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad, RequestCounts},
+    metric::{
+        load::{FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad, RequestCounts},
+        usage::InstanceUsage,
+    },
     service::{AutoscaleMetric, AutoscalePolicy, Protocol, ServiceSpec},
-    usage::InstanceUsage,
 };
 use skein_master_autoscaler::{Autoscaler, Observations};
 use skein_master_planner::testing::{Cluster, Planning, node, replicated, reserving};

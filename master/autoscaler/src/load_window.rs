@@ -4,7 +4,7 @@
 //! Invariant: a sum is complete only if every node with a balancer has reported recently. The load of a node that has
 //! not reported is unknown, not zero. A service that is absent from a report had no load. Each report is counted once.
 //!
-//! See `master/src/usage.rs` for per-node and per-instance measurements.
+//! See `master/src/measurements/usage.rs` for per-node and per-instance measurements.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +14,7 @@ use std::{
 
 use skein_common::{
     NodeId, ServiceId, Timestamp,
-    load::{LatencyHistogram, LoadReport, PortLoad},
+    metric::load::{LatencyHistogram, LoadReport, PortLoad},
     node::{Liveness, Node},
 };
 

@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
-    NodeId, ServiceId, Timestamp, instance::Instance, load::LoadReport, usage::InstanceUsage,
+    NodeId, ServiceId, Timestamp,
+    instance::Instance,
+    metric::{load::LoadReport, usage::InstanceUsage},
 };
 
 /// The measurements since the last pass.

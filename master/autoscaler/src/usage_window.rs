@@ -12,9 +12,9 @@ use std::{
 use skein_common::{
     InstanceId, Timestamp,
     instance::{DesiredState, Instance, InstancePhase},
+    metric::usage::InstanceUsage,
     monitoring::MAX_INTERVAL,
     service::{AutoscaleMetric, ServiceSpec},
-    usage::InstanceUsage,
 };
 use skein_master_state::state::{ClusterState, Service};
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_common::load::LatencyHistogram;
+use skein_common::metric::load::LatencyHistogram;
 use skein_master_metrics::catalogue::DurationSummary;
 use skein_master_state::command::Actor;
 

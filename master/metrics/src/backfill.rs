@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, Timestamp,
-    usage::{HostUsage, InstanceUsage},
+    metric::usage::{HostUsage, InstanceUsage},
 };
 use skein_master_state::ClusterState;
 

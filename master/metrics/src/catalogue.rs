@@ -24,13 +24,13 @@ use std::{
 
 use skein_common::{
     ConfigId, InstanceId, NodeId, ServiceId, Timestamp,
-    load::{LatencyHistogram, LoadSums},
     metric::{
         MetricLabels, MetricType,
         catalogue::{MASTERS, MetricDefinition},
         exposition::ExpositionWriter,
+        load::{LatencyHistogram, LoadSums},
+        usage::{HostUsage, InstanceUsage},
     },
-    usage::{HostUsage, InstanceUsage},
 };
 use skein_master_state::ClusterState;
 

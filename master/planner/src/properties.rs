@@ -9,9 +9,9 @@ use skein_common::{
     cluster::RebalanceGoal,
     instance::{AttemptProgress, DesiredState, InstancePhase, ObservedState, ReportedStatus},
     node::{Availability, Liveness},
-    rollout::{RolloutControl, RolloutPhase},
     service::{
         FailureAction, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
+        rollout::{RolloutControl, RolloutPhase},
     },
 };
 use skein_master_state::{

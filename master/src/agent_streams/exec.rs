@@ -1,4 +1,4 @@
-//! The agent's side of an exec stream. `grpc/exec.rs` connects it to the caller.
+//! The agent's side of an exec stream. `grpc/instance/exec.rs` connects it to the caller.
 
 use skein_proto::v1;
 use tokio::{sync::mpsc, time::timeout};

@@ -1,4 +1,4 @@
-//! The output of one instance, as its agent sends it. `grpc/logs.rs` merges such streams for the caller.
+//! The output of one instance, as its agent sends it. `grpc/instance/logs.rs` merges such streams for the caller.
 
 use skein_proto::v1;
 use tokio::sync::oneshot;

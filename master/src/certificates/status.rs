@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::{Timestamp, acme::AUTO, service::RouteTls};
+use skein_common::{Timestamp, network::acme::AUTO, service::RouteTls};
 use skein_master_acme::schedule;
 use skein_proto::{
     convert::timestamp_to_wire,

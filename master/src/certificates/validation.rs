@@ -5,15 +5,15 @@
 
 use skein_common::{
     Timestamp, Violations,
+    access::htpasswd::{self, InvalidHtpasswd},
     cluster::ClusterConfig,
-    htpasswd::{self, InvalidHtpasswd},
     service::{RouteTls, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{CommandKind, access::AccessCommand};
 use skein_security::site_certificate::{CertificateProblem, SiteCertificate};
 
 use super::CertificateReader;
-use crate::credentials::CredentialError;
+use crate::security::credentials::CredentialError;
 
 const NEEDS_KEY: &str = "automatic certificates require a cluster key, which encrypts their private keys; see docs/operate/enable-tls.md";
 

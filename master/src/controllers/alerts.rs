@@ -19,8 +19,8 @@ use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     Revision, SilenceId, Timestamp,
     alert::{GroupKey, ReceiverKind},
-    backoff::Backoff,
     batches::by_size,
+    time::backoff::Backoff,
 };
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
 use skein_master_metrics::alerting::{

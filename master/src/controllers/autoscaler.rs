@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_common::{NodeId, ServiceId, Timestamp, batches::by_size, load::LoadReport};
+use skein_common::{NodeId, ServiceId, Timestamp, batches::by_size, metric::load::LoadReport};
 use skein_master_autoscaler::{Autoscaler, Observations};
 use skein_master_consensus::store::Store;
 use skein_master_planner::node_pools;
@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{blocking, usage::UsageStore};
+use crate::{blocking, measurements::usage::UsageStore};
 
 /// Default interval between passes.
 pub const DEFAULT_PERIOD: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use hyper::{Request, Response};
-use skein_common::{Revision, Timestamp, acme::CHALLENGE_PATH};
+use skein_common::{Revision, Timestamp, network::acme::CHALLENGE_PATH};
 use skein_master_acme::{
     DnsAction, Environment, Issuer,
     schedule::{self, Task},

@@ -1,5 +1,9 @@
 //! AccessService: users and tokens.
 
+mod join;
+pub(super) mod owner;
+mod secret;
+
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{
@@ -20,9 +24,11 @@ use tonic::{Request, Response, transport::Endpoint};
 
 use super::{
     Api, RpcResult,
-    page::PageRequest,
-    read,
-    write::{self, RequestValidator},
+    request::{
+        read,
+        write::{self, RequestValidator},
+    },
+    response::page::PageRequest,
 };
 use crate::{
     current_call, sessions,

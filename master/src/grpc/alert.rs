@@ -4,12 +4,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     SilenceId, Timestamp, Violations,
-    access::Role,
+    access::{
+        Role,
+        credential::{self, HasCredentials as _, REDACTED},
+    },
     alert::{
         ALERT_NAME, Alert, AlertConfig, AlertPhase, GroupKey, LabelSet, ReceiverKind, SEVERITY, Silence,
         matcher,
     },
-    credential::{self, HasCredentials as _, REDACTED},
     metric::LabelMatcher,
 };
 use skein_master_metrics::alerting::{
@@ -25,10 +27,14 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
+use super::{
+    Api, RpcResult,
+    request::{decode, forward_to_leader::ServedBy, read, write::RequestValidator},
+    response::view,
+};
 use crate::{
-    controllers::alerts::LeaderAlerts, credentials::CredentialReader, current_call, http_client, notify,
-    status::CallError,
+    controllers::alerts::LeaderAlerts, current_call, http_client, notify,
+    security::credentials::CredentialReader, status::CallError,
 };
 
 /// Maximum duration of a silence; every silence must expire.

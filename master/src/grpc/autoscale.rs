@@ -5,6 +5,8 @@
 //! violation. Omitted fields default to a healthy service: samples are fresh, and instances without a description are
 //! ready.
 
+mod scaling;
+
 use std::time::Duration;
 
 use skein_common::{
@@ -26,7 +28,10 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, scaling};
+use super::{
+    Api, RpcResult,
+    request::{decode, forward_to_leader::ServedBy, read},
+};
 use crate::{blocking, status::CallError};
 
 const MAX_INSTANCES: usize = 10_000;

@@ -1,6 +1,8 @@
 //! BackupService: streams the state as a backup file, lists scheduled backups, and returns the keys of individual
 //! files.
 
+mod recovery;
+
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -18,7 +20,10 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Api, RpcResult, forward_to_leader::ServedBy, read};
+use super::{
+    Api, RpcResult,
+    request::{forward_to_leader::ServedBy, read},
+};
 use crate::{
     backup::{BackupTarget, RestoreTest, StoredBackup},
     status::CallError,

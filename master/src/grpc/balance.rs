@@ -7,7 +7,7 @@ use skein_common::{
     InstanceId, NodeId, ServiceId,
     endpoint::{BalancedPort, Endpoint, ServiceEndpoints},
     instance::{DesiredState, Instance},
-    load::{EjectionCause, EjectionStatus, InstanceSum, ServiceLoad},
+    metric::load::{EjectionCause, EjectionStatus, InstanceSum, ServiceLoad},
 };
 use skein_master_state::ClusterState;
 use skein_proto::{
@@ -16,9 +16,12 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, forward_to_leader::ServedBy, read};
+use super::{
+    Api, RpcResult,
+    request::{forward_to_leader::ServedBy, read},
+};
 use crate::{
-    load::{KEEP, LoadStore},
+    measurements::load::{KEEP, LoadStore},
     status::CallError,
 };
 

@@ -9,9 +9,11 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    forward_to_leader::ServedBy,
-    page::PageRequest,
-    write::{RequestValidator, WriteOptions, WriteResult},
+    request::{
+        forward_to_leader::ServedBy,
+        write::{RequestValidator, WriteOptions, WriteResult},
+    },
+    response::page::PageRequest,
 };
 use crate::{blocking, certificates::CertificateReader, current_call, status::CallError};
 

@@ -1,5 +1,7 @@
 //! The ClusterService handlers.
 
+mod cluster_key;
+
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{ServiceId, Timestamp, Violations, cluster::RebalanceGoal};
@@ -14,7 +16,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, transport::Endpoint};
 
 use super::{
-    Api, RpcResult, decode, forward_to_leader::forwarded_request, read, view, write::RequestValidator,
+    Api, RpcResult,
+    request::{decode, forward_to_leader::forwarded_request, read, write::RequestValidator},
+    response::view,
 };
 use crate::{blocking, current_call, status::CallError};
 

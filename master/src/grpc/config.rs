@@ -13,7 +13,11 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, decode, page::PageRequest, read, write::RequestValidator};
+use super::{
+    Api, RpcResult,
+    request::{decode, read, write::RequestValidator},
+    response::page::PageRequest,
+};
 use crate::status::CallError;
 
 #[tonic::async_trait]

@@ -9,9 +9,12 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    page::PageRequest,
-    read, view,
-    watch::{SnapshotObjects, Topic},
+    request::read,
+    response::{
+        page::PageRequest,
+        view,
+        watch::{SnapshotObjects, Topic},
+    },
 };
 use crate::{outbox::OutboxStream, status::CallError};
 

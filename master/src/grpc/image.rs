@@ -7,9 +7,9 @@ use std::{
 
 use skein_common::{
     NodeId, Violations,
-    constraint::Constraint,
     image::{BlobDigest, CHUNK_BYTES, ImageManifest, PUSHED_REGISTRY, is_pushed, name_component, with_tag},
     node::Liveness,
+    placement::constraint::Constraint,
     service::image_reference_error,
 };
 use skein_master_state::{
@@ -29,9 +29,11 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    forward_to_leader::ServedBy,
-    page::PageRequest,
-    write::{RequestValidator, WriteOptions},
+    request::{
+        forward_to_leader::ServedBy,
+        write::{RequestValidator, WriteOptions},
+    },
+    response::page::PageRequest,
 };
 use crate::{
     current_call,

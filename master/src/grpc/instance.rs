@@ -1,5 +1,9 @@
 //! The InstanceService handlers.
 
+pub(super) mod exec;
+mod explain;
+pub(super) mod logs;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{NodeId, ServiceId, instance::Instance};
@@ -10,15 +14,15 @@ use skein_proto::v1::{
 };
 use tonic::{Request, Response, Streaming};
 
+use self::{exec::ExecStream, logs::LogStream};
 use super::{
-    Api, RpcResult, decode,
-    exec::ExecStream,
-    explain,
-    forward_to_leader::ServedBy,
-    logs::LogStream,
-    page::PageRequest,
-    read, view,
-    watch::{SnapshotObjects, Topic, change_type},
+    Api, RpcResult,
+    request::{decode, forward_to_leader::ServedBy, read},
+    response::{
+        page::PageRequest,
+        view,
+        watch::{SnapshotObjects, Topic, change_type},
+    },
 };
 use crate::{outbox::OutboxStream, status::CallError};
 

@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, forward_to_leader::ServedBy};
+use super::{Api, RpcResult, request::forward_to_leader::ServedBy};
 use crate::{
     blocking,
     measurements::{LONGEST_RANGE, MetricHistory},

@@ -18,7 +18,9 @@ use skein_master_state::{
 use skein_proto::v1::{self, network_service_server::NetworkService};
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, owner::cut, page::PageRequest, write::RequestValidator};
+use super::{
+    Api, RpcResult, access::owner::cut, request::write::RequestValidator, response::page::PageRequest,
+};
 use crate::{blocking, status::CallError};
 
 #[tonic::async_trait]

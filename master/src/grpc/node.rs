@@ -14,11 +14,13 @@ use skein_proto::v1::{self, node_service_client::NodeServiceClient, node_service
 use tonic::{Request, Response};
 
 use super::{
-    Api, RpcResult, decode,
-    forward_to_leader::ServedBy,
-    page::PageRequest,
-    read, view,
-    watch::{SnapshotObjects, Topic, change_type},
+    Api, RpcResult,
+    request::{decode, forward_to_leader::ServedBy, read},
+    response::{
+        page::PageRequest,
+        view,
+        watch::{SnapshotObjects, Topic, change_type},
+    },
 };
 use crate::{outbox::OutboxStream, status::CallError};
 

@@ -8,8 +8,7 @@ use std::{
 
 use skein_common::{
     PoolId, Timestamp, Violations,
-    access::Role,
-    credential::HasCredentials as _,
+    access::{Role, credential::HasCredentials as _},
     pool::{ManualSize, Pool, PoolSpec},
 };
 use skein_master_planner::node_pools::{self, ProviderListings};
@@ -20,7 +19,11 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, decode, forward_to_leader::ServedBy, read, view, write::RequestValidator};
+use super::{
+    Api, RpcResult,
+    request::{decode, forward_to_leader::ServedBy, read, write::RequestValidator},
+    response::view,
+};
 use crate::{blocking, controllers::pools::LeaderPools, current_call, status::CallError};
 
 /// How long a manually set size is kept by default.

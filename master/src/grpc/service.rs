@@ -1,5 +1,8 @@
 //! The ServiceService handlers.
 
+mod plan;
+mod service_watch;
+
 use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, service::ServiceSpec};
@@ -14,13 +17,14 @@ use skein_master_state::{
 use skein_proto::v1::{self, service_service_server::ServiceService};
 use tonic::{Request, Response};
 
+use self::service_watch::{ServiceTopic, has_labels};
 use super::{
-    Api, RpcResult, decode,
-    page::PageRequest,
-    read, reserved,
-    service_watch::{ServiceTopic, has_labels},
-    view,
-    write::{MAX_TURNS, WriteOptions, WriteResult},
+    Api, RpcResult,
+    request::{
+        decode, read, reserved,
+        write::{MAX_TURNS, WriteOptions, WriteResult},
+    },
+    response::{page::PageRequest, view},
 };
 use crate::{outbox::OutboxStream, status::CallError};
 

@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     InstanceId,
-    load::{LoadSums, ServiceLoad},
-    usage::InstanceUsage,
+    metric::{
+        load::{LoadSums, ServiceLoad},
+        usage::InstanceUsage,
+    },
 };
 use skein_master_state::{ClusterState, state::Service};
 use skein_proto::{
@@ -14,7 +16,11 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, forward_to_leader::ServedBy, read, view};
+use super::{
+    Api, RpcResult,
+    request::{forward_to_leader::ServedBy, read},
+    response::view,
+};
 use crate::{blocking, measurements::Measurements, status::CallError};
 
 /// The window over which requests are counted: a few heartbeats of every agent.

@@ -28,8 +28,10 @@ use tonic::{Request, Response, Status};
 use self::replica::{authorize_replicas, replica};
 use super::{
     Api, RpcResult,
-    forward_to_leader::{ServedBy, forwarded_stream_error},
-    read,
+    request::{
+        forward_to_leader::{ServedBy, forwarded_stream_error},
+        read,
+    },
 };
 use crate::{current_call, leadership::LeaderServices, status::CallError, volumes::VolumeError};
 

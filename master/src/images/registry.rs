@@ -5,9 +5,9 @@ use std::{pin::pin, time::Duration};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::{
     NodeId,
-    constraint::Constraint,
     image::{BlobDigest, is_pushed, login_secret, registry, with_tag},
     node::Liveness,
+    placement::constraint::Constraint,
     service::{ContainerSpec, PullPolicy},
 };
 use skein_master_planner::orchestrator::PullKey;

@@ -7,7 +7,7 @@ use std::{sync::OnceLock, time::Duration};
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     NodeId, Timestamp,
-    usage::{HostUsage, InstanceUsage},
+    metric::usage::{HostUsage, InstanceUsage},
 };
 use skein_master_consensus::{meter::Meter, store::Store};
 use skein_master_metrics::{

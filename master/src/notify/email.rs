@@ -28,7 +28,7 @@ use skein_common::{
 use skein_master_metrics::alerting::DueNotification;
 
 use super::payload;
-use crate::credentials::{CredentialError, CredentialReader};
+use crate::security::credentials::{CredentialError, CredentialReader};
 
 #[derive(Debug, thiserror::Error)]
 pub enum EmailError {

@@ -6,7 +6,7 @@ use skein_common::cluster::AcmeConfig;
 use skein_master_acme::DnsAction;
 
 use super::{ProviderContext, ProviderError, exec::run_program};
-use crate::credentials::SecretValues;
+use crate::security::credentials::SecretValues;
 
 /// Includes the time that the record takes to reach the zone's name servers.
 const TIMEOUT: Duration = Duration::from_mins(10);

@@ -24,7 +24,7 @@ use skein_os::settings::with_causes;
 use tokio::time::{Instant, sleep};
 
 use super::{MAX_MACHINES, Provider, ProviderContext, ProviderError, check_word, cut};
-use crate::credentials::SecretValues;
+use crate::security::credentials::SecretValues;
 
 /// Maximum size of an executable's output.
 const MAX_OUTPUT: u64 = 1 << 20;

@@ -32,10 +32,12 @@ use super::{
     routes::{Handler, HandlerFuture, refuse},
 };
 use crate::{
-    anonymous::{self, ConnectionAccount},
     current_call::{self, CallContext, CallOrigin},
-    grpc::forward_to_leader,
-    listener::{Peer, PeerKind},
+    grpc::request::forward_to_leader,
+    listener::{
+        Peer, PeerKind,
+        anonymous::{self, ConnectionAccount},
+    },
     security::Security,
     status::{AccessError, CallError},
 };

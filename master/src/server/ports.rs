@@ -30,9 +30,10 @@ use super::{
     status_codes,
 };
 use crate::{
-    anonymous::ConnectionAccount,
-    coalescing_stream::WriteCoalescingStream,
-    listener::{self, AcceptedConnection, Incoming, PortKind},
+    listener::{
+        self, AcceptedConnection, Incoming, PortKind, anonymous::ConnectionAccount,
+        coalescing_stream::WriteCoalescingStream,
+    },
     security::Security,
 };
 

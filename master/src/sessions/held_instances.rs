@@ -14,8 +14,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
     InstanceId, NodeId,
-    assignment::Assignment,
-    instance::{InstanceReport, ReportedStatus},
+    instance::{InstanceReport, ReportedStatus, assignment::Assignment},
 };
 use skein_master_state::recovery::HeldInstance;
 

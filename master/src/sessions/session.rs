@@ -13,13 +13,17 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, SessionId,
-    assignment::{Assignment, AssignmentUpdate},
     endpoint::EndpointsUpdate,
-    instance::{DesiredState, InstanceReport, ReportedStatus},
-    load::LoadReport,
+    instance::{
+        DesiredState, InstanceReport, ReportedStatus,
+        assignment::{Assignment, AssignmentUpdate},
+    },
+    metric::{
+        load::LoadReport,
+        usage::{HostUsage, InstanceUsage},
+    },
     monitoring::SamplingSettings,
     routed::NetworkStatus,
-    usage::{HostUsage, InstanceUsage},
 };
 use skein_master_state::{
     ClusterState, assignment_sync::SentAssignments, command::AgentInstanceReport, endpoints::SentEndpoints,
@@ -42,7 +46,7 @@ use super::{
 use crate::{
     measurements::Measurements,
     outbox::{NotQueued, Outbox},
-    pool_join_tokens::PoolJoinTokens,
+    security::pool_join_tokens::PoolJoinTokens,
     status::{CallError, SessionError, end_of_stream},
 };
 

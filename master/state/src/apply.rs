@@ -18,25 +18,19 @@ mod certificates;
 mod cluster;
 mod command_runs;
 mod config;
-mod devices;
 mod idempotent_requests;
 mod images;
 mod job;
-mod liveness;
 mod lost_instances;
-mod network_mode;
 mod networks;
 mod node;
 mod node_data;
 mod observe;
-mod owners;
 mod plan;
 mod pool;
-pub mod progress;
 mod rebalance;
 mod recovery;
 mod rollout;
-mod routes;
 mod scheduled_jobs;
 mod service;
 mod volume_backups;
@@ -79,7 +73,7 @@ impl ClusterState {
             return AppliedCommand { outcome, changes: Vec::new() };
         }
         // This rejection is not recorded, so that the proposer can retry with the same request id.
-        if let Err(stale) = owners::check_authorization_is_current(self, command) {
+        if let Err(stale) = access::owners::check_authorization_is_current(self, command) {
             return AppliedCommand { outcome: Err(stale), changes: Vec::new() };
         }
         let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
@@ -115,7 +109,9 @@ impl ApplyContext<'_> {
             CommandKind::CreateConfig { id, spec } => config::create(self, *id, spec),
             CommandKind::DeleteConfig { id } => config::delete(self, *id),
             CommandKind::Image(command) => images::apply(self, command),
-            CommandKind::SetOwner { kind, name, stacks } => owners::set(self, *kind, name, stacks.as_ref()),
+            CommandKind::SetOwner { kind, name, stacks } => {
+                access::owners::set(self, *kind, name, stacks.as_ref())
+            }
             CommandKind::Network(command) => networks::apply(self, command),
             CommandKind::RegisterNode { id, description, incarnation, replaces } => {
                 node::register(self, *id, description, *incarnation, *replaces)
@@ -125,7 +121,7 @@ impl ApplyContext<'_> {
             }
             CommandKind::DeleteNode { id, expected, force } => node::delete(self, *id, *expected, *force),
             CommandKind::Observe { reports } => observe::observe(self, reports),
-            CommandKind::JudgeNodes { verdicts } => liveness::judge(self, verdicts),
+            CommandKind::JudgeNodes { verdicts } => node::liveness::judge(self, verdicts),
             CommandKind::Plan(plan) => plan::apply(self, plan),
             CommandKind::ConfigureCluster { expected, config } => cluster::configure(self, *expected, config),
             CommandKind::Rebalance { goal, service } => rebalance::begin(self, *goal, *service),

@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     InstanceId, NodeId,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     batches::by_size,
-    instance::{DesiredState, Instance, InstancePhase, ObservedState, Slot},
+    instance::{
+        DesiredState, Instance, InstancePhase, ObservedState, Slot,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
+    },
     routed::InstanceNetwork,
     service::Mount,
 };

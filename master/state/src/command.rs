@@ -31,8 +31,7 @@ use skein_common::{
     node::{Availability, Liveness, NodeDescription},
     placement::DeviceShare,
     pool::{ManualSize, PoolSpec},
-    rollout::RolloutControl,
-    service::{AutoscaleMetric, Generation, OneOff, ServiceSpec},
+    service::{AutoscaleMetric, Generation, OneOff, ServiceSpec, rollout::RolloutControl},
 };
 
 use crate::command_runs::StepLaunch;

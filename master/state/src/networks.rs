@@ -2,7 +2,7 @@
 //!
 //! Invariant: a network is only a name. It exists while a spec lists it, or while it has a [`CreatedNetwork`] record.
 //!
-//! See `apply/network_mode.rs` for the switch, and `docs/design/network-state.md` for why stale views are safe.
+//! See `apply/cluster/network_mode.rs` for the switch, and `docs/design/network-state.md` for why stale views are safe.
 
 pub(crate) mod addresses;
 mod book;

@@ -12,8 +12,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    assignment::Assignment,
-    instance::{DesiredState, Instance, ObservedState, Slot},
+    instance::{DesiredState, Instance, ObservedState, Slot, assignment::Assignment},
     node::{Liveness, Node},
     placeholder::PlaceholderValues,
     service::{ContainerSpec, Generation, ServiceSpec},

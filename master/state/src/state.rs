@@ -34,8 +34,9 @@ use skein_common::{
     network::Ipv4Network,
     node::Node,
     pool::Pool,
-    rollout::Rollout,
-    service::{AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec},
+    service::{
+        AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec, rollout::Rollout,
+    },
 };
 
 pub use self::autoscale::{

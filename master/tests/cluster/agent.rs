@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 
 use skein_common::{
     InstanceId, NodeId, Timestamp,
-    assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, ReportedStatus},
+    instance::{
+        AttemptProgress, DesiredState, InstancePhase, InstanceReport, ObservedState, ReportedStatus,
+        assignment::{AssignmentContent, AssignmentUpdate},
+    },
 };
 use skein_master_planner::testing;
 use skein_proto::{

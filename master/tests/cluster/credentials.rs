@@ -6,7 +6,7 @@ use skein_common::{
     alert::{AlertConfig, AlertReceiverSpec, EmailTarget, ReceiverKind},
     service::STACK_LABEL,
 };
-use skein_master::{credentials::CredentialReader, security::Security};
+use skein_master::security::{Security, credentials::CredentialReader};
 use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::v1::{
     self, alert_service_client::AlertServiceClient, pool_service_client::PoolServiceClient,

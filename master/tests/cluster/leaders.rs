@@ -5,8 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use skein_common::{
     Timestamp,
     instance::{DesiredState, InstancePhase},
+    metric::usage::HostUsage,
     node::Liveness,
-    usage::HostUsage,
 };
 use skein_master_consensus::store::RaftTiming;
 use skein_master_planner::testing::{replicated, spec};

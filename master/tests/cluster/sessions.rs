@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use skein_common::{
     ClusterId, InstanceId, NodeId, Timestamp,
-    assignment::AssignmentContent,
-    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus},
-    load::{EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
+    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus, assignment::AssignmentContent},
+    metric::{
+        load::{EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
+        usage::HostUsage,
+    },
     service::PortPublishing,
-    usage::HostUsage,
 };
 use skein_master_planner::testing::{publishing, replicated, spec};
 use skein_proto::{

@@ -10,8 +10,9 @@ use std::{
 
 use skein_common::{
     Timestamp,
-    assignment::AssignmentContent,
-    instance::{DesiredState, InstancePhase, InstanceReport, ReportedStatus, Slot},
+    instance::{
+        DesiredState, InstancePhase, InstanceReport, ReportedStatus, Slot, assignment::AssignmentContent,
+    },
     service::{BackupMethod, BackupPolicy, Mount, MountKind, MountOptions, NodeLossRestore, ServiceSpec},
 };
 use skein_master::server::{Master, MasterConfig, MasterHandle};

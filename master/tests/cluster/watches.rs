@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use skein_common::{
-    assignment::AssignmentContent,
-    instance::{DesiredState, InstanceReport, ReportedStatus},
+    instance::{DesiredState, InstanceReport, ReportedStatus, assignment::AssignmentContent},
     service::ServiceSpec,
 };
 use skein_master_planner::testing::{replicated, reserving, spec};

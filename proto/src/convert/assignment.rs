@@ -2,8 +2,10 @@
 
 use skein_common::{
     InstanceId,
-    assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
-    instance::{PortBinding, ReadinessCounter, ReportedRestarts},
+    instance::{
+        PortBinding, ReadinessCounter, ReportedRestarts,
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
+    },
     placement::DeviceShare,
     routed::InstanceNetwork,
     service::{Generation, ResourceRequirements},

@@ -9,7 +9,8 @@ use skein_common::{
 };
 
 use super::{
-    duration_from_wire, duration_to_wire, monitoring::sampling, networking, placement, timestamp_to_wire,
+    duration_from_wire, duration_to_wire, monitoring::sampling, networking, service::placement,
+    timestamp_to_wire,
 };
 use crate::v1;
 

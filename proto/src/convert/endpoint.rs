@@ -7,7 +7,10 @@ use skein_common::{
     endpoint::{BalancedPort, Endpoint, EndpointPlace, EndpointsUpdate, RefusedEndpoints, ServiceEndpoints},
 };
 
-use super::{InvalidMessage, balance::balance_policy, id, port, route::routes, service::FieldReader};
+use super::{
+    InvalidMessage, id, port,
+    service::{FieldReader, balance::balance_policy, route::routes},
+};
 use crate::v1;
 
 impl From<&EndpointsUpdate> for v1::EndpointsUpdate {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_common::load::{
+use skein_common::metric::load::{
     EjectionCause, EjectionStatus, FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad,
     RequestCounts, ResultCounts,
 };

@@ -6,7 +6,7 @@ use skein_common::{
     service::{NetworkAttachment, ServiceNetworking, ServicePath},
 };
 
-use super::{placement, service::FieldReader};
+use super::service::{FieldReader, placement};
 use crate::v1;
 
 pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworking) -> ServiceNetworking {

@@ -1,6 +1,6 @@
 //! Conversions of the state of a rollout. Only masters send it, so there is no incoming conversion.
 
-use skein_common::rollout::{Rollout, RolloutPhase};
+use skein_common::service::rollout::{Rollout, RolloutPhase};
 
 use super::timestamp_to_wire;
 use crate::v1;

@@ -1,5 +1,16 @@
 //! Conversions of service specs. Users write them, so every violation is reported, by field path.
 
+mod autoscale;
+mod backup;
+pub(super) mod balance;
+mod job;
+pub(super) mod placement;
+mod probe;
+pub(super) mod route;
+mod route_rules;
+mod schedule;
+mod update;
+
 use std::time::Duration;
 
 use skein_common::{
@@ -13,10 +24,11 @@ use skein_common::{
     },
 };
 
-use super::{
-    autoscale::autoscale_policy, backup::backup_policy, balance::balance_policy, duration_from_wire,
-    duration_to_wire, job::job_policy, probe::probes, route::routes, schedule, update::update_policy,
+use self::{
+    autoscale::autoscale_policy, backup::backup_policy, balance::balance_policy, job::job_policy,
+    probe::probes, route::routes, update::update_policy,
 };
+use super::{duration_from_wire, duration_to_wire};
 use crate::v1;
 
 /// Collects violations while the remaining values are read.
@@ -72,7 +84,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             container: container(&mut door, wire.container.unwrap_or_default()),
             resources: wire.resources.map(ResourceRequirements::from).unwrap_or_default(),
             restart: restart(&mut door, *restart_policy),
-            placement: super::placement::policy(door.found, wire.placement.unwrap_or_default()),
+            placement: placement::policy(door.found, wire.placement.unwrap_or_default()),
             ports: wire
                 .ports
                 .into_iter()

@@ -1,6 +1,6 @@
 //! Conversions of usage samples. NaN and negative values from a peer are rejected here.
 
-use skein_common::usage::{HostUsage, InstanceUsage, PressureStall};
+use skein_common::metric::usage::{HostUsage, InstanceUsage, PressureStall};
 
 use super::{InvalidMessage, id, required, timestamp_from_wire, timestamp_to_wire};
 use crate::v1;

@@ -7,9 +7,11 @@ use super::{
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
-    continuity::{self, ContinuityStep},
-    deployment::{Deployment, DeploymentSetup},
-    kill_latency,
+    deployment::{
+        Deployment, DeploymentSetup,
+        continuity::{self, ContinuityStep},
+        kill_latency,
+    },
     traffic::TrafficShape,
 };
 

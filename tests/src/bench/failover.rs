@@ -14,9 +14,8 @@ use super::{
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
-    client::RetryingClient,
+    client::{RetryingClient, spec},
     deployment::{Deployment, DeploymentSetup, mount_host_disk},
-    spec,
 };
 
 const MACHINES: usize = 3;

@@ -15,7 +15,7 @@ use super::{
     process_usage,
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
-use crate::{deployment::Deployment, process, spec};
+use crate::{client::spec, deployment::Deployment, process};
 
 /// Time until memory that is needed only at startup has been released.
 const SETTLE: Duration = Duration::from_secs(10);

@@ -17,9 +17,10 @@ use super::{
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
+    client::spec,
     deployment::{Deployment, DeploymentSetup},
     process::TestProcess,
-    spec, wait,
+    wait,
 };
 
 const LIMIT: Duration = Duration::from_secs(300);

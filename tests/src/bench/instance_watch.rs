@@ -13,7 +13,7 @@ use skein_proto::v1::{
 use tokio::time::Instant;
 use tonic::{Streaming, transport::Channel};
 
-use crate::watch;
+use crate::client::watch;
 
 /// Ready instances by service.
 #[derive(Debug, Default)]

@@ -17,9 +17,9 @@ use super::{
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
+    client::spec::{self, SAMPLE_IMAGE},
     deployment::Deployment,
-    docker::MachineDocker,
-    spec::{self, SAMPLE_IMAGE},
+    machines::docker::MachineDocker,
 };
 
 const COUNTS: [usize; 3] = [1, 20, 50];

@@ -21,8 +21,8 @@ use super::{
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
 use crate::{
+    client::spec,
     deployment::{Deployment, DeploymentSetup},
-    spec,
 };
 
 const CLIENTS: [usize; 3] = [1, 16, 256];

@@ -8,9 +8,10 @@ use futures_util::future::try_join_all;
 use rand::{RngExt as _, rngs::StdRng};
 
 use crate::{
+    client::spec,
     deployment::Deployment,
     machines::{Machine, SystemdUnit},
-    spec, wait,
+    wait,
 };
 
 pub const MASTERS: usize = 3;

@@ -26,7 +26,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use super::fault::MASTERS;
-use crate::{client::RetryingClient, spec, wait};
+use crate::{
+    client::{RetryingClient, spec},
+    wait,
+};
 
 const WRITERS: usize = 8;
 const VALUE: &str = "value";

@@ -8,7 +8,10 @@ use anyhow::{Context as _, Result};
 use skein_proto::v1::{Liveness, MemberRole};
 
 use super::machine::Machine;
-use crate::{client::RetryingClient, status::show_nodes, wait};
+use crate::{
+    client::{RetryingClient, status::show_nodes},
+    wait,
+};
 
 const LIMIT: Duration = Duration::from_secs(30);
 

@@ -17,8 +17,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::switch::{SCRIPT, Switch, ip};
-use crate::{docker::MachineDocker, log, wait};
+use super::{
+    docker::MachineDocker,
+    switch::{SCRIPT, Switch, ip},
+};
+use crate::{process::log, wait};
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many commands wait until the cluster has reached the desired state.

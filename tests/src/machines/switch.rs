@@ -15,7 +15,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::{log, process, tools};
+use crate::{
+    process::{self, log},
+    tools,
+};
 
 pub const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/machines/machine.sh");
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");

@@ -12,7 +12,10 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::machine::Machine;
-use crate::{log, wait, warnings};
+use crate::{
+    process::{log, warnings},
+    wait,
+};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 

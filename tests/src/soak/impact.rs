@@ -5,7 +5,7 @@ use super::{
     report::SoakReport,
     workload::{PINNED, SERVICE_NAME, STEADY},
 };
-use crate::{docker::InspectedContainer, traffic::TrafficCounts};
+use crate::{machines::docker::InspectedContainer, traffic::TrafficCounts};
 
 /// What a step did to the cluster.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use super::{
     report::SoakReport,
     workload::{ANONYMOUS, BIND, IMAGE, NAMED, PINNED, READER, WRITER, of_service},
 };
-use crate::{deployment::Deployment, docker::InspectedContainer};
+use crate::{deployment::Deployment, machines::docker::InspectedContainer};
 
 pub const FILE: &str = "/data/marker";
 const VOLUMES: [(&str, SoakCheck); 6] = [

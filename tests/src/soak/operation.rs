@@ -13,9 +13,11 @@ use super::{
     workload::{self, API, API_PORT, NAMED, ROUTE_PORT, Shop, VERSIONED, WEB, response_field},
 };
 use crate::{
-    cloud::{POOL, TestCloud},
-    deployment::Deployment,
-    status::show_nodes,
+    client::status::show_nodes,
+    deployment::{
+        Deployment,
+        cloud::{POOL, TestCloud},
+    },
     traffic::{Traffic, TrafficShape},
     wait,
 };

@@ -7,7 +7,10 @@ use skein_proto::v1::RestartCondition;
 
 use super::LIMIT;
 use crate::{
-    cloud::POOL, deployment::Deployment, docker::InspectedContainer, http, machines::SHARED, spec::service,
+    client::spec::service,
+    deployment::{Deployment, cloud::POOL},
+    http,
+    machines::{SHARED, docker::InspectedContainer},
     wait,
 };
 

@@ -16,7 +16,10 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::workload::BUSY;
-use crate::{client::RetryingClient, spec::service, wait};
+use crate::{
+    client::{RetryingClient, spec::service},
+    wait,
+};
 
 const MAX_REPLICAS: u32 = 4;
 const PAUSE: Duration = Duration::from_secs(1);

@@ -16,7 +16,9 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    http, tools, wait, warnings,
+    http,
+    process::warnings,
+    tools, wait,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

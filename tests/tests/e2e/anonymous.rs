@@ -9,9 +9,9 @@ use hyper::{Request, body::Bytes};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use skein_security::{TokenText, tls};
 use skein_tests::{
+    client::spec::service,
     deployment::{Deployment, DeploymentSetup},
     machines::join_token,
-    spec::service,
 };
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;

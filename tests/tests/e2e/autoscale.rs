@@ -10,8 +10,9 @@ use anyhow::{Result, ensure};
 use skein_proto::v1::{self, ListDecisionsRequest, autoscale_service_client::AutoscaleServiceClient};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
+    process::warnings,
     traffic::{Traffic, TrafficShape},
-    wait, warnings,
+    wait,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -9,12 +9,11 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::Instance;
 use skein_tests::{
+    client::{spec::SAMPLE_IMAGE, status::show_instances, watch::is_ready},
     deployment::{Deployment, DeploymentSetup},
-    docker::{InspectedContainer, MachineDocker},
-    spec::SAMPLE_IMAGE,
-    status::show_instances,
-    wait, warnings,
-    watch::is_ready,
+    machines::docker::{InspectedContainer, MachineDocker},
+    process::warnings,
+    wait,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);

@@ -10,7 +10,8 @@ use std::{fs, path::Path, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    wait, warnings,
+    process::warnings,
+    wait,
 };
 
 const LIMIT: Duration = Duration::from_secs(40);

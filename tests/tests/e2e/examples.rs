@@ -8,11 +8,12 @@ use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Desired, Instance, JobPhase, RolloutPhase};
 use skein_tests::{
+    client::{
+        status::show_instances,
+        watch::{Watcher, is_ready},
+    },
     deployment::{Deployment, DeploymentSetup},
-    http,
-    status::show_instances,
-    wait,
-    watch::{Watcher, is_ready},
+    http, wait,
 };
 use tokio::{net::UdpSocket, time::timeout};
 

@@ -7,7 +7,8 @@ use skein_proto::v1::{ListImagesRequest, image_service_client::ImageServiceClien
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
     machines::Machine,
-    tools, wait, warnings,
+    process::warnings,
+    tools, wait,
 };
 use tokio::{
     io::{self, AsyncReadExt as _},

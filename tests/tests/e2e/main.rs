@@ -9,41 +9,26 @@
 mod alerts;
 mod anonymous;
 mod autoscale;
-mod chaos;
-mod clocks;
 mod cluster;
-mod clustered;
 mod commands;
 mod configs;
 mod console;
-mod continuity;
 mod data;
-mod dead_machines;
-mod edge;
-mod engine;
 mod examples;
 mod harness;
-mod https;
 mod images;
-mod isolation;
-mod leader;
+mod install;
 mod manual;
 mod metrics;
-mod names;
+mod network;
 mod node_surroundings;
-mod packages;
+mod outages;
 mod pools;
 mod postgres;
-mod power;
-mod routed;
-mod routes;
 #[path = "../../../agent/volumes/tests/process/s3_server.rs"]
 mod s3_server;
 mod security;
-mod setup;
 mod stack;
-mod transition;
-mod up;
 mod volumes;
 
 use std::{env, process::ExitCode};
@@ -179,7 +164,7 @@ fn slow_tests() -> Vec<MachineTest> {
         setup::setup_mistakes_are_rejected_or_explained,
     ];
     if cfg!(target_arch = "x86_64") {
-        tests.extend(tests![routed::guest::kernel_wireguard_carries_traffic_and_rotates_its_key]);
+        tests.extend(tests![network::routed::guest::kernel_wireguard_carries_traffic_and_rotates_its_key]);
     }
     for file in console::SLOW {
         let run = async move || console::run(&[file], &["sample", "postgres"]).await;
@@ -195,10 +180,10 @@ fn main() -> ExitCode {
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(slow_tests().into_iter().map(slow));
     for case in ChaosCase::value_variants().iter().copied() {
-        for seed in chaos::SEEDS {
-            let name = format!("chaos::{case}::seed_{seed}");
-            let test = test(&name, async move || chaos::masters_lose_no_write(case, seed).await);
-            tests.push(if seed == 1 && chaos::FAST.contains(&case) { test } else { slow(test) });
+        for seed in outages::chaos::SEEDS {
+            let name = format!("outages::chaos::{case}::seed_{seed}");
+            let test = test(&name, async move || outages::chaos::masters_lose_no_write(case, seed).await);
+            tests.push(if seed == 1 && outages::chaos::FAST.contains(&case) { test } else { slow(test) });
         }
     }
     // Like every system test, these run only with `--ignored`.

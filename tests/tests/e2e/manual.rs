@@ -14,10 +14,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use skein_tests::{
-    client::RetryingClient,
-    docker::InspectedContainer,
-    machines::{Machine, MachineSet, form, join},
-    status,
+    client::{RetryingClient, status},
+    machines::{Machine, MachineSet, docker::InspectedContainer, form, join},
 };
 
 const LIMIT: Duration = Duration::from_secs(60);

@@ -13,7 +13,9 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    http, tools, wait, warnings,
+    http,
+    process::warnings,
+    tools, wait,
 };
 
 /// Metrics are recorded every 15 s.

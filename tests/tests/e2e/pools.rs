@@ -13,11 +13,16 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use skein_proto::v1;
 use skein_tests::{
-    cloud::{self, TestCloud},
-    deployment::{Deployment, DeploymentSetup},
-    spec::service,
-    wait, warnings,
-    watch::{Watcher, is_ready},
+    client::{
+        spec::service,
+        watch::{Watcher, is_ready},
+    },
+    deployment::{
+        Deployment, DeploymentSetup,
+        cloud::{self, TestCloud},
+    },
+    process::warnings,
+    wait,
 };
 
 const LIMIT: Duration = Duration::from_secs(60);

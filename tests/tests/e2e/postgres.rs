@@ -16,7 +16,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    wait, warnings,
+    process::warnings,
+    wait,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -10,11 +10,12 @@ use std::{fs, path::Path, process::Output, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skein_tests::{
+    client::watch::{Watcher, is_ready},
     deployment::{Deployment, DeploymentSetup},
+    process::warnings,
     tools,
     traffic::{Traffic, TrafficShape},
-    wait, warnings,
-    watch::{Watcher, is_ready},
+    wait,
 };
 use tempfile::TempDir;
 use tokio::process::Command;

@@ -9,11 +9,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
+    client::{
+        status::show_instances,
+        watch::{Watcher, is_ready},
+    },
     deployment::{Deployment, DeploymentSetup},
-    status::show_instances,
     traffic::{Traffic, TrafficShape},
     wait,
-    watch::{Watcher, is_ready},
 };
 
 const LIMIT: Duration = Duration::from_secs(40);

@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
     machines::SHARED,
-    wait, warnings,
+    process::warnings,
+    wait,
 };
 
 const LIMIT: Duration = Duration::from_secs(60);

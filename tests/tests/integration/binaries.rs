@@ -13,11 +13,9 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    client::RetryingClient,
-    log,
+    client::{RetryingClient, spec::service},
     ports::ReservedPort,
-    process::{self, TestProcess},
-    spec::service,
+    process::{self, TestProcess, log},
     wait,
 };
 

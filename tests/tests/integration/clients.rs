@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use skein_tests::{cluster::InProcessCluster, reflection::ReflectionClient, tools};
+use skein_tests::{client::reflection::ReflectionClient, cluster::InProcessCluster, tools};
 use tempfile::TempDir;
 use tokio::{process::Command, time::timeout};
 

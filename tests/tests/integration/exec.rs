@@ -13,7 +13,9 @@ use skein_proto::v1::{
     instance_service_client::InstanceServiceClient,
 };
 use skein_tests::{
-    client::reason, cluster::InProcessCluster, spec::service, status::show_instances, wait, watch::is_ready,
+    client::{reason, spec::service, status::show_instances, watch::is_ready},
+    cluster::InProcessCluster,
+    wait,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -15,12 +15,14 @@ use skein_proto::v1::{
     RemoveMasterRequest, RestartCondition, ScaleServiceRequest, service_service_client::ServiceServiceClient,
 };
 use skein_tests::{
-    client::reason,
+    client::{
+        reason,
+        spec::service,
+        status::show_instances,
+        watch::{HistoryEntry, Watcher},
+    },
     cluster::InProcessCluster,
-    spec::service,
-    status::show_instances,
     wait,
-    watch::{HistoryEntry, Watcher},
 };
 use tonic::Code;
 

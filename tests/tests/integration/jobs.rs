@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{
     self, Dependency, DependencyCondition, JobPhase, Schedule, ScheduleControl, Service, ServiceSpec,
 };
-use skein_tests::{cluster::InProcessCluster, spec::service, wait};
+use skein_tests::{client::spec::service, cluster::InProcessCluster, wait};
 use tonic::Code;
 
 const LIMIT: Duration = Duration::from_secs(30);

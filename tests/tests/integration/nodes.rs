@@ -9,11 +9,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{self, Liveness, agent_service_client::AgentServiceClient, session_request::Message};
 use skein_tests::{
+    client::{
+        spec::service,
+        status::{show_instances, show_nodes},
+        watch::is_ready,
+    },
     cluster::{InProcessCluster, NODE_DOWN_AFTER},
-    spec::service,
-    status::{show_instances, show_nodes},
     wait,
-    watch::is_ready,
 };
 use tonic::Code;
 

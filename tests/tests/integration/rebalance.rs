@@ -12,10 +12,12 @@ use std::{
 use anyhow::{Result, ensure};
 use skein_proto::v1::{ClusterConfig, Instance, RebalanceConfig, SchedulingConfig};
 use skein_tests::{
+    client::{
+        spec::service,
+        watch::{Watcher, is_ready},
+    },
     cluster::InProcessCluster,
-    spec::service,
     wait,
-    watch::{Watcher, is_ready},
 };
 use tonic::Code;
 

@@ -9,7 +9,7 @@ use skein_proto::v1::{
     FinishRecoveryRequest, GetRecoveryRequest, RecoveryFinding, SaveBackupRequest,
     backup_service_client::BackupServiceClient,
 };
-use skein_tests::{cluster::InProcessCluster, spec::service, wait};
+use skein_tests::{client::spec::service, cluster::InProcessCluster, wait};
 use tonic::{Code, Status, transport::Channel};
 
 const LIMIT: Duration = Duration::from_secs(20);

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use skein_tests::{cluster::InProcessCluster, reflection::ReflectionClient, wait};
+use skein_tests::{client::reflection::ReflectionClient, cluster::InProcessCluster, wait};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// Agents use the first two. The others need a cluster key or a directory: `master/tests/cluster/` calls them.

@@ -12,11 +12,13 @@ use skein_proto::v1::{
     UpdatePolicy, probe::Test, service_spec::Disruption,
 };
 use skein_tests::{
-    client::RetryingClient,
+    client::{
+        RetryingClient,
+        spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, TestSpecBuilder, service},
+        watch::{Watcher, is_ready},
+    },
     cluster::InProcessCluster,
-    spec::{SAMPLE_IMAGE, SAMPLE_IMAGE_NEXT, TestSpecBuilder, service},
     wait,
-    watch::{Watcher, is_ready},
 };
 
 const LIMIT: Duration = Duration::from_secs(30);

@@ -9,10 +9,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Availability, Desired, JobPhase, Phase, RestartCondition, ServiceSpec};
 use skein_tests::{
+    client::{
+        spec::{SAMPLE_IMAGE_NEXT, service},
+        watch::is_ready,
+    },
     cluster::InProcessCluster,
-    spec::{SAMPLE_IMAGE_NEXT, service},
     wait,
-    watch::is_ready,
 };
 use tonic::Code;
 
@@ -158,7 +160,7 @@ async fn an_instance_with_exhausted_restarts_waits_for_an_update() -> Result<()>
         let only = instances.iter().all(|instance| instance.id == first.id);
         let observed = instances.first().and_then(|instance| instance.observed.as_ref());
         let is_over = only && observed.is_some_and(|observed| observed.phase() == Phase::Failed);
-        wait::expect(is_over, || skein_tests::status::show_instances(&instances))
+        wait::expect(is_over, || skein_tests::client::status::show_instances(&instances))
     })
     .await?;
     cluster.client.apply(policy.variable("VERSION", "2")).await?;
@@ -168,7 +170,7 @@ async fn an_instance_with_exhausted_restarts_waits_for_an_update() -> Result<()>
             .iter()
             .find(|instance| instance.id != first.id && is_ready(instance))
             .cloned()
-            .ok_or_else(|| skein_tests::status::show_instances(&instances))
+            .ok_or_else(|| skein_tests::client::status::show_instances(&instances))
     })
     .await?;
     ensure!(replacement.slot == first.slot, "the same slot");
@@ -186,7 +188,9 @@ async fn draining_moves_all_instances_off_the_node() -> Result<()> {
         let instances = cluster.client.instances("web").await.map_err(|status| status.to_string())?;
         let ready: Vec<_> = instances.iter().filter(|instance| is_ready(instance)).collect();
         let there = ready.iter().filter(|instance| instance.node_name == "n2").count();
-        wait::expect(there == 0 && ready.len() == 6, || skein_tests::status::show_instances(&instances))
+        wait::expect(there == 0 && ready.len() == 6, || {
+            skein_tests::client::status::show_instances(&instances)
+        })
     })
     .await?;
     wait::until("n2 holds no running container", LIMIT, async || {

@@ -91,7 +91,7 @@ fn pure_cores_have_no_io_dependencies() {
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),
         (
-            "cli/compose/Cargo.toml",
+            "master/compose/Cargo.toml",
             &[
                 "skein-common",
                 "skein-master-state",
@@ -190,13 +190,14 @@ fn tests_poll_instead_of_sleeping() {
 #[test]
 fn the_warnings_that_tests_expect_exist() {
     let files = sources();
-    let list = files.iter().find(|file| file.path == "tests/src/warnings.rs").expect("the list of warnings");
+    let list =
+        files.iter().find(|file| file.path == "tests/src/process/warnings.rs").expect("the list of warnings");
     let expected: Vec<&str> = list.text.split('"').skip(1).step_by(2).collect();
     assert!(!expected.is_empty(), "no texts in {}", list.path);
     let product = || files.iter().filter(|file| file.is_rust() && !file.is_test());
     let is_logged = |text: &str| product().any(|file| file.without_tests().contains(text));
     check(
-        "the product no longer has these messages: put their new wording into tests/src/warnings.rs",
+        "the product no longer has these messages: put their new wording into tests/src/process/warnings.rs",
         expected.into_iter().filter(|text| !is_logged(text)).map(str::to_owned),
     );
 }

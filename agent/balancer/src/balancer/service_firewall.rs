@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 use skein_common::{endpoint::ServiceEndpoints, service::Protocol};
 
 use super::Balancer;
-use crate::firewall_table::FirewallTable;
+use crate::host::firewall_table::FirewallTable;
 
 /// For each port of a service address, the port on which the balancer listens.
 type ListeningPorts = BTreeMap<(Ipv4Addr, Protocol, u16), u16>;

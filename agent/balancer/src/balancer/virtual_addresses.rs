@@ -15,8 +15,7 @@ use std::{
 use skein_common::{ServiceId, endpoint::ServiceEndpoints, service::Protocol};
 use tokio::time::Instant;
 
-use super::{Balancer, OpenPort, PortOwner, ServicePort, TRY_AGAIN};
-use crate::service_names::ServiceNames;
+use super::{Balancer, OpenPort, PortOwner, ServicePort, TRY_AGAIN, service_names::ServiceNames};
 
 /// A port of a service's containers.
 type VirtualPortKey = (ServiceId, u16, Protocol);

@@ -15,9 +15,9 @@ use hyper::{
 };
 
 use crate::{
-    coalescing_stream::CoalescingStream,
     http1::{self, BodyDecoder, MessageWriter, ResponseHead, WriteError},
     request_body::RequestBody,
+    transport::coalescing_stream::CoalescingStream,
 };
 
 pub(crate) struct Http1Connection {

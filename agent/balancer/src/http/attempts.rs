@@ -10,11 +10,13 @@ use skein_agent_core::balance::ResolvedEndpoint;
 use skein_common::InstanceId;
 use tokio::time::{self, Instant};
 
-use super::{ForwardAttempts, HttpExchange};
-use crate::{
+use super::{
+    ForwardAttempts, HttpExchange,
     coarse_timer::{QUIET, answered_within},
-    connection_pool::{InstanceBody, RequestSender, SendFailure},
     error_response,
+};
+use crate::{
+    connection_pool::{InstanceBody, RequestSender, SendFailure},
     forward_error::ForwardError,
     request_body::{ClientBody, RequestBody, RequestUpload},
     service_port::{EndpointHint, LeasedEndpoint},

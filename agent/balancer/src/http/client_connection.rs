@@ -24,19 +24,23 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{io::AsyncWriteExt, time};
 
-use super::respond;
-use crate::{
-    client_stream::ClientStream,
+use super::{
     coarse_timer::{HeadTimer, QUIET},
+    respond,
+};
+use crate::{
     connection_permit::ConnectionPermit,
     connection_pool::ConnectionPool,
     headers::ClientIdentity,
     http1::{MAX_HEAD_BYTES, MessageWriter, asks_to_close},
-    idle_connections::{ConnectionActivity, IdleState, OpenRequests, until_idle, until_timeout},
-    local_executor::LocalExecutor,
     request_body::ClientBody,
     response_body::ResponseBody,
     shared_port::PortOwner,
+    transport::{
+        client_stream::ClientStream,
+        idle_connections::{ConnectionActivity, IdleState, OpenRequests, until_idle, until_timeout},
+        local_executor::LocalExecutor,
+    },
 };
 
 /// Timeout for a request head, counted from the first byte of the connection or the end of the previous response.

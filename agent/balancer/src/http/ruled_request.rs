@@ -14,10 +14,9 @@ use skein_agent_core::routes::matcher::CheckedPath;
 use skein_common::service::{ForwardAuth, RouteAuth};
 use tokio::{task, time};
 
-use super::HttpExchange;
+use super::{HttpExchange, error_response};
 use crate::{
     access_log::AccessLogRecord,
-    error_response,
     headers::{self, BadTarget, ForwardTarget},
     request_body::{ClientBody, RequestBody},
     response_body::ResponseBody,

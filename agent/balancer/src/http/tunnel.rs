@@ -10,7 +10,7 @@ use tokio_util::io::InspectReader;
 use super::HttpClientConnection;
 use crate::{
     access_log::AccessLogRecord, connection_permit::LAST_CALL, connection_pool::Http1Connection,
-    idle_connections::until_timeout, service_port::LeasedEndpoint,
+    service_port::LeasedEndpoint, transport::idle_connections::until_timeout,
 };
 
 /// Copies bytes in both directions after a protocol upgrade, until one side closes the connection or the idle timeout

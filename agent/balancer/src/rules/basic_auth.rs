@@ -18,7 +18,7 @@ use hyper::{HeaderMap, header};
 use parking_lot::RwLock;
 use ring::digest;
 use skein_agent_core::routes::rate_limit::client_key;
-use skein_common::htpasswd::{self, PasswordHash};
+use skein_common::access::htpasswd::{self, PasswordHash};
 use tokio::{
     sync::{Mutex, Semaphore},
     task, time,

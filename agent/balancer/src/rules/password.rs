@@ -3,7 +3,7 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
-use skein_common::htpasswd::PasswordHash;
+use skein_common::access::htpasswd::PasswordHash;
 
 /// Blocks for up to a second.
 pub(super) fn matches(password: &[u8], hash: &PasswordHash) -> bool {
@@ -51,7 +51,7 @@ mod tests {
             ("wonder", "{SHA}w3QkzGJswDXW5OKZHAJw0FELjfM="),
             ("wonder", "$2y$04$abcdefghijklmnopqrstuuetGRvO6QNMBbbIoo5tpQkbPXg26U9Qu"),
         ] {
-            let users = skein_common::htpasswd::parse(format!("alice:{hash}").as_bytes()).unwrap();
+            let users = skein_common::access::htpasswd::parse(format!("alice:{hash}").as_bytes()).unwrap();
             assert!(matches(password.as_bytes(), &users["alice"]), "{hash}");
             assert!(!matches(b"Wonder", &users["alice"]), "{hash}");
         }

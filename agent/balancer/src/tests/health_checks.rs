@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    load::EjectionCause,
+    metric::load::EjectionCause,
     service::{ActiveCheck, BalancePolicy},
 };
 

@@ -4,7 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    load::{EjectionCause, InstanceLoad, LoadReport, RequestCounts, ResultCounts},
+    metric::load::{EjectionCause, InstanceLoad, LoadReport, RequestCounts, ResultCounts},
     service::{BalanceMode, BalancePolicy, BalancingAlgorithm, EjectionPolicy},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

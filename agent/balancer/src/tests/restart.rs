@@ -26,7 +26,7 @@ use super::{
     TestBalancer, TestEndpoint, free_port, get_from, http,
     udp::{ask, echo, serve},
 };
-use crate::{ProxyConfig, socket_store::SocketStore};
+use crate::{ProxyConfig, host::socket_store::SocketStore};
 
 const SOON: Duration = Duration::from_secs(20);
 

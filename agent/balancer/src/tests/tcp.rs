@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use skein_common::{
-    load::{RequestCounts, ResultCounts},
+    metric::load::{RequestCounts, ResultCounts},
     service::{BalanceMode, BalancePolicy},
 };
 use tokio::{

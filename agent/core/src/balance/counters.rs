@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_common::load::{BUCKETS, LatencyHistogram, RequestCounts, ResultCounts, bucket_of};
+use skein_common::metric::load::{BUCKETS, LatencyHistogram, RequestCounts, ResultCounts, bucket_of};
 
 /// Whether the result of a request counts against the endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

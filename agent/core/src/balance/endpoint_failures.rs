@@ -6,7 +6,7 @@ use std::{
 };
 
 use skein_common::{
-    load::{EjectionCause, EjectionStatus},
+    metric::load::{EjectionCause, EjectionStatus},
     service::EjectionPolicy,
 };
 

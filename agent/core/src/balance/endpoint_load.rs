@@ -12,7 +12,7 @@ use std::{
 };
 
 use skein_common::{
-    load::{EjectionStatus, RequestCounts},
+    metric::load::{EjectionStatus, RequestCounts},
     service::EjectionPolicy,
 };
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use skein_common::{
     InstanceId,
-    load::{EjectionCause, EjectionStatus, RequestCounts, ResultCounts},
+    metric::load::{EjectionCause, EjectionStatus, RequestCounts, ResultCounts},
     random::SplitMix64,
     service::{BalancingAlgorithm, EjectionPolicy, HashBy},
 };

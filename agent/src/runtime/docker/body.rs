@@ -5,6 +5,8 @@
 //!
 //! See `bind_addresses` for ports and `output` for logging options.
 
+pub(super) mod devices;
+
 use std::{
     collections::{BTreeMap, HashMap},
     net::Ipv4Addr,
@@ -21,9 +23,9 @@ use skein_common::{
     service::{ContainerSpec, DEFAULT_PIDS, HealthTest, Healthcheck, Mount, MountKind, MountOptions, Ulimit},
 };
 
+use self::devices::DevicePaths;
 use super::{
     super::{CPU_PERIOD_MICROS, ContainerConfig, ContainerIdentity, FileMount, Owner},
-    devices::{self, DevicePaths},
     labels,
 };
 

@@ -17,7 +17,7 @@ use std::{
 use skein_common::Timestamp;
 
 use super::super::{ContainerSample, DiskBytes, MemoryGauges, Throttling};
-use crate::kernel_stats::{Stalls, fields, network};
+use crate::host::kernel_stats::{Stalls, fields, network};
 
 /// The containers' parent with the systemd cgroup driver. CPU weights apply among siblings, so in Docker's default,
 /// `system.slice`, any busy system service would starve a container without a reservation.
@@ -160,7 +160,7 @@ fn now() -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel_stats::Stall;
+    use crate::host::kernel_stats::Stall;
 
     const ID: &str = "6770164fe1d849719d72ce742727a8eba672f75ab49336f907e764233707bdb8";
     const NET_DEV: &str = "Inter-| Receive | Transmit

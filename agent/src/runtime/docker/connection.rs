@@ -6,6 +6,8 @@
 //! Connections are not pooled: opening one over a Unix socket takes about 50 µs, and a pooled connection would fail the
 //! first call after an engine restart. See `call_error` for how failures are classified.
 
+mod bridge;
+
 use std::{
     future::Future,
     io,
@@ -34,10 +36,7 @@ use tokio::{
     time,
 };
 
-use super::{
-    bridge,
-    call_error::{CallError, message},
-};
+use super::call_error::{CallError, message};
 
 const CREDENTIALS: &str = "x-registry-auth";
 /// Far longer than our own timeouts, which also cover the response body.

@@ -5,6 +5,8 @@
 //! Invariant: nothing is read ahead, so a slow reader delays only its own stream. Dropping a stream closes its
 //! connection.
 
+mod copy_limits;
+
 use std::{
     future::ready,
     net::{IpAddr, SocketAddr},
@@ -31,7 +33,6 @@ use super::{
     super::{ContainerPath, ContainerStream, ExecOutput, RuntimeError},
     call_error::CallError,
     connection::EngineConnection,
-    copy_limits,
 };
 
 /// The maximum size of an output chunk.

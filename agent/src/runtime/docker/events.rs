@@ -18,7 +18,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use rand::RngExt;
-use skein_common::backoff::Backoff;
+use skein_common::time::backoff::Backoff;
 use tokio::time::{self, Instant};
 
 use super::{

@@ -5,6 +5,9 @@
 //!
 //! See `pull` for pulling images and `images` for removing them.
 
+pub(super) mod login;
+pub(super) mod pull;
+
 use std::collections::{BTreeMap, HashSet};
 
 use bollard::query_parameters::{ImportImageOptions, RemoveImageOptions};

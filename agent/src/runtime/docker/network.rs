@@ -4,6 +4,8 @@
 //!
 //! See `bind_addresses` for containers with host ports, and `agent/network` for the driver.
 
+pub(super) mod resolv_conf;
+
 use std::{
     collections::HashMap,
     net::Ipv4Addr,

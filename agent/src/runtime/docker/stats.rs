@@ -17,7 +17,7 @@ use super::{
     super::{ContainerSample, DiskBytes, MemoryGauges, RuntimeError, Throttling},
     connection::EngineConnection,
 };
-use crate::kernel_stats::{
+use crate::host::kernel_stats::{
     Stalls,
     network::{DirectionCounters, Traffic},
 };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skein_common::{Timestamp, cluster::NetworkMode};
-use skein_compose::suggest;
+use skein_compose::diagnostic::suggest;
 use skein_output::{Column, OutputFormat, TableRow, column, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},

@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap_complete::ArgValueCompleter;
-use skein_common::amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille};
+use skein_common::resources::amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille};
 use skein_compose::{RESTARTED, STACK_LABEL, Stack};
 use skein_output::service::name;
 use skein_proto::{

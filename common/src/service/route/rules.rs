@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{Route, is_path};
-use crate::{Violations, cidr::Cidr, config::ConfigRef};
+use crate::{Violations, config::ConfigRef, network::cidr::Cidr};
 
 const MAX_RANGES: usize = 256;
 const MAX_HEADERS: usize = 32;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    cidr::Cidr,
     config::ConfigMount,
+    network::cidr::Cidr,
     service::{
         ActiveCheck, Dependency, DependencyCondition, Healthcheck, LoggingConfig, NodeWeight, Probe,
         ProbeTest, Protocol, Route, Schedule, Ulimit,

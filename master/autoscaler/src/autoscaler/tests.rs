@@ -3,10 +3,12 @@
 use skein_common::{
     NodeId,
     instance::Instance,
-    load::{FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
+    metric::{
+        load::{FrontLoad, InstanceLoad, LoadReport, PortLoad, RequestCounts},
+        usage::InstanceUsage,
+    },
     node::Liveness,
     service::{AutoscaleMode, BurstPolicy, PortPublishing, ServiceSpec},
-    usage::InstanceUsage,
 };
 use skein_master_planner::{
     node_pools::start_time,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::bytes::Bytes;
-use skein_common::{Revision, backoff::Backoff};
+use skein_common::{Revision, time::backoff::Backoff};
 use skein_master_state::{Command, CommandKind, CommandOutcome, Rejection, command::Precondition};
 use skein_proto::v1::{self, propose_response::Result as Answer};
 use tokio::{sync::watch, time::Instant};

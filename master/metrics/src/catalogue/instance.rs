@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     InstanceId,
     instance::{Instance, InstancePhase, Slot},
-    metric::MetricLabels,
-    usage::InstanceUsage,
+    metric::{MetricLabels, usage::InstanceUsage},
 };
 use skein_master_state::ClusterState;
 

@@ -4,8 +4,7 @@
 use skein_common::{
     instance::{Instance, InstancePhase},
     metric::MetricLabels,
-    rollout::RolloutPhase,
-    service::{ServiceMode, ServiceSpec},
+    service::{ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
 use skein_master_state::state::Service;
 

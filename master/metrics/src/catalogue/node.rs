@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     NodeId,
-    metric::MetricLabels,
+    metric::{
+        MetricLabels,
+        usage::{HostUsage, PressureStall},
+    },
     node::{Availability, Liveness, Node},
-    usage::{HostUsage, PressureStall},
 };
 use skein_master_state::ClusterState;
 

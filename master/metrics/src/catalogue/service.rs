@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use skein_common::{
     InstanceId, Timestamp,
     instance::{DesiredState, InstancePhase},
-    metric::MetricLabels,
-    rollout::RolloutPhase,
-    service::{JobPhase, ServiceMode},
-    usage::InstanceUsage,
+    metric::{MetricLabels, usage::InstanceUsage},
+    service::{JobPhase, ServiceMode, rollout::RolloutPhase},
 };
 use skein_master_state::{ClusterState, state::Service};
 

@@ -10,16 +10,18 @@ use skein_common::{
     ClusterId, ConfigId, InstanceId, NodeId, PoolId, Resources, Timestamp,
     config::{ConfigRef, ConfigSpec},
     instance::{InstancePhase, Slot},
-    load::{
-        InstanceLoad, LatencyHistogram, LoadReport, LoadSums, PortLoad, RequestCounts as LoadCounts,
-        ResultCounts,
+    metric::{
+        load::{
+            InstanceLoad, LatencyHistogram, LoadReport, LoadSums, PortLoad, RequestCounts as LoadCounts,
+            ResultCounts,
+        },
+        usage::{HostUsage, InstanceUsage, PressureStall},
     },
     pool::{ExecProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
     service::{
         AutoscaleMetric, AutoscalePolicy, BackupMethod, BackupPolicy, PortPublishing, RestartCondition,
         Route, RouteTls, ServiceMode,
     },
-    usage::{HostUsage, InstanceUsage, PressureStall},
 };
 use skein_master_planner::testing::{self, Cluster, Planning};
 use skein_master_state::{
@@ -213,7 +215,7 @@ fn samples() -> Vec<Sample> {
             container_port: 80,
             protocol: skein_common::service::Protocol::Tcp,
             published: Some(8080),
-            front: skein_common::load::FrontLoad::default(),
+            front: skein_common::metric::load::FrontLoad::default(),
             instances: vec![InstanceLoad { instance, in_flight: 3, out: None, counts }],
         }],
         ..LoadReport::default()

@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Timestamp,
-    constraint::POOL_LABEL,
     node::{Availability, Liveness, Node},
+    placement::constraint::POOL_LABEL,
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPhase},
 };
 use skein_master_state::{

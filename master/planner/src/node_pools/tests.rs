@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, PoolId, ServiceId, Timestamp,
-    constraint::POOL_LABEL,
     node::{Availability, Liveness},
+    placement::constraint::POOL_LABEL,
     pool::{
         ExternalGrpcProvider, ManualSize, Pool, PoolActionKind, PoolPace, PoolPhase, PoolSpec, ProviderSpec,
     },

@@ -8,9 +8,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     cluster::NetworkMode,
-    constraint::POOL_LABEL,
     instance::{DesiredState, Slot},
     node::{Availability, Liveness, NodeDescription, Platform},
+    placement::constraint::POOL_LABEL,
     pool::{NodeTemplate, Pool, PoolPhase},
     routed::{NetworkStatus, TUNNEL_PORT, TunnelKey},
 };

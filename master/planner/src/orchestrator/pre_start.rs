@@ -5,10 +5,7 @@
 //!
 //! See `apply/command_runs.rs` in `master/state` for how a service advances to its next step.
 
-use skein_common::{
-    rollout::Rollout,
-    service::{COMMAND_RETENTION, FailureAction},
-};
+use skein_common::service::{COMMAND_RETENTION, FailureAction, rollout::Rollout};
 use skein_master_state::{
     command::{JobStep, JobVerdict, RolloutStep, RolloutVerdict},
     command_runs::RunPurpose,

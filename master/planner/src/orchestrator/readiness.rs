@@ -9,8 +9,10 @@
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
-    rollout::{Rollout, RolloutPhase},
-    service::{JobPhase, JobRun, ServiceMode},
+    service::{
+        JobPhase, JobRun, ServiceMode,
+        rollout::{Rollout, RolloutPhase},
+    },
 };
 
 use skein_master_state::state::{ClusterState, Service};

@@ -18,8 +18,7 @@ use skein_common::{
     cluster::{RebalanceConfig, RebalanceRun},
     instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
-    rollout::RolloutPhase,
-    service::{PortPublishing, ServiceSpec, UpdateOrder},
+    service::{PortPublishing, ServiceSpec, UpdateOrder, rollout::RolloutPhase},
 };
 use skein_master_state::{
     command::RebalanceStep,

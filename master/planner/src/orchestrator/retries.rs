@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use skein_common::{
     NodeId, Timestamp,
-    backoff::Backoff,
     instance::{Instance, InstancePhase},
     service::RestartCondition,
+    time::backoff::Backoff,
 };
 use skein_master_state::ClusterState;
 

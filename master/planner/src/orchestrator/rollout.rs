@@ -19,8 +19,7 @@
 use skein_common::{
     instance::Slot,
     node::{Availability, Liveness},
-    rollout::Rollout,
-    service::{PortPublishing, ServiceSpec, UpdateOrder, UpdatePolicy},
+    service::{PortPublishing, ServiceSpec, UpdateOrder, UpdatePolicy, rollout::Rollout},
 };
 use skein_master_state::state::Service;
 

@@ -11,8 +11,10 @@ use std::time::Duration;
 use skein_common::{
     Timestamp,
     instance::{Instance, InstancePhase},
-    rollout::{Rollout, RolloutPhase},
-    service::{FailureAction, UpdatePolicy},
+    service::{
+        FailureAction, UpdatePolicy,
+        rollout::{Rollout, RolloutPhase},
+    },
 };
 use skein_master_state::command::{RolloutStep, RolloutVerdict};
 

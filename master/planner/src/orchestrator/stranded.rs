@@ -14,7 +14,7 @@ use skein_common::{
     Revision,
     instance::{DesiredState, Instance},
     node::{Availability, Liveness, Node},
-    rollout::Rollout,
+    service::rollout::Rollout,
 };
 
 use super::{

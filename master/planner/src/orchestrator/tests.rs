@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use skein_common::{
     NodeId, ServiceId,
-    constraint::Constraint,
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
+    placement::constraint::Constraint,
     service::{Generation, RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{CommandKind, command::DesiredChange, invariant};

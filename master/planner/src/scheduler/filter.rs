@@ -8,9 +8,8 @@
 use std::{fmt, rc::Rc};
 
 use skein_common::{
-    constraint::Constraint,
     node::{Availability, Liveness},
-    placement::TopologyKey,
+    placement::{TopologyKey, constraint::Constraint},
     resources::ResourceKind,
     service::{PortPublishing, Protocol},
 };

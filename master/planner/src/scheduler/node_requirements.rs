@@ -2,8 +2,7 @@
 
 use skein_common::{
     Resources,
-    constraint::Constraint,
-    placement::{EXCLUSIVE_LABEL, PlacementPolicy, PlacementStrategy},
+    placement::{EXCLUSIVE_LABEL, PlacementPolicy, PlacementStrategy, constraint::Constraint},
     service::{PortSpec, ServiceSpec},
 };
 

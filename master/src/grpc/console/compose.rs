@@ -5,11 +5,11 @@
 use std::{io, path::Path};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::{constraint::ROLE_LABEL, service::MountKind};
+use skein_common::{placement::constraint::ROLE_LABEL, service::MountKind};
 use skein_compose::{
     ComposeInput, ComposeSource, Diagnostic, MissingFiles, RoleCounts, Severity, Stack, StackService,
-    encoding,
-    image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
+    input::encoding,
+    stack::image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
     without_missing_files,
 };
 use skein_master_state::ClusterState;

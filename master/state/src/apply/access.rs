@@ -4,6 +4,7 @@
 //! with the same key consumes its token once.
 
 pub(super) mod node_keys;
+pub(super) mod owners;
 mod sessions;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -1,5 +1,7 @@
 //! Applies cluster bootstrap, and changes to the cluster's feature level and settings.
 
+mod network_mode;
+
 use std::sync::Arc;
 
 use skein_common::{
@@ -8,7 +10,7 @@ use skein_common::{
     event::{EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, check_etag, network_mode, owners};
+use super::{ApplyCommandResult, ApplyContext, access::owners, check_etag};
 use crate::{
     command::{CommandOutcome, ObjectKind},
     feature_level::FeatureLevel,

@@ -3,6 +3,8 @@
 //! Invariant: a name belongs to one node id until that node is deleted. An incarnation never decreases. A Hello counts
 //! as a heartbeat, so it makes the node Ready.
 
+pub(super) mod liveness;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
@@ -15,9 +17,9 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext,
     access::node_keys,
-    check_etag, job, networks, precondition,
-    progress::{self, ProgressEvent, ProgressOutcome},
-    rebalance,
+    check_etag, job, networks,
+    observe::progress::{self, ProgressEvent, ProgressOutcome},
+    precondition, rebalance,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},

@@ -3,6 +3,8 @@
 //! Invariant: progress, including readiness, is monotonic, and a terminal instance stays terminal. Late reports,
 //! duplicates, and reports from a node other than the instance's have no effect.
 
+pub mod progress;
+
 use std::cmp::Ordering;
 
 use skein_common::{
@@ -11,10 +13,8 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus},
 };
 
-use super::{
-    ApplyCommandResult, ApplyContext, node_data,
-    progress::{self, ProgressEvent, ProgressOutcome},
-};
+use self::progress::{ProgressEvent, ProgressOutcome};
+use super::{ApplyCommandResult, ApplyContext, node_data};
 use crate::command::{AgentInstanceReport, CommandOutcome};
 
 const LOST_BY_NODE: &str = "the node no longer knows this instance";

@@ -8,6 +8,8 @@
 //! - `desired` only advances.
 //! - If part of a gang is skipped, the whole gang is skipped.
 
+mod devices;
+
 use std::collections::BTreeSet;
 
 use skein_common::{
@@ -21,8 +23,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, devices, job, lost_instances, networks, node_data,
-    progress::{self, ProgressEvent, ProgressOutcome},
+    ApplyCommandResult, ApplyContext, job, lost_instances, networks, node_data,
+    observe::progress::{self, ProgressEvent, ProgressOutcome},
     rebalance, rollout, scheduled_jobs,
 };
 use crate::{

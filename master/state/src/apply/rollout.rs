@@ -9,8 +9,10 @@ use skein_common::{
     Revision, ServiceId,
     cluster::NetworkMode,
     event::EventSeverity,
-    rollout::{Rollout, RolloutControl, RolloutPhase},
-    service::{Generation, JobRun, KEPT_GENERATIONS, ServiceSpec},
+    service::{
+        Generation, JobRun, KEPT_GENERATIONS, ServiceSpec,
+        rollout::{Rollout, RolloutControl, RolloutPhase},
+    },
 };
 
 use super::{

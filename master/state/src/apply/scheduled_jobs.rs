@@ -12,8 +12,10 @@ use std::sync::Arc;
 use skein_common::{
     Revision, ServiceId, Timestamp,
     event::EventSeverity,
-    rollout::Rollout,
-    service::{ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec},
+    service::{
+        ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec,
+        rollout::Rollout,
+    },
 };
 
 use super::{

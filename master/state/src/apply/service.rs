@@ -3,6 +3,8 @@
 //! Invariant: names and published ports are unique among all services, including those that are being deleted. A
 //! generation never decreases.
 
+mod routes;
+
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use skein_common::{
@@ -12,7 +14,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, networks, precondition, rollout, routes,
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, networks, precondition, rollout,
     scheduled_jobs,
 };
 use crate::{

@@ -7,8 +7,7 @@ use std::{cell::LazyCell, sync::Arc};
 use skein_common::{
     ServiceId,
     access::{Role, User},
-    rollout::RolloutControl,
-    service::{FailureAction, ServiceMode, ServiceSpec},
+    service::{FailureAction, ServiceMode, ServiceSpec, rollout::RolloutControl},
 };
 
 use super::{

@@ -9,8 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     ConfigId, NodeId, PoolId,
     config::ConfigSpec,
-    rollout::RolloutControl,
-    service::{Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol, ServiceSpec},
+    service::{
+        Mount, MountKind, MountOptions, PortPublishing, PortSpec, Protocol, ServiceSpec,
+        rollout::RolloutControl,
+    },
 };
 
 use super::*;

@@ -15,10 +15,9 @@
 use std::sync::Arc;
 
 use skein_common::{
-    access::Privilege,
+    access::{Privilege, credential::HasCredentials as _},
     cluster::NetworkingConfig,
     config::ConfigMount,
-    credential::HasCredentials as _,
     instance::ReportedStatus,
     pool::ProviderSpec,
     service::{ContainerSpec, HealthTest, ServiceSpec},

@@ -7,8 +7,7 @@ use skein_common::{
     endpoint::ServiceEndpoints,
     instance::{AttemptProgress, Instance, InstancePhase, ObservedState, PortBinding, ReportedStatus, Slot},
     node::Liveness,
-    rollout::RolloutControl,
-    service::{BalanceMode, NodeWeight, PortPublishing, Protocol, UpdatePolicy},
+    service::{BalanceMode, NodeWeight, PortPublishing, Protocol, UpdatePolicy, rollout::RolloutControl},
 };
 
 use crate::{

@@ -10,10 +10,10 @@ use skein_common::{
         Affinity, AffinityKind, DeviceShare, GenericRequest, GenericResource, PlacementStrategy, TopologyKey,
         TopologySpread,
     },
-    rollout::{RolloutControl, RolloutPhase},
     service::{
         DisruptionBudget, FailureAction, Generation, JobPolicy, RestartCondition, ServiceMode, ServiceSpec,
         Ulimit, UpdateOrder, UpdatePolicy,
+        rollout::{RolloutControl, RolloutPhase},
     },
 };
 

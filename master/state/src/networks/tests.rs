@@ -7,9 +7,8 @@ use skein_common::{
     cluster::NetworkMode::{HostPorts, Prepared, Routed, Shared},
     instance::InstancePhase,
     node::Liveness,
-    rollout::RolloutControl,
     routed::{NetworkStatus, NetworkView},
-    service::{PortPublishing, RestartCondition, ServiceMode, UpdateOrder},
+    service::{PortPublishing, RestartCondition, ServiceMode, UpdateOrder, rollout::RolloutControl},
 };
 
 use super::*;

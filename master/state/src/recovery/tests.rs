@@ -1,6 +1,6 @@
 //! Each case changes a cluster after a backup, restores that backup, and compares it with what the agents still run.
 
-use skein_common::assignment::AssignmentContent;
+use skein_common::instance::assignment::AssignmentContent;
 
 use super::*;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::{ConfigId, credential::HasCredentials as _};
+use skein_common::{ConfigId, access::credential::HasCredentials as _};
 
 use super::ClusterState;
 use crate::access::{AccessState, SecretVersion};

@@ -13,7 +13,7 @@ use std::{
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    load::LoadReport,
+    metric::load::LoadReport,
     service::{
         AutoscaleMetric, AutoscaleMode, AutoscalePolicy, ContainerSpec, ExternalTargetType, ServiceMode,
         ServiceSpec,

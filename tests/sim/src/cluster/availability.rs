@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{ServiceId, assignment::Assignment, routed::InstanceNetwork};
+use skein_common::{ServiceId, instance::assignment::Assignment, routed::InstanceNetwork};
 use skein_master_planner::orchestrator::readiness::readiness;
 use skein_master_state::state::Service;
 

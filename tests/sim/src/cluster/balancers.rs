@@ -10,9 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_agent_core::{EndpointTable, UpdateOutcome};
 use skein_common::{
     InstanceId, ServiceId,
-    assignment::{AssignmentContent, AssignmentUpdate},
     endpoint::{Endpoint, EndpointsUpdate},
-    instance::{DesiredState, Instance, InstancePhase},
+    instance::{
+        DesiredState, Instance, InstancePhase,
+        assignment::{AssignmentContent, AssignmentUpdate},
+    },
 };
 use skein_master_state::{ClusterState, drain, endpoints::touched, state::StateChange};
 

@@ -3,7 +3,7 @@
 //! Invariant: after [`SimCluster::heal`] there are no more faults, so the cluster must converge.
 
 use skein_agent_core::ContainerStatus;
-use skein_common::{node::Availability, rollout::RolloutPhase};
+use skein_common::{node::Availability, service::rollout::RolloutPhase};
 use skein_master_state::state::Service;
 
 use super::{

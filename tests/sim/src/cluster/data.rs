@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::{assignment::Assignment, event::EventSeverity, node::Liveness};
+use skein_common::{event::EventSeverity, instance::assignment::Assignment, node::Liveness};
 use skein_master_state::ClusterState;
 
 use super::{

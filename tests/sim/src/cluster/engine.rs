@@ -16,8 +16,7 @@ use skein_agent_core::{
 };
 use skein_common::{
     InstanceId, NodeId, Timestamp,
-    assignment::Assignment,
-    instance::{ObservedVolume, PortBinding},
+    instance::{ObservedVolume, PortBinding, assignment::Assignment},
     service::{ContainerSpec, MountKind, Protocol},
 };
 

@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_agent_core::EngineAction;
 use skein_common::{
     InstanceId, ServiceId,
-    assignment::Assignment,
-    instance::{Instance, Slot},
+    instance::{Instance, Slot, assignment::Assignment},
 };
 use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
 

@@ -11,8 +11,10 @@ use std::{
 };
 
 use skein_common::{
-    InstanceId, NodeId, Timestamp, assignment::AssignmentUpdate, endpoint::EndpointsUpdate,
-    instance::InstanceReport, node::Liveness,
+    InstanceId, NodeId, Timestamp,
+    endpoint::EndpointsUpdate,
+    instance::{InstanceReport, assignment::AssignmentUpdate},
+    node::Liveness,
 };
 use skein_master_autoscaler::Autoscaler;
 use skein_master_planner::{

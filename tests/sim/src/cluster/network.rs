@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
-    InstanceId, assignment::AssignmentUpdate, endpoint::EndpointsUpdate, instance::InstanceReport,
+    InstanceId,
+    endpoint::EndpointsUpdate,
+    instance::{InstanceReport, assignment::AssignmentUpdate},
 };
 
 use crate::rng::SimRng;

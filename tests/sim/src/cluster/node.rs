@@ -18,8 +18,10 @@ use skein_agent_core::{
 };
 use skein_common::{
     InstanceId, NodeId, Resources, Timestamp,
-    assignment::{AssignmentContent, AssignmentUpdate},
-    instance::{AttemptProgress, InstanceReport, ReportedStatus},
+    instance::{
+        AttemptProgress, InstanceReport, ReportedStatus,
+        assignment::{AssignmentContent, AssignmentUpdate},
+    },
     node::{NodeDescription, Platform},
     placement::GenericResource,
     service::ProbeKind,

@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     node::Availability,
-    rollout::RolloutControl,
-    service::{PortPublishing, PortSpec, PreStartStep, ProcessOverrides, Protocol, ServiceSpec},
+    service::{
+        PortPublishing, PortSpec, PreStartStep, ProcessOverrides, Protocol, ServiceSpec,
+        rollout::RolloutControl,
+    },
 };
 
 use super::{

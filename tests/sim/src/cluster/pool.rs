@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     Resources,
-    constraint::POOL_LABEL,
+    placement::constraint::POOL_LABEL,
     pool::{ExecProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
 };
 use skein_master_planner::node_pools::{

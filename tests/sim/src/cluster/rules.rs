@@ -10,8 +10,10 @@ use skein_common::{
     Timestamp,
     instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
-    rollout::RolloutPhase,
-    service::{ConcurrencyPolicy, Dependency, DependencyCondition, JobPhase, ServiceMode, ServiceSpec},
+    service::{
+        ConcurrencyPolicy, Dependency, DependencyCondition, JobPhase, ServiceMode, ServiceSpec,
+        rollout::RolloutPhase,
+    },
 };
 use skein_master_state::{ClusterState, command::Plan, state::Service};
 

@@ -12,11 +12,10 @@ use skein_common::{
     node::Availability,
     placement::{DEFAULT_PRIORITY, GenericRequest},
     pool::PoolSpec,
-    rollout::RolloutControl,
     service::{
         ContainerSpec, Dependency, DependencyCondition, DisruptionBudget, FailureAction, Mount, MountKind,
         MountOptions, OneOff, PortPublishing, PortSpec, Probe, ProbeTest, Probes, Protocol, RestartCondition,
-        RestartPolicy, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy,
+        RestartPolicy, ServiceMode, ServiceSpec, UpdateOrder, UpdatePolicy, rollout::RolloutControl,
     },
 };
 use skein_master_state::{

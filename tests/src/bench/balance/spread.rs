@@ -16,8 +16,8 @@ use crate::{
         BenchSettings,
         results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
     },
+    client::spec,
     deployment::Deployment,
-    spec,
 };
 
 const AGENTS: usize = 100;

@@ -2,9 +2,8 @@
 
 use anyhow::{Result, ensure};
 use skein_tests::{
-    machines::{MachineSet, nodes_ready, voters},
-    manual::ManualPage,
-    spec::service,
+    client::spec::service,
+    machines::{MachineSet, manual::ManualPage, nodes_ready, voters},
     wait,
 };
 

@@ -4,9 +4,8 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{MachineSet, configure_join, join_token, nodes_ready, voters},
-    manual::ManualPage,
-    spec::service,
+    client::spec::service,
+    machines::{MachineSet, configure_join, join_token, manual::ManualPage, nodes_ready, voters},
 };
 
 use super::{client, containers, ready, three_masters_and_a_node};

@@ -3,10 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use skein_proto::v1::{Liveness, Node};
 use skein_tests::{
-    machines::{Machine, MachineSet, form, join},
-    manual::ManualPage,
-    spec::service,
-    status::show_nodes,
+    client::{spec::service, status::show_nodes},
+    machines::{Machine, MachineSet, form, join, manual::ManualPage},
     wait,
 };
 

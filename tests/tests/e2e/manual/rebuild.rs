@@ -5,8 +5,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
-    machines::{Machine, MachineSet, form, join},
-    manual::ManualPage,
+    machines::{Machine, MachineSet, form, join, manual::ManualPage},
     wait,
 };
 

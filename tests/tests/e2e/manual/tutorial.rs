@@ -8,11 +8,14 @@ use std::{path::Path, process::Command};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use skein_tests::{
-    machines::{Machine, MachineSet, join_token, nodes_ready, voters},
-    manual::{ManualBlock, ManualPage},
+    client::{status, watch::is_ready},
+    machines::{
+        Machine, MachineSet, join_token,
+        manual::{ManualBlock, ManualPage},
+        nodes_ready, voters,
+    },
     process::binary,
-    status, tools, wait,
-    watch::is_ready,
+    tools, wait,
 };
 
 use super::{LIMIT, client};

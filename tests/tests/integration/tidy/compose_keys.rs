@@ -7,7 +7,7 @@ use skein_sources::{SourceFile, sources};
 
 use super::check;
 
-const KEYS: &str = "cli/compose/src/keys.rs";
+const KEYS: &str = "master/compose/src/keys.rs";
 
 /// Returns the product's code in the files whose path starts with `prefix`.
 fn code(files: &[SourceFile], prefix: &str) -> String {
@@ -47,8 +47,8 @@ fn missing(files: &[SourceFile], prefix: &str, names: &[&str], places: &[(&str, 
 
 #[rustfmt::skip]
 const PLACES_OF_KEYS: [(&str, &str, &str); 3] = [
-    ("cli/compose/src/", "parse it", ""),
-    ("cli/compose/src/print", "declare it as a number or boolean",
+    ("master/compose/src/", "parse it", ""),
+    ("master/compose/src/stack/print", "declare it as a number or boolean",
         // Strings, or collections of strings.
         "cap_add cap_drop command dns dns_opt dns_search endpoint_mode entrypoint expose extra_hosts \
          devices extends ipc mem_limit mem_reservation pid profiles security_opt shm_size \

@@ -16,7 +16,7 @@ const CRATES: &[&str] = &[
     "agent/src",
     "agent/balancer/src",
     "cli/src",
-    "cli/compose/src",
+    "master/compose/src",
     "cli/output/src",
     "cli/simulate/src",
     "master/consensus/src",

@@ -12,7 +12,9 @@ fn matcher() -> RouteMatcher<&'static str> {
     for path in PUBLIC.into_iter().chain(PROTECTED) {
         let mut route = Route::new("shop", path, 80);
         route.rules.allow_from.extend(
-            PROTECTED.contains(&path).then(|| "10.0.0.0/8".parse::<skein_common::cidr::Cidr>().unwrap()),
+            PROTECTED
+                .contains(&path)
+                .then(|| "10.0.0.0/8".parse::<skein_common::network::cidr::Cidr>().unwrap()),
         );
         routes.push((route, path));
     }

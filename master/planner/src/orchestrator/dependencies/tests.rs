@@ -115,7 +115,7 @@ fn each_generation_waits_for_dependencies_again() {
     cluster.update(migrate, with_image(job("migrate"), "skein-sample:3"));
     cluster.update(web, with_image(waits("migrate"), "skein-sample:3"));
     cluster.settle();
-    let control = skein_common::rollout::RolloutControl::Undo { to: None };
+    let control = skein_common::service::rollout::RolloutControl::Undo { to: None };
     cluster.accept(CommandKind::ControlRollout { id: web, expected: None, control });
     assert!(!cluster.state.service(web).is_some_and(|service| service.waits));
 }

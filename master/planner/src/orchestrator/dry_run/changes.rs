@@ -10,8 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     instance::{DesiredState, Instance, Slot},
-    rollout::RolloutPhase,
-    service::{DisruptionBudget, ServiceSpec},
+    service::{DisruptionBudget, ServiceSpec, rollout::RolloutPhase},
 };
 use skein_master_state::{
     command::{CommandKind, Plan, Rejection},

@@ -6,10 +6,9 @@ use skein_common::{
     ServiceId,
     instance::{Instance, InstancePhase},
     node::{Availability, Liveness},
-    rollout::RolloutControl,
     service::{
         COMMAND_RETENTION, Dependency, DependencyCondition, FailureAction, Mount, MountKind, MountOptions,
-        PortPublishing, PreStartStep, RESTARTED_LABEL, ServiceSpec,
+        PortPublishing, PreStartStep, RESTARTED_LABEL, ServiceSpec, rollout::RolloutControl,
     },
 };
 use skein_master_state::{CommandKind, invariant};

@@ -5,8 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 use skein_common::{
     InstanceId, ServiceId,
     node::Availability,
-    rollout::{Rollout, RolloutControl, RolloutPhase},
-    service::{FailureAction, ServiceSpec},
+    service::{
+        FailureAction, ServiceSpec,
+        rollout::{Rollout, RolloutControl, RolloutPhase},
+    },
 };
 use skein_master_state::CommandKind;
 

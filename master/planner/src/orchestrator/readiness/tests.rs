@@ -4,10 +4,9 @@ use skein_common::{
     ServiceId,
     instance::InstancePhase,
     node::Liveness,
-    rollout::RolloutControl,
     service::{
         Dependency, DependencyCondition, FailureAction, RestartCondition, ServiceMode, ServiceSpec,
-        UpdatePolicy,
+        UpdatePolicy, rollout::RolloutControl,
     },
 };
 use skein_master_state::{CommandKind, command::AgentInstanceReport};

@@ -6,10 +6,10 @@ use skein_common::{
     ClusterId, ServiceId,
     instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
     node::{Availability, Liveness},
-    rollout::{Rollout, RolloutControl, RolloutPhase},
     service::{
         DisruptionBudget, FailureAction, Generation, KEPT_GENERATIONS, PortPublishing, ServiceSpec,
         UpdateOrder, UpdatePolicy,
+        rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
 use skein_master_state::{CommandKind, FeatureLevel, Rejection, command::AgentInstanceReport, invariant};

@@ -6,8 +6,7 @@ use skein_common::{
     ServiceId,
     instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
     node::Availability,
-    rollout::RolloutPhase,
-    service::{DisruptionBudget, FailureAction, RestartCondition, ServiceSpec},
+    service::{DisruptionBudget, FailureAction, RestartCondition, ServiceSpec, rollout::RolloutPhase},
 };
 use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
 

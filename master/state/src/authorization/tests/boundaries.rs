@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skein_common::{
     Revision,
     access::{Caller, Privilege, Role},
-    rollout::RolloutControl,
+    service::rollout::RolloutControl,
 };
 
 use super::{caller, tenants::parse};

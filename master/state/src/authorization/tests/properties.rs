@@ -6,7 +6,10 @@
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use skein_common::{
-    ConfigId, config::ConfigSpec, random::SplitMix64, rollout::RolloutControl, service::Generation,
+    ConfigId,
+    config::ConfigSpec,
+    random::SplitMix64,
+    service::{Generation, rollout::RolloutControl},
 };
 
 use super::tenants::labels;

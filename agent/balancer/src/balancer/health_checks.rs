@@ -1,0 +1,81 @@
+//! Active health checks: the balancer periodically connects to each endpoint of a port, or sends it a GET request.
+//!
+//! Invariant: a round finishes before the next one starts, so a hanging endpoint is never checked twice concurrently.
+//! Requests never wait for a check.
+//!
+//! See `balance/ejection` in `agent/core` for how results are evaluated.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, stream};
+use rand::RngExt;
+use skein_common::service::ActiveCheck;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{service_port::ServicePort, transport::proxy_header};
+
+/// Maximum number of concurrent checks per port.
+const AT_ONCE: usize = 32;
+/// `HTTP/1.1 200`
+const STATUS_LINE: usize = 12;
+
+/// Checks the endpoints of this port until `stop` is cancelled or the policy disables checks.
+pub(crate) async fn run(port: Arc<ServicePort>, stop: CancellationToken) {
+    // Initial jitter, so that the agents do not all check at the same moment.
+    let shift: f64 = rand::rng().random();
+    let Some(first) = port.state().policy.check.as_ref().map(|check| check.interval.mul_f64(shift)) else {
+        return;
+    };
+    let rounds = async {
+        time::sleep(first).await;
+        while let Some(interval) = round(&port).await {
+            time::sleep(interval).await;
+        }
+    };
+    stop.run_until_cancelled(rounds).await;
+}
+
+/// Checks each endpoint once. Returns how long to wait for the next round.
+async fn round(port: &Arc<ServicePort>) -> Option<Duration> {
+    let state = port.state();
+    let check = state.policy.check.as_ref()?;
+    let addresses: Vec<SocketAddr> =
+        state.set.members().iter().map(|member| member.endpoint.address).collect();
+    let sends_header = state.policy.send_proxy;
+    let looks = addresses.into_iter().enumerate().map(|(index, address)| async move {
+        let is_well =
+            time::timeout(check.timeout, check_endpoint(address, check, &port.name, sends_header)).await;
+        (index, is_well.unwrap_or(false))
+    });
+    let mut looks = stream::iter(looks).buffer_unordered(AT_ONCE);
+    while let Some((index, is_well)) = looks.next().await {
+        port.record_health_check(&state, index, is_well, check);
+    }
+    Some(check.interval)
+}
+
+async fn check_endpoint(address: SocketAddr, check: &ActiveCheck, host: &str, sends_header: bool) -> bool {
+    let Ok(mut stream) = TcpStream::connect(address).await else { return false };
+    if sends_header && proxy_header::send_own(&mut stream).await.is_err() {
+        return false;
+    }
+    let Some(path) = &check.path else { return true };
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nhost: {host}\r\nuser-agent: skein-check\r\nconnection: close\r\n\r\n"
+    );
+    let mut line = [0; STATUS_LINE];
+    let asked = async {
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_exact(&mut line).await
+    };
+    asked.await.is_ok() && is_healthy_status(&line)
+}
+
+fn is_healthy_status(line: &[u8; STATUS_LINE]) -> bool {
+    line.starts_with(b"HTTP/1.") && line[8] == b' ' && matches!(line[9], b'1'..=b'3')
+}

@@ -1,0 +1,6 @@
+//! What the balancer uses of its machine: addresses, firewall rules, file descriptors and systemd's socket store.
+
+pub(crate) mod file_descriptors;
+pub(crate) mod firewall_table;
+pub(crate) mod loopback_addresses;
+pub(crate) mod socket_store;

@@ -1,0 +1,43 @@
+//! Opens connections to instances, with socket timeouts that let the kernel detect a dead node.
+//!
+//! Keep-alive probes close an idle connection to a dead node within half a minute, which fails any request that the
+//! node had already received. The wait for unacknowledged data is bounded by the service's timeouts on HTTP/1.1, and by
+//! `TCP_USER_TIMEOUT` on HTTP/2. That option also closes connections to a live process that is not reading. This would
+//! be wrong for HTTP/1.1, whereas an HTTP/2 server always reads.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+
+use super::lost_nodes;
+
+/// TCP keep-alive: the idle time before the first probe, the interval between probes, and the number of unanswered
+/// probes before the connection is closed.
+const ASKED_AFTER: Duration = Duration::from_secs(10);
+const ASKED_EVERY: Duration = Duration::from_secs(5);
+const ASKED_TIMES: u32 = 4;
+/// How long sent data may stay unacknowledged.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
+
+/// # Errors
+/// The connection failed.
+pub(crate) async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
+    lost_nodes::check_address(address.ip())?;
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let asked =
+        TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_EVERY).with_retries(ASKED_TIMES);
+    SockRef::from(&stream).set_tcp_keepalive(&asked)?;
+    Ok(stream)
+}
+
+/// Opens a connection for HTTP/2. New requests must not go to a node that has stopped acknowledging data.
+///
+/// # Errors
+/// The connection failed.
+pub(crate) async fn dial_shared(address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = dial(address).await?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(CONFIRMED_WITHIN))?;
+    Ok(stream)
+}

@@ -1,0 +1,131 @@
+//! Brings an image into the engine: from its registry, or, for a pushed image, from the blob stores of other nodes.
+
+use std::{
+    io::{self, BufWriter, Write},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use skein_common::{
+    NodeId,
+    image::{ImageManifest, is_pushed},
+};
+use skein_images::{BlobStore, write_load_archive};
+use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
+use tokio::{
+    sync::{Mutex, mpsc, watch},
+    task,
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::PulledImageTracker;
+use crate::{
+    connection::{LeaderSessionStatus, MasterTarget, connect},
+    runtime::{ContainerRuntime, RegistryLogin, RuntimeError},
+};
+
+const DIRECTORY: &str = "layers";
+const BUFFER_BYTES: usize = 256 * 1024;
+/// The engine reports no progress while it loads. This is enough for the largest image at 10 MB/s.
+const LOAD_LIMIT: Duration = Duration::from_mins(40);
+
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct ImagePuller {
+    pub(crate) tracker: PulledImageTracker,
+    store: Option<Arc<BlobStore>>,
+    node: NodeId,
+    leader: watch::Receiver<LeaderSessionStatus>,
+    /// Pushed images are fetched one at a time, so that a shared layer is transferred once.
+    fetching: Arc<Mutex<()>>,
+}
+
+impl ImagePuller {
+    pub(crate) fn new(
+        tracker: PulledImageTracker,
+        data_dir: Option<&Path>,
+        node: NodeId,
+        leader: watch::Receiver<LeaderSessionStatus>,
+    ) -> Self {
+        let store = data_dir.map(|directory| Arc::new(BlobStore::new(directory.join(DIRECTORY))));
+        Self { tracker, store, node, leader, fetching: Arc::default() }
+    }
+
+    /// Runs an operation of the blob store on a blocking thread.
+    pub(crate) async fn with_store<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&BlobStore) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let store = self.store.clone().ok_or_else(|| io::Error::other("the agent has no data directory"))?;
+        task::spawn_blocking(move || operation(&store)).await?
+    }
+
+    pub(crate) async fn pull(
+        &self,
+        runtime: &dyn ContainerRuntime,
+        image: &str,
+        login: Option<&RegistryLogin>,
+    ) -> Result<(), RuntimeError> {
+        let pull = async {
+            match login {
+                _ if is_pushed(image) => Box::pin(self.load_pushed(runtime, image)).await,
+                Some(login) => runtime.pull_as(image, login).await,
+                None => runtime.pull(image).await,
+            }
+        };
+        self.tracker.track(runtime, image, pull).await
+    }
+
+    async fn load_pushed(&self, runtime: &dyn ContainerRuntime, image: &str) -> Result<(), RuntimeError> {
+        let _turn = self.fetching.lock().await;
+        if runtime.has_image(image).await? {
+            return Ok(());
+        }
+        let failed = |reason| RuntimeError::Image { image: image.to_owned(), reason };
+        let manifest = self.fetch(image).await.map_err(failed)?;
+        let ((sender, chunks), reference) = (mpsc::channel(2), image.to_owned());
+        let out = BufWriter::with_capacity(BUFFER_BYTES, ChannelWriter(sender));
+        let write = self.with_store(move |store| write_load_archive(store, &manifest, &reference, out));
+        let load = runtime.load_image(image, ReceiverStream::new(chunks).boxed());
+        match timeout(LOAD_LIMIT, async { tokio::join!(write, load) }).await {
+            Ok((Err(error), _)) if error.kind() != io::ErrorKind::BrokenPipe => {
+                Err(failed(error.to_string()))
+            }
+            Ok((_, loaded)) => loaded,
+            Err(_) => Err(failed(format!("the engine did not load it within {LOAD_LIMIT:?}"))),
+        }
+    }
+
+    /// Has the leader copy the missing blobs into this node's store.
+    async fn fetch(&self, image: &str) -> Result<ImageManifest, String> {
+        let LeaderSessionStatus { leader, trust, .. } = self.leader.borrow().clone();
+        let address = leader.ok_or("the agent is not connected to a master")?;
+        let channel = connect(&MasterTarget { address, trust }).await.map_err(|error| error.to_string())?;
+        let mut client = AgentServiceClient::new(channel);
+        loop {
+            let request =
+                v1::FetchImageRequest { node_id: self.node.to_string(), reference: image.to_owned() };
+            let response = client.fetch_image(request).await.map_err(|status| status.message().to_owned())?;
+            if let Some(manifest) = response.into_inner().manifest {
+                return ImageManifest::try_from(manifest).map_err(|error| error.to_string());
+            }
+        }
+    }
+}
+
+struct ChannelWriter(mpsc::Sender<Bytes>);
+
+impl Write for ChannelWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.blocking_send(Bytes::copy_from_slice(bytes)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

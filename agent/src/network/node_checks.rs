@@ -1,0 +1,169 @@
+//! Collects the inputs for this node's conditions, and probes the nodes that the leader selects.
+//!
+//! Invariant: the probe port reads nothing and holds no connection. It sends the node ID, so an address that leads to
+//! the wrong machine fails the probe. The kernel picks it from the range in which Docker binds instance ports.
+//!
+//! See `node_conditions` in the `master` crate for the schedule and the verdicts.
+
+use std::{
+    collections::BTreeMap,
+    io, mem,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use skein_common::{NodeId, ServiceId};
+use skein_os::clock::now;
+use skein_proto::{
+    convert::timestamp_to_wire,
+    v1::{self, PeerProbe},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::machine_watch::MachineWatch;
+
+/// Allows for one lost SYN.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const MAX_PROBES: usize = 16;
+const MAX_RESPONSE_BYTES: u64 = 64;
+/// How long a use of the shared network is reported, and how many are.
+const USES_FOR: Duration = Duration::from_hours(24);
+const MAX_USES: usize = 256;
+
+/// All clones share the same data.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NodeChecks {
+    pub(crate) machines: Arc<MachineWatch>,
+    unsent: Arc<Mutex<v1::NodeChecks>>,
+    requested: watch::Sender<Vec<PeerProbe>>,
+    /// When one service last looked up another that it reaches only through the shared network.
+    shared_network_uses: Arc<Mutex<BTreeMap<(ServiceId, ServiceId), Instant>>>,
+}
+
+impl NodeChecks {
+    /// Returns the content of the next heartbeat. Each probe result is returned once.
+    pub(crate) fn report(&self) -> v1::NodeChecks {
+        let mut unsent = self.unsent.lock();
+        let probes = mem::take(&mut unsent.probes);
+        let mut uses = self.shared_network_uses.lock();
+        uses.retain(|_, at| at.elapsed() < USES_FOR);
+        let pairs = uses.keys().map(|(from, to)| v1::ServicePair {
+            from_service_id: from.to_string(),
+            to_service_id: to.to_string(),
+        });
+        v1::NodeChecks {
+            probes,
+            silent_node_ids: self.machines.silent(),
+            shared_network_uses: pairs.collect(),
+            sent_at: Some(timestamp_to_wire(now())),
+            ..unsent.clone()
+        }
+    }
+
+    pub(crate) fn record_shared_network_use(&self, from: ServiceId, to: ServiceId) {
+        let mut uses = self.shared_network_uses.lock();
+        if uses.len() < MAX_USES || uses.contains_key(&(from, to)) {
+            uses.insert((from, to), Instant::now());
+        }
+    }
+
+    pub(crate) fn probe_port(&self) -> Option<u16> {
+        u16::try_from(self.unsent.lock().probe_port).ok().filter(|port| *port != 0)
+    }
+
+    pub(crate) fn set_name_server_error(&self, error: &str) {
+        error.clone_into(&mut self.unsent.lock().name_server_error);
+    }
+
+    /// Replaces the probes that have not started yet.
+    pub(crate) fn request_probes(&self, mut probes: Vec<PeerProbe>) {
+        probes.truncate(MAX_PROBES);
+        self.requested.send_replace(probes);
+    }
+
+    /// Sends probes and responds to them until it is canceled.
+    pub(crate) async fn run_probes(self, node: NodeId, address: String) {
+        let mut requested = self.requested.subscribe();
+        let (listener, port) = match listen(&address).await {
+            Ok(bound) => bound,
+            Err(error) => {
+                return tracing::warn!(%error, "failed to open the probe port; peer probes are disabled");
+            }
+        };
+        self.unsent.lock().probe_port = port.into();
+        let probing = async {
+            while requested.changed().await.is_ok() {
+                let peers = requested.borrow_and_update().clone();
+                let results = join_all(peers.into_iter().map(probe)).await;
+                self.unsent.lock().probes = results;
+            }
+        };
+        tokio::join!(probing, respond(listener, node));
+    }
+}
+
+/// Listens on all addresses, because probes come to the advertised address or through the tunnel. `port_filter` keeps
+/// other machines away. A node that advertises a loopback address has peers only on its own machine.
+async fn listen(address: &str) -> io::Result<(TcpListener, u16)> {
+    let at: IpAddr = match address.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) if address.is_loopback() => address,
+        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let listener = TcpListener::bind((at, 0)).await?;
+    let port = listener.local_addr()?.port();
+    Ok((listener, port))
+}
+
+async fn respond(listener: TcpListener, node: NodeId) {
+    let id = node.to_string();
+    loop {
+        match listener.accept().await {
+            // The ID fits into the socket's buffer, so a client cannot block this write.
+            Ok((mut stream, _)) => drop(stream.write_all(id.as_bytes()).await),
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
+    }
+}
+
+async fn probe(peer: PeerProbe) -> PeerProbe {
+    let exchange = async {
+        let port = u16::try_from(peer.port).map_err(io::Error::other)?;
+        let stream = TcpStream::connect((peer.address.trim_matches(['[', ']']), port)).await?;
+        let mut response = Vec::new();
+        stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await.map(|_| response)
+    };
+    let error = match timeout(PROBE_TIMEOUT, exchange).await {
+        Ok(Ok(response)) if response == peer.node_id.as_bytes() => String::new(),
+        Ok(Ok(_)) => "another machine responds".to_owned(),
+        Ok(Err(error)) if error.raw_os_error().is_some() => error.kind().to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "timed out".to_owned(),
+    };
+    PeerProbe { error, ..peer }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_probe_succeeds_only_if_the_expected_node_responds() {
+        let (listener, port) = listen("127.0.0.1").await.unwrap();
+        tokio::spawn(respond(listener, NodeId::from_random(1)));
+        for (node, error) in [(1, ""), (2, "another machine responds")] {
+            let (node_id, address) = (NodeId::from_random(node).to_string(), "127.0.0.1".to_owned());
+            let peer = PeerProbe { node_id, address, port: port.into(), error: String::new() };
+            assert_eq!(probe(peer).await.error, error);
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Executes the core's decisions: engine steps and container inspections.
+//!
+//! Invariant: every call either returns the engine's response or times out, and takes its sequence number when it
+//! happens. Creating and starting containers is CPU-bound, so at most [`HEAVY_AT_ONCE`] such steps run concurrently.
+//! Otherwise fifty instances would slow each other down.
+//!
+//! See `agent/core` for the decisions, including retries.
+
+use std::{
+    collections::BTreeSet,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use skein_agent_core::{
+    ActionOutput, Assignments, ContainerCheck, ContainerList, EngineAction, FinishedAction,
+    ObservationSequence, RuntimeError, SeenContainer,
+};
+use skein_common::{
+    InstanceId,
+    instance::{DesiredState, assignment::Assignment},
+};
+use tokio::{sync::Semaphore, time};
+
+use super::attach_gate::AttachGate;
+use crate::{
+    configs_and_secrets::MountedFiles,
+    images::puller::ImagePuller,
+    runtime::{ContainerConfig, ContainerIdentity, ContainerRuntime, ContainerView, Owner},
+};
+
+/// Concurrent creates and starts: eight were fastest against Docker on two cores.
+const HEAVY_AT_ONCE: usize = 8;
+const PULLS_AT_ONCE: usize = 3;
+const REMOVALS_AT_ONCE: usize = 4;
+const LOOKS_AT_ONCE: usize = 8;
+/// A stop waits for its process to exit, so stops run concurrently rather than in a queue. Each holds a connection, and
+/// the usual file descriptor limit is 1,024.
+const STOPS_AT_ONCE: usize = 256;
+/// A runtime applies its own timeouts; this one is a safety net in case it does not.
+const STEP_LIMIT: Duration = Duration::from_secs(120);
+const LOOK_LIMIT: Duration = Duration::from_secs(60);
+/// A pull may take a long time, as long as it makes progress.
+const PULL_LIMIT: Duration = Duration::from_secs(6 * 3600);
+
+/// Cheap to clone. There is one per cluster membership, because it contains the owner.
+#[derive(Clone)]
+pub(crate) struct Executor {
+    runtime: Arc<dyn ContainerRuntime>,
+    owner: Owner,
+    files: MountedFiles,
+    puller: ImagePuller,
+    shared: Arc<ExecutorShared>,
+}
+
+struct ExecutorShared {
+    sequence: AtomicU64,
+    /// The instances that should run; `None` until a master has sent assignments.
+    wanted: Mutex<Option<BTreeSet<InstanceId>>>,
+    gate: AttachGate,
+    heavy: Semaphore,
+    pulls: Semaphore,
+    removals: Semaphore,
+    stops: Semaphore,
+    looks: Semaphore,
+}
+
+/// A finished step, and the container's state immediately after it.
+pub(crate) struct CompletedStep {
+    pub(crate) glance: Option<ContainerCheck>,
+    pub(crate) finished: FinishedAction,
+}
+
+impl Executor {
+    pub(crate) fn new(
+        runtime: Arc<dyn ContainerRuntime>,
+        owner: Owner,
+        files: MountedFiles,
+        puller: ImagePuller,
+    ) -> Self {
+        let shared = ExecutorShared {
+            sequence: AtomicU64::new(1),
+            wanted: Mutex::default(),
+            gate: AttachGate::default(),
+            heavy: Semaphore::new(HEAVY_AT_ONCE),
+            pulls: Semaphore::new(PULLS_AT_ONCE),
+            removals: Semaphore::new(REMOVALS_AT_ONCE),
+            stops: Semaphore::new(STOPS_AT_ONCE),
+            looks: Semaphore::new(LOOKS_AT_ONCE),
+        };
+        Self { runtime, owner, files, puller, shared: Arc::new(shared) }
+    }
+
+    /// Drops the queued starts of instances that should no longer run.
+    pub(crate) fn set_assignments(&self, assignments: &Assignments) {
+        let wanted = assignments.iter().filter(|one| one.desired == DesiredState::Run);
+        let mut known = self.shared.wanted.lock();
+        self.shared.gate.retain(known.insert(wanted.map(|one| one.instance).collect()));
+    }
+
+    pub(crate) fn gate(&self) -> &AttachGate {
+        &self.shared.gate
+    }
+
+    pub(crate) fn next_sequence(&self) -> ObservationSequence {
+        ObservationSequence(self.shared.sequence.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) async fn execute(self, action: EngineAction) -> CompletedStep {
+        let outcome = self.perform(&action).await;
+        let at = self.next_sequence();
+        let glance = match (&action, &outcome) {
+            (
+                EngineAction::Start { instance, container } | EngineAction::Stop { instance, container, .. },
+                Ok(_),
+            ) => self.inspect(*instance, container).await.ok(),
+            _ => None,
+        };
+        CompletedStep { glance, finished: FinishedAction { action, at, outcome, look: None } }
+    }
+
+    async fn perform(&self, action: &EngineAction) -> Result<ActionOutput, RuntimeError> {
+        let ExecutorShared { heavy, pulls, removals, stops, .. } = &*self.shared;
+        let done = match action {
+            EngineAction::Pull { image } => {
+                let _permit = pulls.acquire().await;
+                let login = self.files.registry_login(image).await;
+                with_timeout(PULL_LIMIT, self.puller.pull(&*self.runtime, image, login.as_ref())).await
+            }
+            EngineAction::Create { assignment, attempt, image, exposed } => {
+                if assignment.container.attached {
+                    self.shared.gate.close(assignment.instance);
+                }
+                let engine = with_timeout(LOOK_LIMIT, self.runtime.profile()).await?;
+                let files = self
+                    .files
+                    .prepare_mounts(assignment.instance, &assignment.container.configs, &engine)
+                    .await?;
+                let exposed = assignment.is_named.then(|| exposed.clone());
+                let image = image.clone();
+                let config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
+                let _permit = heavy.acquire().await;
+                return with_timeout(STEP_LIMIT, self.runtime.create(self.owner, &config))
+                    .await
+                    .map(ActionOutput::Created);
+            }
+            EngineAction::Start { instance, container } => {
+                self.shared.gate.wait(*instance).await?;
+                let _permit = heavy.acquire().await;
+                if self.shared.wanted.lock().as_ref().is_some_and(|wanted| !wanted.contains(instance)) {
+                    // The inspection shows a container that never started, and the core removes it.
+                    return Ok(ActionOutput::Done);
+                }
+                with_timeout(STEP_LIMIT, self.runtime.start(container)).await
+            }
+            EngineAction::Stop { container, grace, .. } => {
+                let _permit = stops.acquire().await;
+                with_timeout(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, *grace)).await
+            }
+            EngineAction::Remove { container, .. } => {
+                let _permit = removals.acquire().await;
+                with_timeout(STEP_LIMIT, self.runtime.remove(container)).await
+            }
+        };
+        done.map(|()| ActionOutput::Done)
+    }
+
+    /// Inspects one container.
+    pub(crate) async fn inspect(
+        &self,
+        instance: InstanceId,
+        container: &str,
+    ) -> Result<ContainerCheck, RuntimeError> {
+        let _permit = self.shared.looks.acquire().await;
+        let at = self.next_sequence();
+        let view = with_timeout(LOOK_LIMIT, self.runtime.inspect(self.owner, container)).await?;
+        Ok(ContainerCheck {
+            at,
+            instance,
+            container: container.to_owned(),
+            found: view.map(to_seen_container),
+        })
+    }
+
+    /// Lists all containers.
+    pub(crate) async fn list(&self) -> Result<ContainerList, RuntimeError> {
+        let at = self.next_sequence();
+        let views = with_timeout(LOOK_LIMIT, self.runtime.list(self.owner, None)).await?;
+        Ok(ContainerList { at, only: None, containers: views.into_iter().map(to_seen_container).collect() })
+    }
+}
+
+async fn with_timeout<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, RuntimeError>>,
+) -> Result<T, RuntimeError> {
+    let late = |_| RuntimeError::Unavailable(format!("no response within {limit:?}"));
+    time::timeout(limit, call).await.unwrap_or_else(|elapsed| Err(late(elapsed)))
+}
+
+fn to_seen_container(view: ContainerView) -> SeenContainer {
+    let ContainerView { id, identity, image, status, address, ports, volumes } = view;
+    let ContainerIdentity { instance, attempt, .. } = identity;
+    SeenContainer { id, instance, attempt, image, status, address, ports, volumes }
+}
+
+fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
+    ContainerConfig {
+        identity: ContainerIdentity {
+            instance: assignment.instance,
+            attempt,
+            service: assignment.service,
+            service_name: assignment.service_name.clone(),
+            slot: assignment.slot,
+            generation: assignment.generation,
+        },
+        image: String::new(),
+        container: assignment.container.clone(),
+        resources: assignment.resources,
+        network: assignment.network,
+        ports: assignment.ports.clone(),
+        exposed: None,
+        files: Vec::new(),
+        devices: assignment.devices.clone(),
+    }
+}

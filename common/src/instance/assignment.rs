@@ -1,0 +1,75 @@
+//! Assignments: what a node should run.
+//!
+//! Invariant: an assignment is self-contained. With it and its checkpoint, an agent runs and restarts the instance
+//! without a master, unless the assignment is fenced.
+
+use serde::{Deserialize, Serialize};
+
+use super::{DesiredState, PortBinding, ReadinessCounter, ReportedRestarts};
+use crate::{
+    InstanceId, ServiceId,
+    placement::DeviceShare,
+    routed::InstanceNetwork,
+    service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
+};
+
+/// One instance that a node should run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub instance: InstanceId,
+    pub service: ServiceId,
+    pub service_name: String,
+    /// The stack of the service; empty = it belongs to none.
+    #[serde(default)]
+    pub stack: String,
+    /// Number of the replica; 0 for a global service.
+    pub slot: u32,
+    pub generation: Generation,
+    pub desired: DesiredState,
+    pub container: ContainerSpec,
+    pub resources: ResourceRequirements,
+    pub restart: RestartPolicy,
+    pub ports: Vec<PortBinding>,
+    #[serde(default, skip_serializing_if = "InstanceNetwork::is_host_ports")]
+    pub network: InstanceNetwork,
+    /// Other containers reach the service by name, also on the ports that its image exposes.
+    #[serde(default)]
+    pub is_named: bool,
+    /// See [`crate::service::ServiceSpec::is_fenced`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
+    /// The node's generic resources that are allocated to the instance.
+    #[serde(default)]
+    pub devices: Vec<DeviceShare>,
+    /// The last attempt that the masters know of. An agent that lost its data continues from there.
+    pub attempt: u32,
+    /// What else the masters know about that attempt.
+    #[serde(default)]
+    pub known: ReportedFacts,
+}
+
+/// Facts that an agent reported earlier. The masters return them in case the agent has lost its data.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ReportedFacts {
+    /// The attempt has been Ready.
+    pub was_ready: bool,
+    pub readiness: ReadinessCounter,
+    pub restarts: ReportedRestarts,
+}
+
+/// A message from the leader to an agent: all assignments, or only the changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AssignmentUpdate {
+    /// The leader's term. An agent rejects a lower term than the highest it has accepted.
+    pub term: u64,
+    pub generation: u64,
+    pub content: AssignmentContent,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AssignmentContent {
+    /// All assignments. The agent removes every instance that is not among them.
+    Full(Vec<Assignment>),
+    /// Changes to exactly the generation `from`.
+    Delta { from: u64, upserts: Vec<Assignment>, removals: Vec<InstanceId> },
+}

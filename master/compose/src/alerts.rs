@@ -1,0 +1,472 @@
+//! Reads the file for `skein alert apply` (rules, routes, receivers, inhibitions), and prints a configuration in the
+//! same format.
+//!
+//! Invariant: one run reports all errors in a file, with line and column. The output of `print` parses back to the same
+//! configuration.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde_json::{Map, Value as Json, json};
+use skein_common::alert::{
+    AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity, EmailTarget, InhibitionRule,
+    LabelSet, ReceiverKind,
+};
+use skein_master_metrics::alerting::violations;
+
+use super::{
+    Diagnostic, Severity,
+    diagnostic::{DiagnosticReport, SourcePosition},
+    field::{Field, Section},
+    keys::{
+        KeySupport::{Read, Refused},
+        KeyTable,
+    },
+    yaml::{self, Dialect, YamlNode, YamlValue},
+};
+use crate::stack::print::put_unless_empty;
+
+const TOP: KeyTable = &[
+    ("labels", Read),
+    ("disabled", Read),
+    ("rules", Read),
+    ("route", Read),
+    ("receivers", Read),
+    ("inhibit", Read),
+    (
+        "groups",
+        Refused("rule groups are not supported: list the rules of all Prometheus groups under rules:"),
+    ),
+    (
+        "inhibit_rules",
+        Refused("inhibit_rules is not supported: use inhibit, with the keys source, target and equal"),
+    ),
+    ("global", Refused("global settings are not supported: configure each receiver separately")),
+];
+const RULE: KeyTable = &[
+    ("alert", Read),
+    ("expr", Read),
+    ("for", Read),
+    ("keep_firing_for", Read),
+    ("severity", Read),
+    ("labels", Read),
+    ("annotations", Read),
+];
+const ROUTE: KeyTable = &[
+    ("matchers", Read),
+    ("receiver", Read),
+    ("group_by", Read),
+    ("group_wait", Read),
+    ("group_interval", Read),
+    ("repeat_interval", Read),
+    ("continue", Read),
+    ("routes", Read),
+];
+const RECEIVER: KeyTable = &[
+    ("name", Read),
+    ("webhook", Read),
+    ("alertmanager", Read),
+    ("email", Read),
+    ("exec", Read),
+    ("send_resolved", Read),
+    ("timeout", Read),
+];
+const WEBHOOK: KeyTable = &[("url", Read), ("headers", Read)];
+const ALERTMANAGER: KeyTable = &[("urls", Read), ("headers", Read)];
+const EMAIL: KeyTable = &[
+    ("host", Read),
+    ("port", Read),
+    ("security", Read),
+    ("from", Read),
+    ("to", Read),
+    ("username", Read),
+    ("password_file", Read),
+    ("password_secret", Read),
+    (
+        "password",
+        Refused("store the password with skein secret set and set password_secret, or use password_file"),
+    ),
+];
+const EXEC: KeyTable = &[("command", Read)];
+const INHIBITION: KeyTable = &[("source", Read), ("target", Read), ("equal", Read)];
+const SECURITY: [(&str, EmailSecurity); 3] =
+    [("starttls", EmailSecurity::StartTls), ("tls", EmailSecurity::Tls), ("none", EmailSecurity::None)];
+const MAX_DEPTH: usize = 16;
+
+/// A parsed file. It keeps source positions, so that errors from the cluster can point to the offending line.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AlertFile {
+    pub config: AlertConfig,
+    name: String,
+    root: YamlNode,
+}
+
+impl AlertFile {
+    /// Reads a file, and reports all of its errors in one pass.
+    ///
+    /// # Errors
+    /// All errors in the file, with line and column.
+    pub fn read(name: &str, text: &str) -> Result<Self, Vec<Diagnostic>> {
+        let mut report = DiagnosticReport::new(vec![name.to_owned()]);
+        let file = read(name, text, &mut report);
+        let wrong = report.errors() > 0;
+        let mut found = report.into_diagnostics();
+        let Some(file) = file.filter(|_| !wrong) else { return Err(found) };
+        found.extend(
+            violations(&file.config)
+                .0
+                .into_iter()
+                .map(|one| file.diagnostic_for_field(&one.field, &one.description)),
+        );
+        if found.is_empty() { Ok(file) } else { Err(found) }
+    }
+
+    /// Converts the cluster's message about a field into a diagnostic at that field's source position.
+    #[must_use]
+    pub fn diagnostic_for_field(&self, field: &str, message: &str) -> Diagnostic {
+        let path = field.strip_prefix("config.").unwrap_or(field);
+        Diagnostic {
+            severity: Severity::Error,
+            file: self.name.clone(),
+            at: Some(locate(&self.root, path)),
+            path: path.to_owned(),
+            message: message.to_owned(),
+            also: Vec::new(),
+        }
+    }
+}
+
+/// Returns the position of a field such as `rules[0].expr`, or of its closest enclosing field.
+fn locate(root: &YamlNode, path: &str) -> SourcePosition {
+    let (mut node, mut at) = (root, root.at);
+    let words = path.split(['.', '[', ']']).filter(|word| !word.is_empty());
+    for word in words {
+        let word = if word == "name" && get(node, word).is_none() { "alert" } else { word };
+        let Some((place, inner)) = get(node, word) else { break };
+        (node, at) = (inner, place);
+    }
+    at
+}
+
+fn get<'a>(node: &'a YamlNode, word: &str) -> Option<(SourcePosition, &'a YamlNode)> {
+    match &node.value {
+        YamlValue::Map(entries) => {
+            let entry = entries.iter().find(|entry| entry.key == word)?;
+            Some((entry.value.at, &entry.value))
+        }
+        YamlValue::List(items) => items.get(word.parse::<usize>().ok()?).map(|item| (item.at, item)),
+        YamlValue::Scalar(_) => None,
+    }
+}
+
+fn read(name: &str, text: &str, report: &mut DiagnosticReport) -> Option<AlertFile> {
+    let root = yaml::read(text, 0, Dialect::Own, report)?;
+    let top = Field { path: String::new(), at: root.at, node: &root };
+    let config = top.section(TOP, report).map(|top| config(&top, report))?;
+    Some(AlertFile { config, name: name.to_owned(), root })
+}
+
+fn config(top: &Section<'_>, report: &mut DiagnosticReport) -> AlertConfig {
+    AlertConfig {
+        labels: labels(top, "labels", report),
+        disabled: texts(top, "disabled", report),
+        rules: list(top, "rules", report, rule),
+        route: top.get("route").and_then(|field| route(&field, 0, report)).unwrap_or_default(),
+        receivers: list(top, "receivers", report, receiver),
+        inhibit: list(top, "inhibit", report, |field, report| {
+            let section = field.section(INHIBITION, report)?;
+            Some(InhibitionRule {
+                source: texts(&section, "source", report),
+                target: texts(&section, "target", report),
+                equal: texts(&section, "equal", report),
+            })
+        }),
+    }
+}
+
+fn list<T>(
+    section: &Section<'_>,
+    key: &str,
+    report: &mut DiagnosticReport,
+    read: impl Fn(&Field<'_>, &mut DiagnosticReport) -> Option<T>,
+) -> Vec<T> {
+    let items = section.get(key).and_then(|field| field.items(report)).unwrap_or_default();
+    items.iter().filter_map(|item| read(item, report)).collect()
+}
+
+fn texts(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Vec<String> {
+    section.get(key).and_then(|field| field.texts(report)).unwrap_or_default()
+}
+
+fn text(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> String {
+    section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
+}
+
+fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
+    section.get(key).and_then(|field| field.duration(report))
+}
+
+fn labels(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> LabelSet {
+    let pairs = section.get(key).and_then(|field| field.pairs(report)).unwrap_or_default();
+    pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
+}
+
+fn rule(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRule> {
+    let section = field.section(RULE, report)?;
+    Some(AlertRule {
+        name: text(&section, "alert", report),
+        expr: text(&section, "expr", report),
+        hold: duration(&section, "for", report).unwrap_or_default(),
+        keep_firing: duration(&section, "keep_firing_for", report).unwrap_or_default(),
+        severity: text(&section, "severity", report),
+        labels: labels(&section, "labels", report),
+        annotations: labels(&section, "annotations", report),
+    })
+}
+
+fn route(field: &Field<'_>, depth: usize, report: &mut DiagnosticReport) -> Option<AlertRouteSpec> {
+    if depth > MAX_DEPTH {
+        field.error(report, format!("routes are nested more than {MAX_DEPTH} levels deep"));
+        return None;
+    }
+    let section = field.section(ROUTE, report)?;
+    let children = section.get("routes").and_then(|field| field.items(report)).unwrap_or_default();
+    Some(AlertRouteSpec {
+        matchers: texts(&section, "matchers", report),
+        receiver: text(&section, "receiver", report),
+        group_by: section
+            .all()
+            .find(|(key, _)| *key == "group_by")
+            .and_then(|(_, field)| field.texts(report)),
+        group_wait: duration(&section, "group_wait", report),
+        group_interval: duration(&section, "group_interval", report),
+        repeat_interval: duration(&section, "repeat_interval", report),
+        goes_on: section.get("continue").and_then(|field| field.boolean(report)).unwrap_or(false),
+        routes: children.iter().filter_map(|child| route(child, depth + 1, report)).collect(),
+    })
+}
+
+fn receiver(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertReceiverSpec> {
+    let section = field.section(RECEIVER, report)?;
+    let kinds = ["webhook", "alertmanager", "email", "exec"];
+    let given: Vec<(&str, Field<'_>)> =
+        kinds.into_iter().filter_map(|kind| Some((kind, section.get(kind)?))).collect();
+    let [(kind, target)] = given.as_slice() else {
+        field.error(report, "exactly one of webhook, alertmanager, email, exec is required");
+        return None;
+    };
+    let kind = match *kind {
+        "webhook" => {
+            let target = target.section(WEBHOOK, report)?;
+            ReceiverKind::Webhook {
+                url: text(&target, "url", report),
+                headers: labels(&target, "headers", report),
+            }
+        }
+        "alertmanager" => {
+            let target = target.section(ALERTMANAGER, report)?;
+            let headers = labels(&target, "headers", report);
+            ReceiverKind::Alertmanager { urls: texts(&target, "urls", report), headers }
+        }
+        "email" => ReceiverKind::Email(email(target, report)?),
+        _ => {
+            let target = target.section(EXEC, report)?;
+            let command = target.get("command").and_then(|field| field.words(report)).unwrap_or_default();
+            ReceiverKind::Exec { command }
+        }
+    };
+    Some(AlertReceiverSpec {
+        name: text(&section, "name", report),
+        kind,
+        send_resolved: section.get("send_resolved").and_then(|field| field.boolean(report)).unwrap_or(true),
+        timeout: duration(&section, "timeout", report),
+    })
+}
+
+fn email(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<EmailTarget> {
+    let section = field.section(EMAIL, report)?;
+    let port = section.get("port").and_then(|field| field.integer(1, u16::MAX.into(), report));
+    let security = section.get("security").and_then(|field| field.choice(&SECURITY, report));
+    let to: Vec<String> = match section.get("to") {
+        Some(field) => field.one_or_more().iter().filter_map(|one| one.text(report)).collect(),
+        None => Vec::new(),
+    };
+    Some(EmailTarget {
+        host: text(&section, "host", report),
+        port: port.and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+        security: security.unwrap_or_default(),
+        from: text(&section, "from", report),
+        to,
+        username: text(&section, "username", report),
+        password_file: text(&section, "password_file", report),
+        password_secret: text(&section, "password_secret", report),
+    })
+}
+
+/// Returns the configuration in the format of the file.
+#[must_use]
+pub fn print(config: &AlertConfig) -> Json {
+    let mut top = Map::new();
+    put_unless_empty(&mut top, "labels", print_labels(&config.labels));
+    put_unless_empty(&mut top, "disabled", json!(config.disabled));
+    put_unless_empty(&mut top, "rules", config.rules.iter().map(print_rule).collect());
+    if config.route != AlertRouteSpec::default() {
+        put_unless_empty(&mut top, "route", print_route(&config.route));
+    }
+    put_unless_empty(&mut top, "receivers", config.receivers.iter().map(print_receiver).collect());
+    let inhibit = config.inhibit.iter().map(|one| {
+        let mut map = Map::new();
+        put_unless_empty(&mut map, "source", json!(one.source));
+        put_unless_empty(&mut map, "target", json!(one.target));
+        put_unless_empty(&mut map, "equal", json!(one.equal));
+        Json::Object(map)
+    });
+    put_unless_empty(&mut top, "inhibit", inhibit.collect());
+    Json::Object(top)
+}
+
+fn print_labels(labels: &BTreeMap<String, String>) -> Json {
+    Json::Object(labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect())
+}
+
+fn print_duration(duration: Option<Duration>) -> Json {
+    duration.map_or(Json::Null, |duration| {
+        let seconds = duration.as_secs();
+        let rest = duration.subsec_millis();
+        json!(if rest == 0 { format!("{seconds}s") } else { format!("{}ms", duration.as_millis()) })
+    })
+}
+
+/// Returns a rule in the format of the file.
+#[must_use]
+pub fn print_rule(rule: &AlertRule) -> Json {
+    let given = |duration: Duration| print_duration(Some(duration).filter(|duration| !duration.is_zero()));
+    let mut map = Map::new();
+    put_unless_empty(&mut map, "alert", json!(rule.name));
+    put_unless_empty(&mut map, "expr", json!(rule.expr));
+    put_unless_empty(&mut map, "for", given(rule.hold));
+    put_unless_empty(&mut map, "keep_firing_for", given(rule.keep_firing));
+    put_unless_empty(&mut map, "severity", json!(rule.severity));
+    put_unless_empty(&mut map, "labels", print_labels(&rule.labels));
+    put_unless_empty(&mut map, "annotations", print_labels(&rule.annotations));
+    Json::Object(map)
+}
+
+fn print_route(route: &AlertRouteSpec) -> Json {
+    let mut map = Map::new();
+    put_unless_empty(&mut map, "matchers", json!(route.matchers));
+    put_unless_empty(&mut map, "receiver", json!(route.receiver));
+    if let Some(group_by) = &route.group_by {
+        // Written even if it is empty, because an empty list differs from a missing one.
+        map.insert("group_by".to_owned(), json!(group_by));
+    }
+    put_unless_empty(&mut map, "group_wait", print_duration(route.group_wait));
+    put_unless_empty(&mut map, "group_interval", print_duration(route.group_interval));
+    put_unless_empty(&mut map, "repeat_interval", print_duration(route.repeat_interval));
+    if route.goes_on {
+        put_unless_empty(&mut map, "continue", json!(true));
+    }
+    put_unless_empty(&mut map, "routes", route.routes.iter().map(print_route).collect());
+    Json::Object(map)
+}
+
+fn print_receiver(receiver: &AlertReceiverSpec) -> Json {
+    let (mut map, mut target) = (Map::new(), Map::new());
+    put_unless_empty(&mut map, "name", json!(receiver.name));
+    let kind = match &receiver.kind {
+        ReceiverKind::Webhook { url, headers } => {
+            put_unless_empty(&mut target, "url", json!(url));
+            put_unless_empty(&mut target, "headers", print_labels(headers));
+            "webhook"
+        }
+        ReceiverKind::Alertmanager { urls, headers } => {
+            put_unless_empty(&mut target, "urls", json!(urls));
+            put_unless_empty(&mut target, "headers", print_labels(headers));
+            "alertmanager"
+        }
+        ReceiverKind::Email(email) => {
+            target = print_email(email);
+            "email"
+        }
+        ReceiverKind::Exec { command } => {
+            put_unless_empty(&mut target, "command", json!(command));
+            "exec"
+        }
+    };
+    put_unless_empty(&mut map, kind, Json::Object(target));
+    if !receiver.send_resolved {
+        put_unless_empty(&mut map, "send_resolved", json!(false));
+    }
+    put_unless_empty(&mut map, "timeout", print_duration(receiver.timeout));
+    Json::Object(map)
+}
+
+fn print_email(email: &EmailTarget) -> Map<String, Json> {
+    let mut target = Map::new();
+    put_unless_empty(&mut target, "host", json!(email.host));
+    if email.port != 0 {
+        put_unless_empty(&mut target, "port", json!(email.port));
+    }
+    if let Some((word, _)) = SECURITY.iter().find(|(_, security)| *security == email.security) {
+        put_unless_empty(&mut target, "security", json!(word));
+    }
+    put_unless_empty(&mut target, "from", json!(email.from));
+    put_unless_empty(&mut target, "to", json!(email.to));
+    put_unless_empty(&mut target, "username", json!(email.username));
+    put_unless_empty(&mut target, "password_file", json!(email.password_file));
+    put_unless_empty(&mut target, "password_secret", json!(email.password_secret));
+    target
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXAMPLE: &str = include_str!("../../../examples/alerts.yaml");
+
+    #[test]
+    fn example_file_round_trips() {
+        let file = AlertFile::read("alerts.yaml", EXAMPLE).unwrap();
+        let config = &file.config;
+        assert!(!config.rules.is_empty() && config.receivers.len() >= 4 && !config.inhibit.is_empty());
+        let printed = skein_output::yaml::render(&print(config));
+        assert_eq!(AlertFile::read("printed", &printed).unwrap().config, *config, "{printed}");
+    }
+
+    #[test]
+    fn a_password_secret_round_trips_and_excludes_a_file() {
+        let file = "password_file: /etc/skein/credentials/mail-password";
+        let config = AlertFile::read("f", &EXAMPLE.replace(file, "password_secret: mail")).unwrap().config;
+        let has_secret = |kind: &ReceiverKind| matches!(kind, ReceiverKind::Email(email) if email.password_secret == "mail");
+        assert!(config.receivers.iter().any(|receiver| has_secret(&receiver.kind)));
+        let printed = skein_output::yaml::render(&print(&config));
+        assert_eq!(AlertFile::read("printed", &printed).unwrap().config, config, "{printed}");
+        let both = EXAMPLE.replace(file, &format!("{file}\n      password_secret: mail"));
+        let found = AlertFile::read("f", &both).map(|file| file.config).unwrap_err();
+        assert!(found.iter().any(|one| one.to_string().contains("excludes password_file")), "{found:?}");
+    }
+
+    #[test]
+    fn errors_have_line_and_column() {
+        for (text, expected) in [
+            ("rules:\n  - alert: A\n    expr: up >\n", "f:3:11: rules[0].expr: line 1, column 5: "),
+            ("rules:\n  - alert: A\n    exp: up\n", "f:3:5: rules[0].exp: "),
+            ("rules:\n  - expr: up\n", "f:2:5: rules[0].name: a name"),
+            ("rules:\n  - alert: A\n    expr: up\n    for: soon\n", "f:4:10: rules[0].for: "),
+            ("receivers:\n  - name: a\n", "f:2:5: receivers[0]: exactly one of webhook"),
+            ("receivers:\n  - name: a\n    webhook: {url: x}\n", "f:3:20: receivers[0].webhook.url: "),
+            ("route: {receiver: b}\n", "f:1:19: route.receiver: the receiver \"b\" is not defined"),
+            (
+                "route: {routes: [{matchers: [a]}]}\n",
+                "f:1:30: route.routes[0].matchers[0]: \"a\" is not a matcher",
+            ),
+            ("groups: [{name: a}]\n", "f:1:"),
+            ("rules: 5\n", "f:1:8: rules: expected a list"),
+            ("rules: [\n", "f:"),
+            ("", "f: the file is empty"),
+        ] {
+            let found = AlertFile::read("f", text).map(|file| file.config).unwrap_err();
+            let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
+            assert!(shown.iter().any(|one| one.starts_with(expected)), "{text}: {shown:?}");
+        }
+    }
+}

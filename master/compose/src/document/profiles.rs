@@ -1,0 +1,70 @@
+//! Removes the services whose `profiles` are not active.
+//!
+//! Invariant: the remaining services have no `profiles`, so the output of `skein stack config` needs no `--profile`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    diagnostic::DiagnosticReport,
+    input::variable_values::VariableResolver,
+    yaml::{YamlNode, YamlValue},
+};
+
+/// The variable that lists the active profiles, separated by commas. `*` activates all.
+pub const PROFILES_VARIABLE: &str = "COMPOSE_PROFILES";
+
+/// Returns the names of the removed services.
+pub fn select(
+    root: &mut YamlNode,
+    variables: &VariableResolver,
+    report: &mut DiagnosticReport,
+) -> BTreeSet<String> {
+    let is_active = |profile: &String| {
+        let active = variables.lookup_and_record(PROFILES_VARIABLE);
+        active.is_some_and(|active| active.split(',').map(str::trim).any(|one| one == "*" || one == profile))
+    };
+    // The first profile of each.
+    let mut inactive = BTreeMap::new();
+    for service in root.objects_mut("services") {
+        let Some(list) = service.value.take("profiles") else { continue };
+        let profiles =
+            list.field(format!("services.{}.profiles", service.key)).texts(report).unwrap_or_default();
+        if let Some(first) = profiles.first().filter(|_| !profiles.iter().any(is_active)) {
+            inactive.insert(service.key.clone(), first.clone());
+        }
+    }
+    if let Some(profile) = inactive.values().next()
+        && let Some(YamlNode { value: YamlValue::Map(services), .. }) = root.get_mut("services")
+    {
+        services.retain(|service| !inactive.contains_key(&service.key));
+        if services.is_empty() {
+            report.error_of_file(format!(
+                "no service is active: select a profile, such as --profile {profile}"
+            ));
+        }
+        for service in services {
+            check_dependencies(&service.key, &service.value, &inactive, report);
+        }
+    }
+    inactive.into_keys().collect()
+}
+
+fn check_dependencies(
+    key: &str,
+    service: &YamlNode,
+    inactive: &BTreeMap<String, String>,
+    report: &mut DiagnosticReport,
+) {
+    let Some(node) = service.get("depends_on") else { return };
+    let field = node.field(format!("services.{key}.depends_on"));
+    let required = node.entries().iter().filter(|entry| entry.value.flag("required") != Some(false));
+    let listed = field.one_or_more().into_iter().filter_map(|item| item.node.as_str());
+    for name in required.map(|entry| entry.key.as_str()).chain(listed) {
+        if let Some(profile) = inactive.get(name) {
+            field.error(
+                report,
+                format!("the service {name} is not active: add --profile {profile}, or set required: false"),
+            );
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! The Compose files of one stack, and the environment in which they are read.
+
+pub(crate) mod dotenv;
+pub mod encoding;
+pub(crate) mod paths;
+pub(crate) mod substitute_variables;
+pub(crate) mod variable_values;
+
+use std::{collections::BTreeMap, io, path::Path};
+
+/// One Compose file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ComposeSource {
+    /// The file name shown in diagnostics.
+    pub name: String,
+    pub text: String,
+}
+
+/// Compose files that are read together, and their environment.
+pub struct ComposeInput<'a> {
+    /// At least one file; later files override earlier ones.
+    pub files: &'a [ComposeSource],
+    /// The absolute directory of the first file. Relative paths are resolved against it, and `.env` is read from it.
+    pub folder: &'a Path,
+    /// The stack name from the command line. Without it, the name comes from `name:` or the directory.
+    pub stack: Option<&'a str>,
+    /// Environment variables of the process.
+    pub environment: &'a BTreeMap<String, String>,
+    pub read_file: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
+}

@@ -1,0 +1,531 @@
+//! Lists every known key of a Compose file and how Skein treats it.
+//!
+//! Invariant: a known key is read, ignored with a warning, or rejected with a reason. Any other key is an error that
+//! suggests the most similar known key. A key is rejected if the container could not work without it, or would be less
+//! protected than its author intended. A key is ignored if the container works without it, or if `docker stack deploy`
+//! also ignores it. Keys that have no effect (`privileged: false`, an empty list) do not produce a message. If there is
+//! an alternative, it is given at the end of the reason.
+
+mod autoscale;
+mod pool;
+
+use std::net::IpAddr;
+
+pub use self::{autoscale::*, pool::*};
+use super::{
+    diagnostic::{DiagnosticReport, path_of_key},
+    yaml::{YamlEntry, YamlNode, YamlValue},
+};
+use crate::{
+    diagnostic::suggest::closest_word,
+    yaml::{lookalikes, scalar::ScalarValue},
+};
+
+/// How a key is treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeySupport {
+    Read,
+    Ignored(&'static str),
+    Refused(&'static str),
+}
+
+pub type KeyTable = &'static [(&'static str, KeySupport)];
+
+use KeySupport::{Ignored, Read, Refused};
+
+const AS_STACK: &str = "ignored, as in docker stack deploy";
+const ONE_INTERFACE: &str = "ignored: a container has one interface for all its networks";
+const NO_FIXED_ADDRESS: &str =
+    "ignored, as in docker stack deploy: other services reach this service by its name";
+const EVERY_ADDRESS: &str = "ignored, as in docker stack deploy: the port is open on all addresses of a node, \
+    or only on the agent's --ingress-address if set";
+const AS_SERVICE: &str =
+    "not supported: run it as a service, and pass the service name to clients in an environment variable";
+const DEVICES: &str = "request node devices instead: x-skein: { devices: { gpu: 1 } }";
+const SECRET_STORE: &str =
+    "not supported: the masters store secrets themselves, so set file or environment instead";
+const LIMITS: &str = "not supported: set deploy.resources.limits instead";
+
+pub const TOP: KeyTable = &[
+    // All versions of the format are read in the same way.
+    ("version", Read),
+    ("name", Read),
+    ("services", Read),
+    ("volumes", Read),
+    ("networks", Read),
+    ("configs", Read),
+    ("secrets", Read),
+    ("include", Read),
+    ("models", Refused(AS_SERVICE)),
+];
+
+pub const SERVICE: KeyTable = &[
+    ("annotations", Ignored("ignored: use labels")),
+    ("attach", Ignored(AS_STACK)),
+    (
+        "blkio_config",
+        Refused("not supported: keep disk-intensive services on separate nodes with x-skein.anti_affinity"),
+    ),
+    ("build", Read),
+    ("cap_add", Read),
+    ("cap_drop", Read),
+    ("cgroup", Ignored(AS_STACK)),
+    ("cgroup_parent", Ignored(AS_STACK)),
+    ("cgroupns_mode", Ignored(AS_STACK)),
+    ("command", Read),
+    ("configs", Read),
+    ("container_name", Ignored("ignored: a service can have many containers, and Skein names them")),
+    ("cpu_count", Refused(LIMITS)),
+    ("cpu_percent", Refused(LIMITS)),
+    ("cpu_period", Refused(LIMITS)),
+    ("cpu_quota", Refused(LIMITS)),
+    ("cpu_rt_period", Refused(LIMITS)),
+    ("cpu_rt_runtime", Refused(LIMITS)),
+    ("cpu_shares", Refused(LIMITS)),
+    ("cpus", Read),
+    ("cpuset", Refused(LIMITS)),
+    ("credential_spec", Refused("not supported: it applies only to Windows, so remove it")),
+    ("depends_on", Read),
+    ("deploy", Read),
+    ("develop", Ignored(AS_STACK)),
+    ("device_cgroup_rules", Refused(DEVICES)),
+    ("devices", Read),
+    ("dns", Read),
+    ("dns_opt", Read),
+    ("dns_search", Read),
+    ("domainname", Ignored(AS_STACK)),
+    ("entrypoint", Read),
+    ("env_file", Read),
+    ("environment", Read),
+    ("expose", Read),
+    ("extends", Read),
+    ("external_links", Ignored(AS_STACK)),
+    ("extra_hosts", Read),
+    ("gpus", Refused(DEVICES)),
+    ("group_add", Read),
+    ("healthcheck", Read),
+    ("hostname", Read),
+    ("image", Read),
+    ("init", Read),
+    ("ipc", Read),
+    ("isolation", Ignored("ignored: it applies only to Windows")),
+    ("label_file", Refused("not supported: list the labels under labels instead")),
+    ("labels", Read),
+    ("links", Ignored(AS_STACK)),
+    ("logging", Read),
+    ("mac_address", Ignored(AS_STACK)),
+    ("mem_limit", Read),
+    ("mem_reservation", Read),
+    (
+        "mem_swappiness",
+        Refused(
+            "not supported: set deploy.resources.limits.memory instead; a container with a memory limit does not swap",
+        ),
+    ),
+    ("memswap_limit", Refused(LIMITS)),
+    ("network_mode", Read),
+    ("networks", Read),
+    ("oom_kill_disable", Refused("not supported: set oom_score_adj: -1000 instead")),
+    ("oom_score_adj", Read),
+    ("pid", Read),
+    ("pids_limit", Read),
+    ("platform", Ignored("ignored: add node.platform.arch == amd64 to deploy.placement.constraints instead")),
+    ("ports", Read),
+    (
+        "post_start",
+        Refused(
+            "not supported: do this in the container's command, or in a service with deploy.mode: replicated-job",
+        ),
+    ),
+    ("pre_start", Read),
+    (
+        "pre_stop",
+        Refused(
+            "not supported: do this in the container when it receives its stop_signal, within stop_grace_period",
+        ),
+    ),
+    ("privileged", Read),
+    ("profiles", Read),
+    ("models", Refused(AS_SERVICE)),
+    ("provider", Refused(AS_SERVICE)),
+    ("pull_refresh_after", Ignored("ignored: set pull_policy to control when an image is pulled")),
+    ("pull_policy", Read),
+    ("read_only", Read),
+    ("restart", Read),
+    (
+        "runtime",
+        Refused(
+            "not supported: make it Docker's default-runtime on some nodes, label those nodes, and add \
+             node.labels.runtime == NAME to deploy.placement.constraints",
+        ),
+    ),
+    ("scale", Read),
+    ("secrets", Read),
+    ("security_opt", Read),
+    ("shm_size", Read),
+    ("stdin_open", Read),
+    ("stop_grace_period", Read),
+    ("stop_signal", Read),
+    (
+        "storage_opt",
+        Refused("not supported: mount a volume, or a tmpfs with a size, where the service writes"),
+    ),
+    ("sysctls", Read),
+    ("tmpfs", Read),
+    ("tty", Read),
+    ("ulimits", Read),
+    ("use_api_socket", Refused("not supported: mount /var/run/docker.sock under volumes instead")),
+    ("user", Read),
+    ("userns_mode", Ignored(AS_STACK)),
+    ("uts", Refused("not supported: set hostname instead")),
+    ("volume_driver", Refused("not supported: set the volume's driver under the top-level volumes instead")),
+    ("volumes", Read),
+    (
+        "volumes_from",
+        Refused("not supported: declare a volume under the top-level volumes and mount it in both services"),
+    ),
+    ("working_dir", Read),
+    ("x-skein", Read),
+];
+
+pub const INCLUDE: KeyTable = &[("env_file", Read), ("path", Read), ("project_directory", Read)];
+pub const EXTENDS: KeyTable = &[("file", Read), ("service", Read)];
+pub const HOST_DEVICE: KeyTable = &[("permissions", Read), ("source", Read), ("target", Read)];
+pub const PRE_START: KeyTable = &[
+    ("command", Read),
+    ("environment", Read),
+    ("image", Read),
+    ("per_replica", Refused("not supported: a step runs once per version, so use the entrypoint instead")),
+    ("privileged", Refused("not supported: a step has the privileges of its service")),
+    ("user", Read),
+    ("working_dir", Read),
+];
+pub const DEPLOY: KeyTable = &[
+    ("endpoint_mode", Read),
+    ("labels", Read),
+    ("mode", Read),
+    ("placement", Read),
+    ("replicas", Read),
+    ("resources", Read),
+    ("restart_policy", Read),
+    ("rollback_config", Read),
+    ("update_config", Read),
+];
+pub const PLACEMENT: KeyTable =
+    &[("constraints", Read), ("max_replicas_per_node", Read), ("preferences", Read)];
+pub const UPDATE: KeyTable = &[
+    ("delay", Read),
+    ("failure_action", Read),
+    ("max_failure_ratio", Read),
+    ("monitor", Read),
+    ("order", Read),
+    ("parallelism", Read),
+];
+pub const ENV_FILE: KeyTable = &[
+    ("format", Ignored("ignored: every line is read literally, as in docker stack deploy")),
+    ("path", Read),
+    ("required", Read),
+];
+pub const DEPENDENCY: KeyTable = &[
+    ("condition", Read),
+    ("required", Read),
+    ("restart", Ignored("ignored: a service is not restarted when one of its dependencies restarts")),
+];
+pub const PREFERENCE: KeyTable = &[("spread", Read)];
+pub const GENERIC_RESOURCE: KeyTable = &[("discrete_resource_spec", Read)];
+pub const DISCRETE_RESOURCE: KeyTable = &[("kind", Read), ("value", Read)];
+pub const LOGGING: KeyTable = &[("driver", Read), ("options", Read)];
+pub const ULIMIT: KeyTable = &[("hard", Read), ("soft", Read)];
+/// Keys of `x-skein`.
+pub const EXTENSION: KeyTable = &[
+    ("affinity", Read),
+    ("anti_affinity", Read),
+    ("autoscale", Read),
+    ("backup", Read),
+    ("balance", Read),
+    ("canary", Read),
+    ("data", Read),
+    ("devices", Read),
+    ("disruption", Read),
+    ("job", Read),
+    ("monitoring", Read),
+    ("priority", Read),
+    ("probes", Read),
+    ("progress_deadline", Read),
+    ("restart", Read),
+    ("routes", Read),
+    ("schedule", Read),
+    ("send_files", Read),
+    ("spread", Read),
+    ("strategy", Read),
+    ("tolerations", Read),
+];
+pub const DATA: KeyTable = &[("disposable", Read), ("failover_after", Read), ("shared", Read)];
+pub const MONITORING: KeyTable = &[("interval", Read)];
+pub const BACKUP: KeyTable = &[
+    ("dump", Read),
+    ("exclude", Read),
+    ("fence", Read),
+    ("hold", Read),
+    ("keep", Read),
+    ("load", Read),
+    ("on_node_loss", Read),
+    ("pause", Read),
+    ("schedule", Read),
+    ("stop", Read),
+    ("time_zone", Read),
+    ("timeout", Read),
+    ("volumes", Read),
+];
+pub const NODE_LOSS: KeyTable = &[("max_age", Read), ("restore_after", Read)];
+pub const BACKUP_KEEP: KeyTable = &[("daily", Read), ("last", Read), ("monthly", Read), ("weekly", Read)];
+pub const AFFINITY: KeyTable = &[("across", Read), ("service", Read), ("weight", Read)];
+pub const SPREAD: KeyTable = &[("across", Read), ("max_skew", Read), ("min_domains", Read)];
+pub const DEVICE: KeyTable = &[("count", Read), ("models", Read), ("share", Read)];
+pub const BALANCE: KeyTable = &[
+    ("access_log", Read),
+    ("affinity", Read),
+    ("algorithm", Read),
+    ("canary_share", Read),
+    ("check", Read),
+    ("ejection", Read),
+    ("forwarded_from", Read),
+    ("hash_by", Read),
+    ("max_body", Read),
+    ("max_connections", Read),
+    ("max_in_flight", Read),
+    ("max_pending", Read),
+    ("mode", Read),
+    ("prefer", Read),
+    ("proxy_from", Read),
+    ("retries", Read),
+    ("send_proxy", Read),
+    ("slow_start", Read),
+    ("timeouts", Read),
+    ("upstream", Read),
+    ("weights", Read),
+    ("zone_label", Read),
+];
+pub const NODE_WEIGHT: KeyTable = &[("label", Read), ("weight", Read)];
+pub const ACTIVE_CHECK: KeyTable =
+    &[("fall", Read), ("interval", Read), ("path", Read), ("rise", Read), ("timeout", Read)];
+pub const ROUTE: KeyTable = &[
+    ("allow_from", Read),
+    ("auth", Read),
+    ("compress", Read),
+    ("headers", Read),
+    ("host", Read),
+    ("listen", Read),
+    ("path", Read),
+    ("port", Read),
+    ("rate_limit", Read),
+    ("redirect_to", Read),
+    ("strip_path", Read),
+    ("timeouts", Read),
+    ("tls", Read),
+];
+pub const ROUTE_AUTH: KeyTable = &[("basic", Read), ("copy", Read), ("forward", Read)];
+pub const ROUTE_HEADERS: KeyTable = &[("request", Read), ("response", Read)];
+pub const ROUTE_RATE_LIMIT: KeyTable = &[("burst", Read), ("per", Read), ("requests", Read)];
+pub const ROUTE_TIMEOUTS: KeyTable = &[("request", Read)];
+pub const ROUTE_TLS: KeyTable = &[("certificate", Read), ("key", Read), ("redirect", Read)];
+pub const EJECTION: KeyTable = &[("failures", Read), ("time", Read)];
+pub const HASH_BY: KeyTable = &[("cookie", Read), ("header", Read)];
+pub const TIMEOUTS: KeyTable =
+    &[("connect", Read), ("drain", Read), ("hold", Read), ("idle", Read), ("request", Read)];
+pub const BACKOFF: KeyTable = &[("max_delay", Read), ("reset_after", Read)];
+pub const DISRUPTION: KeyTable = &[("max_unavailable", Read), ("min_available", Read)];
+pub const JOB: KeyTable = &[
+    ("active_deadline", Read),
+    ("backoff_limit", Read),
+    ("gang", Read),
+    ("parallelism", Read),
+    ("ttl_after_finished", Read),
+];
+pub const SCHEDULE: KeyTable = &[
+    ("concurrency", Read),
+    ("cron", Read),
+    ("keep_completed", Read),
+    ("keep_failed", Read),
+    ("missed", Read),
+    ("starting_deadline", Read),
+    ("suspend", Read),
+    ("time_zone", Read),
+];
+pub const CANARY: KeyTable = &[("instances", Read), ("promote", Read)];
+pub const RESOURCES: KeyTable = &[("limits", Read), ("reservations", Read)];
+pub const LIMIT: KeyTable = &[("cpus", Read), ("memory", Read), ("pids", Read)];
+pub const RESERVATION: KeyTable =
+    &[("cpus", Read), ("memory", Read), ("devices", Refused(DEVICES)), ("generic_resources", Read)];
+pub const RESTART: KeyTable =
+    &[("condition", Read), ("delay", Read), ("max_attempts", Read), ("window", Read)];
+pub const HEALTHCHECK: KeyTable = &[
+    ("disable", Read),
+    ("interval", Read),
+    ("retries", Read),
+    ("start_interval", Read),
+    ("start_period", Read),
+    ("test", Read),
+    ("timeout", Read),
+];
+/// Keys of `x-skein.probes`.
+pub const PROBES: KeyTable = &[("liveness", Read), ("readiness", Read), ("startup", Read)];
+pub const PROBE: KeyTable = &[
+    ("exec", Read),
+    ("grpc", Read),
+    ("http", Read),
+    ("interval", Read),
+    ("retries", Read),
+    ("start_interval", Read),
+    ("start_period", Read),
+    ("successes", Read),
+    ("tcp", Read),
+    ("timeout", Read),
+];
+pub const PROBE_HTTP: KeyTable = &[("headers", Read), ("path", Read), ("port", Read)];
+pub const PROBE_GRPC: KeyTable = &[("port", Read), ("service", Read)];
+pub const PORT: KeyTable = &[
+    ("app_protocol", Ignored(AS_STACK)),
+    ("host_ip", Ignored(EVERY_ADDRESS)),
+    ("mode", Read),
+    ("name", Ignored(AS_STACK)),
+    ("protocol", Read),
+    ("published", Read),
+    ("target", Read),
+];
+pub const MOUNT: KeyTable = &[
+    ("bind", Read),
+    (
+        "cluster",
+        Refused("not supported: use type: volume, and set the storage driver under the top-level volumes"),
+    ),
+    ("consistency", Ignored("ignored: it has no effect on Linux")),
+    ("image", Refused("not supported: copy the files into the service's image")),
+    ("read_only", Read),
+    ("source", Read),
+    ("target", Read),
+    ("tmpfs", Read),
+    ("type", Read),
+    ("volume", Read),
+];
+pub const MOUNT_BIND: KeyTable = &[
+    ("create_host_path", Ignored("ignored, as in docker stack deploy: the path must exist on the node")),
+    ("propagation", Read),
+    ("recursive", Refused("not supported: remove it; submounts are always included")),
+    ("selinux", Ignored("ignored: label the path on the node with chcon")),
+];
+pub const MOUNT_VOLUME: KeyTable = &[("labels", Read), ("nocopy", Read), ("subpath", Read)];
+pub const MOUNT_TMPFS: KeyTable = &[("mode", Read), ("size", Read)];
+pub const VOLUME: KeyTable =
+    &[("driver", Read), ("driver_opts", Read), ("external", Read), ("labels", Read), ("name", Read)];
+pub const CONFIG: KeyTable = &[
+    ("content", Read),
+    ("environment", Read),
+    ("external", Read),
+    ("file", Read),
+    ("labels", Read),
+    ("name", Read),
+    ("template_driver", Read),
+];
+pub const SECRET: KeyTable = &[
+    (
+        "content",
+        Refused(
+            "not supported, as in Docker: keep passwords out of the Compose file, and set file or environment",
+        ),
+    ),
+    ("driver", Refused(SECRET_STORE)),
+    ("driver_opts", Refused(SECRET_STORE)),
+    ("environment", Read),
+    ("external", Read),
+    ("file", Read),
+    ("labels", Read),
+    ("name", Read),
+    (
+        "template_driver",
+        Refused(
+            "not supported: containers receive a secret unchanged; placeholders are expanded only in configs",
+        ),
+    ),
+];
+/// Keys of a config or secret mount.
+pub const CONFIG_MOUNT: KeyTable =
+    &[("gid", Read), ("mode", Read), ("source", Read), ("target", Read), ("uid", Read)];
+pub const NETWORK: KeyTable = &[
+    ("attachable", Ignored("ignored: start one-off containers with skein run SERVICE -- COMMAND")),
+    ("driver", Read),
+    ("driver_opts", Ignored("ignored: encryption and the MTU apply to the whole cluster")),
+    ("enable_ipv4", Read),
+    ("enable_ipv6", Ignored("ignored: containers have IPv4 addresses")),
+    ("external", Read),
+    ("internal", Read),
+    ("ipam", Ignored("ignored: addresses come from the cluster setting networking.instance_addresses")),
+    ("labels", Read),
+    ("name", Read),
+];
+pub const ATTACHMENT: KeyTable = &[
+    ("aliases", Read),
+    ("driver_opts", Ignored(ONE_INTERFACE)),
+    ("gw_priority", Ignored(ONE_INTERFACE)),
+    ("interface_name", Ignored(ONE_INTERFACE)),
+    ("ipv4_address", Ignored(NO_FIXED_ADDRESS)),
+    ("ipv6_address", Ignored(NO_FIXED_ADDRESS)),
+    ("link_local_ips", Ignored(NO_FIXED_ADDRESS)),
+    ("mac_address", Ignored(AS_STACK)),
+    ("priority", Ignored(ONE_INTERFACE)),
+];
+
+/// Reports every key of a map that is not simply read. Extensions (`x-*`) are skipped, except `x-skein`, which must not
+/// be ignored.
+pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut DiagnosticReport) {
+    for entry in entries {
+        let at = entry.key_at;
+        let path = path_of_key(path, &entry.key);
+        match keys.iter().find(|(name, _)| *name == entry.key).map(|(_, fate)| *fate) {
+            Some(Read) => {}
+            Some(_) if is_without_effect(&entry.value) => {}
+            Some(Ignored(reason)) => report.warn(at, &path, reason),
+            Some(Refused(reason)) => report.error(at, &path, reason),
+            None if entry.key == "x-skein" => {
+                report.error(at, &path, "x-skein is not allowed here: move it into a service");
+            }
+            None if entry.key.starts_with("x-") => {}
+            None => report.error(at, &path, unknown(&entry.key, keys)),
+        }
+    }
+}
+
+fn is_without_effect(node: &YamlNode) -> bool {
+    match &node.value {
+        YamlValue::List(items) => items.is_empty(),
+        YamlValue::Map(entries) => entries.is_empty(),
+        YamlValue::Scalar(scalar) => {
+            // 0.0.0.0 means all addresses, which is also the effect of ignoring the key.
+            let is_every_address =
+                scalar.text.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
+            is_every_address
+                || scalar.text.is_empty()
+                || matches!(scalar.meaning(), ScalarValue::Null | ScalarValue::Bool(false))
+        }
+    }
+}
+
+fn unknown(key: &str, keys: KeyTable) -> String {
+    if let Some((_, message)) = lookalikes::space(key) {
+        return message;
+    }
+    if keys == SERVICE && DEPLOY.iter().any(|(name, _)| *name == key) {
+        return format!("unknown key; {key} goes under deploy");
+    }
+    match closest_word(key, keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name)) {
+        Some(near) => format!("unknown key; did you mean {near}?"),
+        None => {
+            let known: Vec<&str> =
+                keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name).collect();
+            format!("unknown key; valid keys: {}", known.join(", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

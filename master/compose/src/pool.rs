@@ -1,0 +1,366 @@
+//! Reads a pool file, `pools: {NAME: …}`, in the same way as a Compose file, so that errors include their position.
+//!
+//! Invariant: a missing key gets the API's default.
+
+use std::time::Duration;
+
+use skein_common::{
+    Resources,
+    node::Platform,
+    placement::GenericResource,
+    pool::{ExecProvider, ExternalGrpcProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
+};
+
+use super::{
+    Diagnostic,
+    diagnostic::{DiagnosticReport, SourcePosition},
+    field::{Field, Section},
+    keys,
+    yaml::{self, Dialect},
+};
+use crate::diagnostic::origin::FieldOrigins;
+
+/// Reads all pools in file order.
+///
+/// # Errors
+/// All errors of the file, with line and column.
+pub fn pools(name: &str, text: &str) -> Result<Vec<PoolSpec>, Vec<Diagnostic>> {
+    let mut report = DiagnosticReport::new(vec![name.to_owned()]);
+    let pools = read(text, &mut report);
+    let wrong = report.errors() > 0;
+    if wrong { Err(report.into_diagnostics()) } else { Ok(pools) }
+}
+
+fn read(text: &str, report: &mut DiagnosticReport) -> Vec<PoolSpec> {
+    let Some(root) = yaml::read(text, 0, Dialect::Own, report) else { return Vec::new() };
+    let top = Field { path: String::new(), at: SourcePosition::start_of(0), node: &root };
+    let Some(section) = top.section(keys::POOLS, report) else { return Vec::new() };
+    let Some(pools) = section.get("pools") else {
+        top.error(report, "pools is required: a map of pool names to pool definitions");
+        return Vec::new();
+    };
+    let Some(pools) = pools.free_section(report) else { return Vec::new() };
+    pools.all().filter_map(|(name, field)| pool(name, &field, report)).collect()
+}
+
+fn pool(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Option<PoolSpec> {
+    let mut origins = FieldOrigins::default();
+    origins.add("spec", &field.path, field.node.at);
+    let section = field.section(keys::POOL, report)?;
+    for (key, inner) in section.all() {
+        let spelled = match key {
+            "cost" => "spec.cost_milli".to_owned(),
+            "headroom" => "spec.pace.headroom_percent".to_owned(),
+            "cooldown" | "quiet" | "provision_timeout" | "call_timeout" | "backoff" => {
+                format!("spec.pace.{key}")
+            }
+            _ => format!("spec.{key}"),
+        };
+        origins.add(spelled, &inner.path, inner.node.at);
+    }
+    let before = report.errors();
+    let Some(max) = section.get("max") else {
+        field.error(report, "max is required: the maximum number of nodes");
+        return None;
+    };
+    let duration =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.duration(report));
+    let spec = PoolSpec {
+        name: name.to_owned(),
+        provider: provider(field, &section, &mut origins, report)?,
+        min: section.get("min").and_then(|field| field.count(0, report)).unwrap_or_default(),
+        max: max.count(1, report)?,
+        template: section
+            .get("template")
+            .and_then(|field| template(&field, &mut origins, report))
+            .unwrap_or_default(),
+        priority: section.get("priority").and_then(|field| field.count(0, report)).unwrap_or_default(),
+        cost_milli: section.get("cost").and_then(|field| cost(&field, report)).unwrap_or_default(),
+        limits: section
+            .get("limits")
+            .and_then(|field| limits(&field, &mut origins, report))
+            .unwrap_or_default(),
+        pace: PoolPace {
+            cooldown: duration("cooldown", report),
+            quiet: duration("quiet", report),
+            provision_timeout: duration("provision_timeout", report),
+            call_timeout: duration("call_timeout", report),
+            backoff: duration("backoff", report),
+            headroom_percent: section.get("headroom").and_then(|field| percent(&field, report)),
+        },
+    };
+    // If this pool already has an error, the cluster's validation would only repeat it.
+    if report.errors() == before {
+        for violation in spec.violations().0 {
+            if let Some(origin) = origins.find(&violation.field) {
+                report.error(origin.at, &origin.path, violation.description);
+            }
+        }
+    }
+    Some(spec)
+}
+
+fn provider(
+    pool: &Field<'_>,
+    section: &Section<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<ProviderSpec> {
+    let Some(field) = section.get("provider") else {
+        pool.error(report, "provider is required: static, exec or external_grpc");
+        return None;
+    };
+    if let yaml::YamlValue::Scalar(_) = field.node.value {
+        return field.choice(&[("static", ProviderSpec::Static)], report);
+    }
+    let section = field.section(keys::POOL_PROVIDER, report)?;
+    let (exec, grpc) = (section.get("exec"), section.get("external_grpc"));
+    let is_static = section.all().any(|(key, _)| key == "static");
+    match (exec, grpc, is_static) {
+        (None, None, true) => Some(ProviderSpec::Static),
+        (Some(field), None, false) => {
+            origins.add("spec.provider.exec", &field.path, field.node.at);
+            let section = field.section(keys::POOL_EXEC, report)?;
+            let mut words = |key: &str| {
+                let field = section.get(key)?;
+                origins.add(format!("spec.provider.exec.{key}"), &field.path, field.node.at);
+                field.words(report)
+            };
+            let (create, delete, list) = (words("create"), words("delete"), words("list"));
+            let (create, delete) = (create.unwrap_or_default(), delete.unwrap_or_default());
+            let mut exec =
+                ExecProvider { create, delete, list: list.unwrap_or_default(), ..ExecProvider::default() };
+            if let Some(field) = section.get("environment") {
+                origins.add("spec.provider.exec.environment", &field.path, field.node.at);
+                for (name, value, _) in field.pairs(report)? {
+                    exec.environment.insert(name, value.unwrap_or_default());
+                }
+            }
+            Some(ProviderSpec::Exec(exec))
+        }
+        (None, Some(field), false) => {
+            let section = field.section(keys::POOL_GRPC, report)?;
+            let mut text = |key: &str| {
+                let field = section.get(key)?;
+                origins.add(format!("spec.provider.external_grpc.{key}"), &field.path, field.node.at);
+                field.text(report)
+            };
+            let (address, group) = (text("address").unwrap_or_default(), text("group").unwrap_or_default());
+            Some(ProviderSpec::ExternalGrpc(ExternalGrpcProvider { address, group }))
+        }
+        _ => {
+            field.error(report, "exactly one of static, exec and external_grpc is required");
+            None
+        }
+    }
+}
+
+fn template(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<NodeTemplate> {
+    let section = field.section(keys::POOL_TEMPLATE, report)?;
+    for (key, inner) in section.all() {
+        let spelled = match key {
+            "resources" => "spec.template.generic".to_owned(),
+            "cpus" | "memory" => "spec.template.capacity".to_owned(),
+            _ => format!("spec.template.{key}"),
+        };
+        origins.add(spelled, &inner.path, inner.node.at);
+    }
+    let mut template = NodeTemplate { capacity: amounts(&section, report), ..NodeTemplate::default() };
+    if let Some(field) = section.get("reserved") {
+        let section = field.section(keys::POOL_AMOUNTS, report)?;
+        template.reserved = amounts(&section, report);
+    }
+    if let Some(field) = section.get("labels") {
+        for (name, value, _) in field.pairs(report)? {
+            template.labels.insert(name, value.unwrap_or_default());
+        }
+    }
+    for item in section.get("resources").map(|field| field.one_or_more()).unwrap_or_default() {
+        template.generic.extend(resource(&item, report));
+    }
+    if let Some(field) = section.get("platform") {
+        let text = field.text(report)?;
+        let Some((os, arch)) = text.split_once('/').filter(|(os, arch)| !os.is_empty() && !arch.is_empty())
+        else {
+            field.error(report, format!("{text:?} is not a valid platform: use a value such as linux/arm64"));
+            return None;
+        };
+        template.platform = Platform { os: os.to_owned(), arch: arch.to_owned() };
+    }
+    Some(template)
+}
+
+fn amounts(section: &Section<'_>, report: &mut DiagnosticReport) -> Resources {
+    Resources {
+        cpu_millis: section.get("cpus").and_then(|field| field.cpu_millis(report)).unwrap_or_default(),
+        memory_bytes: section.get("memory").and_then(|field| field.bytes(report)).unwrap_or_default(),
+    }
+}
+
+/// Reads a resource in the agent's syntax: `gpu=2`, `gpu=4:A100`.
+fn resource(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<GenericResource> {
+    let text = item.text(report)?;
+    let read = text.split_once('=').and_then(|(name, rest)| {
+        let (count, model) = rest.split_once(':').unwrap_or((rest, ""));
+        let count = count.parse().ok().filter(|count| *count > 0 && !name.is_empty())?;
+        Some(GenericResource { name: name.to_owned(), model: model.to_owned(), count })
+    });
+    if read.is_none() {
+        item.error(
+            report,
+            format!("{text:?} must have the form NAME=COUNT[:MODEL], such as gpu=2 or gpu=4:A100"),
+        );
+    }
+    read
+}
+
+fn limits(
+    field: &Field<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<PoolLimits> {
+    let section = field.section(keys::POOL_LIMITS, report)?;
+    for (key, inner) in section.all() {
+        let spelled = match key {
+            "cpus" => "cpu_millis",
+            "memory" => "memory_bytes",
+            other => other,
+        };
+        origins.add(format!("spec.limits.{spelled}"), &inner.path, inner.node.at);
+    }
+    Some(PoolLimits {
+        cpu_millis: section.get("cpus").and_then(|field| field.cpu_millis(report)),
+        memory_bytes: section.get("memory").and_then(|field| field.bytes(report)),
+        added_per_hour: section.get("added_per_hour").and_then(|field| field.count(1, report)),
+        removed_per_hour: section.get("removed_per_hour").and_then(|field| field.count(1, report)),
+    })
+}
+
+/// Reads a decimal number, in thousandths.
+fn cost(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u64> {
+    let scalar = field.scalar("a cost such as 0.25", report)?;
+    let (whole, part) = scalar.text.split_once('.').unwrap_or((&scalar.text, ""));
+    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let read = (!whole.is_empty() && digits(whole) && digits(part) && part.len() <= 3)
+        .then(|| format!("{whole}{part:0<3}").parse().ok())
+        .flatten();
+    if read.is_none() {
+        field.error(
+            report,
+            format!(
+                "{:?} is not a valid cost: use a number such as 0.25, with at most three decimal places",
+                scalar.text
+            ),
+        );
+    }
+    read
+}
+
+/// `10%` or `10`.
+fn percent(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<u32> {
+    let scalar = field.scalar("a percentage such as 10%", report)?;
+    let read = scalar.text.trim().trim_end_matches('%').parse().ok();
+    if read.is_none() {
+        field.error(report, format!("{:?} is not a percentage such as 10%", scalar.text));
+    }
+    read
+}
+
+/// How long a manually set size is held, unless the user sets another duration.
+pub const DEFAULT_HOLD: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FINE: &str = "\
+pools:
+  burst:
+    provider:
+      exec: {create: p create, delete: [p, delete], list: p list}
+    min: 1
+    max: 4
+    template:
+      cpus: '2'
+      memory: 4G
+      reserved: {cpus: 0.5}
+      labels: {zone: a}
+      resources: [gpu=2, 'fpga=1:X']
+      platform: linux/arm64
+    priority: 3
+    cost: 0.25
+    limits: {cpus: 16, added_per_hour: 5}
+    quiet: 3s
+    headroom: 20%
+  brought:
+    provider: static
+    max: 3
+  cloud:
+    provider:
+      external_grpc: {address: 'cloud:8086', group: big}
+    max: 9
+";
+
+    #[test]
+    fn parses_a_valid_pool_file() {
+        let pools = pools("pools.yaml", FINE).unwrap();
+        let names: Vec<_> =
+            pools.iter().map(|pool| (pool.name.as_str(), pool.provider.name(), pool.max)).collect();
+        assert_eq!(names, [("burst", "exec", 4), ("brought", "static", 3), ("cloud", "externalgrpc", 9)]);
+        let burst = &pools[0];
+        assert_eq!((burst.cost_milli, burst.priority, burst.min), (250, 3, 1));
+        assert_eq!(burst.template.reserved.cpu_millis, 500);
+        assert_eq!(burst.template.generic[1].model, "X");
+        assert_eq!(burst.template.platform.arch, "arm64");
+        assert_eq!(burst.pace.quiet, Some(Duration::from_secs(3)));
+        assert_eq!(burst.pace.headroom_percent, Some(20));
+        assert_eq!(burst.limits.cpu_millis, Some(16_000));
+    }
+
+    #[test]
+    fn parses_the_environment_of_a_provider() {
+        let text = FINE.replace("p list", "p list, environment: {SKEIN_VAR_TOKEN: '{{secret:cloud}}'}");
+        let pools = pools("pools.yaml", &text).unwrap();
+        let ProviderSpec::Exec(exec) = &pools[0].provider else { panic!("{pools:?}") };
+        assert_eq!(exec.environment["SKEIN_VAR_TOKEN"], "{{secret:cloud}}");
+    }
+
+    #[test]
+    fn errors_have_their_source_position() {
+        for (from, to, told) in [
+            ("max: 4", "max: 0", "6:10: pools.burst.max: expected a whole number from 1"),
+            ("min: 1", "min: 5", "5:10: pools.burst.min: 5 is greater than max (4)"),
+            ("min: 1", "mni: 1", "5:5: pools.burst.mni"),
+            (
+                "p create",
+                "/bin/sh",
+                "4:22: pools.burst.provider.exec.create: \"/bin/sh\" must be a file name",
+            ),
+            ("create: p create, ", "", "pools.burst.provider.exec: an executable is required"),
+            ("p list", "p list, environment: {BASH_ENV: x}", "pools.burst.provider.exec.environment"),
+            ("cost: 0.25", "cost: cheap", "15:11: pools.burst.cost: \"cheap\" is not a valid cost"),
+            ("gpu=2", "gpu", "pools.burst.template.resources[0]: \"gpu\" must have the form NAME=COUNT"),
+            (
+                "cloud:8086",
+                "cloud",
+                "pools.cloud.provider.external_grpc.address: \"cloud\" must have the form HOST:PORT",
+            ),
+            (
+                "provider: static",
+                "provider: magic",
+                "20:15: pools.brought.provider: \"magic\" is not one of static",
+            ),
+            ("    max: 3\n", "", "pools.brought: max is required"),
+            ("quiet: 3s", "quiet: soon", "17:12: pools.burst.quiet"),
+        ] {
+            let text = FINE.replace(from, to);
+            let found = pools("p.yaml", &text).expect_err(to);
+            let lines: Vec<_> = found.iter().map(ToString::to_string).collect();
+            assert!(lines.iter().any(|line| line.contains(told)), "{told}: {lines:?}");
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Converts one entry under `services` into a [`ServiceSpec`].
+//!
+//! Invariant: if no error was reported, the returned spec passes [`ServiceSpec::violations`].
+
+pub(crate) mod build;
+pub(crate) mod configs_and_secrets;
+pub(crate) mod depends_on;
+mod deploy;
+pub(crate) mod environment;
+pub(crate) mod extension;
+mod isolation;
+pub(crate) mod networks;
+pub(crate) mod placement;
+pub(crate) mod ports;
+mod pre_start;
+mod process;
+mod rollout;
+pub(crate) mod routes;
+mod shorthands;
+pub(crate) mod stack_service;
+pub(crate) mod volumes;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use skein_common::{
+    FieldViolation, placeholder,
+    service::{
+        ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, RestartCondition, ServiceSpec,
+        image_reference_error,
+    },
+};
+
+use self::{configs_and_secrets::ConfigsAndSecrets, networks::DeclaredNetworks, volumes::DeclaredVolumes};
+use super::{
+    STACK_LABEL, StackService,
+    diagnostic::DiagnosticReport,
+    field::{Field, Section},
+    keys,
+};
+use crate::diagnostic::origin::FieldOrigins;
+
+/// Stack-wide state needed to read each service.
+pub struct StackContext<'a> {
+    pub stack: &'a str,
+    /// Names of all services in the files.
+    pub services: &'a BTreeSet<String>,
+    pub files: &'a environment::FileContext<'a>,
+    pub volumes: &'a DeclaredVolumes,
+    pub configs: &'a ConfigsAndSecrets,
+    pub networks: &'a DeclaredNetworks,
+}
+
+/// Keys of a service, and the fields of the container spec that they set.
+const CONTAINER: [(&str, &str); 10] = [
+    ("image", "image"),
+    ("entrypoint", "entrypoint"),
+    ("command", "command"),
+    ("environment", "environment"),
+    ("labels", "labels"),
+    ("user", "user"),
+    ("working_dir", "working_dir"),
+    ("healthcheck", "healthcheck"),
+    ("stop_signal", "stop_signal"),
+    ("stop_grace_period", "stop_grace"),
+];
+
+/// Returns the service, or `None` if the value is not a map.
+pub fn read(
+    key: &str,
+    field: &Field<'_>,
+    around: &StackContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<StackService> {
+    let errors_before = report.errors();
+    let section = field.section(keys::SERVICE, report)?;
+    let mut origins = FieldOrigins::default();
+    origins.add("spec", &field.path, field.at);
+    for (name, spec_field) in CONTAINER {
+        if let Some(found) = section.get(name) {
+            origins.add(format!("spec.container.{spec_field}"), &found.path, found.node.at);
+        }
+    }
+    let build = build::read(&section, around.files, report);
+    let mut container = container(&section, around, &mut origins, report);
+    match section.get("image") {
+        Some(image) => check_image(&container.image, &image, around.files, report),
+        None if build.is_some() => container.image = build::default_image(around.stack, key),
+        None => report.error(field.at, &field.path, "image is required"),
+    }
+    let mut spec = ServiceSpec {
+        labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
+        ports: ports::read(
+            section.get("ports").as_ref(),
+            section.get("expose").as_ref(),
+            &mut origins,
+            report,
+        ),
+        ..ServiceSpec::new(format!("{}_{key}", around.stack), container)
+    };
+    networks::read(key, &section, around.networks, &mut spec, &mut origins, report);
+    let deploy = section.get("deploy");
+    let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
+    restart(&section, &mut spec, report);
+    shorthands::read(&section, &mut spec, &mut origins, report);
+    spec.pre_start = pre_start::read(&section, around.files, &mut origins, report);
+    if let Some(field) = section.get("pids_limit") {
+        origins.add("spec.resources.pids", &field.path, field.node.at);
+        spec.resources.pids = deploy::pids(&field, report);
+    }
+    if let Some(field) = section.get("x-skein") {
+        let own = spec.name.clone();
+        let names =
+            extension::ServiceNameResolver { stack: around.stack, services: around.services, own: &own };
+        extension::read(&field, &mut spec, &names, around.volumes, &mut origins, report);
+        if let Some(routes) = field.map().and_then(|section| section.get("routes")) {
+            routes::read(&routes, &mut spec, around.configs, &mut origins, report);
+        }
+    }
+    if report.errors() == errors_before {
+        report_violations(&spec, &origins, report);
+    }
+    let depends_on = match section.get("depends_on") {
+        Some(field) => {
+            origins.add("depends_on", &field.path, field.node.at);
+            origins.add("spec.depends_on", &field.path, field.node.at);
+            depends_on::read(&field, around.services, report)
+        }
+        None => Vec::new(),
+    };
+    let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
+    spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
+    Some(StackService { key: key.to_owned(), spec, build, depends_on, roles, origins })
+}
+
+/// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise
+/// show only a trailing colon.
+fn check_image(
+    image: &str,
+    field: &Field<'_>,
+    files: &environment::FileContext<'_>,
+    report: &mut DiagnosticReport,
+) {
+    let Some(mut problem) = image_reference_error(image) else { return };
+    if let Some(name) = files.variables.unset_at(field.node.at) {
+        problem.push_str(&format!(" (the variable {name} is not set)"));
+    }
+    field.error(report, problem);
+}
+
+/// Reports violations that the cluster would reject, at their source positions.
+fn report_violations(spec: &ServiceSpec, origins: &FieldOrigins, report: &mut DiagnosticReport) {
+    for FieldViolation { field, description } in spec.violations().0 {
+        match origins.find(&field) {
+            Some(origin) => report.error(origin.at, &origin.path, description),
+            None => report.error_of_file(format!("{field}: {description}")),
+        }
+    }
+}
+
+fn container(
+    section: &Section<'_>,
+    around: &StackContext<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> ContainerSpec {
+    let text = |key: &str, report: &mut DiagnosticReport| {
+        section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
+    };
+    let words = |key: &str, report: &mut DiagnosticReport| {
+        section.get(key).and_then(|field| field.words(report)).unwrap_or_default()
+    };
+    let environment::ContainerEnvironment { values, removed } =
+        environment::read(section, around.files, report);
+    let mut container = ContainerSpec {
+        entrypoint: words("entrypoint", report),
+        command: words("command", report),
+        environment: values,
+        removed_environment: removed,
+        labels: section.get("labels").map(|field| field.labels(report)).unwrap_or_default(),
+        user: text("user", report),
+        working_dir: text("working_dir", report),
+        mounts: volumes::mounts(section, around.volumes, around.files, origins, report),
+        configs: configs_and_secrets::mounts(section, around.configs, origins, report),
+        healthcheck: section.get("healthcheck").and_then(|field| healthcheck(&field, report)).map(Box::new),
+        stop_signal: text("stop_signal", report),
+        stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
+        ..ContainerSpec::new(text("image", report))
+    };
+    process::read(section, &mut container, origins, report);
+    for (key, texts) in [
+        ("environment", container.environment.values().collect::<Vec<_>>()),
+        ("hostname", vec![&container.hostname]),
+        ("volumes", container.mounts.iter().map(|mount| &mount.source).collect()),
+    ] {
+        let Some(field) = section.get(key) else { continue };
+        for name in texts.into_iter().filter_map(|text| placeholder::unknown(text)) {
+            field.warn(report, format!("{{{{{name}}}}} is not supported and is passed through unchanged"));
+        }
+    }
+    container
+}
+
+/// Uses `restart` if `deploy.restart_policy` is absent, as `docker stack deploy` does.
+fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
+    let Some(field) = section.get("restart") else { return };
+    let has_policy = section
+        .get("deploy")
+        .and_then(|field| field.free_section(&mut DiagnosticReport::default()))
+        .is_some_and(|deploy| deploy.get("restart_policy").is_some());
+    let Some(text) = field.text(report) else { return };
+    let attempts = text.strip_prefix("on-failure:").map(str::parse::<u32>);
+    match (text.as_str(), attempts) {
+        ("no" | "false" | "always" | "unless-stopped" | "on-failure", _) | (_, Some(Ok(_))) if has_policy => {
+            field.warn(report, "ignored: deploy.restart_policy is set");
+        }
+        ("no" | "false", _) => field.warn(
+            report,
+            "ignored, as in docker stack deploy: set deploy.restart_policy.condition: none instead",
+        ),
+        ("always" | "unless-stopped", _) => {}
+        ("on-failure", _) => spec.restart.condition = RestartCondition::OnFailure,
+        (_, Some(Ok(attempts))) => {
+            spec.restart.condition = RestartCondition::OnFailure;
+            spec.restart.max_attempts = Some(attempts).filter(|attempts| *attempts > 0);
+        }
+        _ => {
+            field.error(report, format!("{text:?} is not one of no, always, unless-stopped, on-failure[:N]"));
+        }
+    }
+}
+
+fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> Option<Duration> {
+    section.get(key)?.duration(report)
+}
+
+fn healthcheck(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Healthcheck> {
+    let section = field.section(keys::HEALTHCHECK, report)?;
+    let disable = section.get("disable").and_then(|field| field.boolean(report)).unwrap_or(false);
+    let test = match section.get("test") {
+        Some(test) if disable => {
+            test.error(report, "a disabled health check cannot have a test: remove test or disable");
+            None
+        }
+        Some(test) => health_test(&test, report),
+        None if disable => Some(HealthTest::Disabled),
+        None => Some(HealthTest::Inherited),
+    };
+    let retries = section.get("retries").and_then(|field| field.integer(0, 1_000_000, report));
+    Some(Healthcheck {
+        interval: duration(&section, "interval", report).unwrap_or_default(),
+        timeout: duration(&section, "timeout", report).unwrap_or_default(),
+        retries: retries.and_then(|retries| u32::try_from(retries).ok()).unwrap_or_default(),
+        start_period: duration(&section, "start_period", report).unwrap_or_default(),
+        start_interval: start_interval(&section, report),
+        test: test?,
+    })
+}
+
+fn start_interval(section: &Section<'_>, report: &mut DiagnosticReport) -> Duration {
+    let Some(field) = section.get("start_interval") else { return Duration::ZERO };
+    field.warn(
+        report,
+        "Docker before version 25 ignores this and uses interval; an x-skein startup probe works with any version",
+    );
+    field.duration(report).unwrap_or_default()
+}
+
+fn health_test(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HealthTest> {
+    if field.scalar("", &mut DiagnosticReport::default()).is_some() {
+        return field.text(report).map(HealthTest::Shell);
+    }
+    let words = field.texts(report)?;
+    let (kind, rest) = words.split_first().map_or(("", &[][..]), |(kind, rest)| (kind.as_str(), rest));
+    match (kind, rest) {
+        ("NONE", _) => Some(HealthTest::Disabled),
+        ("CMD", [_, ..]) => Some(HealthTest::Exec(rest.to_vec())),
+        ("CMD-SHELL", [line]) => Some(HealthTest::Shell(line.clone())),
+        // Docker passes all of them to the shell, which uses the first as the command line.
+        ("CMD-SHELL", [line, _, ..]) => {
+            let message = format!(
+                "the shell runs only {line:?}, as in Docker, and treats the rest as $0, $1 and so on: use a \
+                 single string"
+            );
+            field.warn(report, message);
+            Some(HealthTest::Exec(
+                ["/bin/sh", "-c"].map(str::to_owned).into_iter().chain(rest.to_vec()).collect(),
+            ))
+        }
+        _ => {
+            field.error(
+                report,
+                "expected [CMD, program, argument...], [CMD-SHELL, line], [NONE] or a single string",
+            );
+            None
+        }
+    }
+}

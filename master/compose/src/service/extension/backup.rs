@@ -1,0 +1,133 @@
+//! Reads `x-skein.backup`, the backup policy for a service's volumes.
+//!
+//! Invariant: volumes are referred to by their names in the file, and an invalid cron expression is reported with its
+//! position.
+
+use skein_common::{
+    Violations,
+    service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore},
+};
+
+use crate::{
+    diagnostic::{DiagnosticReport, origin::FieldOrigins},
+    field::{Field, Section},
+    keys,
+    service::volumes::{self, DeclaredVolumes},
+    yaml::YamlValue,
+};
+
+/// `"0 3 * * *"`, or a section.
+pub fn read(
+    field: &Field<'_>,
+    declared: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<BackupPolicy> {
+    origins.add("spec.backup", &field.path, field.node.at);
+    let policy = if matches!(field.node.value, YamlValue::Map(_)) {
+        read_section(field, declared, origins, report)?
+    } else {
+        origins.add("spec.backup.cron", &field.path, field.node.at);
+        BackupPolicy { cron: field.text(report)?, ..BackupPolicy::default() }
+    };
+    let mut found = Violations::default();
+    policy.check_times(&mut found);
+    for violation in found.0 {
+        if let Some(origin) = origins.find(&violation.field) {
+            report.error(origin.at, &origin.path, violation.description);
+        }
+    }
+    Some(policy)
+}
+
+fn read_section(
+    field: &Field<'_>,
+    declared: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Option<BackupPolicy> {
+    let section = field.section(keys::BACKUP, report)?;
+    for key in ["schedule", "time_zone", "keep", "on_node_loss", "exclude", "timeout"] {
+        if let Some(field) = section.get(key) {
+            let spec_field = if key == "schedule" { "cron" } else { key };
+            origins.add(format!("spec.backup.{spec_field}"), &field.path, field.node.at);
+        }
+    }
+    let text = |key: &str, report: &mut DiagnosticReport| {
+        section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
+    };
+    let mut names = Vec::new();
+    for item in section.get("volumes").map(|field| field.one_or_more()).unwrap_or_default() {
+        origins.add(format!("spec.backup.volumes[{}]", names.len()), &item.path, item.node.at);
+        names.extend(volumes::name_of(&item, declared, report));
+    }
+    let patterns = section.get("exclude").map(|field| field.one_or_more()).unwrap_or_default();
+    Some(BackupPolicy {
+        cron: text("schedule", report),
+        time_zone: text("time_zone", report),
+        volumes: names,
+        exclude: patterns.iter().filter_map(|item| item.text(report)).collect(),
+        timeout: section.get("timeout").and_then(|field| field.duration(report)),
+        keep: section.get("keep").and_then(|field| keep(&field, report)).unwrap_or_default(),
+        method: method(field, &section, report)?,
+        on_node_loss: section.get("on_node_loss").and_then(|field| node_loss(&field, report)),
+        unfenced: section.get("fence").and_then(|field| field.boolean(report)) == Some(false),
+    })
+}
+
+/// `restore`, or a section that specifies when to restore.
+fn node_loss(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<NodeLossRestore> {
+    let rule = NodeLossRestore::default();
+    if !matches!(field.node.value, YamlValue::Map(_)) {
+        return field.choice(&[("restore", Some(rule)), ("wait", None)], report)?;
+    }
+    let section = field.section(keys::NODE_LOSS, report)?;
+    let mut duration = |key: &str| section.get(key).and_then(|field| field.duration(report));
+    Some(NodeLossRestore {
+        after: duration("restore_after").unwrap_or(rule.after),
+        max_age: duration("max_age"),
+    })
+}
+
+fn keep(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<BackupKeep> {
+    let section = field.section(keys::BACKUP_KEEP, report)?;
+    let mut count = |key: &str| section.get(key).and_then(|field| field.count(0, report)).unwrap_or_default();
+    Some(BackupKeep {
+        last: count("last"),
+        daily: count("daily"),
+        weekly: count("weekly"),
+        monthly: count("monthly"),
+    })
+}
+
+/// At most one of `dump` with `load`, `hold`, `pause` and `stop`.
+fn method(field: &Field<'_>, section: &Section<'_>, report: &mut DiagnosticReport) -> Option<BackupMethod> {
+    let program =
+        |key: &str, report: &mut DiagnosticReport| section.get(key).and_then(|field| field.words(report));
+    let flag = |key: &str, report: &mut DiagnosticReport| {
+        section.get(key).and_then(|field| field.boolean(report)).filter(|is_set| *is_set)
+    };
+    let (dump, load) = (program("dump", report), program("load", report));
+    let dump = match (dump, load) {
+        (Some(dump), Some(load)) => Some(BackupMethod::Dump { dump, load }),
+        (None, None) => None,
+        _ => {
+            field.error(
+                report,
+                "dump and load must be set together: dump writes the backup, and load reads it",
+            );
+            return None;
+        }
+    };
+    let others = [
+        program("hold", report).map(BackupMethod::Hold),
+        flag("pause", report).map(|_| BackupMethod::Pause),
+        flag("stop", report).map(|_| BackupMethod::Stop),
+    ];
+    let mut chosen: Vec<_> = dump.into_iter().chain(others.into_iter().flatten()).collect();
+    if chosen.len() > 1 {
+        field.error(report, "expected at most one of dump (with load), hold, pause or stop");
+        return None;
+    }
+    Some(chosen.pop().unwrap_or_default())
+}

@@ -1,0 +1,174 @@
+//! Reads `x-skein.balance`, which controls how requests are distributed over the instances.
+//!
+//! Invariant: a missing key gets the default of the API.
+
+use skein_common::service::{
+    ActiveCheck, BalanceMode, BalancePolicy, BalancingAlgorithm, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, HashBy,
+    LocalityPreference, NodeWeight, ServicePath, UpstreamProtocol,
+};
+
+use crate::{
+    diagnostic::DiagnosticReport,
+    field::{Field, Section},
+    keys,
+    yaml::YamlValue,
+};
+
+pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticReport) -> BalancePolicy {
+    let mut policy = BalancePolicy::default();
+    let Some(section) = field.section(keys::BALANCE, report) else { return policy };
+    let modes = [
+        ("tcp", (BalanceMode::Tcp, ServicePath::Proxy)),
+        ("http", (BalanceMode::Http, ServicePath::Automatic)),
+        ("kernel", (BalanceMode::Tcp, ServicePath::Kernel)),
+    ];
+    if let Some(mode) = section.get("mode").and_then(|field| field.choice(&modes, report)) {
+        (policy.mode, *path) = mode;
+    }
+    algorithm(&section, &mut policy, report);
+    read_proxy_settings(&section, &mut policy, report);
+    shares(&section, &mut policy, report);
+    policy.affinity = section.get("affinity").and_then(|field| field.duration(report));
+    policy.prefer = prefer(&section, report);
+    if let Some(is_on) = section.get("access_log").and_then(|field| field.boolean(report)) {
+        policy.access_log = is_on;
+    }
+    policy.check = section.get("check").and_then(|field| check(&field, report));
+    for (key, count) in [
+        ("max_connections", &mut policy.limits.connections),
+        ("max_in_flight", &mut policy.limits.in_flight),
+        ("max_pending", &mut policy.limits.pending),
+        ("retries", &mut policy.retries),
+    ] {
+        if let Some(given) = section.get(key).and_then(|field| field.count(0, report)) {
+            *count = given;
+        }
+    }
+    policy.limits.body_bytes = section.get("max_body").and_then(|field| field.bytes(report));
+    if let Some(ejection) = section.get("ejection").and_then(|field| field.section(keys::EJECTION, report)) {
+        if let Some(failures) = ejection.get("failures").and_then(|field| field.count(0, report)) {
+            policy.ejection.failures = failures;
+        }
+        duration(&ejection, "time", &mut policy.ejection.time, report);
+    }
+    duration(&section, "slow_start", &mut policy.slow_start, report);
+    if let Some(timeouts) = section.get("timeouts").and_then(|field| field.section(keys::TIMEOUTS, report)) {
+        duration(&timeouts, "connect", &mut policy.timeouts.connect, report);
+        duration(&timeouts, "request", &mut policy.timeouts.request, report);
+        duration(&timeouts, "idle", &mut policy.timeouts.idle, report);
+        duration(&timeouts, "drain", &mut policy.timeouts.drain, report);
+        policy.timeouts.hold = timeouts.get("hold").and_then(|field| field.duration(report));
+    }
+    policy
+}
+
+/// Reads the protocol of the instances, whether they receive a PROXY header, and which peers are trusted to state the
+/// client address.
+fn read_proxy_settings(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
+    let upstreams = [("http1", UpstreamProtocol::Http1), ("h2c", UpstreamProtocol::H2c)];
+    if let Some(upstream) = section.get("upstream").and_then(|field| field.choice(&upstreams, report)) {
+        policy.upstream = upstream;
+    }
+    if let Some(send) = section.get("send_proxy").and_then(|field| field.boolean(report)) {
+        policy.send_proxy = send;
+    }
+    for (key, ranges) in
+        [("proxy_from", &mut policy.proxy_from), ("forwarded_from", &mut policy.forwarded_from)]
+    {
+        for item in section.get(key).map(|field| field.one_or_more()).unwrap_or_default() {
+            let Some(text) = item.text(report) else { continue };
+            match text.parse() {
+                Ok(range) => ranges.push(range),
+                Err(error) => item.error(report, format!("{text:?}: {error}")),
+            }
+        }
+    }
+}
+
+/// Reads the weights by node label, and the share of requests that canaries receive.
+fn shares(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
+    policy.canary_permille = section.get("canary_share").and_then(|field| field.permille(report));
+    let rules = section.get("weights").and_then(|field| field.items(report)).unwrap_or_default();
+    for rule in &rules {
+        let Some(rule) = rule.section(keys::NODE_WEIGHT, report) else { continue };
+        let Some(label) = rule.get("label") else { continue };
+        let weight = rule.get("weight").and_then(|field| field.count(0, report)).unwrap_or(DEFAULT_WEIGHT);
+        let text = label.text(report).unwrap_or_default();
+        match text.split_once('=') {
+            Some((name, value)) => {
+                policy.weights.push(NodeWeight { label: name.to_owned(), value: value.to_owned(), weight });
+            }
+            None => label.error(report, "expected a node label: NAME=VALUE"),
+        }
+    }
+}
+
+/// Reads `local-node`, or `same-zone` with the node label that names the zone.
+fn prefer(section: &Section<'_>, report: &mut DiagnosticReport) -> Option<LocalityPreference> {
+    let label = section.get("zone_label");
+    let name = label.as_ref().and_then(|field| field.text(report));
+    let zone = LocalityPreference::SameZone { label: name.unwrap_or_else(|| DEFAULT_ZONE_LABEL.to_owned()) };
+    let choices = [("local-node", LocalityPreference::LocalNode), ("same-zone", zone)];
+    let prefer = section.get("prefer").and_then(|field| field.choice(&choices, report));
+    if let (Some(label), None | Some(LocalityPreference::LocalNode)) = (label, &prefer) {
+        label.error(report, "applies only with prefer: same-zone");
+    }
+    prefer
+}
+
+/// `tcp`, a path, or a section.
+fn check(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<ActiveCheck> {
+    let mut check = ActiveCheck::default();
+    if !matches!(field.node.value, YamlValue::Map(_)) {
+        let text = field.text(report)?;
+        check.path = (text != "tcp").then_some(text);
+        return Some(check);
+    }
+    let section = field.section(keys::ACTIVE_CHECK, report)?;
+    check.path = section.get("path").and_then(|field| field.text(report));
+    duration(&section, "interval", &mut check.interval, report);
+    duration(&section, "timeout", &mut check.timeout, report);
+    for (key, count) in [("fall", &mut check.fall), ("rise", &mut check.rise)] {
+        if let Some(given) = section.get(key).and_then(|field| field.count(1, report)) {
+            *count = given;
+        }
+    }
+    Some(check)
+}
+
+/// `consistent_hash` uses the key in `hash_by`: source, path, or `{ header }` or `{ cookie }`.
+fn algorithm(section: &Section<'_>, policy: &mut BalancePolicy, report: &mut DiagnosticReport) {
+    let by = section.get("hash_by").and_then(|field| hash_by(&field, report)).unwrap_or(HashBy::Source);
+    let algorithms = [
+        ("round_robin", BalancingAlgorithm::RoundRobin),
+        // Weighted round-robin interleaves requests evenly by weight, so `weighted` is the same algorithm.
+        ("weighted", BalancingAlgorithm::RoundRobin),
+        ("random", BalancingAlgorithm::Random),
+        ("least_requests", BalancingAlgorithm::LeastRequests),
+        ("adaptive", BalancingAlgorithm::Adaptive),
+        ("consistent_hash", BalancingAlgorithm::ConsistentHash { by }),
+    ];
+    if let Some(algorithm) = section.get("algorithm").and_then(|field| field.choice(&algorithms, report)) {
+        policy.algorithm = algorithm;
+    }
+}
+
+fn hash_by(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HashBy> {
+    if !matches!(field.node.value, YamlValue::Map(_)) {
+        return field.choice(&[("source", HashBy::Source), ("path", HashBy::Path)], report);
+    }
+    let section = field.section(keys::HASH_BY, report)?;
+    let header = section.get("header").and_then(|field| field.text(report)).map(HashBy::Header);
+    let by =
+        header.or_else(|| section.get("cookie").and_then(|field| field.text(report)).map(HashBy::Cookie));
+    if by.is_none() {
+        field.error(report, "expected source, path, { header: NAME } or { cookie: NAME }");
+    }
+    by
+}
+
+fn duration(section: &Section<'_>, key: &str, into: &mut std::time::Duration, report: &mut DiagnosticReport) {
+    if let Some(given) = section.get(key).and_then(|field| field.duration(report)) {
+        *into = given;
+    }
+}

@@ -1,0 +1,157 @@
+//! Reads `networks` and `network_mode`. The masters warn if their cluster cannot apply them.
+//!
+//! Invariant: a service on the `none` network is rejected, because its node could still reach it in Skein.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::service::{NetworkAttachment, ServiceSpec};
+
+use crate::{
+    diagnostic::{DiagnosticReport, origin::FieldOrigins},
+    field::{Field, Section},
+    keys,
+    yaml::YamlValue,
+};
+
+const DRIVERS: [&str; 2] = ["overlay", "bridge"];
+const DEFAULT: &str = "default";
+
+/// Declared networks by their key in the file, without aliases.
+pub type DeclaredNetworks = BTreeMap<String, NetworkAttachment>;
+
+/// Reads the top-level section.
+pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredNetworks {
+    let mut found = DeclaredNetworks::new();
+    for (key, field) in field.free_section(report).iter().flat_map(Section::all) {
+        let network = match field.section(keys::NETWORK, report) {
+            Some(section) => definition(stack, key, &section, report),
+            None => plain(stack, key),
+        };
+        if key == DEFAULT {
+            reject_none(key, &network, &field, report);
+        }
+        found.insert(key.to_owned(), network);
+    }
+    found
+}
+
+fn plain(stack: &str, key: &str) -> NetworkAttachment {
+    NetworkAttachment { name: format!("{stack}_{key}"), ..NetworkAttachment::default() }
+}
+
+fn definition(
+    stack: &str,
+    key: &str,
+    section: &Section<'_>,
+    report: &mut DiagnosticReport,
+) -> NetworkAttachment {
+    if let Some(driver) = section.get("driver")
+        && let Some(text) = driver.text(report)
+        && !DRIVERS.contains(&text.as_str())
+    {
+        driver.error(
+            report,
+            format!("the driver {text} is not supported: remove it, as Skein routes all networks"),
+        );
+    }
+    // The old syntax: external: { name: host }.
+    let old = section.get("external").and_then(|field| field.map());
+    let mut flag = |key| section.get(key).and_then(|field| field.boolean(report)).unwrap_or(false);
+    let external = old.is_some() || flag("external");
+    let internal = flag("internal") && !external;
+    let name = old.and_then(|old| old.get("name")).or_else(|| section.get("name"));
+    let name = name.and_then(|field| field.text(report)).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| if external { key.to_owned() } else { plain(stack, key).name });
+    NetworkAttachment { name, aliases: Vec::new(), internal, external }
+}
+
+fn reject_none(key: &str, network: &NetworkAttachment, field: &Field<'_>, report: &mut DiagnosticReport) {
+    if network.name == "none" {
+        let remedy = "give the service a network of its own with internal: true";
+        field.error(report, format!("{key} disables networking, which is not supported: {remedy}"));
+    }
+}
+
+/// Reads the networks of the service with this key.
+pub fn read(
+    key: &str,
+    section: &Section<'_>,
+    declared: &DeclaredNetworks,
+    spec: &mut ServiceSpec,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
+    let implicit = plain(spec.stack(), DEFAULT);
+    let default = declared.get(DEFAULT).unwrap_or(&implicit);
+    let field = section.get("networks");
+    let mut networks = Vec::new();
+    if let Some(field) = &field {
+        origins.add("spec.aliases", &field.path, field.node.at);
+        origins.add("spec.networking", &field.path, field.node.at);
+        networks = attachments(field, declared, default, report);
+    }
+    if networks.is_empty() {
+        networks.push(default.clone());
+    }
+    networks.iter_mut().for_each(|network| network.aliases.retain(|alias| alias != key));
+    let aliases: BTreeSet<_> = networks.iter().flat_map(|network| &network.aliases).collect();
+    spec.aliases = aliases.into_iter().cloned().collect();
+    spec.networking.host =
+        has_host_mode(section, origins, report) || networks.iter().any(|one| one.name == "host");
+    networks.retain(|network| !["host", "none"].contains(&network.name.as_str()));
+    if spec.networking.host {
+        if let Some(field) = field.filter(|_| !networks.is_empty()) {
+            field.warn(report, "ignored, except for host: a service in the host network cannot join others");
+        }
+    } else if networks != [NetworkAttachment { aliases: spec.aliases.clone(), ..implicit }] {
+        spec.networking.networks = networks;
+    }
+}
+
+fn has_host_mode(section: &Section<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticReport) -> bool {
+    let Some(field) = section.get("network_mode") else { return false };
+    let mode = field.text(report).unwrap_or_default();
+    match mode.as_str() {
+        "" => {}
+        "host" => origins.add("spec.networking.host", &field.path, field.node.at),
+        _ => field.warn(report, "ignored, as in docker stack deploy: only host is supported"),
+    }
+    mode == "host"
+}
+
+/// Sorted by name. Keys that refer to the same network are merged.
+fn attachments(
+    field: &Field<'_>,
+    declared: &DeclaredNetworks,
+    default: &NetworkAttachment,
+    report: &mut DiagnosticReport,
+) -> Vec<NetworkAttachment> {
+    let listed: Vec<(String, Field<'_>)> = if let YamlValue::List(_) = &field.node.value {
+        let items = field.items(report).unwrap_or_default();
+        items.into_iter().filter_map(|item| Some((item.text(report)?, item))).collect()
+    } else {
+        let section = field.free_section(report);
+        section.iter().flat_map(Section::all).map(|(key, field)| (key.to_owned(), field)).collect()
+    };
+    let mut found = BTreeMap::new();
+    for (key, field) in listed {
+        let Some(network) = declared.get(&key).or((key == DEFAULT).then_some(default)) else {
+            let hint = report.suggest(&key, declared.keys().map(String::as_str));
+            field.error(
+                report,
+                format!("the network {key} is not declared under the top-level networks{hint}"),
+            );
+            continue;
+        };
+        reject_none(&key, network, &field, report);
+        let aliases = &mut found.entry(&network.name).or_insert_with(|| network.clone()).aliases;
+        if matches!(field.node.value, YamlValue::Map(_)) {
+            let section = field.section(keys::ATTACHMENT, report);
+            let names = section.and_then(|section| section.get("aliases")?.items(report));
+            aliases.extend(names.into_iter().flatten().filter_map(|name| name.text(report)));
+            aliases.sort_unstable();
+            aliases.dedup();
+        }
+    }
+    found.into_values().collect()
+}

@@ -1,0 +1,34 @@
+//! Reads `pre_start`: the commands that run before a new version of a service starts.
+
+use skein_common::service::{PreStartStep, ProcessOverrides};
+
+use super::environment::{self, FileContext};
+use crate::{
+    diagnostic::{DiagnosticReport, origin::FieldOrigins},
+    field::Section,
+    keys,
+};
+
+pub fn read(
+    service: &Section<'_>,
+    files: &FileContext<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Vec<PreStartStep> {
+    let mut steps = Vec::new();
+    let Some(field) = service.get("pre_start") else { return steps };
+    origins.add("spec.pre_start", &field.path, field.node.at);
+    for item in field.items(report).unwrap_or_default() {
+        let Some(section) = item.section(keys::PRE_START, report) else { continue };
+        origins.add(format!("spec.pre_start[{}]", steps.len()), &item.path, item.node.at);
+        let [image, user, working_dir] = ["image", "user", "working_dir"]
+            .map(|key| section.get(key).and_then(|field| field.text(report)).unwrap_or_default());
+        let command = section.get("command").and_then(|field| field.words(report)).unwrap_or_default();
+        let environment = environment::read(&section, files, report).values;
+        steps.push(PreStartStep {
+            image,
+            process: ProcessOverrides { command, user, working_dir, environment },
+        });
+    }
+    steps
+}

@@ -1,0 +1,37 @@
+//! A parsed service: its spec, and the information in the files that is not part of the spec.
+
+use skein_common::service::ServiceSpec;
+
+use super::build::ImageBuild;
+use crate::diagnostic::origin::FieldOrigins;
+
+/// One service of a stack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackService {
+    /// Its name in the file.
+    pub key: String,
+    pub spec: ServiceSpec,
+    pub build: Option<ImageBuild>,
+    pub depends_on: Vec<StackDependency>,
+    /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
+    pub roles: Vec<usize>,
+    pub origins: FieldOrigins,
+}
+
+/// A condition that must hold before the first instances of a service start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackDependency {
+    /// Name of the service in the file.
+    pub service: String,
+    pub condition: StartCondition,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartCondition {
+    /// At least one instance is running.
+    Started,
+    /// All instances are Ready.
+    Healthy,
+    /// The job has completed successfully.
+    Completed,
+}

@@ -1,0 +1,288 @@
+//! Reads `volumes` and `tmpfs`, the mounts of a service.
+//!
+//! Invariant: a named volume must be declared under the top-level `volumes`. Its name on the node is `<stack>_<name>`,
+//! unless it is external or has its own name there.
+
+use std::collections::BTreeMap;
+
+use skein_common::{
+    resources::amount,
+    service::{Mount, MountKind, MountOptions, PROPAGATIONS},
+};
+
+use super::environment::FileContext;
+use crate::{
+    diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
+    field::{Field, Section},
+    keys,
+    yaml::YamlValue,
+};
+
+/// Options of the short form that make no difference for a container in Skein.
+const HARMLESS_OPTIONS: [&str; 4] = ["cached", "delegated", "consistent", "default"];
+
+/// Declared volumes by their name in the file.
+pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
+
+/// The volume on the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DeclaredVolume {
+    name: String,
+    driver: String,
+    driver_options: BTreeMap<String, String>,
+    labels: BTreeMap<String, String>,
+}
+
+/// Reads the top-level section.
+pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolumes {
+    let Some(section) = field.free_section(report) else { return DeclaredVolumes::new() };
+    section.all().map(|(name, field)| (name.to_owned(), declaration(name, &field, stack, report))).collect()
+}
+
+fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolume {
+    let own = format!("{stack}_{name}");
+    let Some(section) = field.section(keys::VOLUME, report) else {
+        return DeclaredVolume { name: own, ..DeclaredVolume::default() };
+    };
+    let given = section.get("name").and_then(|field| field.text(report));
+    let external = section.get("external").and_then(|field| match &field.node.value {
+        YamlValue::Map(_) => {
+            // The old syntax: external: { name: data }.
+            let inner = field.free_section(report)?.get("name").and_then(|field| field.text(report));
+            Some(inner.unwrap_or_else(|| name.to_owned()))
+        }
+        _ => field.boolean(report)?.then(|| name.to_owned()),
+    });
+    if external.is_some() {
+        for key in ["driver", "driver_opts", "labels"] {
+            if let Some(field) = section.get(key) {
+                field.error(
+                    report,
+                    "an external volume already exists, so it cannot be configured here: remove this key",
+                );
+            }
+        }
+    }
+    let map = |key: &str, report: &mut DiagnosticReport| {
+        section.get(key).map(|field| field.labels(report)).unwrap_or_default()
+    };
+    DeclaredVolume {
+        name: given.or(external).unwrap_or(own),
+        // `local` is the default driver of the engine, so it need not be set.
+        driver: section
+            .get("driver")
+            .and_then(|field| field.text(report))
+            .filter(|driver| driver != "local")
+            .unwrap_or_default(),
+        driver_options: map("driver_opts", report),
+        labels: map("labels", report),
+    }
+}
+
+/// Returns all mounts of a service, in the order of the file.
+pub fn mounts(
+    section: &Section<'_>,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Vec<Mount> {
+    let mut found: Vec<(Mount, String, SourcePosition)> = Vec::new();
+    for item in section.get("volumes").and_then(|field| field.items(report)).unwrap_or_default() {
+        let mount = match &item.node.value {
+            YamlValue::Map(_) => long(&item, volumes, files, report),
+            _ => short(&item, volumes, files, report),
+        };
+        found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
+    }
+    for item in section.get("tmpfs").map(|field| field.one_or_more()).unwrap_or_default() {
+        found.extend(tmpfs(&item, report).map(|mount| (mount, item.path.clone(), item.node.at)));
+    }
+    for (position, (_, path, at)) in found.iter().enumerate() {
+        origins.add(format!("spec.container.mounts[{position}]"), path, *at);
+    }
+    found.into_iter().map(|(mount, _, _)| mount).collect()
+}
+
+/// `/path`, or `/path:size=64m,mode=1777`.
+fn tmpfs(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Mount> {
+    let text = item.text(report)?;
+    let (target, rest) = text.split_once(':').unwrap_or((&text, ""));
+    let mut options = MountOptions::default();
+    for option in rest.split(',').filter(|option| !option.is_empty()) {
+        match option.split_once('=') {
+            Some(("size", size)) => match amount::parse_bytes(size) {
+                Ok(bytes) => options.size_bytes = bytes,
+                Err(message) => item.error(report, message),
+            },
+            Some(("mode", mode)) => match u32::from_str_radix(mode, 8) {
+                Ok(mode) => options.mode = mode,
+                Err(_) => {
+                    item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"));
+                }
+            },
+            _ => item.warn(report, format!("the option {option} is ignored")),
+        }
+    }
+    let target = target.to_owned();
+    Some(Mount { kind: MountKind::Tmpfs, source: String::new(), target, read_only: false, options })
+}
+
+fn short(
+    item: &Field<'_>,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<Mount> {
+    let text = item.text(report)?;
+    let parts: Vec<&str> = text.split(':').collect();
+    let (source, target, words) = match parts.as_slice() {
+        [target] => ("", *target, ""),
+        [source, target] => (*source, *target, ""),
+        [source, target, words] => (*source, *target, *words),
+        _ => {
+            item.error(report, format!("{text:?} has too many colons: use SOURCE:TARGET[:ro]"));
+            return None;
+        }
+    };
+    if target.is_empty() || (parts.len() > 1 && source.is_empty()) {
+        item.error(report, format!("{text:?} has an empty part: use SOURCE:TARGET[:ro]"));
+        return None;
+    }
+    let mut mount = if source.starts_with(['.', '/', '~']) {
+        bind(source, target, files)
+    } else {
+        volume(item, source, target, volumes, report)?
+    };
+    for word in words.split(',').filter(|word| !word.is_empty()) {
+        match word {
+            "ro" => mount.read_only = true,
+            "rw" => mount.read_only = false,
+            "nocopy" => mount.options.no_copy = true,
+            kind if PROPAGATIONS.contains(&kind) => mount.options.propagation = kind.to_owned(),
+            "z" | "Z" => item.warn(
+                report,
+                format!("the option {word} is ignored: on nodes with SELinux, label a bind mount's source with chcon -R -t container_file_t"),
+            ),
+            other if HARMLESS_OPTIONS.contains(&other) => {
+                item.warn(report, format!("the option {other} is ignored"));
+            }
+            other => item.error(
+                report,
+                format!("the option {other} is not supported: use ro, rw, nocopy or a propagation mode"),
+            ),
+        }
+    }
+    Some(mount)
+}
+
+fn bind(source: &str, target: &str, files: &FileContext<'_>) -> Mount {
+    Mount {
+        kind: MountKind::Bind,
+        source: files.resolve(source).to_string_lossy().into_owned(),
+        target: target.to_owned(),
+        read_only: false,
+        options: MountOptions::default(),
+    }
+}
+
+/// Reads a declared volume, or an anonymous one if it has no name.
+fn volume(
+    item: &Field<'_>,
+    name: &str,
+    target: &str,
+    volumes: &DeclaredVolumes,
+    report: &mut DiagnosticReport,
+) -> Option<Mount> {
+    let known = if name.is_empty() { DeclaredVolume::default() } else { find(item, name, volumes, report)? };
+    let options = MountOptions {
+        driver: known.driver,
+        driver_options: known.driver_options,
+        labels: known.labels,
+        ..MountOptions::default()
+    };
+    let target = target.to_owned();
+    Some(Mount { kind: MountKind::Volume, source: known.name, target, read_only: false, options })
+}
+
+/// Returns the name on the node of a declared volume.
+pub fn name_of(item: &Field<'_>, volumes: &DeclaredVolumes, report: &mut DiagnosticReport) -> Option<String> {
+    find(item, &item.text(report)?, volumes, report).map(|declared| declared.name)
+}
+
+fn find(
+    item: &Field<'_>,
+    name: &str,
+    volumes: &DeclaredVolumes,
+    report: &mut DiagnosticReport,
+) -> Option<DeclaredVolume> {
+    if let Some(known) = volumes.get(name) {
+        return Some(known.clone());
+    }
+    let mut hint = report.suggest(name, volumes.keys().map(String::as_str));
+    if hint.is_empty() {
+        hint = format!("; use ./{name} for a directory next to the file");
+    }
+    item.error(report, format!("the volume {name} is not declared under the top-level volumes{hint}"));
+    None
+}
+
+fn long(
+    item: &Field<'_>,
+    volumes: &DeclaredVolumes,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Option<Mount> {
+    let section = item.section(keys::MOUNT, report)?;
+    let kinds = [("volume", MountKind::Volume), ("bind", MountKind::Bind), ("tmpfs", MountKind::Tmpfs)];
+    let kind = section.get("type").map_or(Some(MountKind::Volume), |field| field.choice(&kinds, report));
+    let source = section.get("source").and_then(|field| field.text(report)).unwrap_or_default();
+    let Some(target) = section.get("target") else {
+        item.error(report, "target is required: the path in the container");
+        return None;
+    };
+    let target = target.text(report)?;
+    let mut mount = match kind? {
+        MountKind::Volume => volume(item, &source, &target, volumes, report)?,
+        MountKind::Bind if source.is_empty() => {
+            item.error(report, "source is required with type: bind");
+            return None;
+        }
+        MountKind::Bind => bind(&source, &target, files),
+        MountKind::Tmpfs => Mount {
+            kind: MountKind::Tmpfs,
+            source,
+            target,
+            read_only: false,
+            options: MountOptions::default(),
+        },
+    };
+    mount.read_only = section.get("read_only").and_then(|field| field.boolean(report)).unwrap_or(false);
+    options(&section, &mut mount, report);
+    Some(mount)
+}
+
+fn options(section: &Section<'_>, mount: &mut Mount, report: &mut DiagnosticReport) {
+    for (name, keys, of) in [
+        ("bind", keys::MOUNT_BIND, MountKind::Bind),
+        ("volume", keys::MOUNT_VOLUME, MountKind::Volume),
+        ("tmpfs", keys::MOUNT_TMPFS, MountKind::Tmpfs),
+    ] {
+        let Some(field) = section.get(name) else { continue };
+        let Some(part) = field.section(keys, report) else { continue };
+        if mount.kind != of {
+            field.error(report, format!("these options apply only to type: {name}"));
+            continue;
+        }
+        let options = &mut mount.options;
+        options.propagation =
+            part.get("propagation").and_then(|field| field.text(report)).unwrap_or_default();
+        options.no_copy = part.get("nocopy").and_then(|field| field.boolean(report)).unwrap_or_default();
+        options.subpath = part.get("subpath").and_then(|field| field.text(report)).unwrap_or_default();
+        if let Some(field) = part.get("labels") {
+            options.labels.extend(field.labels(report));
+        }
+        options.size_bytes = part.get("size").and_then(|field| field.bytes(report)).unwrap_or_default();
+        options.mode = part.get("mode").and_then(|field| field.mode(report)).unwrap_or_default();
+    }
+}

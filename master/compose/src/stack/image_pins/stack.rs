@@ -1,0 +1,78 @@
+//! Pins all images of a stack. The caller runs the queries between the two steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{image::is_pushed, service::ServiceSpec};
+
+use super::{ImageQuery, PinNotice, ResolveWhen, ResolvedImage, apply, is_fixed, query};
+use crate::{diagnostic::Diagnostic, service::stack_service::StackService, stack::Stack};
+
+/// The current specs by service name.
+pub type DeployedSpecs = BTreeMap<String, ServiceSpec>;
+
+fn has_unnamed_build(service: &StackService) -> bool {
+    service.build.as_ref().is_some_and(|build| build.is_unnamed)
+}
+
+fn service_query(service: &StackService, deployed: &DeployedSpecs, when: ResolveWhen) -> Option<ImageQuery> {
+    let spec = &service.spec;
+    if has_unnamed_build(service) {
+        return pushed_query(spec.stack(), &spec.container.image);
+    }
+    query(spec, deployed.get(&spec.name), when)
+}
+
+fn pushed_query(stack: &str, image: &str) -> Option<ImageQuery> {
+    let (stack, image) = (stack.to_owned(), image.to_owned());
+    (!image.is_empty() && !is_fixed(&image)).then_some(ImageQuery {
+        image,
+        stack,
+        pushed_only: true,
+        constraints: Vec::new(),
+    })
+}
+
+impl Stack {
+    /// A `pre_start` step with its own image runs once, so it needs a reference only if that image was pushed.
+    pub fn image_queries(&self, deployed: &DeployedSpecs, when: ResolveWhen) -> BTreeSet<ImageQuery> {
+        let services = self.services.iter().filter_map(|service| service_query(service, deployed, when));
+        let steps = self.services.iter().flat_map(|service| &service.spec.pre_start);
+        services.chain(steps.filter_map(|step| pushed_query(&self.name, &step.image))).collect()
+    }
+
+    pub fn pin_images(
+        &mut self,
+        deployed: &DeployedSpecs,
+        when: ResolveWhen,
+        results: &BTreeMap<ImageQuery, ResolvedImage>,
+    ) -> Vec<PinNotice> {
+        let mut notices = Vec::new();
+        for service in &mut self.services {
+            let result = service_query(service, deployed, when).and_then(|query| results.get(&query));
+            for step in &mut service.spec.pre_start {
+                let found = pushed_query(&self.name, &step.image).and_then(|query| results.get(&query));
+                if let Some(found) = found.filter(|found| !found.reference.is_empty()) {
+                    step.image.clone_from(&found.reference);
+                }
+            }
+            let current = deployed.get(&service.spec.name);
+            if let Some(mut notice) = result.and_then(|result| apply(&mut service.spec, current, result)) {
+                if service.build.is_some() {
+                    notice.message.push_str("; to build it, run skein stack deploy with --build");
+                }
+                notices.push(notice);
+            }
+        }
+        notices
+    }
+
+    /// Errors for the services that have neither an image name nor a pushed image.
+    pub fn unbuilt_services(&self) -> Vec<Diagnostic> {
+        let unbuilt = self
+            .services
+            .iter()
+            .filter(|one| has_unnamed_build(one) && !is_pushed(&one.spec.container.image));
+        let message = "the cluster has no image for this service: run skein stack deploy with --build";
+        unbuilt.map(|service| self.diagnostic_for_field(service, "spec", message.to_owned())).collect()
+    }
+}

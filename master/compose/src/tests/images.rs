@@ -1,0 +1,67 @@
+//! `build` sections, and the pinning of image names.
+
+use skein_common::service::{ContainerSpec, PullPolicy, ServiceSpec};
+
+use super::{lines, stack, web};
+use crate::stack::image_pins::{ResolveWhen, ResolvedImage, apply, pin, pinned_name, query};
+
+#[test]
+fn a_build_section_becomes_docker_options() {
+    let read = stack(
+        "name: shop\nservices:\n  Web:\n    build: { context: /src/app/.., dockerfile: ci/Dockerfile, target: --push, \
+         pull: true, args: [A=b c, NOT_SET], extra_hosts: { db: 10.0.0.1 }, secrets: [{ source: npm, target: rc }] }",
+    );
+    assert_eq!(lines(&read.warnings), "");
+    assert_eq!(read.services[0].spec.container.image, format!("{}-web", read.name));
+    let build = read.services[0].build.as_ref().unwrap();
+    assert_eq!((build.context.as_str(), build.is_unnamed), ("/src", true));
+    assert_eq!(
+        build.options,
+        [
+            "--build-arg=A=b c",
+            "--add-host=db:10.0.0.1",
+            "--file=/src/ci/Dockerfile",
+            "--target=--push",
+            "--pull"
+        ]
+    );
+    assert_eq!(build.secrets, [("rc".to_owned(), "npm".to_owned())]);
+}
+
+#[test]
+fn an_invalid_build_section_prevents_only_the_build() {
+    let read = stack(&web("build: { contxt: . }"));
+    assert_eq!(read.warnings.len(), 1);
+    let errors = &read.services[0].build.as_ref().unwrap().errors;
+    assert_eq!(errors, &["services.web.build.contxt: unknown key; did you mean context?"]);
+}
+
+fn spec(image: &str, pull: PullPolicy) -> ServiceSpec {
+    ServiceSpec::new("web", ContainerSpec { pull, ..ContainerSpec::new(image) })
+}
+
+#[test]
+fn the_registry_is_queried_only_when_its_digest_is_wanted() {
+    use PullPolicy::*;
+    let (unpinned, mut pinned) = (spec("web", ByTag), spec("web", ByTag));
+    pin(&mut pinned, "web:latest@sha256:1");
+    for (image, pull, deployed, expected, keeps_pin) in [
+        ("web", ByTag, None, Some(true), false),
+        ("web", ByTag, Some(&pinned), Some(true), true),
+        ("web", ByTag, Some(&unpinned), Some(false), false),
+        ("web:2", ByTag, Some(&unpinned), Some(true), false),
+        ("web", Missing, Some(&pinned), Some(false), true),
+        ("web:2", Missing, Some(&pinned), Some(true), false),
+        ("web", Never, Some(&pinned), Some(false), false),
+        ("web", Always, None, None, false),
+        ("web@sha256:2", ByTag, Some(&pinned), None, false),
+    ] {
+        let mut spec = spec(image, pull);
+        let queries_registry = query(&spec, deployed, ResolveWhen::Always).map(|query| !query.pushed_only);
+        apply(&mut spec, deployed, &ResolvedImage::default());
+        let found = (queries_registry, spec.container.image == pinned.container.image);
+        assert_eq!(found, (expected, keeps_pin), "{image} {pull:?}");
+    }
+    pinned.container.image = "other:latest@sha256:1".to_owned();
+    assert_eq!(pinned_name(&pinned), None);
+}

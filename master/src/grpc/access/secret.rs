@@ -1,0 +1,131 @@
+//! SecretService: passwords and keys for containers. Their content is encrypted here, before it is proposed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{
+    ConfigId, Violations,
+    access::{Caller, Role},
+    config::ConfigSpec,
+    service::STACK_LABEL,
+};
+use skein_master_state::{
+    ClusterState,
+    access::{AccessCommand, AccessState, MAX_SECRET_BYTES, Secret},
+};
+use skein_proto::{
+    convert::timestamp_to_wire,
+    v1::{self, secret_service_server::SecretService},
+};
+use skein_security::{ClusterKey, sealing};
+use tonic::{Request, Response};
+
+use crate::{
+    current_call,
+    grpc::{Api, RpcResult, request::read, response::page::PageRequest},
+    status::CallError,
+};
+
+#[tonic::async_trait]
+impl SecretService for Api {
+    async fn set_secret(&self, request: Request<v1::SetSecretRequest>) -> RpcResult<v1::SetSecretResponse> {
+        self.cluster_key()?;
+        let v1::SetSecretRequest { name, mut labels, content, create_only, defer_rollout } =
+            request.into_inner();
+        check(&name, content.len()).map_err(CallError::from)?;
+        let caller = current_call::caller();
+        if !caller.is(Role::Operator) && !labels.contains_key(STACK_LABEL) {
+            let stack = match self.linearizable_state().await?.access().secrets.get(&name) {
+                Some(_) if labels.is_empty() => None,
+                Some(secret) => secret.labels.get(STACK_LABEL).cloned(),
+                None => granted_stack(&caller, &name),
+            };
+            labels.extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack)));
+        }
+        let id = ConfigId::from_random(rand::random());
+        let labels: BTreeMap<String, String> = labels.into_iter().collect();
+        let command = |access: &AccessState, key: &ClusterKey| {
+            Ok(AccessCommand::SetSecret {
+                id,
+                labels: labels.clone(),
+                sealed: sealing::seal(key, &name, &content).into(),
+                fingerprint: sealing::fingerprint(key, &name, &content),
+                create_only,
+                defer_rollout,
+                cluster_key: access.cluster_key,
+                name: name.clone(),
+            })
+        };
+        let state = self.change_encrypted(command).await?.state;
+        let secret = state.access().secrets.get(&name);
+        let changed = secret.and_then(|secret| secret.newest()).is_some_and(|newest| newest.id == id);
+        Ok(Response::new(v1::SetSecretResponse {
+            secret: secret.map(|secret| view(&state, secret)),
+            changed,
+        }))
+    }
+
+    async fn list_secrets(
+        &self,
+        request: Request<v1::ListSecretsRequest>,
+    ) -> RpcResult<v1::ListSecretsResponse> {
+        self.cluster_key()?;
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        let request = request.into_inner();
+        let page = PageRequest::<String>::decode_optional(request.page_size, &request.page_token, "secrets")
+            .map_err(CallError::from)?;
+        let rest =
+            state.access().secrets.values().skip_while(|secret| Some(&secret.name) <= page.after.as_ref());
+        let page = page.cut(rest, |secret| secret.name.clone(), |secret| view(&state, secret));
+        Ok(Response::new(v1::ListSecretsResponse { secrets: page.items, next_page_token: page.next_token }))
+    }
+
+    async fn delete_secret(
+        &self,
+        request: Request<v1::DeleteSecretRequest>,
+    ) -> RpcResult<v1::DeleteSecretResponse> {
+        self.change_access(AccessCommand::DeleteSecret { name: request.into_inner().name }).await?;
+        Ok(Response::new(v1::DeleteSecretResponse {}))
+    }
+}
+
+/// The default stack of a deployer's new secret.
+fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
+    let Caller::User(user) = caller else { return None };
+    let fits = |stack: &&String| name.strip_prefix(stack.as_str()).is_some_and(|rest| rest.starts_with('_'));
+    let granted = user.stacks.iter().filter(fits).max_by_key(|stack| stack.len()).cloned();
+    // A wildcard grant such as `review-*` does not identify a stack, so use the name's prefix.
+    let first = || name.split_once('_').map(|(stack, _)| stack).filter(|stack| user.deploys(Some(stack)));
+    granted.or_else(|| first().filter(|_| user.role == Role::Deployer).map(str::to_owned))
+}
+
+fn check(name: &str, bytes: usize) -> Result<(), Violations> {
+    // Secrets are named like configs.
+    let spec = ConfigSpec {
+        name: name.to_owned(),
+        labels: std::collections::BTreeMap::new(),
+        content: Vec::new().into(),
+    };
+    let mut found = Violations::default();
+    if let Some(wrong) = spec.violations().0.pop() {
+        found.add("name", wrong.description);
+    }
+    if bytes > MAX_SECRET_BYTES {
+        found.add("content", format!("is {bytes} bytes; the limit is {MAX_SECRET_BYTES}"));
+    }
+    found.into_result(())
+}
+
+fn view(state: &ClusterState, secret: &Secret) -> v1::Secret {
+    let newest = secret.newest();
+    let users: BTreeSet<String> =
+        secret.versions.iter().flat_map(|version| state.config_users(version.id)).collect();
+    v1::Secret {
+        name: secret.name.clone(),
+        labels: secret.labels.clone().into_iter().collect(),
+        version: newest.map_or(0, |newest| newest.number),
+        updated_at: newest.map(|newest| timestamp_to_wire(newest.set_at)),
+        created_at: Some(timestamp_to_wire(secret.created_at)),
+        users: users.into_iter().collect(),
+        rollout_pending: secret.rollout_pending,
+    }
+}

@@ -1,0 +1,139 @@
+//! The BackupService calls that finish a recovery. Only the leader knows which instances the agents have.
+
+use std::{sync::Arc, time::Instant};
+
+use skein_master_state::{
+    ClusterState, CommandKind, Rejection,
+    command::Precondition,
+    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes},
+};
+use skein_proto::{
+    convert::timestamp_to_wire,
+    v1::{self, backup_service_client::BackupServiceClient},
+};
+use tonic::{Request, Response};
+
+use crate::{
+    grpc::{
+        Api, RpcResult,
+        request::{forward_to_leader::ServedBy, read, write::RequestValidator},
+    },
+    leadership::LeaderServices,
+    status::CallError,
+};
+
+/// Maximum number of reasons listed in the error when a recovery cannot be finished.
+const SHOWN: usize = 5;
+
+impl Api {
+    pub(super) async fn show_recovery(
+        &self,
+        request: &Request<v1::GetRecoveryRequest>,
+    ) -> RpcResult<v1::GetRecoveryResponse> {
+        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
+            let client = BackupServiceClient::new(leader);
+            client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).get_recovery(request).await
+        });
+        let services = match asked.await? {
+            ServedBy::Here(services) => services,
+            ServedBy::There(answer) => return Ok(answer),
+        };
+        let (state, compared) = self.compare(&services).await?;
+        Ok(Response::new(v1::GetRecoveryResponse {
+            backup_created_at: state.recovery().map(|open| timestamp_to_wire(open.backup_created_at)),
+            findings: findings(&state, &compared),
+        }))
+    }
+
+    pub(super) async fn end_recovery(
+        &self,
+        request: &Request<v1::FinishRecoveryRequest>,
+    ) -> RpcResult<v1::FinishRecoveryResponse> {
+        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
+            let client = BackupServiceClient::new(leader);
+            client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).finish_recovery(request).await
+        });
+        let services = match asked.await? {
+            ServedBy::Here(services) => services,
+            ServedBy::There(answer) => return Ok(answer),
+        };
+        // Read this before the comparison, so that the comparison covers at least these nodes.
+        let complete = services.sessions.dispatch.holdings.complete(Instant::now());
+        let (state, compared) = self.compare(&services).await?;
+        if state.recovery().is_none() {
+            return Ok(Response::new(v1::FinishRecoveryResponse::default()));
+        }
+        let late = late_nodes(&state, &complete);
+        if !late.is_empty() {
+            return Err(CallError::NodesNotReported { names: late.join(", ") }.into());
+        }
+        if !request.get_ref().discard {
+            check_nothing_is_lost(&state, &compared).map_err(CallError::from)?;
+        }
+        let findings = findings(&state, &compared);
+        let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
+        write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
+        Ok(Response::new(v1::FinishRecoveryResponse { findings }))
+    }
+
+    /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.
+    async fn compare(
+        &self,
+        services: &LeaderServices,
+    ) -> Result<(Arc<ClusterState>, RecoveryComparison), CallError> {
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        if state.recovery().is_none() {
+            return Ok((state, RecoveryComparison::default()));
+        }
+        let (connected, held) = services.sessions.dispatch.holdings.all();
+        let compared = RecoveryComparison::new(&state, &connected, &held);
+        Ok((state, compared))
+    }
+}
+
+fn check_nothing_is_lost(state: &ClusterState, compared: &RecoveryComparison) -> Result<(), Rejection> {
+    let lost: Vec<_> = compared.findings.iter().filter(|one| one.needs_discard).collect();
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let shown = lost.iter().take(SHOWN).map(|one| {
+        let name = if one.name.is_empty() { "something" } else { &one.name };
+        let node = state.node_name(one.node);
+        match one.instance {
+            Some(_) => format!("{name} on {node}: {}", one.reason),
+            None => format!("node {node}: {}", one.reason),
+        }
+    });
+    let shown: Vec<_> = shown.collect();
+    let more = lost.len().saturating_sub(SHOWN);
+    let more = if more > 0 { format!("; and {more} more, see skein recovery ls") } else { String::new() };
+    Err(Rejection::FailedPrecondition {
+        message: format!(
+            "the recovery cannot be finished without loss: {}{more}. To finish it anyway, run skein \
+             recovery finish --discard",
+            shown.join("; ")
+        ),
+        precondition: Precondition::Other,
+    })
+}
+
+fn findings(state: &ClusterState, compared: &RecoveryComparison) -> Vec<v1::RecoveryFinding> {
+    let finding = |one: &RecoveryDifference| v1::RecoveryFinding {
+        instance_name: one.name.clone(),
+        instance_id: one.instance.map(|id| id.to_string()).unwrap_or_default(),
+        node_name: state.node_name(one.node),
+        action: action(one.action).into(),
+        reason: one.reason.clone(),
+        needs_discard: one.needs_discard,
+    };
+    compared.findings.iter().map(finding).collect()
+}
+
+const fn action(action: RecoveryAction) -> v1::RecoveryAction {
+    match action {
+        RecoveryAction::Adopt => v1::RecoveryAction::Adopt,
+        RecoveryAction::Remove => v1::RecoveryAction::Remove,
+        RecoveryAction::Start => v1::RecoveryAction::Start,
+        RecoveryAction::GiveUp => v1::RecoveryAction::GiveUp,
+    }
+}

@@ -1,0 +1,463 @@
+//! Runs commands in running containers, and gives access to their ports and files. The leader requests a stream from
+//! the instance's agent and connects it to the caller's stream.
+//!
+//! Invariant: only a few messages are buffered in each direction. A caller that stops reading delays only its own
+//! command. When either side cancels the call, the agent's stream closes, which terminates the command. Every wait
+//! before the command starts has a timeout.
+//!
+//! See `agent/src/session/exec.rs` for how the command runs, and `skein exec` for terminal handling.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, future::BoxFuture};
+use skein_common::{
+    Violations,
+    instance::{DesiredState, Instance, InstancePhase},
+};
+use skein_master_consensus::store::Store;
+use skein_master_state::{ClusterState, authorization};
+use skein_proto::{
+    STDIN_PIECE, STDIN_WINDOW,
+    v1::{
+        self, exec_request, exec_response::Message as Said, exec_start::ConnectTo,
+        instance_service_client::InstanceServiceClient,
+    },
+};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Status, Streaming, transport::Channel};
+
+use crate::{
+    agent_streams::{
+        StreamOpenError,
+        exec::{AgentExec, AgentExecMessage, ExecStreams, QUEUE},
+    },
+    current_call,
+    grpc::request::{
+        audit_details,
+        forward_to_leader::{Forwarder, ServedBy, forwarded_request},
+        read,
+    },
+    sessions::registry::{Mailbox, SessionRegistry},
+    status::{CallError, ExecError},
+    term_task_group::TermTaskGroup,
+};
+
+/// Timeout for the caller's first message.
+const SAID_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout for the container engine to start the command; the agent's own limits are shorter.
+const STARTED_WITHIN: Duration = Duration::from_secs(60);
+/// Concurrent calls on one master.
+const MAX_CALLS: usize = 64;
+const MAX_ARGUMENTS: usize = 1024;
+const MAX_COMMAND_BYTES: usize = 128 * 1024;
+
+type ExecResponseItem = Result<v1::ExecResponse, Status>;
+pub type ExecStream = Pin<Box<dyn Stream<Item = ExecResponseItem> + Send>>;
+
+/// The Exec call, which any master accepts.
+#[derive(Debug)]
+pub struct ExecCalls {
+    store: Store,
+    forwarder: Forwarder,
+    permits: Arc<Semaphore>,
+}
+
+impl ExecCalls {
+    #[must_use]
+    pub fn new(store: Store, forwarder: Forwarder) -> Self {
+        Self { store, forwarder, permits: Arc::new(Semaphore::new(MAX_CALLS)) }
+    }
+
+    /// Starts one call.
+    pub fn exec(
+        &self,
+        request: Request<Streaming<v1::ExecRequest>>,
+    ) -> BoxFuture<'_, Result<ExecStream, CallError>> {
+        Box::pin(async move {
+            let permit = self.permits.clone().try_acquire_owned();
+            let permit = permit.map_err(|_| CallError::TooMany { what: "commands", limit: MAX_CALLS })?;
+            let answers: ExecStream = match self.forwarder.connect_unless_leader(&request).await? {
+                ServedBy::There(channel) => {
+                    let forwarded = forward_exec(channel, request.into_inner()).await;
+                    if matches!(forwarded, Ok(_) | Err(CallError::Forwarded(_))) {
+                        self.forwarder.leave_audit_to_leader();
+                    }
+                    Box::pin(forwarded?)
+                }
+                ServedBy::Here(leader) => {
+                    let mut requests = request.into_inner();
+                    let start = read_start_message(&mut requests).await?;
+                    self.store.linearize().await?;
+                    Box::pin(start_command(&self.store.snapshot(), &leader.exec, start, requests).await?)
+                }
+            };
+            Ok(answers
+                .inspect(move |_| {
+                    // The permit is released when the stream is dropped.
+                    let _held = &permit;
+                })
+                .boxed())
+        })
+    }
+}
+
+/// Forwards the call to the leader.
+async fn forward_exec(
+    channel: Channel,
+    mut requests: Streaming<v1::ExecRequest>,
+) -> Result<impl Stream<Item = ExecResponseItem>, CallError> {
+    let (orders, stream) = mpsc::channel(QUEUE);
+    let credit = Arc::new(StdinCredit::default());
+    let mut client = InstanceServiceClient::new(channel);
+    let sending = {
+        let credit = credit.clone();
+        async move {
+            let orders = ExecInputForwarder { queue: orders, credit: &credit };
+            orders.forward_all(&mut requests).await
+        }
+    };
+    // Runs only while the responses are being polled.
+    let mut sending = Box::pin(sending);
+    let call = client.exec(forwarded_request(ReceiverStream::new(stream)));
+    let call = tokio::select! {
+        call = call => call,
+        never = &mut sending => match never {},
+    };
+    let answers = call.map_err(forwarding_error)?.into_inner();
+    let answers = answers.map(move |answer| {
+        credit.note(answer.as_ref().ok());
+        answer.map_err(|status| Status::from(forwarding_error(status)))
+    });
+    Ok(WithSender { answers, sending })
+}
+
+/// A response stream that also drives the future that sends the requests.
+struct WithSender<A> {
+    answers: A,
+    sending: Pin<Box<dyn Future<Output = Infallible> + Send>>,
+}
+
+impl<A: Stream + Unpin> Stream for WithSender<A> {
+    type Item = A::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<A::Item>> {
+        let this = &mut *self;
+        let Poll::Pending = this.sending.as_mut().poll(context);
+        Pin::new(&mut this.answers).poll_next(context)
+    }
+}
+
+/// Flow control for stdin: the number of bytes that may be in flight. The transport window must never fill up, or the
+/// end of the stream would be blocked behind it.
+#[derive(Debug)]
+struct StdinCredit(Semaphore);
+
+impl Default for StdinCredit {
+    fn default() -> Self {
+        Self(Semaphore::new(STDIN_WINDOW))
+    }
+}
+
+impl StdinCredit {
+    /// Restores credit for the bytes that the peer has consumed.
+    fn note(&self, answer: Option<&v1::ExecResponse>) {
+        if let Some(Said::StdinTaken(bytes)) = answer.and_then(|answer| answer.message.as_ref()) {
+            let bytes = usize::try_from(*bytes).unwrap_or(usize::MAX);
+            // A faulty peer cannot raise the credit above the window.
+            let missing = STDIN_WINDOW.saturating_sub(self.0.available_permits());
+            self.0.add_permits(bytes.min(missing));
+        }
+    }
+
+    async fn take(&self, bytes: usize) {
+        if let Ok(permits) = self.0.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).await {
+            permits.forget();
+        }
+    }
+}
+
+/// Sends the caller's messages to the side that runs the command: the agent, or the leader.
+struct ExecInputForwarder<'a, T> {
+    queue: mpsc::Sender<T>,
+    credit: &'a StdinCredit,
+}
+
+impl<T: From<ForwardedExecRequest>> ExecInputForwarder<'_, T> {
+    /// Forwards everything that the caller sends. Never returns, because a caller that has finished sending still reads
+    /// responses.
+    async fn forward_all(self, requests: &mut Streaming<v1::ExecRequest>) -> Infallible {
+        while let Ok(Some(request)) = requests.message().await {
+            match request.message {
+                Some(exec_request::Message::Stdin(bytes)) => self.stdin(bytes).await,
+                message => self.send(message).await,
+            }
+        }
+        self.send(Some(exec_request::Message::StdinEnd(v1::StdinEnd {}))).await;
+        std::future::pending().await
+    }
+
+    async fn stdin(&self, mut bytes: Bytes) {
+        while !bytes.is_empty() {
+            let piece = bytes.split_to(bytes.len().min(STDIN_PIECE));
+            self.credit.take(piece.len()).await;
+            self.send(Some(exec_request::Message::Stdin(piece))).await;
+        }
+    }
+
+    /// Send errors are ignored, because the response stream also closes when the receiver is gone.
+    async fn send(&self, message: Option<exec_request::Message>) {
+        let _gone = self.queue.send(ForwardedExecRequest(v1::ExecRequest { message }).into()).await;
+    }
+}
+
+/// One request, for the leader or for an agent.
+struct ForwardedExecRequest(v1::ExecRequest);
+
+impl From<ForwardedExecRequest> for v1::ExecRequest {
+    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
+        request
+    }
+}
+
+impl From<ForwardedExecRequest> for AgentExecMessage {
+    fn from(ForwardedExecRequest(request): ForwardedExecRequest) -> Self {
+        Ok(v1::ServeExecResponse { request: Some(request) })
+    }
+}
+
+/// Converts a forwarding failure into the leader's own error, `NoLeader` if connecting failed, or a lost connection.
+fn forwarding_error(status: Status) -> CallError {
+    let mut cause = std::error::Error::source(&status);
+    if cause.is_none() {
+        return CallError::Forwarded(status);
+    }
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return CallError::NoLeader;
+        }
+        cause = error.source();
+    }
+    ExecError::Lost { peer: "the leader".to_owned() }.into()
+}
+
+/// Reads and validates the caller's first message, which specifies what to run.
+async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result<v1::ExecStart, CallError> {
+    let message = timeout(SAID_WITHIN, requests.message()).await;
+    let message = message.ok().map(|first| first.map_err(CallError::Forwarded)).transpose()?.flatten();
+    let mut found = Violations::default();
+    let Some(exec_request::Message::Start(start)) = message.and_then(|first| first.message) else {
+        found.add("start", "must be the first message");
+        return Err(found.into());
+    };
+    current_call::record(|details| audit_details::of_exec(details, &start));
+    if start.target.is_empty() {
+        found.add("start.target", "an id or a name is required");
+    }
+    match &start.connect_to {
+        None if !start.check_access && start.command.first().is_none_or(String::is_empty) => {
+            found.add("start.command", "is required");
+        }
+        Some(ConnectTo::Port(port)) if !(1..=u32::from(u16::MAX)).contains(port) => {
+            found.add("start.port", "must be from 1 to 65535");
+        }
+        Some(ConnectTo::ReadPath(path)) if path.is_empty() => found.add("start.read_path", "is required"),
+        Some(ConnectTo::WritePath(path)) if path.is_empty() => found.add("start.write_path", "is required"),
+        _ => {}
+    }
+    let bytes: usize = start.command.iter().map(String::len).sum();
+    if start.command.len() > MAX_ARGUMENTS || bytes > MAX_COMMAND_BYTES {
+        let limits =
+            format!("must have at most {MAX_ARGUMENTS} arguments with a total of {MAX_COMMAND_BYTES} bytes");
+        found.add("start.command", limits);
+    }
+    if start.environment.keys().any(|name| name.is_empty() || name.contains(['=', '\0'])) {
+        found.add("start.environment", "a variable name must not be empty or contain `=`");
+    }
+    if found.0.is_empty() { Ok(start) } else { Err(found.into()) }
+}
+
+/// Finds the instance that `target` refers to.
+fn find(sessions: &SessionRegistry, state: &ClusterState, target: &str) -> Result<Arc<Instance>, CallError> {
+    if let Ok(instance) = read::instance(state, target) {
+        return running(state, instance);
+    }
+    if let Ok(service) = read::service(state, target) {
+        let candidates = state.instances_of(service.id).filter(|instance| is_up(instance));
+        let is_away = |instance: &Instance| instance.node.and_then(|node| sessions.of(node)).is_none();
+        let first =
+            candidates.min_by_key(|instance| (is_away(instance), instance.slot, instance.id)).cloned();
+        return first.ok_or_else(|| ExecError::NoneRunning { name: target.to_owned() }.into());
+    }
+    let service = target.rsplit_once('.').map_or(target, |(service, _)| service);
+    let service = read::service(state, service)?;
+    let named = state.instances_of(service.id).filter(|one| state.instance_name(one) == target);
+    // Prefer a running instance. Otherwise use the latest one, so that the error can explain why it is not running.
+    let best = named.max_by_key(|one| (is_up(one), one.created_revision)).cloned();
+    match best {
+        Some(instance) => running(state, instance),
+        None => Ok(read::instance(state, target)?),
+    }
+}
+
+fn is_up(instance: &Instance) -> bool {
+    instance.observed.progress.phase.is_running()
+        && instance.desired != DesiredState::Remove
+        && !instance.lost
+}
+
+fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance>, CallError> {
+    let awaits_client = instance.observed.progress.phase == InstancePhase::Starting
+        && state.spec_of(&instance).is_some_and(|spec| spec.container.attached);
+    if instance.observed.progress.phase.is_running() || awaits_client {
+        return Ok(instance);
+    }
+    let phase = instance.observed.progress.to_string();
+    Err(ExecError::NotRunning { name: state.instance_name(&instance), phase }.into())
+}
+
+/// Waits until the command has started, then relays its streams in a leader task.
+async fn start_command(
+    state: &ClusterState,
+    agents: &Arc<ExecStreams>,
+    start: v1::ExecStart,
+    requests: Streaming<v1::ExecRequest>,
+) -> Result<ReceiverStream<ExecResponseItem>, CallError> {
+    let instance = find(&agents.sessions, state, &start.target)?;
+    let name = state.instance_name(&instance);
+    current_call::record_changed_object(|| name.clone());
+    authorization::authorize_exec(&current_call::caller(), state, instance.service)?;
+    if start.check_access {
+        return Ok(ReceiverStream::new(mpsc::channel(1).1));
+    }
+    let node = instance.node.map(|node| state.node_name(node)).unwrap_or_default();
+    let (program, connect_to) = (start.command.first(), start.connect_to.as_ref());
+    tracing::info!(instance = name, node, program, ?connect_to, tty = start.tty, "exec requested");
+    let mut agent = open(agents, &instance, &name, &node).await?;
+    if start.connect_to.is_some() && !agent.can_connect {
+        let why = format!(
+            "the agent on {node} does not support port forwarding: upgrade it to the masters' version"
+        );
+        return Err(ExecError::Refused(why).into());
+    }
+    let message = Some(exec_request::Message::Start(start));
+    let lost = || CallError::from(ExecError::Lost { peer: node.clone() });
+    send(&agent.orders, v1::ExecRequest { message }).await.map_err(|_| lost())?;
+    let begun = tokio::select! {
+        begun = timeout(STARTED_WITHIN, agent.said.message()) => begun,
+        () = agents.tasks.stopped() => return Err(CallError::Stopping),
+    };
+    let late = || {
+        let why = "did not start the command in time".to_owned();
+        ExecError::Unreachable { name: name.clone(), node: node.clone(), why }
+    };
+    let begun = begun.map_err(|_| late())?;
+    let begun = begun.ok().flatten().ok_or_else(lost)?;
+    if !begun.error.is_empty() {
+        return Err(ExecError::Refused(begun.error).into());
+    }
+    let begun = match begun.response.and_then(|response| response.message) {
+        Some(Said::Started(started)) => started,
+        _ => v1::ExecStarted::default(),
+    };
+    let (caller, answers) = mpsc::channel(QUEUE);
+    let started = v1::ExecStarted {
+        instance_id: instance.id.to_string(),
+        instance_name: name,
+        node_name: node.clone(),
+        ..begun
+    };
+    // The queue is empty, so this cannot fail.
+    let _ = caller.try_send(Ok(v1::ExecResponse { message: Some(Said::Started(started)) }));
+    let relay = Relay { caller, requests, agent, node };
+    agents.tasks.spawn(relay.run(agents.tasks.clone()));
+    Ok(ReceiverStream::new(answers))
+}
+
+/// Requests a stream from the instance's agent, and waits for it to open.
+async fn open(
+    agents: &Arc<ExecStreams>,
+    instance: &Instance,
+    name: &str,
+    node: &str,
+) -> Result<AgentExec, CallError> {
+    let unreachable = |why: StreamOpenError| ExecError::Unreachable {
+        name: name.to_owned(),
+        node: node.to_owned(),
+        why: why.to_string(),
+    };
+    let ask = |session: &Mailbox, stream_id| {
+        session.ask_exec(v1::StartExec { stream_id, instance_id: instance.id.to_string() })
+    };
+    tokio::select! {
+        opened = agents.open(instance.node, ask) => Ok(opened.map_err(unreachable)?),
+        () = agents.tasks.stopped() => Err(CallError::Stopping),
+    }
+}
+
+async fn send(orders: &mpsc::Sender<AgentExecMessage>, request: v1::ExecRequest) -> Result<(), ()> {
+    orders.send(Ok(v1::ServeExecResponse { request: Some(request) })).await.map_err(|_| ())
+}
+
+/// Relays messages between a caller and an agent.
+struct Relay {
+    caller: mpsc::Sender<ExecResponseItem>,
+    requests: Streaming<v1::ExecRequest>,
+    agent: AgentExec,
+    node: String,
+}
+
+impl Relay {
+    /// Runs until the command exits, the caller or agent disconnects, or this master loses leadership.
+    async fn run(self, tasks: TermTaskGroup) {
+        let Self { caller, mut requests, agent: AgentExec { mut said, orders, .. }, node } = self;
+        let credit = StdinCredit::default();
+        let orders = ExecInputForwarder { queue: orders, credit: &credit };
+        let last = tokio::select! {
+            last = output(&mut said, &caller, &credit, &node) => last,
+            never = orders.forward_all(&mut requests) => match never {},
+            () = caller.closed() => return,
+            () = tasks.stopped() => {
+                let _ = caller.try_send(Err(CallError::Stopping.into()));
+                return;
+            }
+        };
+        let Err(error) = last else { return };
+        tokio::select! {
+            _ = caller.send(Err(error.into())) => {}
+            () = tasks.stopped() => {}
+        }
+    }
+}
+
+/// Forwards the command's output, up to its exit code.
+async fn output(
+    said: &mut Streaming<v1::ServeExecRequest>,
+    caller: &mpsc::Sender<ExecResponseItem>,
+    credit: &StdinCredit,
+    node: &str,
+) -> Result<(), CallError> {
+    loop {
+        let message = said.message().await.ok().flatten();
+        let message = message.ok_or_else(|| ExecError::Lost { peer: node.to_owned() })?;
+        if !message.error.is_empty() {
+            return Err(ExecError::Refused(message.error).into());
+        }
+        let Some(response) = message.response else { continue };
+        credit.note(Some(&response));
+        let is_last = matches!(response.message, Some(Said::Exit(_)));
+        if caller.send(Ok(response)).await.is_err() || is_last {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Explains why an instance is on its node, or why it cannot be placed, by running the scheduler's evaluation again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{NodeId, instance::Instance, placement::PlacementStrategy};
+use skein_master_planner::{orchestrator, scheduler::PlacementExplanation};
+use skein_master_state::{ClusterState, Rejection};
+use skein_proto::v1;
+
+use crate::grpc::request::read;
+
+const DEFAULT_NODES: usize = 5;
+const MOST_NODES: usize = 1_000;
+
+/// `measured`: the load of each node, as the leader's planner knows it.
+pub fn explain(
+    state: &ClusterState,
+    measured: &BTreeMap<NodeId, u16>,
+    request: &v1::ExplainRequest,
+) -> Result<v1::ExplainResponse, Rejection> {
+    let instance = named(state, &request.instance)?;
+    let wanted = usize::try_from(request.nodes).unwrap_or(MOST_NODES).min(MOST_NODES);
+    let wanted = if wanted == 0 { DEFAULT_NODES } else { wanted };
+    let answer = v1::ExplainResponse {
+        instance_id: instance.id.to_string(),
+        instance_name: state.instance_name(&instance),
+        node_name: instance.node.map(|node| state.node_name(node)).unwrap_or_default(),
+        explanation: instance.explanation.clone(),
+        ..v1::ExplainResponse::default()
+    };
+    let explained = orchestrator::explain(state, &instance, measured, wanted);
+    Ok(match explained {
+        Some(explained) => encode(state, answer, &explained),
+        None => answer,
+    })
+}
+
+/// Finds an instance by ID, or the latest instance with that name.
+fn named(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejection> {
+    let found = read::instance(state, reference);
+    let Some((service, _)) = reference.rsplit_once('.').filter(|_| found.is_err()) else { return found };
+    let Some(service) = state.service_by_name(service) else { return found };
+    let of_name = state.instances_of(service.id).filter(|i| state.instance_name(i) == reference);
+    of_name.max_by_key(|i| (i.is_live(), i.created_revision)).cloned().map_or(found, Ok)
+}
+
+fn encode(
+    state: &ClusterState,
+    answer: v1::ExplainResponse,
+    explained: &PlacementExplanation,
+) -> v1::ExplainResponse {
+    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let strategy = match explained.strategy {
+        PlacementStrategy::Spread => v1::Strategy::Spread,
+        PlacementStrategy::Binpack => v1::Strategy::Binpack,
+        PlacementStrategy::Balanced => v1::Strategy::Balanced,
+    };
+    let filters = explained.removed.iter().map(|removed| v1::FilterExplanation {
+        reason: removed.reason.clone(),
+        nodes: count(removed.nodes),
+        examples: removed.examples.clone(),
+    });
+    let best = explained.best.iter().map(|rated| v1::NodeScore {
+        node_id: rated.node.to_string(),
+        node_name: state.node_name(rated.node),
+        score: rated.score(),
+        priority: rated.priority,
+        resources: rated.resources,
+        constraints: rated.constraints,
+        recent_failures: count(rated.failures),
+        image_missing: rated.cold,
+        busy_percent: rated.busy_percent,
+        instances: rated.instances,
+        behind: rated.behind.clone(),
+    });
+    v1::ExplainResponse {
+        strategy: strategy.into(),
+        priority: explained.priority.into(),
+        nodes: count(explained.nodes),
+        filters: filters.collect(),
+        best: best.collect(),
+        ..answer
+    }
+}

@@ -1,0 +1,11 @@
+//! What all handlers do with a request: decode it, forward it to the leader, and read or change the state.
+
+pub(super) mod audit_details;
+pub mod decode;
+mod etag;
+pub mod field_mask;
+pub mod forward_to_leader;
+pub mod read;
+pub(super) mod reserved;
+mod update;
+pub mod write;

@@ -1,0 +1,274 @@
+//! Decodes write requests into validated values, and reports all violations at once.
+//!
+//! Invariant: returned values are completely validated; nothing here reads the state.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use skein_common::{
+    Revision, Violations,
+    cluster::{ClusterConfig, RebalanceGoal},
+    node::Availability,
+    service::{Generation, OneOff, ServiceSpec, rollout::RolloutControl},
+};
+use skein_master_state::command::validation::node_update;
+use skein_proto::{convert::duration_from_wire, v1};
+
+use super::{
+    field_mask::MaskedFields,
+    write::{RequestValidator, WriteOptions},
+};
+
+type DecodeResult<T> = Result<T, Violations>;
+
+/// Unwraps a value that `RequestValidator` has validated. It cannot be missing, because `RequestValidator::write` would have rejected it.
+fn present<T>(value: Option<T>) -> DecodeResult<T> {
+    value.ok_or_else(Violations::default)
+}
+
+pub fn create_service(wire: v1::CreateServiceRequest) -> DecodeResult<(Arc<ServiceSpec>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let spec = checks.spec(wire.spec);
+    let write = checks.write(wire.request_id, wire.validate_only, &("create_service", &spec))?;
+    Ok((present(spec)?, write))
+}
+
+/// An update to an object: either a complete new value or selected fields.
+#[derive(Debug)]
+pub enum ObjectUpdate<T> {
+    Whole(Arc<T>),
+    Fields(MaskedFields),
+}
+
+type DecodedServiceUpdate = (String, ObjectUpdate<ServiceSpec>, Option<Revision>, WriteOptions);
+
+pub fn update_service(wire: v1::UpdateServiceRequest) -> DecodeResult<DecodedServiceUpdate> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let fields = fields("skein.v1.ServiceSpec", wire.spec.as_ref(), wire.update_mask)?;
+    let expected = checks.etag(&wire.etag);
+    let Some(fields) = fields else {
+        let spec = checks.spec(wire.spec);
+        let body = ("update_service", &reference, &spec, expected);
+        let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+        return Ok((reference, ObjectUpdate::Whole(present(spec)?), expected, write));
+    };
+    let body = ("update_fields_of_service", &reference, fields.lines(), expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, ObjectUpdate::Fields(fields), expected, write))
+}
+
+/// Parses an update mask; `None` means the whole object. An invalid mask fails the call immediately, because it is then
+/// unknown which fields to validate.
+fn fields<M: prost::Message>(
+    name: &str,
+    given: Option<&M>,
+    mask: Option<prost_types::FieldMask>,
+) -> DecodeResult<Option<MaskedFields>> {
+    let Some(given) = given else { return Ok(None) };
+    MaskedFields::new(name, given, mask).map_err(|wrong| {
+        let mut found = Violations::default();
+        wrong.into_iter().for_each(|text| found.add("update_mask", text));
+        found
+    })
+}
+
+pub fn apply_service(
+    wire: v1::ApplyServiceRequest,
+) -> DecodeResult<(Arc<ServiceSpec>, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let spec = checks.spec(wire.spec);
+    let expected = checks.etag(&wire.etag);
+    let write = checks.write(wire.request_id, wire.validate_only, &("apply_service", &spec, expected))?;
+    Ok((present(spec)?, expected, write))
+}
+
+pub fn scale_service(
+    wire: v1::ScaleServiceRequest,
+) -> DecodeResult<(String, u32, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let replicas = checks.required("replicas", wire.replicas);
+    let expected = checks.etag(&wire.etag);
+    let body = ("scale_service", &reference, replicas, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, present(replicas)?, expected, write))
+}
+
+pub fn control_rollout(
+    wire: v1::ControlRolloutRequest,
+) -> DecodeResult<(String, RolloutControl, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let to = (wire.to_generation != 0).then_some(Generation(wire.to_generation));
+    let control = match v1::RolloutControl::try_from(wire.control) {
+        Ok(v1::RolloutControl::Pause) => Some(RolloutControl::Pause),
+        Ok(v1::RolloutControl::Resume) => Some(RolloutControl::Resume),
+        Ok(v1::RolloutControl::Promote) => Some(RolloutControl::Promote),
+        Ok(v1::RolloutControl::Undo) => Some(RolloutControl::Undo { to }),
+        Ok(v1::RolloutControl::Unspecified) | Err(_) => None,
+    };
+    let control = checks.required("control", control);
+    if to.is_some() && !matches!(control, Some(RolloutControl::Undo { .. })) {
+        checks.add("to_generation", "is valid only with ROLLOUT_CONTROL_UNDO");
+    }
+    let expected = checks.etag(&wire.etag);
+    let body = ("control_rollout", &reference, control, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, present(control)?, expected, write))
+}
+
+pub fn run_job(wire: v1::RunJobRequest) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let expected = checks.etag(&wire.etag);
+    let body = ("run_job", &reference, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, expected, write))
+}
+
+/// Decodes a request to run a one-off command.
+pub fn run_one_off(wire: v1::RunOneOffRequest) -> DecodeResult<(String, Arc<OneOff>, WriteOptions)> {
+    let v1::RunOneOffRequest {
+        service,
+        process,
+        entrypoint,
+        tty,
+        stdin,
+        attached,
+        request_id,
+        validate_only,
+    } = wire;
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", service);
+    let one_off = OneOff { process: process.unwrap_or_default().into(), entrypoint, tty, stdin, attached };
+    checks.extend(one_off.violations());
+    let write = checks.write(request_id, validate_only, &("run_one_off", &reference, &one_off))?;
+    Ok((reference, Arc::new(one_off), write))
+}
+
+/// Decodes a request to suspend or resume a schedule.
+pub fn control_schedule(
+    wire: v1::ControlScheduleRequest,
+) -> DecodeResult<(String, bool, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let suspend = match v1::ScheduleControl::try_from(wire.control) {
+        Ok(v1::ScheduleControl::Suspend) => Some(true),
+        Ok(v1::ScheduleControl::Resume) => Some(false),
+        Ok(v1::ScheduleControl::Unspecified) | Err(_) => None,
+    };
+    let suspend = checks.required("control", suspend);
+    let expected = checks.etag(&wire.etag);
+    let body = ("control_schedule", &reference, suspend, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, present(suspend)?, expected, write))
+}
+
+pub fn delete_service(
+    wire: v1::DeleteServiceRequest,
+) -> DecodeResult<(String, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("service", wire.service);
+    let expected = checks.etag(&wire.etag);
+    let body = ("delete_service", &reference, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, expected, write))
+}
+
+/// The decoded UpdateNode request.
+#[derive(Debug)]
+pub struct NodeUpdate {
+    pub reference: String,
+    pub availability: Option<Availability>,
+    pub labels: Option<BTreeMap<String, String>>,
+    pub drain_within: Option<Duration>,
+    pub expected: Option<Revision>,
+}
+
+pub fn update_node(wire: v1::UpdateNodeRequest) -> DecodeResult<(NodeUpdate, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("node", wire.node);
+    let availability = match v1::Availability::try_from(wire.availability) {
+        Ok(known) => known.into(),
+        Err(unknown) => {
+            checks.add("availability", unknown.to_string());
+            None
+        }
+    };
+    let labels = wire.labels.map(|labels| labels.labels.into_iter().collect::<BTreeMap<_, _>>());
+    let drain_within = wire.drain_within.and_then(|within| {
+        duration_from_wire("drain_within", within)
+            .map_err(|error| checks.add("drain_within", error.to_string()))
+            .ok()
+    });
+    checks.extend(node_update(availability, labels.as_ref(), drain_within));
+    let expected = checks.etag(&wire.etag);
+    let body = ("update_node", &reference, availability, &labels, drain_within, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((NodeUpdate { reference, availability, labels, drain_within, expected }, write))
+}
+
+pub fn delete_node(
+    wire: v1::DeleteNodeRequest,
+) -> DecodeResult<(String, bool, Option<Revision>, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let reference = checks.reference("node", wire.node);
+    let expected = checks.etag(&wire.etag);
+    let body = ("delete_node", &reference, wire.force, expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((reference, wire.force, expected, write))
+}
+
+type DecodedConfigUpdate = (ObjectUpdate<ClusterConfig>, Option<Revision>, WriteOptions);
+
+pub fn update_cluster_config(wire: v1::UpdateClusterConfigRequest) -> DecodeResult<DecodedConfigUpdate> {
+    let mut checks = RequestValidator::default();
+    let fields = fields("skein.v1.ClusterConfig", wire.config.as_ref(), wire.update_mask)?;
+    let expected = checks.etag(&wire.etag);
+    let Some(fields) = fields else {
+        let config = checks.required("config", wire.config).and_then(|wire| checks.config(wire));
+        let body = ("update_cluster_config", &config, expected);
+        let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+        return Ok((ObjectUpdate::Whole(present(config)?), expected, write));
+    };
+    let body = ("update_fields_of_cluster_config", fields.lines(), expected);
+    let write = checks.write(wire.request_id, wire.validate_only, &body)?;
+    Ok((ObjectUpdate::Fields(fields), expected, write))
+}
+
+/// The decoded Rebalance request.
+#[derive(Debug)]
+pub struct DecodedRebalance {
+    pub service: Option<String>,
+    pub goal: RebalanceGoal,
+}
+
+pub fn rebalance(wire: v1::RebalanceRequest) -> DecodeResult<(DecodedRebalance, WriteOptions)> {
+    let mut checks = RequestValidator::default();
+    let goal = v1::RebalanceGoal::try_from(wire.goal).ok().map(RebalanceGoal::from);
+    let goal = checks.required("goal", goal);
+    let service = (!wire.service.is_empty()).then_some(wire.service);
+    let write = checks.write(wire.request_id, wire.dry_run, &("rebalance", &service, goal))?;
+    Ok((DecodedRebalance { service, goal: present(goal)? }, write))
+}
+
+/// Checks the name or id in a read request.
+pub fn reference(field: &str, text: &str) -> DecodeResult<()> {
+    let mut found = Violations::default();
+    if text.is_empty() {
+        found.add(field, "an id or a name is required");
+    }
+    found.into_result(())
+}
+
+/// Serializes label filters in sorted order, for the filter of a page token.
+#[must_use]
+pub fn labels(wanted: &HashMap<String, String>) -> String {
+    let mut pairs: Vec<_> = wanted.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    pairs.sort();
+    pairs.join("\n")
+}

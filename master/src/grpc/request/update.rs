@@ -1,0 +1,131 @@
+//! Updates selected fields of an object with a read-modify-write cycle.
+//!
+//! Invariant: a concurrent change by another caller is never overwritten. The write is conditional on the revision that
+//! was read; if the object has changed since, it is read again.
+
+use std::sync::Arc;
+
+use skein_common::{
+    FieldViolation, Revision, ServiceId, Violations, cluster::ClusterConfig, service::ServiceSpec,
+};
+use skein_master_state::{CommandKind, Rejection, command::ObjectKind};
+use skein_proto::v1;
+
+use super::{
+    decode::ObjectUpdate,
+    field_mask::MaskedFields,
+    write::{MAX_TURNS, RequestValidator, WriteOptions, WriteResult},
+};
+use crate::{grpc::Api, status::CallError};
+
+/// A client with older protos writes a spec back without the rules of its routes, which would make them public.
+fn check_rules_are_kept(present: &ServiceSpec, new: &ServiceSpec) -> Result<(), Rejection> {
+    let is_protected = present.routes.iter().any(|route| route.rules.restricts_access());
+    if !is_protected || new.routes.is_empty() || new.routes.iter().any(|route| !route.rules.is_empty()) {
+        return Ok(());
+    }
+    let description = "the update would remove auth and allow_from from all routes: upgrade the client, or, \
+                       if that is intended, deploy the stack or list routes in update_mask";
+    Err(Rejection::Invalid {
+        violations: vec![FieldViolation {
+            field: "spec.routes".to_owned(),
+            description: description.to_owned(),
+        }],
+    })
+}
+
+impl Api {
+    /// Returns the updated spec, and the result of the write.
+    pub(crate) async fn change_service(
+        &self,
+        id: ServiceId,
+        change: ObjectUpdate<ServiceSpec>,
+        expected: Option<Revision>,
+        write: &WriteOptions,
+    ) -> Result<(Arc<ServiceSpec>, WriteResult), CallError> {
+        let fields = match change {
+            ObjectUpdate::Whole(spec) => {
+                let state = self.store.snapshot();
+                if let Some(present) = state.service(id)
+                    && write.original_result(state.clone()).is_none()
+                {
+                    check_rules_are_kept(&present.spec, &spec)?;
+                }
+                let kind = CommandKind::UpdateService { id, expected, spec: spec.clone() };
+                return Ok((spec, self.run_checked(write, kind).await?));
+            }
+            ObjectUpdate::Fields(fields) => fields,
+        };
+        let mut turn = 0;
+        loop {
+            self.store.linearize().await?;
+            let state = self.store.snapshot();
+            let gone = || Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() };
+            // A retry receives the original response, even if the service has changed since.
+            if let Some(written) = write.original_result(state.clone()) {
+                let spec = written.state.service(id).ok_or_else(gone)?.spec.clone();
+                return Ok((spec, written));
+            }
+            let present = state.service(id).ok_or_else(gone)?;
+            let spec = changed_spec(&fields, &present.spec)?;
+            let read = expected.or(Some(present.modified_revision));
+            let kind = CommandKind::UpdateService { id, expected: read, spec: spec.clone() };
+            match self.run_checked(&write.turn(turn), kind).await {
+                Err(error) if expected.is_none() && is_stale(&error) && turn < MAX_TURNS => turn += 1,
+                result => return Ok((spec, result?)),
+            }
+        }
+    }
+
+    /// Like `change_service`, for the cluster's settings.
+    pub(crate) async fn change_settings(
+        &self,
+        change: ObjectUpdate<ClusterConfig>,
+        expected: Option<Revision>,
+        write: &WriteOptions,
+    ) -> Result<WriteResult, CallError> {
+        let fields = match change {
+            ObjectUpdate::Whole(config) => {
+                return self.run_checked(write, CommandKind::ConfigureCluster { expected, config }).await;
+            }
+            ObjectUpdate::Fields(fields) => fields,
+        };
+        let mut turn = 0;
+        loop {
+            self.store.linearize().await?;
+            let state = self.store.snapshot();
+            let settings = state.settings();
+            if let Some(written) = write.original_result(state.clone()) {
+                return Ok(written);
+            }
+            let config = changed_config(&fields, &settings.config)?;
+            let read = expected.or(Some(settings.modified_revision));
+            let kind = CommandKind::ConfigureCluster { expected: read, config };
+            match self.run_checked(&write.turn(turn), kind).await {
+                Err(error) if expected.is_none() && is_stale(&error) && turn < MAX_TURNS => turn += 1,
+                result => return result,
+            }
+        }
+    }
+}
+
+fn is_stale(error: &CallError) -> bool {
+    matches!(error, CallError::Rejected(Rejection::StaleEtag { .. }))
+}
+
+fn changed_spec(fields: &MaskedFields, present: &ServiceSpec) -> Result<Arc<ServiceSpec>, Violations> {
+    let mut checks = RequestValidator::default();
+    let spec = checks.spec(Some(fields.onto(&v1::ServiceSpec::from(present))));
+    finish(checks, spec)
+}
+
+fn changed_config(fields: &MaskedFields, present: &ClusterConfig) -> Result<Arc<ClusterConfig>, Violations> {
+    let mut checks = RequestValidator::default();
+    let config = checks.config(fields.onto(&v1::ClusterConfig::from(present)));
+    finish(checks, config)
+}
+
+fn finish<T>(checks: RequestValidator, value: Option<T>) -> Result<T, Violations> {
+    checks.write(String::new(), false, &())?;
+    value.ok_or_else(Violations::default)
+}

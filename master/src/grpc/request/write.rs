@@ -1,0 +1,385 @@
+//! API writes: validates the request, proposes one command and returns the resulting object.
+//!
+//! Invariant: a call returns only after this master has applied the command, so later reads on this master see the
+//! write. A retry with the same `request_id` returns the object that the first write produced. `validate_only` applies
+//! the same command to a copy of the state, so it predicts the result exactly.
+//!
+//! See `service.rs` and `node.rs` for how calls map to commands.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use prost::Message as _;
+use serde::Serialize;
+use skein_common::{
+    Revision, ServiceId, Violations,
+    access::{Caller, Role},
+    cluster::ClusterConfig,
+    service::ServiceSpec,
+};
+use skein_master_consensus::{raft::fnv1a, store::Store};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
+    command::{Actor, Precondition, RequestKey},
+    state::RecordedRequest,
+};
+use skein_proto::v1;
+
+use super::{audit_details, etag, read, reserved};
+use crate::{current_call, grpc::response::view::parse_etag, status::CallError};
+
+/// Maximum encoded size of a service spec.
+pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum length of a `request_id`.
+const MAX_REQUEST_ID: usize = 128;
+/// Maximum retries of a call whose object other callers concurrently create, change or delete.
+pub const MAX_TURNS: u32 = 4;
+/// Maximum retries of a command whose etag became stale because of rollouts, the autoscaler or agents.
+const MAX_RENEWALS: u32 = 3;
+/// Maximum attempts of a deployer's command whose service other callers keep changing.
+const MAX_AUTHORIZATIONS: u32 = 32;
+/// Timeout for applying a committed write locally. A master that lags further counts as partitioned.
+const VISIBLE_WITHIN: Duration = Duration::from_secs(5);
+
+/// Collects all violations of a request.
+#[derive(Debug, Default)]
+pub struct RequestValidator {
+    found: Violations,
+}
+
+impl RequestValidator {
+    /// Returns the spec if it is present and valid.
+    pub fn spec(&mut self, wire: Option<v1::ServiceSpec>) -> Option<Arc<ServiceSpec>> {
+        let Some(wire) = wire else {
+            self.found.add("spec", "is required");
+            return None;
+        };
+        let bytes = wire.encoded_len();
+        if bytes > MAX_SPEC_BYTES {
+            self.found.add(
+                "spec",
+                format!("is {bytes} bytes; the limit is {MAX_SPEC_BYTES}: move long values to configs"),
+            );
+            return None;
+        }
+        match ServiceSpec::try_from(wire) {
+            Ok(spec) => Some(Arc::new(spec)),
+            Err(violations) => {
+                self.found.0.extend(violations.0);
+                None
+            }
+        }
+    }
+
+    /// Returns the settings if they are valid.
+    pub fn config(&mut self, wire: v1::ClusterConfig) -> Option<Arc<ClusterConfig>> {
+        let config = ClusterConfig::try_from(wire).map(Arc::new);
+        config.map_err(|violations| self.found.0.extend(violations.0)).ok()
+    }
+
+    /// A reference to an object: an id or a name.
+    pub fn reference(&mut self, field: &str, text: String) -> String {
+        if text.is_empty() {
+            self.found.add(field, "an id or a name is required");
+        }
+        text
+    }
+
+    /// Returns a required field.
+    pub fn required<T>(&mut self, field: &str, value: Option<T>) -> Option<T> {
+        if value.is_none() {
+            self.found.add(field, "is required");
+        }
+        value
+    }
+
+    pub fn add(&mut self, field: &str, description: impl Into<String>) {
+        self.found.add(field, description);
+    }
+
+    pub fn extend(&mut self, found: Violations) {
+        self.found.0.extend(found.0);
+    }
+
+    pub fn etag(&mut self, text: &str) -> Option<Revision> {
+        parse_etag(text, &mut self.found)
+    }
+
+    /// Returns the parameters of the write. `body` is the caller's request without the values that this master chooses,
+    /// and is used to verify a reused `request_id`. Call this last.
+    pub fn write(
+        mut self,
+        request_id: String,
+        validate_only: bool,
+        body: &impl Serialize,
+    ) -> Result<WriteOptions, Violations> {
+        current_call::record(|details| details.dry_run = validate_only);
+        if request_id.len() > MAX_REQUEST_ID {
+            let length = request_id.len();
+            self.found.add("request_id", format!("is {length} bytes; the limit is {MAX_REQUEST_ID}"));
+        }
+        let request =
+            (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });
+        self.found.into_result(WriteOptions { request, validate_only })
+    }
+}
+
+/// Removes the spec's access to its nodes, unless the cluster allows it.
+pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
+    if spec.container.host_access.is_some() && !state.settings().config.allow_host_access {
+        Arc::make_mut(spec).container.host_access = None;
+    }
+}
+
+/// Hashes domain values rather than wire messages, because their maps are ordered and their defaults are filled in.
+fn fingerprint(body: &impl Serialize) -> u64 {
+    rmp_serde::to_vec_named(body).map_or(0, |bytes| fnv1a(&bytes))
+}
+
+/// The options of a write.
+#[derive(Debug, Clone)]
+pub struct WriteOptions {
+    pub request: Option<RequestKey>,
+    pub validate_only: bool,
+}
+
+/// The result of a write, or the predicted result of a validation.
+#[derive(Debug, Clone)]
+pub struct WriteResult {
+    pub outcome: CommandOutcome,
+    /// A state that contains the write. After a retry, the object is as the original write left it.
+    pub state: Arc<ClusterState>,
+    /// The revision of the command itself, or of the original command if the request is a retry.
+    pub revision: Revision,
+}
+
+impl WriteOptions {
+    /// The same write, for a call that needs an additional command. A retry goes through the same turns, so each turn
+    /// has its own request id. The id's separator is a control character that users do not type.
+    #[must_use]
+    pub fn turn(&self, turn: u32) -> Self {
+        let mut next = self.clone();
+        if let Some(request) = next.request.as_mut().filter(|_| turn > 0) {
+            request.id = format!("{}\u{1f}{turn}", request.id);
+        }
+        next
+    }
+
+    /// The same write, proposed again with a newer etag. It also has its own request ID.
+    fn renewal(&self, renewal: u32) -> Self {
+        let mut next = self.clone();
+        if let Some(request) = next.request.as_mut().filter(|_| renewal > 0) {
+            request.id = format!("{}\u{1f}etag{renewal}", request.id);
+        }
+        next
+    }
+
+    /// The outcome of the original request with this ID, if it is still retained.
+    #[must_use]
+    pub fn original_outcome(&self, state: &ClusterState) -> Option<CommandOutcome> {
+        self.first(state).map(|(_, outcome, _)| outcome)
+    }
+
+    /// The response to the original request with this id, if it is still retained.
+    #[must_use]
+    pub fn original_result(&self, state: Arc<ClusterState>) -> Option<WriteResult> {
+        let (attempt, outcome, revision) = self.first(&state)?;
+        Some(attempt.written(outcome, state, revision))
+    }
+
+    /// The attempt that was accepted.
+    fn first(&self, state: &ClusterState) -> Option<(Self, CommandOutcome, Revision)> {
+        let turns = (0..=MAX_TURNS).map(|turn| self.turn(turn));
+        let mut attempts =
+            turns.flat_map(|turn| (0..=MAX_RENEWALS).map(move |renewal| turn.renewal(renewal)));
+        attempts.find_map(|attempt| {
+            let recorded = attempt.recorded(state)?;
+            let (outcome, revision) = (recorded.outcome.clone().ok()?, recorded.revision);
+            Some((attempt, outcome, revision))
+        })
+    }
+
+    fn recorded<'a>(&self, state: &'a ClusterState) -> Option<&'a RecordedRequest> {
+        let request = self.request.as_ref()?;
+        state.request(&request.id).filter(|recorded| recorded.fingerprint == request.fingerprint)
+    }
+
+    /// Finds the object of this write. For a retry, this works even after the object was deleted.
+    pub async fn target<Id>(
+        &self,
+        store: &Store,
+        look: impl Fn(&ClusterState) -> Result<Id, Rejection>,
+        written: impl FnOnce(CommandOutcome) -> Option<Id>,
+    ) -> Result<Id, CallError> {
+        let found = read::find(store, look).await;
+        found.or_else(|error| self.original_outcome(&store.snapshot()).and_then(written).ok_or(error))
+    }
+
+    /// [`WriteOptions::target`] for a write to a service.
+    pub async fn service_id(&self, store: &Store, reference: &str) -> Result<ServiceId, CallError> {
+        let look = |state: &ClusterState| read::service(state, reference).map(|service| service.id);
+        let written = |outcome| if let CommandOutcome::Service(id) = outcome { Some(id) } else { None };
+        self.target(store, look, written).await
+    }
+
+    /// Proposes the command, or applies it to a copy of the state. Fails if the caller lacks permission.
+    pub fn run<'a>(
+        &'a self,
+        store: &'a Store,
+        mut kind: CommandKind,
+    ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
+        Box::pin(async move {
+            if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } =
+                &mut kind
+                && spec.container.host_access.is_some()
+            {
+                store.linearize().await?;
+                drop_host_access(&store.snapshot(), spec);
+            }
+            let state = store.snapshot();
+            current_call::record(|details| audit_details::of_command(details, &state, &kind));
+            drop(state);
+            crate::grpc::network::drop_unused_settings(store, &mut kind).await?;
+            if self.validate_only {
+                return Box::pin(self.apply_to_copy(store, kind)).await;
+            }
+            let mut renewal = 0;
+            loop {
+                match self.renewal(renewal).commit(store, kind.clone()).await {
+                    Err(CallError::Rejected(rejection @ Rejection::StaleEtag { .. })) => {
+                        renewal += 1;
+                        store.linearize().await?;
+                        let state = store.snapshot();
+                        let holds = etag::renew(&state, &mut kind.clone());
+                        let was_repeated = self.renewal(renewal).recorded(&state).is_some();
+                        if renewal > MAX_RENEWALS || !(holds || was_repeated) {
+                            return Err(rejection.into());
+                        }
+                    }
+                    result => return result,
+                }
+            }
+        })
+    }
+
+    fn command(&self, store: &Store, actor: Actor, mut kind: CommandKind) -> Command {
+        etag::renew(&store.snapshot(), &mut kind);
+        Command { request: self.request.clone(), ..Command::by(actor, kind) }
+    }
+
+    async fn apply_to_copy(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
+        authorize(store, &kind).await?;
+        kind.check()?;
+        store.linearize().await?;
+        let command = store
+            .adapt_to_cluster_level(Command {
+                at: store.now(),
+                ..self.command(store, actor(&current_call::caller()), kind)
+            })
+            .await?;
+        let mut state = ClusterState::clone(&store.snapshot());
+        let revision = Revision(state.revision().0 + 1);
+        let outcome = state.apply(revision, &command).outcome?;
+        Ok(self.written(outcome, Arc::new(state), revision))
+    }
+
+    async fn commit(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
+        let mut attempt = 1;
+        let committed = loop {
+            let actor = authorize(store, &kind).await?;
+            let committed = store.propose(self.command(store, actor, kind.clone())).await?;
+            match committed.outcome {
+                Err(Rejection::FailedPrecondition {
+                    precondition: Precondition::StaleAuthorization, ..
+                }) if attempt < MAX_AUTHORIZATIONS => attempt += 1,
+                _ => break committed,
+            }
+        };
+        let outcome = committed.outcome?;
+        wait_applied(store, committed.revision).await?;
+        Ok(self.written(outcome, store.as_left_by(committed.revision), committed.revision))
+    }
+
+    fn written(&self, outcome: CommandOutcome, state: Arc<ClusterState>, revision: Revision) -> WriteResult {
+        let revision = self.recorded(&state).map_or(revision, |recorded| recorded.revision);
+        let as_written = self.request.as_ref().and_then(|request| state.as_written(&request.id));
+        WriteResult { outcome, state: as_written.map_or(state, Arc::new), revision }
+    }
+}
+
+/// Checks that the caller may propose the command, and returns the command's actor.
+async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError> {
+    let caller = current_call::caller();
+    let is_deployer = matches!(&caller, Caller::User(user) if user.role == Role::Deployer);
+    if is_deployer {
+        // A follower that lags could still see what an operator has taken away.
+        store.linearize().await?;
+    }
+    let state = store.snapshot();
+    authorization::authorize(&caller, &state, kind)
+        .map_err(CallError::from)
+        .and_then(|()| reserved::check(store, &state, &caller, kind))
+        .inspect_err(|error| current_call::record(|details| details.denied = error.to_string()))?;
+    Ok(if is_deployer {
+        Actor::Deployer { name: caller.to_string(), authorized_at: state.revision() }
+    } else {
+        actor(&caller)
+    })
+}
+
+/// The actor that represents a caller in the log and in events.
+pub fn actor(caller: &Caller) -> Actor {
+    match caller {
+        Caller::User(user) => Actor::Person(user.name.clone()),
+        Caller::Root => Actor::Person("root".to_owned()),
+        Caller::Node(node) => Actor::Agent(*node),
+        Caller::Anybody | Caller::Unknown => Actor::User,
+    }
+}
+
+/// Waits until this master has applied the given revision.
+pub async fn wait_applied(store: &Store, revision: Revision) -> Result<(), CallError> {
+    let mut applied = store.changed();
+    let reached = applied.wait_for(|now| *now >= revision);
+    match tokio::time::timeout(VISIBLE_WITHIN, reached).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(CallError::NotYetVisible { revision }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_request_violations_are_reported_together() {
+        let mut checks = RequestValidator::default();
+        checks.spec(None);
+        checks.reference("service", String::new());
+        checks.etag("tag");
+        checks.required("replicas", None::<u32>);
+        let violations = checks.write("x".repeat(129), false, &()).unwrap_err();
+        let fields: Vec<_> = violations.0.iter().map(|v| v.field.as_str()).collect();
+        assert_eq!(fields, ["spec", "service", "etag", "replicas", "request_id"]);
+    }
+
+    #[test]
+    fn different_request_bodies_have_different_fingerprints() {
+        let of = |body: &(&str, u32)| {
+            let write = RequestValidator::default().write("r".to_owned(), false, body).unwrap();
+            write.request.unwrap().fingerprint
+        };
+        assert_eq!(of(&("scale", 3)), of(&("scale", 3)));
+        assert_ne!(of(&("scale", 3)), of(&("scale", 4)));
+        assert_ne!(of(&("scale", 3)), of(&("delete", 3)));
+    }
+
+    #[test]
+    fn each_proposal_attempt_has_its_own_request_id() {
+        let write = RequestValidator::default().write("r".to_owned(), false, &1).unwrap();
+        assert_eq!(write.turn(0).request.unwrap().id, "r");
+        assert_eq!(write.turn(1).request.unwrap().id, "r\u{1f}1");
+        assert_eq!(write.renewal(0).request.unwrap().id, "r");
+        assert_eq!(write.turn(1).renewal(2).request.unwrap().id, "r\u{1f}1\u{1f}etag2");
+    }
+}

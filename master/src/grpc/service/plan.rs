@@ -1,0 +1,111 @@
+//! PlanServices: predicts the effect of a change, and checks whether the state has changed since a plan was made.
+//!
+//! Invariant: nothing is proposed.
+//!
+//! See `skein-master-planner` for the prediction.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{ServiceId, Timestamp, Violations, service::ServiceSpec};
+use skein_master_consensus::raft::fnv1a;
+use skein_master_planner::orchestrator::dry_run::changes::{self, SlotChange, SlotChangeKind};
+use skein_master_state::{ClusterState, Rejection, command::Precondition};
+use skein_proto::v1;
+
+use crate::{
+    grpc::{Api, CallerPresence, request::read, response::view, run_for_caller},
+    status::CallError,
+};
+
+impl Api {
+    pub(super) async fn predict_plan(
+        &self,
+        request: v1::PlanServicesRequest,
+    ) -> Result<v1::PlanServicesResponse, CallError> {
+        let mut specs = specs(request.specs)?;
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        specs.iter_mut().for_each(|spec| crate::grpc::request::write::drop_host_access(&state, spec));
+        let mut remove = Vec::new();
+        for reference in &request.remove {
+            remove.push(read::service(&state, reference)?.id);
+        }
+        let plan_etag = plan_etag(&state, &specs, &remove);
+        if !request.plan_etag.is_empty() && request.plan_etag != plan_etag {
+            let message = format!(
+                "services have changed since the plan with etag {} (it would be {plan_etag} now): plan again",
+                request.plan_etag
+            );
+            return Err(
+                Rejection::FailedPrecondition { message, precondition: Precondition::StalePlan }.into()
+            );
+        }
+        let known = specs.iter().filter_map(|spec| state.service_by_name(&spec.name));
+        let etags = known.map(|s| (s.spec.name.clone(), view::etag(s.modified_revision))).collect();
+        let fates = predict_changes(Arc::clone(&state), specs, remove, self.store.now()).await?;
+        let instances = fates.iter().map(|fate| instance(&state, fate)).collect();
+        Ok(v1::PlanServicesResponse { instances, plan_etag, etags })
+    }
+}
+
+fn specs(wire: Vec<v1::ServiceSpec>) -> Result<Vec<Arc<ServiceSpec>>, Violations> {
+    let (mut specs, mut found) = (Vec::new(), Violations::default());
+    for (number, spec) in wire.into_iter().enumerate() {
+        match ServiceSpec::try_from(spec) {
+            Ok(spec) => specs.push(Arc::new(spec)),
+            Err(violations) => found.0.extend(violations.0.into_iter().map(|mut violation| {
+                let rest = violation.field.strip_prefix("spec").unwrap_or(&violation.field);
+                violation.field = format!("specs[{number}]{rest}");
+                violation
+            })),
+        }
+    }
+    found.into_result(specs)
+}
+
+/// Identifies the state that a plan depends on: each service's current spec, or the absence of the service.
+fn plan_etag(state: &ClusterState, specs: &[Arc<ServiceSpec>], remove: &[ServiceId]) -> String {
+    let named = specs.iter().map(|spec| (spec.name.clone(), state.service_by_name(&spec.name)));
+    let removed = remove.iter().filter_map(|id| state.service(*id));
+    let removed = removed.map(|service| (service.spec.name.clone(), Some(service)));
+    let all: BTreeMap<_, _> = named.chain(removed).collect();
+    let matters = all.iter().map(|(name, known)| {
+        let service = known.filter(|service| !service.deleting);
+        (name, service.map(|service| (service.id, service.generation, &service.spec)))
+    });
+    let matters: Vec<_> = matters.collect();
+    format!("{:016x}", rmp_serde::to_vec_named(&matters).map_or(0, |bytes| fnv1a(&bytes)))
+}
+
+/// Runs the prediction on a blocking thread, because it may take a while.
+async fn predict_changes(
+    state: Arc<ClusterState>,
+    specs: Vec<Arc<ServiceSpec>>,
+    remove: Vec<ServiceId>,
+    now: Timestamp,
+) -> Result<Vec<SlotChange>, CallError> {
+    let foresee = move |caller: &CallerPresence| {
+        changes::predict_changes(&state, &specs, &remove, now, &|| caller.is_waiting())
+    };
+    Ok(run_for_caller(foresee).await?)
+}
+
+fn instance(state: &ClusterState, fate: &SlotChange) -> v1::PlannedInstance {
+    let change = match fate.what {
+        SlotChangeKind::Created => v1::PlannedChange::Created,
+        SlotChangeKind::Replaced => v1::PlannedChange::Replaced,
+        SlotChangeKind::Preempted => v1::PlannedChange::Preempted,
+        SlotChangeKind::Removed => v1::PlannedChange::Removed,
+        SlotChangeKind::Pending => v1::PlannedChange::Pending,
+    };
+    let node =
+        |node: Option<skein_common::NodeId>| node.map(|node| state.node_name(node)).unwrap_or_default();
+    v1::PlannedInstance {
+        service_id: state.service(fate.service).map(|service| service.id.to_string()).unwrap_or_default(),
+        service_name: fate.service_name.clone(),
+        name: fate.name.clone(),
+        change: change.into(),
+        from_node_name: node(fate.from),
+        to_node_name: node(fate.to),
+        reason: fate.reason.clone(),
+    }
+}

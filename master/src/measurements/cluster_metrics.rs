@@ -1,0 +1,118 @@
+//! Metrics about this master and, while it is the leader, about the cluster. The inputs are collected here, and the
+//! catalogue in `skein-master-metrics` computes the metrics.
+//!
+//! Invariant: the recorded history, alert rules and scrapers all use the same samples. Only the leader reports cluster
+//! metrics, so sums across masters are correct.
+
+pub mod recorder;
+
+use std::sync::Arc;
+
+use skein_common::{
+    Timestamp,
+    metric::{load::LoadSums, process},
+};
+use skein_master_consensus::store::{Role, Store};
+use skein_master_metrics::{
+    catalogue::{self, ClusterFacts, MasterFacts, MemberFacts},
+    series::{Sample, SeriesLimits},
+};
+
+use super::{Measurements, load};
+use crate::{
+    backup::BackupManager,
+    certificates::CertificateReader,
+    controllers::{alerts::LeaderAlerts, liveness::NodeContacts},
+    security::Security,
+    sessions::registry::SessionRegistry,
+};
+
+/// The inputs from which cluster metrics are computed.
+#[derive(Debug)]
+pub struct ClusterMetrics {
+    pub store: Store,
+    pub security: Security,
+    pub measurements: Measurements,
+    pub sessions: Arc<SessionRegistry>,
+    pub heard: Arc<NodeContacts>,
+    pub alerts: Arc<LeaderAlerts>,
+    pub backups: BackupManager,
+}
+
+impl ClusterMetrics {
+    /// Records the current samples in the history.
+    pub fn record(&self) {
+        self.measurements
+            .history
+            .record(&self.store, |now| self.samples(now, SeriesLimits::default().series));
+    }
+
+    fn samples(&self, now: Timestamp, max_samples: usize) -> Vec<Sample> {
+        let state = self.store.snapshot();
+        let Measurements { usage, load, conditions, history, .. } = &self.measurements;
+        let recent = load.recent(load::KEEP);
+        let load =
+            LoadSums::of(recent.iter().map(|(node, reports)| (*node, reports.iter().map(AsRef::as_ref))));
+        let tally = history.counters();
+        let facts = ClusterFacts {
+            certificate_expiry: &CertificateReader { state: &state, security: &self.security }.expiry_times(),
+            now,
+            state: &state,
+            hosts: &usage.hosts(),
+            usage: &usage.containers(),
+            load: &load,
+            sessions: &self.sessions.nodes(),
+            held: &self.heard.held(),
+            degraded: &conditions.degraded(&state),
+            tally: &tally,
+            planner: &history.planner.read(),
+            series: history.facts(),
+            alerts: &self.alerts.facts(),
+            backups: self.backups.facts(),
+            clock_set: history.clock_set(),
+        };
+        let mut samples = catalogue::of_cluster(&facts, max_samples);
+        samples.extend(of_master(&self.store));
+        samples
+    }
+}
+
+fn of_master(store: &Store) -> Vec<Sample> {
+    let status = store.status();
+    let leadership = store.leadership().borrow().clone();
+    let members = status.members.into_iter().map(|member| MemberFacts {
+        name: member.name,
+        is_voter: member.role == Role::Voter,
+        matched: member.matched,
+        state_differs: member.state_differs,
+    });
+    let process = std::fs::read_to_string("/proc/self/stat").ok();
+    let process = process.as_deref().and_then(process::parse).unwrap_or_default();
+    catalogue::of_master(&MasterFacts {
+        name: status.name,
+        version: env!("CARGO_PKG_VERSION"),
+        is_leader: leadership.is_self,
+        has_leader: leadership.leader_id.is_some(),
+        term: status.term,
+        last_log: status.last_log,
+        committed: status.committed,
+        applied: status.applied,
+        snapshot: status.snapshot,
+        members: members.collect(),
+        fsync: store.syncs(),
+        commands: store.commands(),
+        started_at: store.opened_at(),
+        memory_bytes: process.resident_pages.saturating_mul(process::PAGE_BYTES),
+        cpu_seconds: process.cpu_seconds,
+    })
+}
+
+/// The metrics that this master exposes to a scraper. Only the leader has the `cluster` metrics.
+#[must_use]
+pub fn exposition(store: &Store, cluster: Option<&ClusterMetrics>) -> String {
+    let samples = match cluster {
+        Some(cluster) => cluster.samples(store.now(), usize::MAX),
+        None => of_master(store),
+    };
+    catalogue::expose(samples)
+}

@@ -1,0 +1,103 @@
+//! Conversions of volume backup policies.
+
+use skein_common::service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
+
+use super::FieldReader;
+use crate::{
+    convert::duration_to_wire,
+    v1::{self, backup_policy::Method},
+};
+
+pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
+    BackupPolicy {
+        cron: wire.cron,
+        time_zone: wire.time_zone,
+        volumes: wire.volumes,
+        exclude: wire.exclude,
+        timeout: door.duration("spec.backup.timeout", wire.timeout),
+        keep: wire.keep.map(BackupKeep::from).unwrap_or_default(),
+        method: match wire.method {
+            None => BackupMethod::Copy,
+            Some(Method::Dump(v1::BackupDump { dump, load })) => BackupMethod::Dump { dump, load },
+            Some(Method::Hold(program)) => BackupMethod::Hold(program.command),
+            Some(Method::Pause(_)) => BackupMethod::Pause,
+            Some(Method::Stop(_)) => BackupMethod::Stop,
+        },
+        on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(door, wire)),
+        unfenced: wire.unfenced,
+    }
+}
+
+fn node_loss_restore(door: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
+    let after = door.duration("spec.backup.on_node_loss.restore_after", wire.restore_after);
+    NodeLossRestore {
+        after: after.unwrap_or(NodeLossRestore::default().after),
+        max_age: door.duration("spec.backup.on_node_loss.max_age", wire.max_age),
+    }
+}
+
+impl From<v1::BackupKeep> for BackupKeep {
+    fn from(wire: v1::BackupKeep) -> Self {
+        Self { last: wire.last, daily: wire.daily, weekly: wire.weekly, monthly: wire.monthly }
+    }
+}
+
+impl From<&BackupPolicy> for v1::BackupPolicy {
+    fn from(policy: &BackupPolicy) -> Self {
+        let BackupKeep { last, daily, weekly, monthly } = policy.keep;
+        Self {
+            cron: policy.cron.clone(),
+            time_zone: policy.time_zone.clone(),
+            volumes: policy.volumes.clone(),
+            exclude: policy.exclude.clone(),
+            timeout: policy.timeout.map(duration_to_wire),
+            keep: Some(v1::BackupKeep { last, daily, weekly, monthly }),
+            method: match policy.method.clone() {
+                BackupMethod::Copy => None,
+                BackupMethod::Dump { dump, load } => Some(Method::Dump(v1::BackupDump { dump, load })),
+                BackupMethod::Hold(command) => Some(Method::Hold(v1::ContainerProgram { command })),
+                BackupMethod::Pause => Some(Method::Pause(v1::PauseContainer {})),
+                BackupMethod::Stop => Some(Method::Stop(v1::StopInstance {})),
+            },
+            on_node_loss: policy.on_node_loss.map(|rule| v1::NodeLossRestore {
+                restore_after: Some(duration_to_wire(rule.after)),
+                max_age: rule.max_age.map(duration_to_wire),
+            }),
+            unfenced: policy.unfenced,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::Violations;
+
+    use super::*;
+
+    #[test]
+    fn each_backup_method_round_trips() {
+        let words = |text: &str| vec![text.to_owned()];
+        let mut found = Violations::default();
+        let mut back = |wire| backup_policy(&mut FieldReader { found: &mut found }, wire);
+        for method in [
+            BackupMethod::Copy,
+            BackupMethod::Dump { dump: words("a"), load: words("b") },
+            BackupMethod::Hold(words("c")),
+            BackupMethod::Pause,
+            BackupMethod::Stop,
+        ] {
+            let policy = BackupPolicy {
+                method,
+                volumes: words("data"),
+                exclude: words("*.tmp"),
+                ..BackupPolicy::default()
+            };
+            assert_eq!(back(v1::BackupPolicy::from(&policy)), policy);
+        }
+        assert_eq!(back(v1::BackupPolicy::default()), BackupPolicy::default());
+        let wire =
+            v1::BackupPolicy { on_node_loss: Some(v1::NodeLossRestore::default()), ..Default::default() };
+        assert_eq!(back(wire).on_node_loss, Some(NodeLossRestore::default()));
+        assert_eq!(found, Violations::default());
+    }
+}

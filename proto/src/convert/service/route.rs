@@ -1,0 +1,76 @@
+//! Conversions of routes. Users write them, so every violation is reported.
+
+use skein_common::{
+    config::ConfigRef,
+    service::{HTTP_PORT, HTTPS_PORT, Route, RouteAcme, RouteTls},
+};
+
+use super::{FieldReader, route_rules::rules};
+use crate::{convert::duration_to_wire, v1};
+
+pub(crate) fn routes(door: &mut FieldReader<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
+    wire.into_iter()
+        .enumerate()
+        .map(|(position, wire)| route(door, &format!("{field}[{position}]"), wire))
+        .collect()
+}
+
+fn route(door: &mut FieldReader<'_>, field: &str, wire: v1::Route) -> Route {
+    let tls = wire.tls.map(|wire| RouteTls {
+        certificate: wire.certificate.map(ConfigRef::from).unwrap_or_else(|| ConfigRef::named("")),
+        acme: wire.acme.map(|acme| RouteAcme { thumbprint: acme.thumbprint }),
+        key: wire.key.map(ConfigRef::from),
+        redirect_from: Some(door.port(&format!("{field}.tls.redirect_from"), wire.redirect_from))
+            .filter(|port| *port > 0),
+    });
+    let rules = wire.rules.map(|wire| rules(door, &format!("{field}.rules"), wire)).unwrap_or_default();
+    let listen = match wire.listen {
+        0 if tls.is_some() || rules.tls_passthrough => HTTPS_PORT,
+        0 => HTTP_PORT,
+        number => door.port(&format!("{field}.listen"), number),
+    };
+    Route {
+        host: wire.host,
+        path: if wire.path.is_empty() { "/".to_owned() } else { wire.path },
+        port: door.port(&format!("{field}.port"), wire.port),
+        listen,
+        tls,
+        request_timeout: door.duration(&format!("{field}.request_timeout"), wire.request_timeout),
+        rules,
+    }
+}
+
+impl From<&Route> for v1::Route {
+    fn from(route: &Route) -> Self {
+        Self {
+            host: route.host.clone(),
+            path: route.path.clone(),
+            port: route.port.into(),
+            listen: route.listen.into(),
+            tls: route.tls.as_ref().map(|tls| v1::RouteTls {
+                certificate: (tls.certificate != ConfigRef::named("")).then(|| (&tls.certificate).into()),
+                acme: tls.acme.as_ref().map(|acme| v1::RouteAcme { thumbprint: acme.thumbprint.clone() }),
+                key: tls.key.as_ref().map(v1::ConfigRef::from),
+                redirect_from: tls.redirect_from.unwrap_or(0).into(),
+            }),
+            request_timeout: route.request_timeout.map(duration_to_wire),
+            rules: (!route.rules.is_empty()).then(|| (&route.rules).into()),
+        }
+    }
+}
+
+impl From<v1::ConfigRef> for ConfigRef {
+    /// The masters determine the id, so an invalid one counts as absent.
+    fn from(wire: v1::ConfigRef) -> Self {
+        Self { config: wire.config, id: wire.config_id.parse().ok() }
+    }
+}
+
+impl From<&ConfigRef> for v1::ConfigRef {
+    fn from(config: &ConfigRef) -> Self {
+        Self {
+            config: config.config.clone(),
+            config_id: config.id.map(|id| id.to_string()).unwrap_or_default(),
+        }
+    }
+}
