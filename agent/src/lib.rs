@@ -4,7 +4,7 @@
 
 pub mod agent;
 pub mod config;
-mod configs_and_secrets;
+pub mod configs_and_secrets;
 mod connection;
 pub mod credentials;
 pub mod host;

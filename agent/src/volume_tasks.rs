@@ -8,6 +8,7 @@
 mod backup;
 mod container_command;
 mod copy;
+mod directories;
 mod journal;
 mod load;
 mod on_drop;

@@ -8,11 +8,10 @@ use skein_proto::{
     MAX_MESSAGE_BYTES,
     convert::duration_to_wire,
     v1::{
-        self, ApplyServiceRequest, ApplyServiceResponse, Consistency, Event, GetStatusResponse, Instance,
-        Node, Service, ServiceSpec, access_service_client::AccessServiceClient,
-        alert_service_client::AlertServiceClient, autoscale_service_client::AutoscaleServiceClient,
-        backup_service_client::BackupServiceClient, balance_service_client::BalanceServiceClient,
-        certificate_service_client::CertificateServiceClient,
+        self, ApplyServiceResponse, Consistency, Event, GetStatusResponse, Instance, Node, Service,
+        ServiceSpec, access_service_client::AccessServiceClient, alert_service_client::AlertServiceClient,
+        autoscale_service_client::AutoscaleServiceClient, backup_service_client::BackupServiceClient,
+        balance_service_client::BalanceServiceClient, certificate_service_client::CertificateServiceClient,
         cluster_key_service_client::ClusterKeyServiceClient, cluster_service_client::ClusterServiceClient,
         config_service_client::ConfigServiceClient, event_service_client::EventServiceClient,
         instance_service_client::InstanceServiceClient, metrics_service_client::MetricsServiceClient,
@@ -51,8 +50,18 @@ clients!(
     certificates CertificateServiceClient, owners OwnerServiceClient, volumes VolumeServiceClient
 );
 
-/// Makes one call. Every attempt sends a clone of the same request.
+/// Builds the request for one intended write. Other fields have their defaults.
+macro_rules! write_request {
+    ($message:ident { $($field:ident $(: $value:expr)?),* $(,)? }) => {
+        v1::$message { $($field $(: $value)?,)* request_id: request_id(), ..Default::default() }
+    };
+}
+
+/// Makes one call, and returns its response or one required field of it. Every attempt sends the same request.
 macro_rules! call {
+    ($api:expr, $repeat:expr, $client:ident.$method:ident($request:expr), $field:ident) => {
+        call!($api, $repeat, $client.$method($request))?.$field.ok_or_else(|| missing(stringify!($field)))
+    };
     ($api:expr, $repeat:expr, $client:ident.$method:ident($request:expr)) => {{
         let request = $request;
         $api.masters
@@ -112,12 +121,7 @@ impl ApiClient {
         spec: ServiceSpec,
         validate_only: bool,
     ) -> Result<ApplyServiceResponse, Failure> {
-        let request = ApplyServiceRequest {
-            spec: Some(spec),
-            request_id: request_id(),
-            validate_only,
-            ..Default::default()
-        };
+        let request = write_request!(ApplyServiceRequest { spec: Some(spec), validate_only });
         call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
@@ -134,27 +138,18 @@ impl ApiClient {
 
     /// Applies the spec if the service is still at `etag`; an empty `etag` applies it to any version.
     pub async fn apply_at(&self, spec: ServiceSpec, etag: &str) -> Result<ApplyServiceResponse, Failure> {
-        let request = ApplyServiceRequest {
-            spec: Some(spec),
-            etag: etag.to_owned(),
-            request_id: request_id(),
-            ..Default::default()
-        };
+        let request = write_request!(ApplyServiceRequest { spec: Some(spec), etag: etag.to_owned() });
         call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
     /// Replaces the spec, unless the service has changed since `etag`.
     pub async fn update(&self, service: &str, spec: ServiceSpec, etag: &str) -> Result<Service, Failure> {
-        let request = v1::UpdateServiceRequest {
+        let request = write_request!(UpdateServiceRequest {
             service: service.to_owned(),
             spec: Some(spec),
-            etag: etag.to_owned(),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, services.update_service(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+            etag: etag.to_owned()
+        });
+        call!(self, RetrySafety::Write, services.update_service(request), service)
     }
 
     /// `to` is the generation to roll back to; 0 means the previous one.
@@ -164,23 +159,18 @@ impl ApiClient {
         control: v1::RolloutControl,
         to: u64,
     ) -> Result<Service, Failure> {
-        let request = v1::ControlRolloutRequest {
+        let request = write_request!(ControlRolloutRequest {
             service: service.to_owned(),
             control: control.into(),
-            to_generation: to,
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, services.control_rollout(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+            to_generation: to
+        });
+        call!(self, RetrySafety::Write, services.control_rollout(request), service)
     }
 
     /// Starts a run of a job now, and returns the run.
     pub async fn run_job(&self, service: &str) -> Result<Service, Failure> {
-        let request =
-            v1::RunJobRequest { service: service.to_owned(), request_id: request_id(), ..Default::default() };
-        call!(self, RetrySafety::Write, services.run_job(request))?.run.ok_or_else(|| missing("run"))
+        let request = write_request!(RunJobRequest { service: service.to_owned() });
+        call!(self, RetrySafety::Write, services.run_job(request), run)
     }
 
     pub async fn control_schedule(
@@ -188,15 +178,9 @@ impl ApiClient {
         service: &str,
         control: v1::ScheduleControl,
     ) -> Result<Service, Failure> {
-        let request = v1::ControlScheduleRequest {
-            service: service.to_owned(),
-            control: control.into(),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, services.control_schedule(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+        let request =
+            write_request!(ControlScheduleRequest { service: service.to_owned(), control: control.into() });
+        call!(self, RetrySafety::Write, services.control_schedule(request), service)
     }
 
     /// Returns the runs that the schedule of this job created.
@@ -219,9 +203,7 @@ impl ApiClient {
 
     pub async fn service(&self, service: &str) -> Result<Service, Failure> {
         let request = v1::GetServiceRequest { service: service.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, services.get_service(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+        call!(self, RetrySafety::Read, services.get_service(request), service)
     }
 
     /// Returns the services that have all these labels. An empty value matches any value.
@@ -237,40 +219,25 @@ impl ApiClient {
     }
 
     pub async fn scale(&self, service: &str, replicas: u32) -> Result<Service, Failure> {
-        let request = v1::ScaleServiceRequest {
-            service: service.to_owned(),
-            replicas: Some(replicas),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, services.scale_service(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+        let request =
+            write_request!(ScaleServiceRequest { service: service.to_owned(), replicas: Some(replicas) });
+        call!(self, RetrySafety::Write, services.scale_service(request), service)
     }
 
     pub async fn delete_service(&self, service: &str) -> Result<Service, Failure> {
-        let request = v1::DeleteServiceRequest {
-            service: service.to_owned(),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, services.delete_service(request))?
-            .service
-            .ok_or_else(|| missing("service"))
+        let request = write_request!(DeleteServiceRequest { service: service.to_owned() });
+        call!(self, RetrySafety::Write, services.delete_service(request), service)
     }
 
     pub async fn create_config(&self, spec: v1::ConfigSpec) -> Result<v1::Config, Failure> {
-        let request =
-            v1::CreateConfigRequest { spec: Some(spec), request_id: request_id(), ..Default::default() };
-        call!(self, RetrySafety::Write, configs.create_config(request))?
-            .config
-            .ok_or_else(|| missing("config"))
+        let request = write_request!(CreateConfigRequest { spec: Some(spec) });
+        call!(self, RetrySafety::Write, configs.create_config(request), config)
     }
 
     /// Returns a config with its content.
     pub async fn config(&self, config: &str) -> Result<v1::Config, Failure> {
         let request = v1::GetConfigRequest { config: config.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, configs.get_config(request))?.config.ok_or_else(|| missing("config"))
+        call!(self, RetrySafety::Read, configs.get_config(request), config)
     }
 
     /// Returns all configs, without their content.
@@ -281,11 +248,7 @@ impl ApiClient {
     }
 
     pub async fn delete_config(&self, config: &str) -> Result<(), Failure> {
-        let request = v1::DeleteConfigRequest {
-            config: config.to_owned(),
-            request_id: request_id(),
-            ..Default::default()
-        };
+        let request = write_request!(DeleteConfigRequest { config: config.to_owned() });
         call!(self, RetrySafety::Write, configs.delete_config(request)).map(drop)
     }
 
@@ -294,12 +257,7 @@ impl ApiClient {
         spec: v1::PoolSpec,
         validate_only: bool,
     ) -> Result<v1::ApplyPoolResponse, Failure> {
-        let request = v1::ApplyPoolRequest {
-            spec: Some(spec),
-            request_id: request_id(),
-            validate_only,
-            ..Default::default()
-        };
+        let request = write_request!(ApplyPoolRequest { spec: Some(spec), validate_only });
         call!(self, RetrySafety::Write, pools.apply_pool(request))
     }
 
@@ -309,7 +267,7 @@ impl ApiClient {
 
     pub async fn pool(&self, pool: &str) -> Result<v1::Pool, Failure> {
         let request = v1::GetPoolRequest { pool: pool.to_owned() };
-        call!(self, RetrySafety::Read, pools.get_pool(request))?.pool.ok_or_else(|| missing("pool"))
+        call!(self, RetrySafety::Read, pools.get_pool(request), pool)
     }
 
     /// Fixes the pool at this number of nodes; `None` removes the override.
@@ -319,14 +277,12 @@ impl ApiClient {
         nodes: Option<u32>,
         hold: Duration,
     ) -> Result<v1::Pool, Failure> {
-        let request = v1::ScalePoolRequest {
+        let request = write_request!(ScalePoolRequest {
             pool: pool.to_owned(),
             nodes,
-            hold: Some(duration_to_wire(hold)),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, pools.scale_pool(request))?.pool.ok_or_else(|| missing("pool"))
+            hold: Some(duration_to_wire(hold))
+        });
+        call!(self, RetrySafety::Write, pools.scale_pool(request), pool)
     }
 
     /// Returns the pool's actions, latest first.
@@ -345,20 +301,13 @@ impl ApiClient {
     }
 
     pub async fn delete_pool(&self, pool: &str, force: bool) -> Result<(), Failure> {
-        let request = v1::DeletePoolRequest {
-            pool: pool.to_owned(),
-            force,
-            request_id: request_id(),
-            ..Default::default()
-        };
+        let request = write_request!(DeletePoolRequest { pool: pool.to_owned(), force });
         call!(self, RetrySafety::Write, pools.delete_pool(request)).map(drop)
     }
 
     pub async fn instance(&self, instance: &str) -> Result<Instance, Failure> {
         let request = v1::GetInstanceRequest { instance: instance.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, instances.get_instance(request))?
-            .instance
-            .ok_or_else(|| missing("instance"))
+        call!(self, RetrySafety::Read, instances.get_instance(request), instance)
     }
 
     /// Returns the history of an instance, oldest first.
@@ -389,7 +338,7 @@ impl ApiClient {
 
     pub async fn node(&self, node: &str) -> Result<Node, Failure> {
         let request = v1::GetNodeRequest { node: node.to_owned(), consistency: self.consistency };
-        call!(self, RetrySafety::Read, nodes.get_node(request))?.node.ok_or_else(|| missing("node"))
+        call!(self, RetrySafety::Read, nodes.get_node(request), node)
     }
 
     pub async fn nodes(&self) -> Result<Vec<Node>, Failure> {
@@ -404,14 +353,12 @@ impl ApiClient {
         availability: v1::Availability,
         drain_within: Option<Duration>,
     ) -> Result<Node, Failure> {
-        let request = v1::UpdateNodeRequest {
+        let request = write_request!(UpdateNodeRequest {
             node: node.to_owned(),
             availability: availability.into(),
-            drain_within: drain_within.map(duration_to_wire),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
+            drain_within: drain_within.map(duration_to_wire)
+        });
+        call!(self, RetrySafety::Write, nodes.update_node(request), node)
     }
 
     /// Replaces all labels set through the API, unless the node has changed since `etag`.
@@ -420,23 +367,16 @@ impl ApiClient {
         node: &Node,
         labels: std::collections::HashMap<String, String>,
     ) -> Result<Node, Failure> {
-        let request = v1::UpdateNodeRequest {
+        let request = write_request!(UpdateNodeRequest {
             node: node.id.clone(),
             labels: Some(v1::NodeLabels { labels }),
-            etag: node.etag.clone(),
-            request_id: request_id(),
-            ..Default::default()
-        };
-        call!(self, RetrySafety::Write, nodes.update_node(request))?.node.ok_or_else(|| missing("node"))
+            etag: node.etag.clone()
+        });
+        call!(self, RetrySafety::Write, nodes.update_node(request), node)
     }
 
     pub async fn delete_node(&self, node: &str, force: bool) -> Result<(), Failure> {
-        let request = v1::DeleteNodeRequest {
-            node: node.to_owned(),
-            force,
-            request_id: request_id(),
-            ..Default::default()
-        };
+        let request = write_request!(DeleteNodeRequest { node: node.to_owned(), force });
         call!(self, RetrySafety::Write, nodes.delete_node(request)).map(|_| ())
     }
 
@@ -497,9 +437,7 @@ impl ApiClient {
     ) -> Result<v1::Silence, Failure> {
         let request =
             v1::CreateSilenceRequest { silence: Some(silence), lasts: Some(lasts), request_id: request_id() };
-        call!(self, RetrySafety::Write, alerts.create_silence(request))?
-            .silence
-            .ok_or_else(|| missing("silence"))
+        call!(self, RetrySafety::Write, alerts.create_silence(request), silence)
     }
 
     pub async fn silences(&self) -> Result<Vec<v1::Silence>, Failure> {
@@ -602,12 +540,8 @@ impl ApiClient {
         config: v1::ClusterConfig,
         etag: &str,
     ) -> Result<v1::UpdateClusterConfigResponse, Failure> {
-        let request = v1::UpdateClusterConfigRequest {
-            config: Some(config),
-            etag: etag.to_owned(),
-            request_id: request_id(),
-            ..Default::default()
-        };
+        let request =
+            write_request!(UpdateClusterConfigRequest { config: Some(config), etag: etag.to_owned() });
         call!(self, RetrySafety::Write, cluster.update_cluster_config(request))
     }
 

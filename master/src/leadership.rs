@@ -6,13 +6,15 @@
 //!
 //! See `master/consensus` for elections.
 
-use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::ClusterId;
+use skein_common::NodeId;
 use skein_master_consensus::{
     shared::ErasedArc,
     store::{MemberNode, MembershipError, Store},
 };
+use skein_master_metrics::alerting::AlertFacts;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{Command, CommandKind, CommandOutcome, access::AccessCommand, command::Actor};
 use tokio::{
@@ -21,6 +23,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::controllers::liveness::NodeContacts;
 use crate::{
     agent_streams::{exec::ExecStreams, logs::LogStreams},
     backup::BackupManager,
@@ -38,13 +41,14 @@ use crate::{
     images::LeaderImages,
     measurements::{
         Measurements,
-        cluster_metrics::{ClusterMetrics, recorder},
+        cluster_metrics::{ClusterMetrics, LeaderFacts, recorder},
     },
     notify::Notifier,
     provider::ProviderContext,
     security::{Security, pool_join_tokens::PoolJoinTokens},
     sessions::{
         DispatchState, ReportSinks, SessionContext, admission::SessionAdmission, dispatcher::Dispatcher,
+        registry::SessionRegistry,
     },
     term_task_group::TermTaskGroup,
     volumes::{LeaderVolumes, VolumeStreams},
@@ -300,9 +304,11 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
         security: config.security.clone(),
         store: config.store.clone(),
         measurements: receivers.measurements.clone(),
-        sessions: dispatch.registry.clone(),
-        heard: receivers.heard.clone(),
-        alerts: alerts.clone(),
+        leader: Box::new(MetricSources {
+            sessions: dispatch.registry.clone(),
+            heard: receivers.heard.clone(),
+            alerts: alerts.clone(),
+        }),
         backups: config.backups.clone(),
     };
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
@@ -489,5 +495,26 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
     tokio::select! {
         () = told => {}
         () = stop.cancelled() => {}
+    }
+}
+
+#[derive(Debug)]
+struct MetricSources {
+    sessions: Arc<SessionRegistry>,
+    heard: Arc<NodeContacts>,
+    alerts: Arc<LeaderAlerts>,
+}
+
+impl LeaderFacts for MetricSources {
+    fn connected_nodes(&self) -> BTreeSet<NodeId> {
+        self.sessions.nodes()
+    }
+
+    fn held_nodes(&self) -> BTreeSet<NodeId> {
+        self.heard.held()
+    }
+
+    fn alerts(&self) -> AlertFacts {
+        self.alerts.facts()
     }
 }

@@ -34,6 +34,7 @@ use crate::{
     measurements::Measurements,
     outbox::Outbox,
     security::Security,
+    status::CallError,
     term_task_group::TermTaskGroup,
 };
 use admission::SessionAdmission;
@@ -41,7 +42,6 @@ use drains::DrainProgress;
 use endpoints::EndpointVersions;
 use held_instances::HeldInstances;
 use registry::SessionRegistry;
-use session::SessionCloseReason;
 
 /// Messages buffered for an agent. A full set of assignments is one message.
 pub const SESSION_QUEUE: usize = 16;
@@ -129,3 +129,19 @@ pub fn masters(store: &Store) -> Vec<String> {
     let members = store.status().members.into_iter();
     members.map(|member| member.api_address).filter(|address| !address.is_empty()).collect()
 }
+
+/// Why a session is closed.
+#[derive(Debug)]
+pub enum SessionCloseReason {
+    /// The agent is gone, so no error can be sent.
+    Gone,
+    Failed(CallError),
+}
+
+impl<E: Into<CallError>> From<E> for SessionCloseReason {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+type SessionRequestStream = Streaming<v1::SessionRequest>;

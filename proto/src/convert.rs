@@ -12,6 +12,7 @@ mod cluster;
 mod command_run;
 mod config;
 mod endpoint;
+mod field_reader;
 mod hello;
 mod host_access;
 mod image;

@@ -1,6 +1,5 @@
-//! What the balancer uses of its machine: addresses, firewall rules, file descriptors and systemd's socket store.
+//! What the balancer uses of its machine: firewall rules, file descriptors and systemd's socket store.
 
 pub(crate) mod file_descriptors;
 pub(crate) mod firewall_table;
-pub(crate) mod loopback_addresses;
 pub(crate) mod socket_store;

@@ -5,6 +5,7 @@
 //! about where a message ends.
 
 mod body_decoder;
+mod fields;
 mod heads;
 mod writer;
 

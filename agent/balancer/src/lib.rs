@@ -39,7 +39,6 @@ pub use self::{
     host::{
         file_descriptors::MeasuredDescriptors,
         firewall_table::FirewallTable,
-        loopback_addresses::{LoopbackInterface, machine_addresses},
         socket_store::{ListeningPart, SocketKey, SocketStore},
     },
     service_port::MeasuredInstance,

@@ -1,7 +1,7 @@
 //! The data path of routed networks on one node: container interfaces, routes, the nftables table and the tunnel.
 //!
 //! Invariant: no packet passes through this code. It configures the kernel, which keeps forwarding when the agent
-//! exits. On a node that has never been in a routed cluster, it changes nothing.
+//! exits. On a node that has never been in a routed cluster, it only adds service addresses to the loopback interface.
 //!
 //! `plan`, `table` and `flows` are pure and make the decisions, and `data_path` applies them. See
 //! docs/design/routed-networks.md.
@@ -19,6 +19,7 @@ mod handle;
 mod host_ports;
 mod keys;
 mod links;
+mod loopback_addresses;
 mod netlink;
 mod nft;
 mod peers;
@@ -35,6 +36,7 @@ pub use self::{
     handle::{NetworkHandle, NetworkProgress, NetworkTask},
     host_ports::{HostPorts, is_port_taken},
     keys::PrivateKey,
+    loopback_addresses::{LoopbackInterface, machine_addresses},
     nft::{TableFingerprint, run_nft, table_fingerprint},
     plan::{LocalFacts, NodePlan},
 };

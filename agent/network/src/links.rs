@@ -1,11 +1,8 @@
 //! Network interfaces and their addresses.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{io, net::Ipv4Addr};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Message,
     address::{AddressAttribute, AddressMessage, AddressScope},
@@ -115,20 +112,7 @@ pub(crate) fn add_to_loopback(own: Ipv4Addr) -> io::Result<()> {
 
 /// Returns the addresses that this or an earlier run has added to the loopback interface.
 pub(crate) fn on_loopback() -> io::Result<Vec<Ipv4Addr>> {
-    let mut request = AddressMessage::default();
-    request.header.family = AddressFamily::Inet;
-    let (label, mut addresses) = (AddressAttribute::Label(LOOPBACK_LABEL.to_owned()), Vec::new());
-    Netlink::route()?.for_each(Message::GetAddress(request), NLM_F_DUMP, |response| {
-        if let Message::NewAddress(found) = response
-            && found.attributes.contains(&label)
-        {
-            addresses.extend(found.attributes.iter().filter_map(|attribute| match attribute {
-                AddressAttribute::Local(IpAddr::V4(address)) => Some(*address),
-                _ => None,
-            }));
-        }
-    })?;
-    Ok(addresses)
+    crate::loopback_addresses::with_label(LOOPBACK_LABEL)
 }
 
 pub(crate) fn remove_from_loopback(own: Ipv4Addr) -> io::Result<()> {

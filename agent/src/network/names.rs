@@ -18,7 +18,8 @@ use std::{
     time::Duration,
 };
 
-use skein_agent_balancer::{FirewallTable, ListeningPart, LoopbackInterface, SocketStore};
+use skein_agent_balancer::{FirewallTable, ListeningPart, SocketStore};
+use skein_agent_network::LoopbackInterface;
 use tokio::{task::JoinHandle, time};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;

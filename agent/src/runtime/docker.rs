@@ -83,6 +83,7 @@ use super::{
     Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize,
     container_name,
 };
+use crate::runtime::docker::{image::pull, network::resolv_conf};
 
 /// Concurrent calls to the engine while listing.
 const INSPECTS_AT_ONCE: usize = 8;

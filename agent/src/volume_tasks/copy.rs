@@ -23,9 +23,10 @@ use tokio::sync::watch;
 
 use super::{
     VolumeTaskContext, backup,
+    directories::{self, STAGING, blocking, remove},
     on_drop::OnDrop,
     process,
-    restore::{self, STAGING, blocking, list_engine_volumes, remove},
+    volumes::list_engine_volumes,
 };
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
 
@@ -179,7 +180,7 @@ async fn recover(node: &VolumeTaskContext) -> Result<(), String> {
         .clone()
         .filter(|volume| volume.mounts.is_none() && volume.folder.with_file_name(STAGING).is_dir())
     {
-        restore::discard(volume.folder.with_file_name(STAGING)).await;
+        directories::discard(volume.folder.with_file_name(STAGING)).await;
     }
     let unfinished = blocking(move || {
         let ours = ours.map(|VolumeView { name, folder, .. }| NewVolume::new(name, folder));

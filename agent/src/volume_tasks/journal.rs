@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use skein_os::durable_file;
 use skein_volumes_protocol::Backup;
 
-use super::{TaskFailure, restore::remove};
+use super::{TaskFailure, directories::remove};
 
 const FILE: &str = "restore-journal";
 

@@ -28,9 +28,10 @@ use tokio::{
 use super::{
     TaskFailure, VolumeTaskContext,
     container_command::{ConsistencyCommand, terminate_on_drop},
+    directories::blocking,
     process::{self, VolumeProcessEvent, VolumeProcessOutput},
     queue::TaskPermit,
-    restore::{blocking, list_engine_volumes},
+    volumes::list_engine_volumes,
 };
 
 /// Opens the file `$1`, prints `$0`, and waits for a line before it runs the remaining arguments. On EOF, it exits.

@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{VolumeTaskContext, restore::blocking};
+use super::{VolumeTaskContext, directories::blocking};
 use crate::runtime::ContainerRuntime;
 
 /// One container id per line.

@@ -26,16 +26,14 @@ use tokio::{sync::watch, task};
 use super::{
     TaskFailure, VolumeTaskContext,
     copy::{self, CONTENT},
+    directories::{STAGING, blocking, discard, remove},
     journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
     process,
     queue::TaskPermit,
+    volumes::list_engine_volumes,
 };
 use crate::runtime::VolumeView;
-
-/// The staging directory of an existing volume, next to its content. It is used for nothing else, so the leftovers of
-/// an interrupted restore can be deleted.
-pub(super) const STAGING: &str = "restoring";
 
 /// A volume that is being restored.
 struct RestoreTarget {
@@ -109,10 +107,6 @@ fn relative_path(text: &str) -> Result<Option<PathBuf>, String> {
     Ok(Some(path).filter(|path| !path.as_os_str().is_empty()))
 }
 
-pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
-    node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
-}
-
 /// Rejects volumes that must not be replaced. Returns all volumes of the engine.
 async fn check_all(
     node: &VolumeTaskContext,
@@ -164,14 +158,6 @@ async fn prepare(
     let created = blocking(move || remove(&directory).and_then(|()| fs::create_dir(&directory)));
     created.await.map_err(|error| cannot_replace(name, &error))?;
     Ok(RestoreTarget { name: name.to_owned(), content: volume.folder.clone(), staging, undo })
-}
-
-pub(super) async fn discard(staging: PathBuf) {
-    let directory = staging.display().to_string();
-    if let Err(error) = blocking(move || remove(&staging)).await {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(directory, error, "failed to remove an incomplete restore's temporary directory");
-    }
 }
 
 /// Creates the volumes for the previous content, and moves the restored content into place.
@@ -267,19 +253,6 @@ fn cannot_replace(volume: &str, error: &io::Error) -> String {
 
 fn is_empty(directory: &Path) -> io::Result<bool> {
     Ok(!exists(directory)? || fs::read_dir(directory)?.next().is_none())
-}
-
-pub(super) fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    task::spawn_blocking(work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ const BLOCK: u64 = 512;
 /// Returns the volumes that we own or that our containers use. If `name` is set, returns only that volume.
 pub(super) async fn list(node: &VolumeTaskContext, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
-    let mut volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
+    let mut volumes = list_engine_volumes(node).await?;
     volumes.retain(|volume| match name {
         "" => volume.owner == Some(owner) || volume.users.iter().any(|user| user.instance.is_some()),
         name => volume.name == name,
@@ -73,7 +73,7 @@ fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
 
 pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), String> {
     let (owner, on) = (node.owner()?, &node.name);
-    let volumes = node.runtime.volumes(owner).await.map_err(|error| error.to_string())?;
+    let volumes = list_engine_volumes(node).await?;
     let volume = volumes.into_iter().find(|volume| volume.name == name);
     let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;
     if let Some(user) = volume.users.first() {
@@ -88,4 +88,8 @@ pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), S
         ));
     }
     node.runtime.remove_volume(name).await.map_err(|error| format!("failed to remove volume {name}: {error}"))
+}
+
+pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
+    node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
 }

@@ -24,13 +24,15 @@ pub fn with_field_names(name: &str, message: &impl Message) -> Value {
     serialized(name, &message.encode_to_vec(), &SerializeOptions::new().use_proto_field_name(true))
 }
 
+/// Decodes a message, so that its fields can be found by name.
+pub fn dynamic(name: &str, message: &[u8]) -> Option<DynamicMessage> {
+    DynamicMessage::decode(pool().get_message_by_name(&format!("skein.v1.{name}"))?, message).ok()
+}
+
 fn serialized(name: &str, message: &[u8], options: &SerializeOptions) -> Value {
-    let described = || -> Option<Value> {
-        let descriptor = pool().get_message_by_name(&format!("skein.v1.{name}"))?;
-        let dynamic = DynamicMessage::decode(descriptor, message).ok()?;
-        dynamic.serialize_with_options(serde_json::value::Serializer, options).ok()
-    };
-    described().unwrap_or_default()
+    let serialize =
+        |message: DynamicMessage| message.serialize_with_options(serde_json::value::Serializer, options).ok();
+    dynamic(name, message).and_then(serialize).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -14,9 +14,7 @@ impl ApiClient {
 
     pub async fn network(&self, name: String) -> Result<Network, Failure> {
         let request = v1::GetNetworkRequest { name };
-        call!(self, RetrySafety::Read, networks.get_network(request))?
-            .network
-            .ok_or_else(|| missing("network"))
+        call!(self, RetrySafety::Read, networks.get_network(request), network)
     }
 
     pub async fn create_network(&self, network: Network) -> Result<Network, Failure> {
@@ -25,9 +23,7 @@ impl ApiClient {
             request_id: request_id(),
             validate_only: false,
         };
-        call!(self, RetrySafety::Write, networks.create_network(request))?
-            .network
-            .ok_or_else(|| missing("network"))
+        call!(self, RetrySafety::Write, networks.create_network(request), network)
     }
 
     pub async fn delete_network(&self, name: String) -> Result<(), Failure> {
@@ -52,13 +48,12 @@ impl ApiClient {
     pub async fn set_network_mode(&self, mode: NetworkMode, validate_only: bool) -> Result<(), Failure> {
         let networking =
             v1::NetworkingConfig { mode: v1::NetworkMode::from(mode).into(), ..Default::default() };
-        let request = v1::UpdateClusterConfigRequest {
+        let request = write_request!(UpdateClusterConfigRequest {
             config: Some(v1::ClusterConfig { networking: Some(networking), ..Default::default() }),
             update_mask: Some(prost_types::FieldMask { paths: vec!["networking.mode".to_owned()] }),
-            request_id: request_id(),
-            validate_only,
-            ..Default::default()
-        };
+
+            validate_only
+        });
         call!(self, RetrySafety::Write, cluster.update_cluster_config(request)).map(drop)
     }
 }

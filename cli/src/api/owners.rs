@@ -14,7 +14,7 @@ impl ApiClient {
     pub async fn set_owner(&self, owner: Owner) -> Result<Owner, Failure> {
         let request =
             v1::SetOwnerRequest { owner: Some(owner), request_id: request_id(), validate_only: false };
-        call!(self, RetrySafety::Write, owners.set_owner(request))?.owner.ok_or_else(|| missing("owner"))
+        call!(self, RetrySafety::Write, owners.set_owner(request), owner)
     }
 
     /// Returns the new owner if the name is still in use.

@@ -8,7 +8,7 @@ use crate::{failure::Failure, masters::RetrySafety};
 impl ApiClient {
     pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<Service, Failure> {
         let request = v1::RunOneOffRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, services.run_one_off(request))?.run.ok_or_else(|| missing("run"))
+        call!(self, RetrySafety::Write, services.run_one_off(request), run)
     }
 
     /// Returns the last lines of a service's log.

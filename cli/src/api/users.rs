@@ -37,7 +37,7 @@ impl ApiClient {
     /// Creates or changes a user.
     pub async fn set_user(&self, user: User) -> Result<User, Failure> {
         let request = v1::SetUserRequest { user: Some(user) };
-        call!(self, RetrySafety::Write, access.set_user(request))?.user.ok_or_else(|| missing("user"))
+        call!(self, RetrySafety::Write, access.set_user(request), user)
     }
 
     pub async fn users(&self) -> Result<Vec<User>, Failure> {

@@ -9,7 +9,9 @@
 mod autoscale;
 mod pool;
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
+
+use skein_common::service::ContainerSpec;
 
 pub use self::{autoscale::*, pool::*};
 use super::{
@@ -22,16 +24,41 @@ use crate::{
 };
 
 /// How a key is treated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub enum KeySupport {
+    /// Sets the field with this name in the API's container spec. The row is all that is needed to parse the key, to
+    /// print it with the right type, and to report errors at its line.
+    Sets(&'static str, ContainerField),
+    /// Has a reader of its own.
     Read,
     Ignored(&'static str),
     Refused(&'static str),
 }
 
+impl KeySupport {
+    pub const fn is_read(self) -> bool {
+        matches!(self, Sets(..) | Read)
+    }
+}
+
+/// A field of the container spec, by the syntax of its value.
+#[derive(Debug, Clone, Copy)]
+pub enum ContainerField {
+    Text(fn(&mut ContainerSpec) -> &mut String),
+    Flag(fn(&mut ContainerSpec) -> &mut bool),
+    Integer(fn(&mut ContainerSpec) -> &mut i32),
+    /// One string or a list.
+    Texts(fn(&mut ContainerSpec) -> &mut Vec<String>),
+    /// A command line or a list.
+    Words(fn(&mut ContainerSpec) -> &mut Vec<String>),
+    /// A map, or a list of `KEY=value`.
+    Pairs(fn(&mut ContainerSpec) -> &mut BTreeMap<String, String>),
+}
+
 pub type KeyTable = &'static [(&'static str, KeySupport)];
 
-use KeySupport::{Ignored, Read, Refused};
+use ContainerField::{Flag, Integer, Pairs, Text, Texts, Words};
+use KeySupport::{Ignored, Read, Refused, Sets};
 
 const AS_STACK: &str = "ignored, as in docker stack deploy";
 const ONE_INTERFACE: &str = "ignored: a container has one interface for all its networks";
@@ -67,12 +94,12 @@ pub const SERVICE: KeyTable = &[
         Refused("not supported: keep disk-intensive services on separate nodes with x-skein.anti_affinity"),
     ),
     ("build", Read),
-    ("cap_add", Read),
-    ("cap_drop", Read),
+    ("cap_add", Sets("cap_add", Texts(|spec| &mut spec.cap_add))),
+    ("cap_drop", Sets("cap_drop", Texts(|spec| &mut spec.cap_drop))),
     ("cgroup", Ignored(AS_STACK)),
     ("cgroup_parent", Ignored(AS_STACK)),
     ("cgroupns_mode", Ignored(AS_STACK)),
-    ("command", Read),
+    ("command", Sets("command", Words(|spec| &mut spec.command))),
     ("configs", Read),
     ("container_name", Ignored("ignored: a service can have many containers, and Skein names them")),
     ("cpu_count", Refused(LIMITS)),
@@ -90,11 +117,11 @@ pub const SERVICE: KeyTable = &[
     ("develop", Ignored(AS_STACK)),
     ("device_cgroup_rules", Refused(DEVICES)),
     ("devices", Read),
-    ("dns", Read),
-    ("dns_opt", Read),
-    ("dns_search", Read),
+    ("dns", Sets("dns", Texts(|spec| &mut spec.dns))),
+    ("dns_opt", Sets("dns_options", Texts(|spec| &mut spec.dns_options))),
+    ("dns_search", Sets("dns_search", Texts(|spec| &mut spec.dns_search))),
     ("domainname", Ignored(AS_STACK)),
-    ("entrypoint", Read),
+    ("entrypoint", Sets("entrypoint", Words(|spec| &mut spec.entrypoint))),
     ("env_file", Read),
     ("environment", Read),
     ("expose", Read),
@@ -102,15 +129,15 @@ pub const SERVICE: KeyTable = &[
     ("external_links", Ignored(AS_STACK)),
     ("extra_hosts", Read),
     ("gpus", Refused(DEVICES)),
-    ("group_add", Read),
+    ("group_add", Sets("groups", Texts(|spec| &mut spec.groups))),
     ("healthcheck", Read),
-    ("hostname", Read),
-    ("image", Read),
-    ("init", Read),
+    ("hostname", Sets("hostname", Text(|spec| &mut spec.hostname))),
+    ("image", Sets("image", Text(|spec| &mut spec.image))),
+    ("init", Sets("init", Flag(|spec| &mut spec.init))),
     ("ipc", Read),
     ("isolation", Ignored("ignored: it applies only to Windows")),
     ("label_file", Refused("not supported: list the labels under labels instead")),
-    ("labels", Read),
+    ("labels", Sets("labels", Pairs(|spec| &mut spec.labels))),
     ("links", Ignored(AS_STACK)),
     ("logging", Read),
     ("mac_address", Ignored(AS_STACK)),
@@ -126,7 +153,7 @@ pub const SERVICE: KeyTable = &[
     ("network_mode", Read),
     ("networks", Read),
     ("oom_kill_disable", Refused("not supported: set oom_score_adj: -1000 instead")),
-    ("oom_score_adj", Read),
+    ("oom_score_adj", Sets("oom_score_adj", Integer(|spec| &mut spec.oom_score_adj))),
     ("pid", Read),
     ("pids_limit", Read),
     ("platform", Ignored("ignored: add node.platform.arch == amd64 to deploy.placement.constraints instead")),
@@ -150,7 +177,7 @@ pub const SERVICE: KeyTable = &[
     ("provider", Refused(AS_SERVICE)),
     ("pull_refresh_after", Ignored("ignored: set pull_policy to control when an image is pulled")),
     ("pull_policy", Read),
-    ("read_only", Read),
+    ("read_only", Sets("read_only", Flag(|spec| &mut spec.read_only))),
     ("restart", Read),
     (
         "runtime",
@@ -163,19 +190,19 @@ pub const SERVICE: KeyTable = &[
     ("secrets", Read),
     ("security_opt", Read),
     ("shm_size", Read),
-    ("stdin_open", Read),
+    ("stdin_open", Sets("stdin_open", Flag(|spec| &mut spec.stdin_open))),
     ("stop_grace_period", Read),
-    ("stop_signal", Read),
+    ("stop_signal", Sets("stop_signal", Text(|spec| &mut spec.stop_signal))),
     (
         "storage_opt",
         Refused("not supported: mount a volume, or a tmpfs with a size, where the service writes"),
     ),
-    ("sysctls", Read),
+    ("sysctls", Sets("sysctls", Pairs(|spec| &mut spec.sysctls))),
     ("tmpfs", Read),
-    ("tty", Read),
+    ("tty", Sets("tty", Flag(|spec| &mut spec.tty))),
     ("ulimits", Read),
     ("use_api_socket", Refused("not supported: mount /var/run/docker.sock under volumes instead")),
-    ("user", Read),
+    ("user", Sets("user", Text(|spec| &mut spec.user))),
     ("userns_mode", Ignored(AS_STACK)),
     ("uts", Refused("not supported: set hostname instead")),
     ("volume_driver", Refused("not supported: set the volume's driver under the top-level volumes instead")),
@@ -184,7 +211,7 @@ pub const SERVICE: KeyTable = &[
         "volumes_from",
         Refused("not supported: declare a volume under the top-level volumes and mount it in both services"),
     ),
-    ("working_dir", Read),
+    ("working_dir", Sets("working_dir", Text(|spec| &mut spec.working_dir))),
     ("x-skein", Read),
 ];
 
@@ -481,8 +508,8 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
     for entry in entries {
         let at = entry.key_at;
         let path = path_of_key(path, &entry.key);
-        match keys.iter().find(|(name, _)| *name == entry.key).map(|(_, fate)| *fate) {
-            Some(Read) => {}
+        match support(keys, &entry.key) {
+            Some(Read | Sets(..)) => {}
             Some(_) if is_without_effect(&entry.value) => {}
             Some(Ignored(reason)) => report.warn(at, &path, reason),
             Some(Refused(reason)) => report.error(at, &path, reason),
@@ -493,6 +520,10 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
             None => report.error(at, &path, unknown(&entry.key, keys)),
         }
     }
+}
+
+pub fn support(keys: KeyTable, key: &str) -> Option<KeySupport> {
+    keys.iter().find(|(name, _)| *name == key).map(|(_, support)| *support)
 }
 
 fn is_without_effect(node: &YamlNode) -> bool {
@@ -514,14 +545,14 @@ fn unknown(key: &str, keys: KeyTable) -> String {
     if let Some((_, message)) = lookalikes::space(key) {
         return message;
     }
-    if keys == SERVICE && DEPLOY.iter().any(|(name, _)| *name == key) {
+    if support(keys, "deploy").is_some() && support(DEPLOY, key).is_some() {
         return format!("unknown key; {key} goes under deploy");
     }
-    match closest_word(key, keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name)) {
+    match closest_word(key, keys.iter().filter(|(_, fate)| fate.is_read()).map(|(name, _)| *name)) {
         Some(near) => format!("unknown key; did you mean {near}?"),
         None => {
             let known: Vec<&str> =
-                keys.iter().filter(|(_, fate)| *fate == Read).map(|(name, _)| *name).collect();
+                keys.iter().filter(|(_, fate)| fate.is_read()).map(|(name, _)| *name).collect();
             format!("unknown key; valid keys: {}", known.join(", "))
         }
     }

@@ -6,14 +6,14 @@
 //! Keys that only `docker compose` supports, such as `include`, `extends` and `profiles`, follow its rules.
 
 pub mod alerts;
-mod diagnostic;
+pub mod diagnostic;
 mod document;
 mod field;
-mod input;
+pub mod input;
 mod keys;
 mod pool;
 mod service;
-mod stack;
+pub mod stack;
 mod yaml;
 
 pub use diagnostic::origin::{FieldOrigin, FieldOrigins};

@@ -50,18 +50,14 @@ pub struct StackContext<'a> {
     pub networks: &'a DeclaredNetworks,
 }
 
-/// Keys of a service, and the fields of the container spec that they set.
-const CONTAINER: [(&str, &str); 10] = [
-    ("image", "image"),
-    ("entrypoint", "entrypoint"),
-    ("command", "command"),
+/// Keys that have a reader of their own, and the fields of the container spec that they set.
+const CONTAINER: [(&str, &str); 6] = [
     ("environment", "environment"),
-    ("labels", "labels"),
-    ("user", "user"),
-    ("working_dir", "working_dir"),
+    ("extra_hosts", "extra_hosts"),
     ("healthcheck", "healthcheck"),
-    ("stop_signal", "stop_signal"),
+    ("pull_policy", "pull_policy"),
     ("stop_grace_period", "stop_grace"),
+    ("ulimits", "ulimits"),
 ];
 
 /// Returns the service, or `None` if the value is not a map.
@@ -163,28 +159,16 @@ fn container(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) -> ContainerSpec {
-    let text = |key: &str, report: &mut DiagnosticReport| {
-        section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
-    };
-    let words = |key: &str, report: &mut DiagnosticReport| {
-        section.get(key).and_then(|field| field.words(report)).unwrap_or_default()
-    };
     let environment::ContainerEnvironment { values, removed } =
         environment::read(section, around.files, report);
     let mut container = ContainerSpec {
-        entrypoint: words("entrypoint", report),
-        command: words("command", report),
         environment: values,
         removed_environment: removed,
-        labels: section.get("labels").map(|field| field.labels(report)).unwrap_or_default(),
-        user: text("user", report),
-        working_dir: text("working_dir", report),
         mounts: volumes::mounts(section, around.volumes, around.files, origins, report),
         configs: configs_and_secrets::mounts(section, around.configs, origins, report),
         healthcheck: section.get("healthcheck").and_then(|field| healthcheck(&field, report)).map(Box::new),
-        stop_signal: text("stop_signal", report),
         stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
-        ..ContainerSpec::new(text("image", report))
+        ..ContainerSpec::new("")
     };
     process::read(section, &mut container, origins, report);
     for (key, texts) in [

@@ -24,16 +24,20 @@ use skein_security::ConnectionTrust;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::raft::{
-    Raft, directory_stamp,
-    identity::{Identity, IdentityError},
-    log_store::{LogReader, LogStore, OpenLogError, WriterClosed},
-    network::{Network, peers::Peers},
-    snapshot::{SnapshotDirectory, SnapshotError},
-    state_machine::{PublishedState, StateMachine},
-    voting_without_data::ConsensusAdmission,
+use crate::{
+    cluster_clock::ClusterClock,
+    meter::Meter,
+    raft::{
+        Raft, directory_stamp,
+        identity::{Identity, IdentityError},
+        log_store::{LogReader, LogStore, OpenLogError, WriterClosed},
+        network::{Network, peers::Peers},
+        snapshot::{SnapshotDirectory, SnapshotError},
+        state_machine::{PublishedState, StateMachine},
+        voting_without_data::ConsensusAdmission,
+    },
+    shared::ErasedArc,
 };
-use crate::{cluster_clock::ClusterClock, meter::Meter, shared::ErasedArc};
 
 mod batch_proposals;
 mod compaction;
@@ -59,12 +63,13 @@ pub use leadership::{Leadership, leaderless};
 pub(crate) use membership::MembershipChange;
 pub use membership::MembershipError;
 pub(crate) use propose::ProposeAttempt;
+pub use propose::UpgradeBlocker;
 pub use propose::{LEADER_PATIENCE, ProposeError};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
 pub use state_comparison::{ReplaceStateError, StateComparison};
 pub use status::{ClusterStatus, Member, Role};
-pub use upgrade::{MemberVersion, UpgradeBlocker};
+pub use upgrade::MemberVersion;
 
 pub use crate::raft::{
     MemberNode, RaftTiming,

@@ -11,6 +11,7 @@ pub mod data_placement;
 pub mod data_warnings;
 pub mod liveness;
 pub mod network_warnings;
+pub mod node_conditions;
 pub mod node_loss;
 pub mod node_pools;
 pub mod orchestrator;

@@ -10,6 +10,7 @@ mod backup;
 pub mod catalog;
 mod orphans;
 mod restore;
+pub mod restore_request;
 mod schedule;
 #[cfg(test)]
 mod simulation;

@@ -29,7 +29,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::ServedBy, read, write::RequestValidator},
+    request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::view,
 };
 use crate::{
@@ -60,15 +60,8 @@ impl AlertService for Api {
     }
 
     async fn list_rules(&self, request: Request<v1::ListRulesRequest>) -> RpcResult<v1::ListRulesResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            AlertServiceClient::new(leader).list_rules(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                Ok(Response::new(rules(self.store.snapshot().alerts(), &leader.alerts)))
-            }
-        }
+        let leader = on_leader!(self, AlertServiceClient::list_rules(&request));
+        Ok(Response::new(rules(self.store.snapshot().alerts(), &leader.alerts)))
     }
 
     async fn get_alert_config(
@@ -161,20 +154,13 @@ impl AlertService for Api {
     ) -> RpcResult<v1::TestReceiverResponse> {
         current_call::record_changed_object(|| format!("receiver {}", request.get_ref().receiver));
         decode::reference("receiver", &request.get_ref().receiver).map_err(CallError::from)?;
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            AlertServiceClient::new(leader).test_receiver(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let name = request.into_inner().receiver;
-                let now = self.store.now();
-                let notice = test_notice(&self.store.snapshot().alerts().clone(), &name, now)?;
-                let told = leader.alerts.notifier.send_notification(&notice, now).await;
-                let problem = told.err().map(|error| notify::chain(&error)).unwrap_or_default();
-                Ok(Response::new(v1::TestReceiverResponse { problem }))
-            }
-        }
+        let leader = on_leader!(self, AlertServiceClient::test_receiver(&request));
+        let name = request.into_inner().receiver;
+        let now = self.store.now();
+        let notice = test_notice(&self.store.snapshot().alerts().clone(), &name, now)?;
+        let told = leader.alerts.notifier.send_notification(&notice, now).await;
+        let problem = told.err().map(|error| notify::chain(&error)).unwrap_or_default();
+        Ok(Response::new(v1::TestReceiverResponse { problem }))
     }
 }
 

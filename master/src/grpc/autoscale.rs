@@ -30,7 +30,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::ServedBy, read},
+    request::{decode, forward_to_leader::on_leader, read},
 };
 use crate::{blocking, status::CallError};
 
@@ -57,19 +57,12 @@ impl AutoscaleService for Api {
         &self,
         request: Request<v1::AutoscaleStatusRequest>,
     ) -> RpcResult<v1::AutoscaleStatusResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            AutoscaleServiceClient::new(leader).status(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let state = self.store.snapshot();
-                let reference = request.into_inner().service;
-                let services = scaling::status(&state, &leader.autoscaler.keeper(), &reference);
-                let services = services.map_err(CallError::from)?;
-                Ok(Response::new(v1::AutoscaleStatusResponse { services }))
-            }
-        }
+        let leader = on_leader!(self, AutoscaleServiceClient::status(&request));
+        let state = self.store.snapshot();
+        let reference = request.into_inner().service;
+        let services = scaling::status(&state, &leader.autoscaler.keeper(), &reference);
+        let services = services.map_err(CallError::from)?;
+        Ok(Response::new(v1::AutoscaleStatusResponse { services }))
     }
 
     async fn list_decisions(
@@ -88,27 +81,20 @@ impl AutoscaleService for Api {
         request: Request<v1::ExplainAutoscaleRequest>,
     ) -> RpcResult<v1::ExplainAutoscaleResponse> {
         decode::reference("service", &request.get_ref().service).map_err(CallError::from)?;
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            AutoscaleServiceClient::new(leader).explain(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let request = request.into_inner();
-                let state = self.store.snapshot();
-                let service = scaling::with_policy(&state, &request.service).map_err(CallError::from)?;
-                let latest = leader.autoscaler.keeper().latest(service.id);
-                let explained = scaling::explain(&service, latest.as_deref(), request.last_change);
-                let mut explained = explained.map_err(CallError::from)?;
-                let failures = leader.autoscaler.failures(service.id);
-                explained.sentences.extend(
-                    failures.iter().map(|(name, failure)| {
-                        format!("The source for {name} returned no value: {failure}.")
-                    }),
-                );
-                Ok(Response::new(explained))
-            }
-        }
+        let leader = on_leader!(self, AutoscaleServiceClient::explain(&request));
+        let request = request.into_inner();
+        let state = self.store.snapshot();
+        let service = scaling::with_policy(&state, &request.service).map_err(CallError::from)?;
+        let latest = leader.autoscaler.keeper().latest(service.id);
+        let explained = scaling::explain(&service, latest.as_deref(), request.last_change);
+        let mut explained = explained.map_err(CallError::from)?;
+        let failures = leader.autoscaler.failures(service.id);
+        explained.sentences.extend(
+            failures
+                .iter()
+                .map(|(name, failure)| format!("The source for {name} returned no value: {failure}.")),
+        );
+        Ok(Response::new(explained))
     }
 }
 

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, RpcResult,
-    request::{forward_to_leader::ServedBy, read},
+    request::{forward_to_leader::on_leader, read},
 };
 use crate::{
     backup::{BackupTarget, RestoreTest, StoredBackup},
@@ -89,13 +89,7 @@ impl BackupService for Api {
         request: Request<v1::ListBackupsRequest>,
     ) -> RpcResult<v1::ListBackupsResponse> {
         if request.get_ref().consistency() != v1::Consistency::Stale {
-            let asked = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-                let client = BackupServiceClient::new(leader);
-                client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).list_backups(request).await
-            });
-            if let ServedBy::There(answer) = asked.await? {
-                return Ok(answer);
-            }
+            on_leader!(self, BackupServiceClient::list_backups(&request));
         }
         let target = self.backups.plan().map(|plan| &plan.target);
         let listed = match target {

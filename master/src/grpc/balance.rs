@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{forward_to_leader::ServedBy, read},
+    request::{forward_to_leader::on_leader, read},
 };
 use crate::{
     measurements::load::{KEEP, LoadStore},
@@ -35,27 +35,16 @@ impl BalanceService for Api {
         &self,
         request: Request<v1::GetBalanceRequest>,
     ) -> RpcResult<v1::GetBalanceResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            BalanceServiceClient::new(leader).get_balance(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let request = request.into_inner();
-                let window = request.window.map(|wire| duration_from_wire("window", wire)).transpose();
-                let window = window.map_err(CallError::from)?.unwrap_or(DEFAULT_WINDOW).min(KEEP);
-                let state = self.store.snapshot();
-                let service = read::filter(&request.service, |name| read::service(&state, name));
-                let service = service.map_err(CallError::from)?.map(|service| service.id);
-                let view = BalanceView {
-                    state: &state,
-                    load: &leader.measurements.load,
-                    window,
-                    by_node: request.by_node,
-                };
-                Ok(Response::new(v1::GetBalanceResponse { ports: view.ports(service) }))
-            }
-        }
+        let leader = on_leader!(self, BalanceServiceClient::get_balance(&request));
+        let request = request.into_inner();
+        let window = request.window.map(|wire| duration_from_wire("window", wire)).transpose();
+        let window = window.map_err(CallError::from)?.unwrap_or(DEFAULT_WINDOW).min(KEEP);
+        let state = self.store.snapshot();
+        let service = read::filter(&request.service, |name| read::service(&state, name));
+        let service = service.map_err(CallError::from)?.map(|service| service.id);
+        let view =
+            BalanceView { state: &state, load: &leader.measurements.load, window, by_node: request.by_node };
+        Ok(Response::new(v1::GetBalanceResponse { ports: view.ports(service) }))
     }
 }
 

@@ -10,7 +10,7 @@ use tonic::{Request, Response};
 use super::{
     Api, RpcResult,
     request::{
-        forward_to_leader::ServedBy,
+        forward_to_leader::on_leader,
         write::{RequestValidator, WriteOptions, WriteResult},
     },
     response::page::PageRequest,
@@ -56,13 +56,10 @@ impl CertificateService for Api {
         &self,
         request: Request<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            CertificateServiceClient::new(leader).list_certificates(request).await
-        });
-        let served = match answer.await? {
-            ServedBy::There(answer) => return Ok(answer),
-            ServedBy::Here(leader) => leader.measurements.certificates.clone(),
-        };
+        let served = on_leader!(self, CertificateServiceClient::list_certificates(&request))
+            .measurements
+            .certificates
+            .clone();
         let v1::ListCertificatesRequest { page_size, page_token } = request.into_inner();
         let page =
             PageRequest::<String>::parse(page_size, &page_token, "certificates").map_err(CallError::from)?;

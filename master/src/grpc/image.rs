@@ -30,7 +30,7 @@ use tonic::{Request, Response};
 use super::{
     Api, RpcResult,
     request::{
-        forward_to_leader::ServedBy,
+        forward_to_leader::on_leader,
         write::{RequestValidator, WriteOptions},
     },
     response::page::PageRequest,
@@ -46,24 +46,13 @@ const MAX_STACK: usize = 63;
 /// 64 bits. The state rejects a reference that already stands for another image.
 const VERSION_DIGITS: usize = 16;
 
-/// Evaluates to the leader's [`LeaderImages`], or returns the leader's response.
-macro_rules! on_leader {
-    ($api:ident.$method:ident($request:ident)) => {{
-        let call = |channel, request| async move { ImageServiceClient::new(channel).$method(request).await };
-        match $api.forwarder.forward_unless_leader(&$request, call).await? {
-            ServedBy::Here(leader) => leader.images.clone(),
-            ServedBy::There(response) => return Ok(response),
-        }
-    }};
-}
-
 #[tonic::async_trait]
 impl ImageService for Api {
     async fn resolve_image(
         &self,
         request: Request<v1::ResolveImageRequest>,
     ) -> RpcResult<v1::ResolveImageResponse> {
-        let images = on_leader!(self.resolve_image(request));
+        let images = on_leader!(self, ImageServiceClient::resolve_image(&request)).images.clone();
         let request = request.into_inner();
         let constraints = decode_resolve(&request).map_err(CallError::from)?;
         current_call::record(|details| details.is_preparatory = true);
@@ -78,7 +67,7 @@ impl ImageService for Api {
     }
 
     async fn push_image(&self, request: Request<v1::PushImageRequest>) -> RpcResult<v1::PushImageResponse> {
-        let images = on_leader!(self.push_image(request));
+        let images = on_leader!(self, ImageServiceClient::push_image(&request)).images.clone();
         let spec = decode_push(request.into_inner()).map_err(CallError::from)?;
         Ok(Response::new(self.advance_push(&images, Arc::new(spec)).await?))
     }
@@ -89,7 +78,7 @@ impl ImageService for Api {
     ) -> RpcResult<v1::WriteImageBlobResponse> {
         current_call::record(|details| details.is_preparatory = true);
         authorize_images(&current_call::caller(), &request.get_ref().stack).map_err(CallError::from)?;
-        let images = on_leader!(self.write_image_blob(request));
+        let images = on_leader!(self, ImageServiceClient::write_image_blob(&request)).images.clone();
         let (node, chunk) = decode_write(request.into_inner()).map_err(CallError::from)?;
         let written = images.agents.run(node, Task::WriteBlob(chunk)).await.map_err(CallError::from)?;
         Ok(Response::new(v1::WriteImageBlobResponse { offset: written.offset }))

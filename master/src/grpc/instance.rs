@@ -17,7 +17,7 @@ use tonic::{Request, Response, Streaming};
 use self::{exec::ExecStream, logs::LogStream};
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::ServedBy, read},
+    request::{decode, forward_to_leader::on_leader, read},
     response::{
         page::PageRequest,
         view,
@@ -94,13 +94,7 @@ impl InstanceService for Api {
                 .try_services()
                 .map_or_else(BTreeMap::new, |leader| leader.measurements.usage.measured())
         } else {
-            let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-                InstanceServiceClient::new(leader).explain(request).await
-            });
-            match answer.await? {
-                ServedBy::There(answer) => return Ok(answer),
-                ServedBy::Here(leader) => leader.measurements.usage.measured(),
-            }
+            on_leader!(self, InstanceServiceClient::explain(&request)).measurements.usage.measured()
         };
         let request = request.into_inner();
         let state = read::state(&self.store, request.consistency).await?;

@@ -16,7 +16,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{Api, RpcResult, request::forward_to_leader::ServedBy};
+use super::{Api, RpcResult, request::forward_to_leader::on_leader};
 use crate::{
     blocking,
     measurements::{LONGEST_RANGE, MetricHistory},
@@ -32,20 +32,11 @@ impl MetricsService for Api {
         &self,
         request: Request<v1::QueryMetricsRequest>,
     ) -> RpcResult<v1::QueryMetricsResponse> {
-        let asked = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            let client = MetricsServiceClient::new(leader);
-            client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).query_metrics(request).await
-        });
-        match asked.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let (expression, moments) = decode_query(request.into_inner()).map_err(CallError::from)?;
-                let answered =
-                    blocking::run(move || evaluate_query(&leader.measurements.history, &expression, moments))
-                        .await;
-                Ok(Response::new(answered.map_err(CallError::from)?))
-            }
-        }
+        let leader = on_leader!(self, MetricsServiceClient::query_metrics(&request));
+        let (expression, moments) = decode_query(request.into_inner()).map_err(CallError::from)?;
+        let answered =
+            blocking::run(move || evaluate_query(&leader.measurements.history, &expression, moments)).await;
+        Ok(Response::new(answered.map_err(CallError::from)?))
     }
 
     async fn list_metrics(&self, _: Request<v1::ListMetricsRequest>) -> RpcResult<v1::ListMetricsResponse> {

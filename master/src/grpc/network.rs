@@ -5,8 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::{cluster::NetworkMode, service::ServiceNetworking};
-use skein_master_consensus::store::Store;
 use skein_master_planner::connection::{self, ConnectionStep};
 use skein_master_state::{
     ClusterState, CommandKind, Rejection,
@@ -18,10 +16,8 @@ use skein_master_state::{
 use skein_proto::v1::{self, network_service_server::NetworkService};
 use tonic::{Request, Response};
 
-use super::{
-    Api, RpcResult, access::owner::cut, request::write::RequestValidator, response::page::PageRequest,
-};
-use crate::{blocking, status::CallError};
+use super::{Api, RpcResult, request::write::RequestValidator, response::page::PageRequest};
+use crate::{blocking, grpc::response::page::cut_by_key, status::CallError};
 
 #[tonic::async_trait]
 impl NetworkService for Api {
@@ -35,7 +31,7 @@ impl NetworkService for Api {
         let state = self.linearizable_state().await?;
         let page = blocking::run(move || {
             let (owners, networks) = (state.owners(), state.networks());
-            cut(
+            cut_by_key(
                 page,
                 networks
                     .iter()
@@ -101,23 +97,6 @@ impl Api {
         let write = RequestValidator::default().write(request_id, validate_only, &command)?;
         write.run(&self.store, CommandKind::Network(command)).await.map(drop)
     }
-}
-
-/// Removes a spec's network settings in a cluster with host ports, before the command is authorized. Files that were
-/// accepted there then need no new permission, and the switch activates nothing that was not authorized.
-pub(super) async fn drop_unused_settings(store: &Store, kind: &mut CommandKind) -> Result<(), CallError> {
-    let (CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. }) = kind else {
-        return Ok(());
-    };
-    let uses_host_ports = || store.snapshot().network_mode() == NetworkMode::HostPorts;
-    if !spec.networking.is_default() && uses_host_ports() {
-        // This master may not have seen the switch yet.
-        store.linearize().await?;
-        if uses_host_ports() {
-            Arc::make_mut(spec).networking = ServiceNetworking::default();
-        }
-    }
-    Ok(())
 }
 
 fn explain(

@@ -15,7 +15,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::ServedBy, read},
+    request::{decode, forward_to_leader::on_leader, read},
     response::{
         page::PageRequest,
         view,
@@ -52,15 +52,8 @@ impl NodeService for Api {
         &self,
         request: Request<v1::ListNodeConditionsRequest>,
     ) -> RpcResult<v1::ListNodeConditionsResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            NodeServiceClient::new(leader).list_node_conditions(request).await
-        });
-        Ok(match answer.await? {
-            ServedBy::There(answer) => answer,
-            ServedBy::Here(leader) => {
-                Response::new(leader.measurements.conditions.list(&self.store.snapshot()))
-            }
-        })
+        let leader = on_leader!(self, NodeServiceClient::list_node_conditions(&request));
+        Ok(Response::new(leader.measurements.conditions.list(&self.store.snapshot())))
     }
 
     async fn update_node(

@@ -21,7 +21,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::ServedBy, read, write::RequestValidator},
+    request::{decode, forward_to_leader::on_leader, read, write::RequestValidator},
     response::view,
 };
 use crate::{blocking, controllers::pools::LeaderPools, current_call, status::CallError};
@@ -37,31 +37,17 @@ impl PoolService for Api {
 
     async fn get_pool(&self, request: Request<v1::GetPoolRequest>) -> RpcResult<v1::GetPoolResponse> {
         decode::reference("pool", &request.get_ref().pool).map_err(CallError::from)?;
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            PoolServiceClient::new(leader).get_pool(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-                let pool = find(&state, &request.into_inner().pool).map_err(CallError::from)?;
-                Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader.pools))) }))
-            }
-        }
+        let leader = on_leader!(self, PoolServiceClient::get_pool(&request));
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        let pool = find(&state, &request.into_inner().pool).map_err(CallError::from)?;
+        Ok(Response::new(v1::GetPoolResponse { pool: Some(shown(&pool, Some(&leader.pools))) }))
     }
 
     async fn list_pools(&self, request: Request<v1::ListPoolsRequest>) -> RpcResult<v1::ListPoolsResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            PoolServiceClient::new(leader).list_pools(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-                let pools = state.pools().map(|pool| shown(pool, Some(&leader.pools))).collect();
-                Ok(Response::new(v1::ListPoolsResponse { pools }))
-            }
-        }
+        let leader = on_leader!(self, PoolServiceClient::list_pools(&request));
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        let pools = state.pools().map(|pool| shown(pool, Some(&leader.pools))).collect();
+        Ok(Response::new(v1::ListPoolsResponse { pools }))
     }
 
     async fn delete_pool(
@@ -123,22 +109,14 @@ impl PoolService for Api {
         &self,
         request: Request<v1::SimulatePoolsRequest>,
     ) -> RpcResult<v1::SimulatePoolsResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            PoolServiceClient::new(leader).simulate_pools(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let wire = request.into_inner();
-                let specs = specs(wire.pools).map_err(CallError::from)?;
-                let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
-                let listings = leader.pools.listings();
-                let now = self.store.now();
-                let simulated =
-                    blocking::run(move || simulate(&state, specs, wire.replicas, listings, now)).await;
-                Ok(Response::new(simulated.map_err(CallError::from)?))
-            }
-        }
+        let leader = on_leader!(self, PoolServiceClient::simulate_pools(&request));
+        let wire = request.into_inner();
+        let specs = specs(wire.pools).map_err(CallError::from)?;
+        let state = read::state(&self.store, v1::Consistency::Linearizable.into()).await?;
+        let listings = leader.pools.listings();
+        let now = self.store.now();
+        let simulated = blocking::run(move || simulate(&state, specs, wire.replicas, listings, now)).await;
+        Ok(Response::new(simulated.map_err(CallError::from)?))
     }
 }
 

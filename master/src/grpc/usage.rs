@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{forward_to_leader::ServedBy, read},
+    request::{forward_to_leader::on_leader, read},
     response::view,
 };
 use crate::{blocking, measurements::Measurements, status::CallError};
@@ -32,51 +32,32 @@ impl UsageService for Api {
         &self,
         request: Request<v1::ListNodeUsageRequest>,
     ) -> RpcResult<v1::ListNodeUsageResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            UsageServiceClient::new(leader).list_node_usage(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => Ok(Response::new(v1::ListNodeUsageResponse {
-                nodes: leader.measurements.usage.nodes(&self.store.snapshot()),
-            })),
-        }
+        let leader = on_leader!(self, UsageServiceClient::list_node_usage(&request));
+        Ok(Response::new(v1::ListNodeUsageResponse {
+            nodes: leader.measurements.usage.nodes(&self.store.snapshot()),
+        }))
     }
 
     async fn list_instance_usage(
         &self,
         request: Request<v1::ListInstanceUsageRequest>,
     ) -> RpcResult<v1::ListInstanceUsageResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            UsageServiceClient::new(leader).list_instance_usage(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let state = self.store.snapshot();
-                let service = read::filter(&request.into_inner().service, |name| read::service(&state, name));
-                let service = service.map_err(CallError::from)?.map(|service| service.id);
-                let instances = leader.measurements.usage.instances(&state, service);
-                Ok(Response::new(v1::ListInstanceUsageResponse { instances }))
-            }
-        }
+        let leader = on_leader!(self, UsageServiceClient::list_instance_usage(&request));
+        let state = self.store.snapshot();
+        let service = read::filter(&request.into_inner().service, |name| read::service(&state, name));
+        let service = service.map_err(CallError::from)?.map(|service| service.id);
+        let instances = leader.measurements.usage.instances(&state, service);
+        Ok(Response::new(v1::ListInstanceUsageResponse { instances }))
     }
 
     async fn list_service_usage(
         &self,
         request: Request<v1::ListServiceUsageRequest>,
     ) -> RpcResult<v1::ListServiceUsageResponse> {
-        let answer = self.forwarder.forward_unless_leader(&request, |leader, request| async move {
-            UsageServiceClient::new(leader).list_service_usage(request).await
-        });
-        match answer.await? {
-            ServedBy::There(answer) => Ok(answer),
-            ServedBy::Here(leader) => {
-                let state = self.store.snapshot();
-                let services = blocking::run(move || services(&state, &leader.measurements)).await;
-                Ok(Response::new(v1::ListServiceUsageResponse { services }))
-            }
-        }
+        let leader = on_leader!(self, UsageServiceClient::list_service_usage(&request));
+        let state = self.store.snapshot();
+        let services = blocking::run(move || services(&state, &leader.measurements)).await;
+        Ok(Response::new(v1::ListServiceUsageResponse { services }))
     }
 }
 

@@ -29,7 +29,7 @@ use self::replica::{authorize_replicas, replica};
 use super::{
     Api, RpcResult,
     request::{
-        forward_to_leader::{ServedBy, forwarded_stream_error},
+        forward_to_leader::{ServedBy, forwarded_stream_error, on_leader},
         read,
     },
 };
@@ -40,29 +40,26 @@ const QUEUE: usize = 4;
 
 type VolumeResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Forwards the call to the leader, unless this master is the leader.
-macro_rules! forward {
-    ($api:expr, $forward:ident, $request:expr, $method:ident) => {
-        $api.forwarder
-            .$forward(&$request, |leader, request| async move {
-                let client = VolumeServiceClient::new(leader);
-                client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await
-            })
-            .await?
-    };
-}
-
 /// Serves a streaming call with `$serve` on the leader, and forwards it on other masters.
 macro_rules! stream_from_leader {
     ($api:expr, $request:expr, $method:ident, $serve:path) => {
-        Ok(Response::new(match forward!($api, forward_on_new_connection, $request, $method) {
-            ServedBy::There(answer) => {
-                answer.into_inner().map(|one| one.map_err(forwarded_stream_error)).boxed()
-            }
-            ServedBy::Here(leader) => {
-                $serve(&leader, &*$api.present_state().await?, $request.into_inner()).await?
-            }
-        }))
+        Ok(Response::new(
+            match $api
+                .forwarder
+                .forward_on_new_connection(&$request, |leader, request| async move {
+                    let client = VolumeServiceClient::new(leader);
+                    client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).$method(request).await
+                })
+                .await?
+            {
+                ServedBy::There(answer) => {
+                    answer.into_inner().map(|one| one.map_err(forwarded_stream_error)).boxed()
+                }
+                ServedBy::Here(leader) => {
+                    $serve(&leader, &*$api.present_state().await?, $request.into_inner()).await?
+                }
+            },
+        ))
     };
 }
 
@@ -77,10 +74,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
-        let leader = match forward!(self, forward_unless_leader, request, list_volumes) {
-            ServedBy::There(answer) => return Ok(answer),
-            ServedBy::Here(leader) => leader,
-        };
+        let leader = on_leader!(self, VolumeServiceClient::list_volumes(&request));
         let state = self.present_state().await?;
         let asked = state.nodes().map(|node| {
             let (leader, name) = (&leader, node.description.name.clone());
@@ -101,10 +95,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::RemoveVolumeRequest>,
     ) -> RpcResult<v1::RemoveVolumeResponse> {
-        let leader = match forward!(self, forward_unless_leader, request, remove_volume) {
-            ServedBy::There(answer) => return Ok(answer),
-            ServedBy::Here(leader) => leader,
-        };
+        let leader = on_leader!(self, VolumeServiceClient::remove_volume(&request));
         let v1::RemoveVolumeRequest { node, name } = request.into_inner();
         required(&[("node", &node), ("name", &name)])?;
         let state = self.present_state().await?;
@@ -132,10 +123,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ListVolumeBackupsRequest>,
     ) -> RpcResult<v1::ListVolumeBackupsResponse> {
-        let leader = match forward!(self, forward_unless_leader, request, list_volume_backups) {
-            ServedBy::There(answer) => return Ok(answer),
-            ServedBy::Here(leader) => leader,
-        };
+        let leader = on_leader!(self, VolumeServiceClient::list_volume_backups(&request));
         let state = self.present_state().await?;
         Ok(Response::new(backup::list(&leader, &state, request.into_inner()).await?))
     }
@@ -151,10 +139,7 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ReleaseVolumesRequest>,
     ) -> RpcResult<v1::ReleaseVolumesResponse> {
-        let leader = match forward!(self, forward_unless_leader, request, release_volumes) {
-            ServedBy::There(answer) => return Ok(answer),
-            ServedBy::Here(leader) => leader,
-        };
+        let leader = on_leader!(self, VolumeServiceClient::release_volumes(&request));
         let name = request.into_inner().replica;
         required(&[("replica", &name)])?;
         let state = self.present_state().await?;
@@ -172,22 +157,16 @@ impl VolumeService for Api {
         &self,
         request: Request<v1::ListVolumeTasksRequest>,
     ) -> RpcResult<v1::ListVolumeTasksResponse> {
-        Ok(match forward!(self, forward_unless_leader, request, list_volume_tasks) {
-            ServedBy::There(answer) => answer,
-            ServedBy::Here(leader) => Response::new(tasks::list(&leader.volumes)),
-        })
+        let leader = on_leader!(self, VolumeServiceClient::list_volume_tasks(&request));
+        Ok(Response::new(tasks::list(&leader.volumes)))
     }
 
     async fn cancel_volume_task(
         &self,
         request: Request<v1::CancelVolumeTaskRequest>,
     ) -> RpcResult<v1::CancelVolumeTaskResponse> {
-        Ok(match forward!(self, forward_unless_leader, request, cancel_volume_task) {
-            ServedBy::There(answer) => answer,
-            ServedBy::Here(leader) => {
-                Response::new(tasks::cancel(&leader.volumes, request.into_inner().id).await?)
-            }
-        })
+        let leader = on_leader!(self, VolumeServiceClient::cancel_volume_task(&request));
+        Ok(Response::new(tasks::cancel(&leader.volumes, request.into_inner().id).await?))
     }
 
     async fn verify_volume_backups(

@@ -6,26 +6,29 @@
 
 pub mod recorder;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
+use skein_common::NodeId;
 use skein_common::{
     Timestamp,
     metric::{load::LoadSums, process},
 };
 use skein_master_consensus::store::{Role, Store};
+use skein_master_metrics::alerting::AlertFacts;
 use skein_master_metrics::{
     catalogue::{self, ClusterFacts, MasterFacts, MemberFacts},
     series::{Sample, SeriesLimits},
 };
 
 use super::{Measurements, load};
-use crate::{
-    backup::BackupManager,
-    certificates::CertificateReader,
-    controllers::{alerts::LeaderAlerts, liveness::NodeContacts},
-    security::Security,
-    sessions::registry::SessionRegistry,
-};
+use crate::{backup::BackupManager, certificates::CertificateReader, security::Security};
+
+/// What the leader's sessions and control loops know.
+pub trait LeaderFacts: std::fmt::Debug + Send + Sync {
+    fn connected_nodes(&self) -> BTreeSet<NodeId>;
+    fn held_nodes(&self) -> BTreeSet<NodeId>;
+    fn alerts(&self) -> AlertFacts;
+}
 
 /// The inputs from which cluster metrics are computed.
 #[derive(Debug)]
@@ -33,9 +36,7 @@ pub struct ClusterMetrics {
     pub store: Store,
     pub security: Security,
     pub measurements: Measurements,
-    pub sessions: Arc<SessionRegistry>,
-    pub heard: Arc<NodeContacts>,
-    pub alerts: Arc<LeaderAlerts>,
+    pub leader: Box<dyn LeaderFacts>,
     pub backups: BackupManager,
 }
 
@@ -61,13 +62,13 @@ impl ClusterMetrics {
             hosts: &usage.hosts(),
             usage: &usage.containers(),
             load: &load,
-            sessions: &self.sessions.nodes(),
-            held: &self.heard.held(),
+            sessions: &self.leader.connected_nodes(),
+            held: &self.leader.held_nodes(),
             degraded: &conditions.degraded(&state),
             tally: &tally,
             planner: &history.planner.read(),
             series: history.facts(),
-            alerts: &self.alerts.facts(),
+            alerts: &self.leader.alerts(),
             backups: self.backups.facts(),
             clock_set: history.clock_set(),
         };

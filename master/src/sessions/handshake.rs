@@ -7,11 +7,7 @@ use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
 use tokio::time::timeout;
 
-use super::{
-    SessionContext, masters, protocol,
-    session::{SessionCloseReason, SessionRequestStream},
-    succession,
-};
+use super::{SessionCloseReason, SessionContext, SessionRequestStream, masters, protocol, succession};
 use crate::status::{AccessError, CallError, SessionError, end_of_stream};
 
 /// Timeout for the agent's Hello.

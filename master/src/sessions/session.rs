@@ -37,17 +37,16 @@ use tokio::{
     sync::watch,
     time::{sleep, sleep_until},
 };
-use tonic::Streaming;
 
 use super::{
-    DispatchState, SessionContext, handshake, masters, network::SessionNetwork, redirect, registry::Mailbox,
-    succession,
+    DispatchState, SessionCloseReason, SessionContext, SessionRequestStream, handshake, masters,
+    network::SessionNetwork, redirect, registry::Mailbox, succession,
 };
 use crate::{
     measurements::Measurements,
     outbox::{NotQueued, Outbox},
     security::pool_join_tokens::PoolJoinTokens,
-    status::{CallError, SessionError, end_of_stream},
+    status::{SessionError, end_of_stream},
 };
 
 /// Number of missed heartbeats after which a session is closed.
@@ -57,22 +56,6 @@ const PER_AGENT: Duration = Duration::from_millis(10);
 /// Maximum length of a string in a report, because reports are written to the Raft log.
 const MAX_TEXT_BYTES: usize = 4096;
 const MAX_VOLUMES: usize = 128;
-
-pub(super) type SessionRequestStream = Streaming<v1::SessionRequest>;
-
-/// Why a session is closed.
-#[derive(Debug)]
-pub enum SessionCloseReason {
-    /// The agent is gone, so no error can be sent.
-    Gone,
-    Failed(CallError),
-}
-
-impl<E: Into<CallError>> From<E> for SessionCloseReason {
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
 
 impl SessionCloseReason {
     fn not_queued(why: NotQueued) -> Self {

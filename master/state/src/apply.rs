@@ -18,6 +18,7 @@ mod certificates;
 mod cluster;
 mod command_runs;
 mod config;
+mod generation;
 mod idempotent_requests;
 mod images;
 mod job;
@@ -45,7 +46,9 @@ use skein_common::{
     node::Node,
 };
 
+pub use self::observe::progress;
 use crate::{
+    apply::access::owners,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
 };

@@ -32,7 +32,7 @@ pub mod testing;
 pub mod volume_backups;
 pub mod volume_tasks;
 
-pub use apply::{MAX_EVENTS, observe::progress};
+pub use apply::{MAX_EVENTS, progress};
 pub use command::{Command, CommandKind, CommandOutcome, Rejection};
 pub use feature_level::FeatureLevel;
 pub use state::{AppliedCommand, ClusterState, StateChange};

@@ -9,7 +9,7 @@ use skein_common::{
 };
 
 use super::{
-    duration_from_wire, duration_to_wire, monitoring::sampling, networking, service::placement,
+    duration_from_wire, duration_to_wire, field_reader, monitoring::sampling, networking, service::placement,
     timestamp_to_wire,
 };
 use crate::v1;
@@ -61,7 +61,7 @@ fn weights(found: &mut Violations, wire: &v1::ScoreWeights) -> ScoreWeights {
         if text.is_empty() {
             return None;
         }
-        placement::read(found, &field, text)
+        field_reader::read(found, &field, text)
     };
     ScoreWeights {
         priority: read("priority", &wire.priority),

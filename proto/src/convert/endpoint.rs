@@ -8,8 +8,10 @@ use skein_common::{
 };
 
 use super::{
-    InvalidMessage, id, port,
-    service::{FieldReader, balance::balance_policy, route::routes},
+    InvalidMessage,
+    field_reader::FieldReader,
+    id, port,
+    service::{balance::balance_policy, route::routes},
 };
 use crate::v1;
 

@@ -6,7 +6,7 @@ use skein_common::{
     service::{NetworkAttachment, ServiceNetworking, ServicePath},
 };
 
-use super::service::{FieldReader, placement};
+use super::field_reader::{self, FieldReader};
 use crate::v1;
 
 pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworking) -> ServiceNetworking {
@@ -51,7 +51,7 @@ pub(super) fn of_cluster(found: &mut Violations, wire: &v1::NetworkingConfig) ->
         v1::NetworkMode::try_from(wire.mode),
     );
     let mut range =
-        |name: &str, text: &str| placement::read(found, &format!("config.networking.{name}"), text);
+        |name: &str, text: &str| field_reader::read(found, &format!("config.networking.{name}"), text);
     let services = Some(&wire.service_addresses).filter(|text| !text.is_empty());
     NetworkingConfig {
         service_addresses: services.and_then(|text| range("service_addresses", text)),

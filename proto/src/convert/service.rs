@@ -28,42 +28,8 @@ use self::{
     autoscale::autoscale_policy, backup::backup_policy, balance::balance_policy, job::job_policy,
     probe::probes, route::routes, update::update_policy,
 };
-use super::{duration_from_wire, duration_to_wire};
+use super::{duration_to_wire, field_reader::FieldReader};
 use crate::v1;
-
-/// Collects violations while the remaining values are read.
-pub(super) struct FieldReader<'a> {
-    pub(super) found: &'a mut Violations,
-}
-
-impl FieldReader<'_> {
-    pub(super) fn duration(&mut self, field: &str, wire: Option<prost_types::Duration>) -> Option<Duration> {
-        wire.and_then(|wire| match duration_from_wire("", wire) {
-            Ok(duration) => Some(duration),
-            Err(error) => {
-                self.found.add(field, error.reason());
-                None
-            }
-        })
-    }
-
-    pub(super) fn port(&mut self, field: &str, number: u32) -> u16 {
-        u16::try_from(number).unwrap_or_else(|_| {
-            self.found.add(field, format!("{number} exceeds the maximum of 65535"));
-            // Prevents a second violation for a missing port.
-            u16::MAX
-        })
-    }
-
-    pub(super) fn known<T>(
-        &mut self,
-        field: &str,
-        number: i32,
-        value: Result<T, prost::UnknownEnumValue>,
-    ) -> Option<T> {
-        value.map_err(|_| self.found.add(field, format!("{number} is not a valid enum value"))).ok()
-    }
-}
 
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Violations;

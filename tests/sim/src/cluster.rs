@@ -25,10 +25,14 @@ mod reload;
 mod rules;
 mod user;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use skein_common::{InstanceId, Resources, Timestamp};
 use skein_master_planner::volume_tasks::catalog::Snapshot;
+use skein_master_state::volume_tasks::VolumeTask;
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{
@@ -380,4 +384,17 @@ impl SimCluster {
     fn has_failed(&self) -> bool {
         self.violations.contains_key(&Promise::Invariants)
     }
+}
+
+/// The part of the simulation that waits for the result of a proposal.
+#[derive(Debug, Clone)]
+pub enum ProposalOrigin {
+    Nobody,
+    Planner,
+    Reports,
+    Judge,
+    Pools,
+    Volumes { call: Option<Arc<VolumeTask>> },
+    Registration { stream: StreamId },
+    User { sequence: u64 },
 }

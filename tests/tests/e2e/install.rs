@@ -1,6 +1,6 @@
 //! Installing Skein, and creating and securing a cluster.
 
-mod packages;
-mod setup;
-mod transition;
-mod up;
+pub mod packages;
+pub mod setup;
+pub mod transition;
+pub mod up;

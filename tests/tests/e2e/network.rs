@@ -1,8 +1,8 @@
 //! Traffic between containers, and from clients to published ports and routes.
 
-mod edge;
-mod https;
-mod isolation;
-mod names;
-pub(crate) mod routed;
-mod routes;
+pub mod edge;
+pub mod https;
+pub mod isolation;
+pub mod names;
+pub mod routed;
+pub mod routes;

@@ -1,10 +1,10 @@
 //! Services and their data while machines, masters, engines or clocks fail.
 
-pub(crate) mod chaos;
-mod clocks;
-mod clustered;
-mod continuity;
-mod dead_machines;
-mod engine;
-mod leader;
-mod power;
+pub mod chaos;
+pub mod clocks;
+pub mod clustered;
+pub mod continuity;
+pub mod dead_machines;
+pub mod engine;
+pub mod leader;
+pub mod power;

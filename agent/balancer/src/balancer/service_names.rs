@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use skein_agent_core::names::ServiceZone;
-
-use crate::host::loopback_addresses::LoopbackInterface;
+use skein_agent_network::LoopbackInterface;
 
 #[derive(Debug, Clone)]
 pub struct ServiceNames {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use httparse::Status;
 use hyper::body::{Frame, SizeHint};
 
-use super::{heads, invalid, take_front};
+use super::{fields, invalid, take_front};
 
 /// Maximum size of a chunk's size line, and of all trailers. The same limit as in hyper.
 const MAX_FRAMING_BYTES: usize = 16 << 10;
@@ -68,7 +68,7 @@ impl BodyDecoder {
                 Self::ChunkEnd => return Err(invalid("chunk")),
                 Self::Trailers => {
                     let Some(section) = take_through(received, b"\r\n\r\n")? else { break };
-                    let trailers = heads::trailers(&Bytes::copy_from_slice(&section));
+                    let trailers = fields::trailers(&Bytes::copy_from_slice(&section));
                     let trailers = trailers.ok_or_else(|| invalid("trailers"))?;
                     *self = Self::Done;
                     return Ok(Some(Frame::trailers(trailers)));

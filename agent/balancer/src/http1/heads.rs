@@ -4,17 +4,15 @@ use std::{io, mem::MaybeUninit};
 
 use bytes::Bytes;
 use httparse::{Header, ParserConfig, Status};
-use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode, Uri,
-    ext::ReasonPhrase,
-    header::{self, HeaderName, HeaderValue},
-};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, ext::ReasonPhrase, header};
 
-use super::{BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES, invalid, take_front};
+use super::{
+    BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES,
+    fields::{MAX_HEADERS, header_map, share},
+    invalid, take_front,
+};
 use crate::headers::lists;
 
-/// The same limit as in hyper.
-const MAX_HEADERS: usize = 100;
 /// The number of headers that the balancer adds to a request.
 const FORWARDING_HEADERS: usize = 5;
 /// Requests with these headers need more of the protocol than one head and one body in each direction.
@@ -118,18 +116,6 @@ fn response_head(
     Some(ResponseHead { response, decoder, keeps_alive })
 }
 
-/// Parses the fields after the last chunk, including the empty line.
-pub(super) fn trailers(section: &Bytes) -> Option<HeaderMap> {
-    // httparse accepts a bare line feed, which only a head may contain.
-    if !section.split_inclusive(|byte| *byte == b'\n').all(|line| line.ends_with(b"\r\n")) {
-        return None;
-    }
-    match httparse::parse_headers(section, &mut [httparse::EMPTY_HEADER; MAX_HEADERS]) {
-        Ok(Status::Complete((length, fields))) if length == section.len() => header_map(section, fields, 0),
-        _ => None,
-    }
-}
-
 pub(super) fn forbids_body(status: StatusCode) -> bool {
     matches!(status.as_u16(), 100..200 | 204 | 304)
 }
@@ -140,20 +126,6 @@ pub(crate) fn asks_to_close(headers: &HeaderMap) -> bool {
 
 fn has_connection_option(headers: &HeaderMap, option: &str) -> bool {
     headers.get_all(header::CONNECTION).iter().any(|line| lists(line, option))
-}
-
-fn header_map(received: &Bytes, fields: &[Header<'_>], spare: usize) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::with_capacity(fields.len() + spare);
-    for Header { name, value } in fields {
-        let value = HeaderValue::from_maybe_shared(share(received, value)).ok()?;
-        headers.append(HeaderName::from_bytes(name.as_bytes()).ok()?, value);
-    }
-    Some(headers)
-}
-
-/// Copies from a large buffer, which HTTP/2's header table would otherwise keep allocated.
-fn share(received: &Bytes, part: &[u8]) -> Bytes {
-    if received.len() > COPIED_BYTES { Bytes::copy_from_slice(part) } else { received.slice_ref(part) }
 }
 
 /// Unlike [`str::parse`], it rejects a sign. Up to 19 digits cannot overflow.

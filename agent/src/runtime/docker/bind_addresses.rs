@@ -13,7 +13,7 @@ use std::{
 };
 
 use bollard::models::{ContainerCreateBody, PortBinding as EnginePort};
-use skein_agent_balancer::machine_addresses;
+use skein_agent_network::machine_addresses;
 use skein_common::instance::PortBinding;
 use tokio::{net, time};
 

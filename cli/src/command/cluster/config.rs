@@ -1,20 +1,21 @@
 //! `skein cluster config`: shows and changes the settings of the cluster, and marks those that differ from the
 //! defaults.
 //!
-//! Invariant: one table defines how each key is read, written and shown. The masters validate the values.
+//! Invariant: the keys are the fields of `ClusterConfig` in the API. The masters validate the values.
 
-use std::time::Duration;
+use std::error::Error;
 
+use prost::Message;
+use prost_reflect::{
+    DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value as Setting,
+};
 use serde_json::Value;
-use skein_common::{Timestamp, cluster::NetworkMode};
+use skein_common::Timestamp;
 use skein_compose::diagnostic::suggest;
 use skein_output::{Column, OutputFormat, TableRow, column, json, text};
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire},
-    v1::{
-        ClusterConfig, GetClusterConfigResponse, MonitoringConfig, NetworkingConfig, RebalanceConfig,
-        Sampling, SchedulingConfig, ScoreWeights, Strategy,
-    },
+    v1::{ClusterConfig, GetClusterConfigResponse},
 };
 
 use crate::{app::App, failure::Failure};
@@ -72,227 +73,112 @@ pub struct ClusterConfigArgs {
     pub unset: Vec<String>,
 }
 
+/// Shown as `on` or `off`.
+const ENCRYPTION: &str = "networking.encryption";
+const MODE: &str = "networking.mode";
+const DURATION: &str = "google.protobuf.Duration";
+
+/// A field of `ClusterConfig`, at any depth.
 struct SettingKey {
-    name: &'static str,
-    read: fn(&ClusterConfig) -> Option<String>,
+    name: String,
+    sections: Vec<FieldDescriptor>,
+    field: FieldDescriptor,
+}
+
+fn keys(message: &MessageDescriptor, sections: &[FieldDescriptor]) -> Vec<SettingKey> {
+    let below = |field: FieldDescriptor| {
+        let path = [sections, std::slice::from_ref(&field)].concat();
+        match field.kind() {
+            Kind::Message(section) if section.full_name() != DURATION => keys(&section, &path),
+            _ => {
+                let name = path.iter().map(FieldDescriptor::name).collect::<Vec<_>>().join(".");
+                vec![SettingKey { name, sections: sections.to_vec(), field }]
+            }
+        }
+    };
+    message.fields().flat_map(below).collect()
+}
+
+impl SettingKey {
+    fn read(&self, config: &DynamicMessage) -> Option<String> {
+        let section = self
+            .sections
+            .iter()
+            .try_fold(config.clone(), |outer, field| outer.get_field(field).as_message().cloned())?;
+        let value = section.has_field(&self.field).then(|| section.get_field(&self.field))?;
+        Some(match &*value {
+            Setting::Bool(is_on) if self.name == ENCRYPTION => if *is_on { "on" } else { "off" }.to_owned(),
+            Setting::Bool(flag) => flag.to_string(),
+            Setting::U32(number) => number.to_string(),
+            Setting::EnumNumber(number) => self.choices().into_iter().find(|(_, value)| value == number)?.0,
+            Setting::List(items) => items.iter().filter_map(Setting::as_str).collect::<Vec<_>>().join(","),
+            Setting::Message(wire) => {
+                text::exact_duration(duration_from_wire("", wire.transcode_to().ok()?).ok()?)
+            }
+            other => other.as_str()?.to_owned(),
+        })
+    }
+
     /// `None` resets the setting to its default.
-    write: fn(&mut ClusterConfig, Option<&str>) -> Result<(), String>,
-}
-
-/// Defines a setting below the scheduling weights.
-macro_rules! weight {
-    ($name:literal, $field:ident) => {
-        SettingKey {
-            name: $name,
-            read: |config| {
-                let weights = config.scheduling.as_ref()?.weights.as_ref()?;
-                Some(weights.$field.clone()).filter(|text| !text.is_empty())
-            },
-            write: |config, text| {
-                let weights = scheduling(config).weights.get_or_insert_with(ScoreWeights::default);
-                weights.$field = text.unwrap_or_default().to_owned();
-                Ok(())
-            },
+    fn write(&self, config: &mut DynamicMessage, text: Option<&str>) -> Result<(), Box<dyn Error>> {
+        if self.name == MODE {
+            return Err("change it with skein network switch, which checks each step".into());
         }
-    };
-}
-
-/// Defines a rebalance setting.
-macro_rules! rebalance {
-    ($name:literal, $field:ident) => {
-        SettingKey {
-            name: $name,
-            read: |config| Some(config.scheduling.as_ref()?.rebalance.as_ref()?.$field?.to_string()),
-            write: |config, text| {
-                rebalancing(config).$field = parsed(text)?;
-                Ok(())
-            },
+        let section =
+            self.sections.iter().try_fold(config, |outer, field| outer.get_field_mut(field).as_message_mut());
+        let section = section.ok_or("is not a setting")?;
+        match text {
+            Some(text) => section
+                .try_set_field(&self.field, self.parse(text).map_err(|why| format!("{text:?}: {why}"))?)?,
+            None => section.clear_field(&self.field),
         }
-    };
+        Ok(())
+    }
+
+    fn parse(&self, text: &str) -> Result<Setting, Box<dyn Error>> {
+        Ok(match self.field.kind() {
+            Kind::Bool => Setting::Bool(match text {
+                "true" | "on" => true,
+                "false" | "off" => false,
+                _ => return Err("use true or false, or on or off".into()),
+            }),
+            Kind::Uint32 => Setting::U32(text.parse()?),
+            Kind::Enum(_) => {
+                let (words, numbers): (Vec<_>, Vec<_>) = self.choices().into_iter().unzip();
+                let position = words.iter().position(|word| word == text);
+                Setting::EnumNumber(
+                    numbers[position.ok_or_else(|| format!("use one of {}", words.join(", ")))?],
+                )
+            }
+            Kind::Message(duration) => {
+                let mut wire = DynamicMessage::new(duration);
+                wire.transcode_from(&duration_to_wire(humantime::parse_duration(text)?))?;
+                Setting::Message(wire)
+            }
+            _ if self.field.is_list() => {
+                Setting::List(text.split(',').map(|item| Setting::String(item.trim().to_owned())).collect())
+            }
+            _ => Setting::String(text.to_owned()),
+        })
+    }
+
+    /// The values of an enum, such as `host-ports` for `NETWORK_MODE_HOST_PORTS`.
+    fn choices(&self) -> Vec<(String, i32)> {
+        let Kind::Enum(values) = self.field.kind() else { return Vec::new() };
+        let prefix = values.default_value().name().replace("UNSPECIFIED", "");
+        let word = |name: &str| name.trim_start_matches(&prefix).to_lowercase().replace('_', "-");
+        values
+            .values()
+            .filter(|value| value.number() != 0)
+            .map(|value| (word(value.name()), value.number()))
+            .collect()
+    }
 }
 
-/// Defines a setting that is a string, or an optional value, directly below its section.
-macro_rules! setting {
-    ($section:ident.$field:ident) => {
-        SettingKey {
-            name: concat!(stringify!($section), ".", stringify!($field)),
-            read: |config| Some(config.$section.as_ref()?.$field.clone()).filter(|text| !text.is_empty()),
-            write: |config, text| {
-                config.$section.get_or_insert_default().$field = text.unwrap_or_default().to_owned();
-                Ok(())
-            },
-        }
-    };
-    (optional $section:ident.$field:ident) => {
-        SettingKey {
-            name: concat!(stringify!($section), ".", stringify!($field)),
-            read: |config| Some(config.$section.as_ref()?.$field?.to_string()),
-            write: |config, text| {
-                config.$section.get_or_insert_default().$field = parsed(text)?;
-                Ok(())
-            },
-        }
-    };
-}
-
-const KEYS: &[SettingKey] = &[
-    SettingKey { name: "scheduling.strategy", read: read_strategy, write: write_strategy },
-    weight!("scheduling.weights.priority", priority),
-    weight!("scheduling.weights.resources", resources),
-    weight!("scheduling.weights.constraints", constraints),
-    weight!("scheduling.weights.utilisation", utilisation),
-    SettingKey {
-        name: "scheduling.preemption_gap",
-        read: |config| Some(config.scheduling.as_ref()?.preemption_gap?.to_string()),
-        write: |config, text| {
-            scheduling(config).preemption_gap = parsed(text)?;
-            Ok(())
-        },
-    },
-    rebalance!("scheduling.rebalance.enabled", enabled),
-    SettingKey { name: "scheduling.rebalance.interval", read: read_interval, write: write_interval },
-    rebalance!("scheduling.rebalance.min_gain_percent", min_gain_percent),
-    rebalance!("scheduling.rebalance.max_moves", max_moves),
-    SettingKey {
-        name: "networking.service_addresses",
-        read: |config| {
-            Some(config.networking.as_ref()?.service_addresses.clone()).filter(|text| !text.is_empty())
-        },
-        write: |config, text| {
-            networking(config).service_addresses = text.unwrap_or_default().to_owned();
-            Ok(())
-        },
-    },
-    SettingKey {
-        name: "networking.instance_addresses",
-        read: |config| {
-            Some(config.networking.as_ref()?.instance_addresses.join(",")).filter(|text| !text.is_empty())
-        },
-        write: |config, text| {
-            let ranges = text.into_iter().flat_map(|text| text.split(','));
-            networking(config).instance_addresses = ranges.map(|range| range.trim().to_owned()).collect();
-            Ok(())
-        },
-    },
-    SettingKey {
-        name: "networking.encryption",
-        read: |config| Some(if config.networking.as_ref()?.encryption? { "on" } else { "off" }.to_owned()),
-        write: |config, text| {
-            networking(config).encryption = match text {
-                None => None,
-                Some("on" | "true") => Some(true),
-                Some("off" | "false") => Some(false),
-                Some(other) => return Err(format!("{other:?}: use on or off")),
-            };
-            Ok(())
-        },
-    },
-    SettingKey {
-        name: "networking.mode",
-        read: |config| Some(Option::<NetworkMode>::from(config.networking.as_ref()?.mode())?.to_string()),
-        write: |_, _| Err("change it with skein network switch, which checks each step".to_owned()),
-    },
-    SettingKey {
-        name: "containers.host_access",
-        read: |config| Some(config.containers?.host_access?.to_string()),
-        write: |config, text| {
-            config.containers.get_or_insert_default().host_access = parsed(text)?;
-            Ok(())
-        },
-    },
-    SettingKey {
-        name: "monitoring.interval",
-        read: |config| Some(shown(config.monitoring?.interval?)),
-        write: |config, text| {
-            monitoring(config).interval = duration(text)?;
-            Ok(())
-        },
-    },
-    SettingKey { name: "monitoring.sampling", read: read_sampling, write: write_sampling },
-    setting!(optional acme.agree),
-    setting!(acme.email),
-    setting!(acme.directory),
-    setting!(acme.ca),
-    setting!(acme.dns_provider),
-    setting!(acme.dns_secret),
-    setting!(optional acme.dns_only),
-    setting!(console.host),
-    setting!(console.certificate),
-    setting!(volume_backups.location),
-    setting!(volume_backups.password_secret),
-    setting!(volume_backups.s3_endpoint),
-    setting!(volume_backups.s3_region),
-    setting!(volume_backups.s3_secret),
-];
-
-fn scheduling(config: &mut ClusterConfig) -> &mut SchedulingConfig {
-    config.scheduling.get_or_insert_with(SchedulingConfig::default)
-}
-
-fn rebalancing(config: &mut ClusterConfig) -> &mut RebalanceConfig {
-    scheduling(config).rebalance.get_or_insert_with(RebalanceConfig::default)
-}
-
-fn networking(config: &mut ClusterConfig) -> &mut NetworkingConfig {
-    config.networking.get_or_insert_with(NetworkingConfig::default)
-}
-
-fn monitoring(config: &mut ClusterConfig) -> &mut MonitoringConfig {
-    config.monitoring.get_or_insert_with(MonitoringConfig::default)
-}
-
-fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(text: Option<&str>) -> Result<Option<T>, String> {
-    text.map(|text| text.parse().map_err(|error: T::Err| format!("{text:?}: {error}"))).transpose()
-}
-
-fn read_strategy(config: &ClusterConfig) -> Option<String> {
-    let strategy = config.scheduling.as_ref()?.strategy();
-    let word = text::enum_word(strategy.as_str_name(), "STRATEGY_").to_lowercase();
-    (strategy != Strategy::Unspecified).then_some(word)
-}
-
-fn write_strategy(config: &mut ClusterConfig, text: Option<&str>) -> Result<(), String> {
-    let strategy = match text {
-        None => Strategy::Unspecified,
-        Some("spread") => Strategy::Spread,
-        Some("binpack") => Strategy::Binpack,
-        Some("balanced") => Strategy::Balanced,
-        Some(other) => return Err(format!("unknown strategy {other:?}: use spread, binpack or balanced")),
-    };
-    scheduling(config).set_strategy(strategy);
-    Ok(())
-}
-
-fn read_sampling(config: &ClusterConfig) -> Option<String> {
-    let sampling = config.monitoring?.sampling();
-    let word = text::enum_word(sampling.as_str_name(), "SAMPLING_").to_lowercase();
-    (sampling != Sampling::Unspecified).then_some(word)
-}
-
-fn write_sampling(config: &mut ClusterConfig, text: Option<&str>) -> Result<(), String> {
-    let sampling: Option<skein_common::monitoring::SamplingMode> = parsed(text)?;
-    monitoring(config).set_sampling(sampling.map_or(Sampling::Unspecified, Sampling::from));
-    Ok(())
-}
-
-fn read_interval(config: &ClusterConfig) -> Option<String> {
-    Some(shown(config.scheduling.as_ref()?.rebalance.as_ref()?.interval?))
-}
-
-fn write_interval(config: &mut ClusterConfig, text: Option<&str>) -> Result<(), String> {
-    rebalancing(config).interval = duration(text)?;
-    Ok(())
-}
-
-fn shown(wire: prost_types::Duration) -> String {
-    let duration = duration_from_wire("interval", wire).unwrap_or_default();
-    text::exact_duration(duration)
-}
-
-fn duration(text: Option<&str>) -> Result<Option<prost_types::Duration>, String> {
-    let parse = |text| humantime::parse_duration(text).map_err(|error| format!("{text:?}: {error}"));
-    let duration: Option<Duration> = text.map(parse).transpose()?;
-    Ok(duration.map(duration_to_wire))
+fn reflect(config: Option<&ClusterConfig>) -> Result<DynamicMessage, Failure> {
+    let bytes = config.map(Message::encode_to_vec).unwrap_or_default();
+    json::dynamic("ClusterConfig", &bytes)
+        .ok_or_else(|| Failure::Failed("failed to read the settings".to_owned()))
 }
 
 /// # Errors
@@ -302,7 +188,7 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
     if args.set.is_empty() && args.unset.is_empty() {
         return show(app, &known);
     }
-    let config = changed(known.config.clone().unwrap_or_default(), args)?;
+    let config = changed(known.config.as_ref(), args)?;
     let answer = app.api.set_cluster_config(config, &known.etag).await?;
     let now = GetClusterConfigResponse {
         config: answer.config,
@@ -313,23 +199,25 @@ pub async fn run(app: &App, args: &ClusterConfigArgs) -> Result<(), Failure> {
     show(app, &now)
 }
 
-fn changed(mut config: ClusterConfig, args: &ClusterConfigArgs) -> Result<ClusterConfig, Failure> {
-    let usage = |text: String| Failure::Usage(text);
+fn changed(config: Option<&ClusterConfig>, args: &ClusterConfigArgs) -> Result<ClusterConfig, Failure> {
+    let mut config = reflect(config)?;
+    let keys = keys(&config.descriptor(), &[]);
+    let mut write = |name: &str, text| {
+        key(&keys, name)?.write(&mut config, text).map_err(|why| Failure::Usage(format!("{name}: {why}")))
+    };
     for pair in &args.set {
         let (name, value) = pair.split_once('=').ok_or_else(|| {
-            usage(format!("--set {pair}: expected KEY=VALUE; --unset KEY restores the default"))
+            Failure::Usage(format!("--set {pair}: expected KEY=VALUE; --unset KEY restores the default"))
         })?;
-        (key(name)?.write)(&mut config, Some(value)).map_err(|why| usage(format!("{name}: {why}")))?;
+        write(name, Some(value))?;
     }
-    for name in &args.unset {
-        (key(name)?.write)(&mut config, None).map_err(|why| usage(format!("{name}: {why}")))?;
-    }
-    Ok(config)
+    args.unset.iter().try_for_each(|name| write(name, None))?;
+    config.transcode_to().map_err(|error| Failure::Failed(error.to_string()))
 }
 
-fn key(name: &str) -> Result<&'static SettingKey, Failure> {
-    KEYS.iter().find(|key| key.name == name).ok_or_else(|| {
-        let known: Vec<_> = KEYS.iter().map(|key| key.name).collect();
+fn key<'a>(keys: &'a [SettingKey], name: &str) -> Result<&'a SettingKey, Failure> {
+    keys.iter().find(|key| key.name == name).ok_or_else(|| {
+        let known: Vec<_> = keys.iter().map(|key| key.name.as_str()).collect();
         let meant = suggest::did_you_mean(name, known.iter().copied());
         let meant = meant.unwrap_or_else(|| format!("valid settings are {}", known.join(", ")));
         Failure::Usage(format!("unknown setting {name}\n{meant}"))
@@ -340,12 +228,11 @@ fn show(app: &App, known: &GetClusterConfigResponse) -> Result<(), Failure> {
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&ClusterConfigOutput(known.clone()));
     }
-    let (set, effective) =
-        (known.config.clone().unwrap_or_default(), known.effective.clone().unwrap_or_default());
-    let settings = KEYS.iter().map(|key| SettingRow {
+    let (set, effective) = (reflect(known.config.as_ref())?, reflect(known.effective.as_ref())?);
+    let settings = keys(&set.descriptor(), &[]).into_iter().map(|key| SettingRow {
+        value: key.read(&effective).unwrap_or_default(),
+        is_set: key.read(&set).is_some(),
         name: key.name,
-        value: (key.read)(&effective).unwrap_or_default(),
-        is_set: (key.read)(&set).is_some(),
     });
     app.print_list(&settings.collect::<Vec<_>>())
 }
@@ -369,7 +256,7 @@ impl TableRow for ClusterConfigOutput {
 }
 
 struct SettingRow {
-    name: &'static str,
+    name: String,
     value: String,
     is_set: bool,
 }
@@ -379,7 +266,7 @@ impl TableRow for SettingRow {
 
     fn cells(&self, _now: Timestamp) -> Vec<String> {
         let from = if self.is_set { "set" } else { "default" };
-        vec![self.name.to_owned(), self.value.clone(), from.to_owned()]
+        vec![self.name.clone(), self.value.clone(), from.to_owned()]
     }
 
     fn name(&self) -> String {
@@ -396,48 +283,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_round_trips() {
-        let texts = [
-            "binpack",
-            "5",
-            "2.5",
-            "7",
-            "0.1",
-            "20",
-            "true",
-            "2m",
-            "15",
-            "3",
-            "10.0.0.0/8",
-            "10.1.0.0/16,10.2.0.0/16",
-            "off",
-            "true",
-            "5s",
-            "random",
-            "true",
-            "a@b.example",
-            "https://ca.test/dir",
-            "ca",
-            "dns",
-            "token",
-            "false",
-            "console.example",
-            "auto",
-            "/backup",
-            "a",
-            "b",
-            "c",
-            "d",
-        ];
-        let writable = KEYS.iter().filter(|key| key.name != "networking.mode");
-        assert_eq!(texts.len(), writable.clone().count());
-        for (key, text) in writable.zip(texts) {
-            let mut config = ClusterConfig::default();
-            assert_eq!((key.read)(&config), None, "{}", key.name);
-            (key.write)(&mut config, Some(text)).unwrap();
-            assert_eq!((key.read)(&config).as_deref(), Some(text), "{}", key.name);
-            (key.write)(&mut config, None).unwrap();
-            assert_eq!((key.read)(&config), None, "{}", key.name);
+    fn every_setting_is_documented_and_round_trips() {
+        let help = <ClusterConfigArgs as clap::Args>::augment_args(clap::Command::new("config"))
+            .get_after_help()
+            .unwrap()
+            .to_string();
+        let mut config = reflect(None).unwrap();
+        for key in keys(&config.descriptor(), &[]).iter().filter(|key| key.name != MODE) {
+            assert!(help.contains(&format!("\n  {} ", key.name)), "{}", key.name);
+            let text = match key.field.kind() {
+                Kind::Bool if key.name == ENCRYPTION => "off",
+                Kind::Bool => "false",
+                Kind::Enum(_) if key.name == "scheduling.strategy" => "binpack",
+                Kind::Enum(_) => "random",
+                Kind::Message(_) => "2m",
+                Kind::String => "a,b",
+                _ => "0",
+            };
+            for text in [Some(text), None] {
+                key.write(&mut config, text).unwrap();
+                let sent = reflect(Some(&config.transcode_to().unwrap())).unwrap();
+                assert_eq!(key.read(&sent).as_deref(), text, "{}", key.name);
+            }
         }
     }
 
@@ -454,10 +321,7 @@ mod tests {
         ] {
             let list = |text: &str| if text.is_empty() { vec![] } else { vec![text.to_owned()] };
             let args = ClusterConfigArgs { set: list(set), unset: list(unset) };
-            assert!(
-                matches!(changed(ClusterConfig::default(), &args), Err(Failure::Usage(_))),
-                "{set}{unset}"
-            );
+            assert!(matches!(changed(None, &args), Err(Failure::Usage(_))), "{set}{unset}");
         }
     }
 }

@@ -1,15 +1,13 @@
 //! Reads the settings of a container's process: host names, capabilities, name servers, kernel parameters, limits and
 //! logging.
 
-use std::collections::BTreeMap;
-
 use skein_common::service::{ContainerSpec, LoggingConfig, PullPolicy, Ulimit};
 
 use super::isolation;
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
-    keys,
+    keys::{self, ContainerField, KeySupport},
     yaml::YamlValue,
 };
 
@@ -28,56 +26,42 @@ pub fn read(
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) {
-    let text = |key: &str, report: &mut DiagnosticReport| {
-        section.get(key).and_then(|field| field.text(report)).unwrap_or_default()
-    };
-    let flag = |key: &str, report: &mut DiagnosticReport| {
-        section.get(key).and_then(|field| field.boolean(report)).unwrap_or_default()
-    };
-    let texts = |key: &str, report: &mut DiagnosticReport| {
-        let fields = section.get(key).map(|field| field.one_or_more()).unwrap_or_default();
-        fields.iter().filter_map(|field| field.text(report)).collect::<Vec<String>>()
-    };
-    for (key, field) in [
-        ("hostname", "hostname"),
-        ("extra_hosts", "extra_hosts"),
-        ("dns", "dns"),
-        ("sysctls", "sysctls"),
-        ("ulimits", "ulimits"),
-        ("cap_add", "cap_add"),
-        ("cap_drop", "cap_drop"),
-        ("group_add", "groups"),
-    ] {
-        if let Some(found) = section.get(key) {
-            origins.add(format!("spec.container.{field}"), &found.path, found.node.at);
+    for (key, support) in keys::SERVICE {
+        if let KeySupport::Sets(name, target) = support
+            && let Some(field) = section.get(key)
+        {
+            origins.add(format!("spec.container.{name}"), &field.path, field.node.at);
+            set(*target, &field, container, report);
         }
     }
     container.logging = section.get("logging").and_then(|field| logging(&field, origins, report));
-    if let Some(field) = section.get("oom_score_adj") {
-        origins.add("spec.container.oom_score_adj", &field.path, field.node.at);
-        let number = field.signed(report).and_then(|number| i32::try_from(number).ok());
-        container.oom_score_adj = number.unwrap_or_default();
-    }
-    if let Some(field) = section.get("pull_policy") {
-        origins.add("spec.container.pull_policy", &field.path, field.node.at);
-        container.pull = field.choice(PULL, report).unwrap_or_default();
-    }
-    container.hostname = text("hostname", report);
+    container.pull =
+        section.get("pull_policy").and_then(|field| field.choice(PULL, report)).unwrap_or_default();
     isolation::read(section, container, origins, report);
-    container.init = flag("init", report);
-    container.read_only = flag("read_only", report);
-    container.tty = flag("tty", report);
-    container.stdin_open = flag("stdin_open", report);
-    container.cap_add = texts("cap_add", report);
-    container.cap_drop = texts("cap_drop", report);
-    container.groups = texts("group_add", report);
-    container.dns = texts("dns", report);
-    container.dns_search = texts("dns_search", report);
-    container.dns_options = texts("dns_opt", report);
     container.extra_hosts =
         section.get("extra_hosts").map(|field| extra_hosts(&field, report)).unwrap_or_default();
-    container.sysctls = section.get("sysctls").map(|field| sysctls(&field, report)).unwrap_or_default();
     container.ulimits = section.get("ulimits").map(|field| ulimits(&field, report)).unwrap_or_default();
+}
+
+fn set(
+    target: ContainerField,
+    field: &Field<'_>,
+    container: &mut ContainerSpec,
+    report: &mut DiagnosticReport,
+) {
+    match target {
+        ContainerField::Text(of) => *of(container) = field.text(report).unwrap_or_default(),
+        ContainerField::Flag(of) => *of(container) = field.boolean(report).unwrap_or_default(),
+        ContainerField::Words(of) => *of(container) = field.words(report).unwrap_or_default(),
+        ContainerField::Pairs(of) => *of(container) = field.labels(report),
+        ContainerField::Integer(of) => {
+            *of(container) =
+                field.signed(report).and_then(|number| number.try_into().ok()).unwrap_or_default();
+        }
+        ContainerField::Texts(of) => {
+            *of(container) = field.one_or_more().iter().filter_map(|item| item.text(report)).collect();
+        }
+    }
 }
 
 fn logging(
@@ -119,11 +103,6 @@ fn extra_hosts(field: &Field<'_>, report: &mut DiagnosticReport) -> Vec<String> 
         }
     }
     found
-}
-
-fn sysctls(field: &Field<'_>, report: &mut DiagnosticReport) -> BTreeMap<String, String> {
-    let pairs = field.pairs(report).unwrap_or_default();
-    pairs.into_iter().map(|(name, value, _)| (name, value.unwrap_or_default())).collect()
 }
 
 /// `nofile: 1024`, or `nofile: { soft: 1024, hard: 2048 }`.

@@ -10,6 +10,7 @@ use serde_json::{Map, Number, Value as Json};
 
 use crate::{
     StackService,
+    keys::{self, ContainerField, KeySupport},
     yaml::{Scalar, YamlNode, YamlValue, scalar::ScalarValue},
 };
 
@@ -98,7 +99,12 @@ fn kind(path: &[&str]) -> SchemaType {
 
 fn of_service(path: &[&str]) -> SchemaType {
     match path {
-        ["init" | "privileged" | "read_only" | "stdin_open" | "tty"]
+        [key] if let Some(KeySupport::Sets(_, field)) = keys::support(keys::SERVICE, key) => match field {
+            ContainerField::Flag(_) => SchemaType::Flag,
+            ContainerField::Integer(_) => SchemaType::Number,
+            _ => SchemaType::Text,
+        },
+        ["privileged"]
         | ["healthcheck", "disable"]
         | ["build", "no_cache" | "pull" | "privileged"]
         | ["pre_start", "[]", "per_replica" | "privileged"]
@@ -108,7 +114,7 @@ fn of_service(path: &[&str]) -> SchemaType {
         | ["depends_on", _, "required" | "restart"]
         | ["env_file", "[]", "required"] => SchemaType::Flag,
         ["configs" | "secrets", "[]", "mode"] | ["volumes", "[]", "tmpfs", "mode"] => SchemaType::Mode,
-        ["oom_score_adj" | "pids_limit" | "cpus" | "scale"]
+        ["pids_limit" | "cpus" | "scale"]
         | ["healthcheck", "retries"]
         | ["ports", "[]", "target" | "published"]
         | ["ulimits", _]

@@ -2,6 +2,7 @@
 //! a warning.
 
 use super::*;
+use crate::input::encoding;
 
 #[test]
 fn supported_encodings_parse_identically() {

@@ -3,6 +3,7 @@
 use proptest::prelude::{Strategy as Generator, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::*;
+use crate::input::{dotenv, encoding, substitute_variables};
 
 #[test]
 fn no_billion_laughs() {

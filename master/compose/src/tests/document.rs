@@ -85,11 +85,8 @@ fn tables() -> String {
     let mut read = "## Keys that are read\n\n| Part of the file | Keys |\n|---|---|\n".to_owned();
     let (mut ignored, mut refused) = (Vec::new(), Vec::new());
     for (part, keys) in PARTS {
-        let names: Vec<String> = keys
-            .iter()
-            .filter(|(_, fate)| *fate == KeySupport::Read)
-            .map(|(name, _)| format!("`{name}`"))
-            .collect();
+        let names: Vec<String> =
+            keys.iter().filter(|(_, fate)| fate.is_read()).map(|(name, _)| format!("`{name}`")).collect();
         let shown = if part.is_empty() {
             "top level".to_owned()
         } else {
@@ -98,7 +95,7 @@ fn tables() -> String {
         let _ = writeln!(read, "| {shown} | {} |", names.join(", "));
         for (name, fate) in keys {
             let (table, reason) = match fate {
-                KeySupport::Read => continue,
+                KeySupport::Read | KeySupport::Sets(..) => continue,
                 KeySupport::Ignored(reason) => {
                     (&mut ignored, reason.trim_start_matches("ignored").trim_start_matches([':', ',', ' ']))
                 }

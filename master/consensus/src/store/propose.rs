@@ -17,11 +17,14 @@ use skein_proto::v1::{self, propose_response::Result as Answer};
 use tokio::{sync::watch, time::Instant};
 use tonic::Request;
 
-use super::{CommittedCommand, Leadership, MAX_COMMAND_BYTES, Store, StoreInner, UpgradeBlocker};
-use crate::raft::{
-    Proposal,
-    codec::{self, FrameKind},
-    network::peers::{StatusDisplay, TrafficClass, never_sent},
+use super::{CommittedCommand, Leadership, MAX_COMMAND_BYTES, Store, StoreInner};
+use crate::{
+    raft::{
+        Proposal,
+        codec::{self, FrameKind},
+        network::peers::{StatusDisplay, TrafficClass, never_sent},
+    },
+    store::MasterVersion,
 };
 
 /// How long to wait for a leader, which is usually the length of an election.
@@ -293,4 +296,18 @@ pub(super) async fn lost(mut leadership: watch::Receiver<Leadership>, leader: u6
 /// Whether the peer rejected the call before reading the command.
 fn was_rejected_unread(status: &tonic::Status) -> bool {
     matches!(status.code(), tonic::Code::FailedPrecondition | tonic::Code::Unimplemented)
+}
+
+/// Why the cluster is not at a higher level yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UpgradeBlocker {
+    #[error("{master} runs {version}: upgrade it")]
+    Earlier { master: String, version: MasterVersion },
+    #[error("{master} is unreachable: start it, or remove it with skein cluster remove-master {master}")]
+    Silent { master: String },
+    #[error(
+        "the masters were upgraded less than {} ago and can still be downgraded to the previous version",
+        humantime::format_duration(*.delay)
+    )]
+    Recent { delay: Duration },
 }

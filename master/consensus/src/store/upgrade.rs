@@ -12,7 +12,7 @@ use futures_util::{future::BoxFuture, future::join_all};
 use skein_master_state::{Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
-use super::{ProposeError, Store, StoreInner, propose::LEADER_PATIENCE};
+use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_PATIENCE};
 use crate::raft::version::MasterVersion;
 
 /// Timeout for querying a master's version. `skein cluster status` waits one second in total.
@@ -24,20 +24,6 @@ pub struct MemberVersion {
     pub name: String,
     /// `None` if the member is unreachable.
     pub version: Option<MasterVersion>,
-}
-
-/// Why the cluster is not at a higher level yet.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UpgradeBlocker {
-    #[error("{master} runs {version}: upgrade it")]
-    Earlier { master: String, version: MasterVersion },
-    #[error("{master} is unreachable: start it, or remove it with skein cluster remove-master {master}")]
-    Silent { master: String },
-    #[error(
-        "the masters were upgraded less than {} ago and can still be downgraded to the previous version",
-        humantime::format_duration(*.delay)
-    )]
-    Recent { delay: Duration },
 }
 
 /// The first reason why not all members can use this level.

@@ -17,7 +17,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{JobStep, JobVerdict, MOST_PASSED},
-    state::{ClusterState, Service},
+    state::Service,
 };
 
 use super::draft::PlanDraft;
@@ -89,16 +89,6 @@ fn count(calendar: &CronCalendar, first: Timestamp, due: Timestamp) -> u32 {
         at = calendar.after(time);
     }
     passed
-}
-
-/// The name of an earlier run that this one replaces and that has not stopped yet.
-pub(super) fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option<&'a str> {
-    let owner = state.service(run.owner?)?;
-    let replaces = owner.spec.schedule.as_ref().is_some_and(|s| s.concurrency == ConcurrencyPolicy::Replace);
-    let mut earlier =
-        state.scheduled_runs_of(owner.id).filter(|other| replaces && other.deleting && other.id != run.id);
-    let runs = |run: &Service| state.instances_of(run.id).any(|i| i.occupies().is_some() && !i.lost);
-    earlier.find(|other| runs(other)).map(|other| other.spec.name.as_str())
 }
 
 /// Removes finished runs beyond the retention limit.

@@ -1,9 +1,7 @@
 //! The OwnerService handlers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use prost::Message;
-use skein_master_consensus::raft::fnv1a;
 use skein_master_state::{
     CommandKind,
     authorization::{Exemption, exemptions},
@@ -17,7 +15,7 @@ use crate::{
     grpc::{
         Api, RpcResult,
         request::write::RequestValidator,
-        response::page::{Page, PageRequest},
+        response::page::{PageRequest, cut_by_key},
     },
     status::CallError,
 };
@@ -33,7 +31,7 @@ impl OwnerService for Api {
             PageRequest::decode(request.page_size, &request.page_token, "owners").map_err(CallError::from)?;
         let state = self.linearizable_state().await?;
         let owners = blocking::run(move || state.owners()).await;
-        let page = cut(
+        let page = cut_by_key(
             page,
             owners.entries().map(|(kind, name, owner)| (format!("{kind} {name}"), view(kind, name, owner))),
         );
@@ -70,7 +68,7 @@ impl OwnerService for Api {
         let keyed = |Exemption { object, user, denial }| {
             (format!("{object} {denial}"), v1::Exemption { object, user, denial: denial.to_string() })
         };
-        let page = cut(page, blocking::run(move || exemptions(&state)).await.into_iter().map(keyed));
+        let page = cut_by_key(page, blocking::run(move || exemptions(&state)).await.into_iter().map(keyed));
         Ok(Response::new(v1::ListExemptionsResponse {
             exemptions: page.items,
             next_page_token: page.next_token,
@@ -98,13 +96,6 @@ impl Api {
             write.run(&self.store, CommandKind::SetOwner { kind, name: name.clone(), stacks }).await?;
         Ok(written.state.owners().exact(kind, &name).map(|owner| view(kind, &name, owner)))
     }
-}
-
-/// Pages by the hash of each key, because these objects have no ids.
-pub(crate) fn cut<W: Message>(page: PageRequest, keyed: impl Iterator<Item = (String, W)>) -> Page<W> {
-    let sorted: BTreeMap<_, _> = keyed.map(|(key, item)| ((fnv1a(key.as_bytes()), key), item)).collect();
-    let rest = sorted.into_iter().filter(|((hash, _), _)| page.after.is_none_or(|after| *hash > after));
-    page.cut(rest, |((hash, _), _)| *hash, |(_, item)| item)
 }
 
 const fn kind_from_wire(kind: v1::NameKind) -> Option<NameKind> {

@@ -16,7 +16,7 @@ use tonic::{Request, Response};
 use crate::{
     grpc::{
         Api, RpcResult,
-        request::{forward_to_leader::ServedBy, read, write::RequestValidator},
+        request::{forward_to_leader::on_leader, read, write::RequestValidator},
     },
     leadership::LeaderServices,
     status::CallError,
@@ -30,14 +30,7 @@ impl Api {
         &self,
         request: &Request<v1::GetRecoveryRequest>,
     ) -> RpcResult<v1::GetRecoveryResponse> {
-        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
-            let client = BackupServiceClient::new(leader);
-            client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).get_recovery(request).await
-        });
-        let services = match asked.await? {
-            ServedBy::Here(services) => services,
-            ServedBy::There(answer) => return Ok(answer),
-        };
+        let services = on_leader!(self, BackupServiceClient::get_recovery(request));
         let (state, compared) = self.compare(&services).await?;
         Ok(Response::new(v1::GetRecoveryResponse {
             backup_created_at: state.recovery().map(|open| timestamp_to_wire(open.backup_created_at)),
@@ -49,14 +42,7 @@ impl Api {
         &self,
         request: &Request<v1::FinishRecoveryRequest>,
     ) -> RpcResult<v1::FinishRecoveryResponse> {
-        let asked = self.forwarder.forward_unless_leader(request, |leader, request| async move {
-            let client = BackupServiceClient::new(leader);
-            client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES).finish_recovery(request).await
-        });
-        let services = match asked.await? {
-            ServedBy::Here(services) => services,
-            ServedBy::There(answer) => return Ok(answer),
-        };
+        let services = on_leader!(self, BackupServiceClient::finish_recovery(request));
         // Read this before the comparison, so that the comparison covers at least these nodes.
         let complete = services.sessions.dispatch.holdings.complete(Instant::now());
         let (state, compared) = self.compare(&services).await?;

@@ -42,6 +42,25 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
+/// In a handler, evaluates to the [`LeaderServices`] if this master is the leader. Otherwise, it forwards the call and
+/// returns the leader's response from the handler.
+macro_rules! on_leader {
+    ($api:ident, $client:ident::$method:ident($request:expr)) => {{
+        use $crate::grpc::request::forward_to_leader::ServedBy;
+        let call = |channel, request| async move {
+            $client::new(channel)
+                .max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES)
+                .$method(request)
+                .await
+        };
+        match $api.forwarder.forward_unless_leader($request, call).await? {
+            ServedBy::Here(leader) => leader,
+            ServedBy::There(response) => return Ok(response),
+        }
+    }};
+}
+pub(crate) use on_leader;
+
 /// Which master serves a call.
 #[derive(Debug)]
 pub enum ServedBy<T> {

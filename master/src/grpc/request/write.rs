@@ -14,8 +14,8 @@ use serde::Serialize;
 use skein_common::{
     Revision, ServiceId, Violations,
     access::{Caller, Role},
-    cluster::ClusterConfig,
-    service::ServiceSpec,
+    cluster::{ClusterConfig, NetworkMode},
+    service::{ServiceNetworking, ServiceSpec},
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
@@ -239,7 +239,7 @@ impl WriteOptions {
             let state = store.snapshot();
             current_call::record(|details| audit_details::of_command(details, &state, &kind));
             drop(state);
-            crate::grpc::network::drop_unused_settings(store, &mut kind).await?;
+            drop_unused_settings(store, &mut kind).await?;
             if self.validate_only {
                 return Box::pin(self.apply_to_copy(store, kind)).await;
             }
@@ -345,6 +345,23 @@ pub async fn wait_applied(store: &Store, revision: Revision) -> Result<(), CallE
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(CallError::NotYetVisible { revision }),
     }
+}
+
+/// Removes a spec's network settings in a cluster with host ports, before the command is authorized. Files that were
+/// accepted there then need no new permission, and the switch activates nothing that was not authorized.
+async fn drop_unused_settings(store: &Store, kind: &mut CommandKind) -> Result<(), CallError> {
+    let (CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. }) = kind else {
+        return Ok(());
+    };
+    let uses_host_ports = || store.snapshot().network_mode() == NetworkMode::HostPorts;
+    if !spec.networking.is_default() && uses_host_ports() {
+        // This master may not have seen the switch yet.
+        store.linearize().await?;
+        if uses_host_ports() {
+            Arc::make_mut(spec).networking = ServiceNetworking::default();
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

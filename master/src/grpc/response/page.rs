@@ -12,6 +12,8 @@
 
 use prost::Message;
 use skein_common::{Timestamp, Violations, access::Digest};
+use skein_master_consensus::raft::fnv1a;
+use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
 /// Default and maximum page size.
@@ -158,6 +160,13 @@ fn decode_token<K: PageKey>(token: &str) -> Option<(K, u32)> {
     let intact = *version == VERSION && crc32c::crc32c(content).to_be_bytes() == *sum;
     intact.then_some(())?;
     Some((K::from_bytes(last)?, u32::from_be_bytes(*filter)))
+}
+
+/// Pages by the hash of each key, because these objects have no ids.
+pub(crate) fn cut_by_key<W: Message>(page: PageRequest, keyed: impl Iterator<Item = (String, W)>) -> Page<W> {
+    let sorted: BTreeMap<_, _> = keyed.map(|(key, item)| ((fnv1a(key.as_bytes()), key), item)).collect();
+    let rest = sorted.into_iter().filter(|((hash, _), _)| page.after.is_none_or(|after| *hash > after));
+    page.cut(rest, |((hash, _), _)| *hash, |(_, item)| item)
 }
 
 #[cfg(test)]

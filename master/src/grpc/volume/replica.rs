@@ -3,39 +3,15 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    NodeId,
     access::{Caller, Role, User},
     instance::Slot,
 };
-use skein_master_planner::volume_tasks::{ReplicaKey, catalog::Snapshot};
-use skein_master_state::{ClusterState, Rejection, authorization, command::ObjectKind, state::Service};
+use skein_master_planner::volume_tasks::catalog::Snapshot;
+pub(super) use skein_master_planner::volume_tasks::restore_request::Replica;
+use skein_master_state::{ClusterState, Rejection, authorization, command::ObjectKind};
 
 use super::read;
 use crate::{current_call, status::CallError, volumes::VolumeError};
-
-/// One replica of a service.
-#[derive(Debug, Clone)]
-pub(super) struct Replica {
-    pub service: Arc<Service>,
-    pub slot: Slot,
-    /// The display name, such as `db.1`.
-    pub name: String,
-}
-
-impl Replica {
-    pub fn new(state: &ClusterState, service: &Arc<Service>, slot: Slot) -> Self {
-        Self { service: service.clone(), slot, name: state.slot_name(service, slot) }
-    }
-
-    pub fn key(&self) -> ReplicaKey {
-        (self.service.id, self.slot)
-    }
-
-    /// The node that has its volumes.
-    pub fn node(&self, state: &ClusterState) -> Option<NodeId> {
-        state.data_node(self.service.id, self.slot)
-    }
-}
 
 /// Selects backups by the name of a service or replica, which need not exist any more.
 #[derive(Debug)]

@@ -1,26 +1,21 @@
-//! `RestoreVolumeBackup`: selects the backup, the node and the volumes, and submits the task.
+//! `RestoreVolumeBackup`: lists the backups, lets the planner choose the work, and submits the task.
 //!
 //! Invariant: a deployer restores only backups of its own stacks, and only into volumes of its own services.
 
 use std::sync::Arc;
 
-use skein_common::{
-    NodeId,
-    access::Role,
-    instance::Slot,
-    node::{Availability, Liveness, Node},
-};
+use skein_common::{NodeId, access::Role, node::Node};
 use skein_master_planner::{
     node_loss::other_node,
     volume_tasks::{
-        catalog::{Snapshot, choose},
-        sharers, target_volumes,
+        catalog::Snapshot,
+        restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
 use skein_master_state::{
     ClusterState, FeatureLevel,
-    authorization::{AuthorizationDenied, authorize_restore},
-    volume_tasks::{RestoreWork, TaskStep, VolumeWork},
+    authorization::AuthorizationDenied,
+    volume_tasks::{TaskStep, VolumeWork},
 };
 use skein_proto::{
     convert::timestamp_from_wire,
@@ -61,7 +56,12 @@ pub(super) async fn restore(
     leader.volumes.reach(&[node.id]).await?;
     let (wire, backup) = select(leader, state, &request, replica.as_ref(), node.id).await?;
     let (work, others) = match replaced {
-        Some(replica) => replace(state, replica, &backup, &request, node.id)?,
+        Some(replica) => {
+            let (work, others) =
+                decode(&request)?.replace(state, &current_call::caller(), replica, &backup, node.id)?;
+            others.iter().for_each(|other| current_call::record_changed_object(|| other.name.clone()));
+            (VolumeWork::Restore(work), others)
+        }
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
     };
     if !matches!(&work, VolumeWork::Restore(one) if one.path.is_empty() && (backup.volumes.is_empty() || one.volumes == backup.volumes))
@@ -94,6 +94,28 @@ pub(super) async fn restore(
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
+}
+
+fn decode(request: &RestoreVolumeBackupRequest) -> Result<RestoreRequest<'_>, CallError> {
+    let RestoreVolumeBackupRequest { backup_id, at, from_cluster, volume, path, new_volume, .. } = request;
+    let at = at.map(|at| timestamp_from_wire("at", at).map_err(|_| invalid("at", "is not a valid time")));
+    Ok(RestoreRequest { backup_id, at: at.transpose()?, from_cluster, volume, path, new_volume })
+}
+
+impl From<RestoreError> for CallError {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            RestoreError::Denied(denied) => denied.into(),
+            RestoreError::InvalidVolume(why) => invalid("volume", why),
+            RestoreError::NoBackup { name } => VolumeError::NoBackup { name }.into(),
+            RestoreError::OtherCluster { name, cluster } => {
+                VolumeError::OtherCluster { name, cluster }.into()
+            }
+            RestoreError::Unreachable { node, why } => VolumeError::Unreachable { node, why }.into(),
+            RestoreError::RecoveryOpen { name, why } => VolumeError::RecoveryOpen { name, why }.into(),
+            RestoreError::Rejected(why) => VolumeError::Rejected(why).into(),
+        }
+    }
 }
 
 fn relative_path(path: &str) -> Result<String, CallError> {
@@ -133,11 +155,6 @@ async fn select(
     replica: Option<&Replica>,
     node: NodeId,
 ) -> Result<(v1::VolumeBackup, Snapshot), CallError> {
-    let at = request
-        .at
-        .map(|at| timestamp_from_wire("at", at))
-        .transpose()
-        .map_err(|_| invalid("at", "is not a valid time"))?;
     let (name, owner) = match request.from_replica.as_str() {
         "" => (replica.map_or(&request.replica, |one| &one.name).clone(), replica),
         other => (other.to_owned(), None),
@@ -151,73 +168,8 @@ async fn select(
         selector.admits(state, one) && owner.is_none_or(|owner| one.is_of_replica(state, owner.key()))
     };
     let found: Vec<_> = listed.iter().map(snapshot).filter(is_eligible).collect();
-    let of_cluster = found.iter().filter(|one| match request.from_cluster.as_str() {
-        "" => one.is_local(state),
-        cluster => one.cluster == cluster,
-    });
-    let chosen = choose(of_cluster, &request.backup_id, at);
-    let Some(wire) = listed.iter().find(|one| chosen.is_some_and(|chosen| chosen.id == one.id)) else {
-        return Err(match choose(found.iter().filter(|one| !one.is_local(state)), &request.backup_id, at) {
-            Some(other) => VolumeError::OtherCluster { name, cluster: other.cluster.clone() }.into(),
-            None => VolumeError::NoBackup { name }.into(),
-        });
-    };
-    let mut backup = snapshot(wire);
-    let wanted = if wire.volumes.contains(&request.volume) {
-        request.volume.clone()
-    } else {
-        format!("{}_{}", wire.stack, request.volume)
-    };
-    backup.volumes.retain(|name| request.volume.is_empty() || *name == wanted);
-    let needs_one = [&request.volume, &request.path, &request.new_volume].iter().any(|text| !text.is_empty());
-    if wire.volumes.is_empty() && (needs_one || replica.is_none()) {
-        return Err(VolumeError::Rejected(format!(
-            "this backup is a dump, which only a running service can load as a whole: deploy one, then run skein \
-             volume restore REPLICA --from {name}"
-        )).into());
-    }
-    if needs_one && backup.volumes.len() != 1 {
-        return Err(invalid(
-            "volume",
-            format!("must be one of the backup's volumes: {}", wire.volumes.join(", ")),
-        ));
-    }
-    Ok((wire.clone(), backup))
-}
-
-/// Returns the task that replaces the replica's data, and the replicas that share it.
-fn replace(
-    state: &ClusterState,
-    replica: &Replica,
-    backup: &Snapshot,
-    request: &RestoreVolumeBackupRequest,
-    node: NodeId,
-) -> Result<(VolumeWork, Vec<Replica>), CallError> {
-    let (service, slot) = replica.key();
-    let is_in_place = replica.node(state) == Some(node);
-    let volumes = target_volumes(state, &replica.service, slot, backup).map_err(VolumeError::Rejected)?;
-    let is_partial =
-        !request.volume.is_empty() && volumes.len() < state.saved_volumes(&replica.service, slot, node).len();
-    if is_partial && (!is_in_place || state.lacks_data(service, slot)) {
-        return Err(invalid("volume", format!("{} needs all of its volumes restored", replica.name)));
-    }
-    let work = RestoreWork {
-        service,
-        slot,
-        backup: Some(backup.source()),
-        volumes,
-        path: request.path.clone(),
-        lost: None,
-    };
-    let others =
-        sharers(state, &work, node).into_iter().filter(|_| !(is_in_place && backup.volumes.is_empty()));
-    let others: Vec<_> =
-        others.filter_map(|(id, slot)| Some(Replica::new(state, state.service(id)?, slot))).collect();
-    authorize_replicas(state, &others)?;
-    let written = if backup.volumes.is_empty() { &[][..] } else { &work.volumes };
-    authorize_restore(&current_call::caller(), state, service, written)?;
-    others.iter().chain([replica]).try_for_each(|one| check_recovery(state, one, backup))?;
-    Ok((VolumeWork::Restore(work), others))
+    let backup = decode(request)?.select(state, name, &found, replica.is_some())?;
+    Ok((listed.into_iter().find(|one| one.id == backup.id).unwrap_or_default(), backup))
 }
 
 /// Returns the task that restores into new volumes.
@@ -252,43 +204,6 @@ fn check_upgraded(leader: &LeaderServices, state: &ClusterState, node: &Node) ->
     }
     let old = || VolumeError::OldAgent { node: node.description.name.clone() };
     leader.volumes.is_current(node.id).then_some(()).ok_or_else(old)
-}
-
-/// Rejects a node on which the replica could not run afterwards.
-fn check_node(replica: &Replica, node: &Node) -> Result<(), VolumeError> {
-    let why = match (node.liveness, node.availability) {
-        _ if matches!(replica.slot, Slot::Node(own) if own != node.id) => {
-            "already has its own replica of this service"
-        }
-        (Liveness::Down, _) => "is unreachable: choose another node with --to NODE",
-        (_, Availability::Active) => return Ok(()),
-        _ => "is not accepting instances: run skein node activate, or choose another node with --to NODE",
-    };
-    Err(VolumeError::Unreachable { node: node.description.name.clone(), why: why.to_owned() })
-}
-
-/// No instance starts or stops while a recovery is open, so a restore that needs this would block until the user acts.
-fn check_recovery(state: &ClusterState, replica: &Replica, backup: &Snapshot) -> Result<(), VolumeError> {
-    if state.recovery().is_none() {
-        return Ok(());
-    }
-    let holders = state.instances_in(replica.service.id, replica.slot).filter(|one| !one.lost);
-    let holder = holders.filter_map(|one| one.occupies()).next();
-    let why = match holder.map(|node| state.node_name(node)) {
-        Some(node) => format!(
-            "it ran on {node} when the cluster backup was taken. If that machine is lost, run skein node rm \
-             {node} --force. Otherwise, run skein recovery finish first"
-        ),
-        None if backup.volumes.is_empty() => {
-            let id = backup.id.get(..8).unwrap_or(&backup.id);
-            format!(
-                "this backup must be loaded by a command in the replica's container. Run skein recovery \
-                 finish, then retry with --backup {id}"
-            )
-        }
-        None => return Ok(()),
-    };
-    Err(VolumeError::RecoveryOpen { name: replica.name.clone(), why })
 }
 
 #[cfg(test)]

@@ -10,65 +10,20 @@ use skein_common::{
     cluster::NetworkMode,
     event::EventSeverity,
     service::{
-        Generation, JobRun, KEPT_GENERATIONS, ServiceSpec,
+        Generation, ServiceSpec,
         rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, precondition, scheduled_jobs,
+    ApplyCommandResult, ApplyContext, generation, precondition,
     service::{changeable, check_no_run, check_published, retry_failed_step},
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
-    command_runs::PendingSteps,
     feature_level::FeatureLevel,
     state::Service,
 };
-
-/// Returns the service with a new generation that has this spec.
-pub(super) fn begin(
-    step: &ApplyContext<'_>,
-    service: &Service,
-    spec: Arc<ServiceSpec>,
-    is_rollback: bool,
-) -> Service {
-    let (at, generation) = (step.state.time, Generation(service.generation.0 + 1));
-    // An automatic rollback must not return to a generation whose rollout never completed.
-    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
-    let from = unfinished.map_or(service.generation, |rollout| rollout.from);
-    let mut kept = service.kept.clone();
-    kept.push(service.generation);
-    let excess = kept.len().saturating_sub(KEPT_GENERATIONS);
-    // The target of a rollback is kept, however many generations followed it.
-    let stale: Vec<_> = kept.iter().copied().filter(|old| *old != from).take(excess).collect();
-    kept.retain(|old| !stale.contains(old));
-    // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
-    let is_job = spec.mode.is_job();
-    let job = (is_job && spec.schedule.is_none()).then(|| JobRun::begin(generation, at));
-    let is_new = || service.pending_steps.is_some() || !spec.is_restart_of(&service.spec);
-    let pending_steps = (!spec.pre_start.is_empty() && !is_rollback && is_new()).then(|| PendingSteps {
-        next: 0,
-        fallback: service.pending_steps.map_or((!is_job).then_some(from), |steps| steps.fallback),
-    });
-    // A rollback must not wait for dependencies.
-    let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
-    let rollout = Rollout {
-        unfinished_since: unfinished.map(Rollout::disrupts_since),
-        ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
-    };
-    Service {
-        spec,
-        generation,
-        kept,
-        rollout: (!is_job).then_some(rollout),
-        job,
-        waits: waits || pending_steps.is_some(),
-        pending_steps,
-        updated_at: at,
-        ..service.clone()
-    }
-}
 
 pub(super) fn control(
     step: &mut ApplyContext<'_>,
@@ -150,7 +105,8 @@ fn roll_back_to(
     }
     let spec = Arc::new(spec);
     check_published(step.state, service.id, &spec)?;
-    let mut back = scheduled_jobs::follow(service, begin(step, service, spec, true), step.state.time);
+    let mut back =
+        generation::with_schedule(service, generation::begin(step, service, spec, true), step.state.time);
     if let Some(rollout) = &mut back.rollout {
         rollout.rolled_back_because = failure.map(str::to_owned);
     }

@@ -19,7 +19,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, precondition, rollout,
+    ApplyCommandResult, ApplyContext, generation, precondition,
     service::{changeable, check_no_run, delete},
 };
 use crate::{
@@ -31,23 +31,6 @@ use crate::{
 
 /// Maximum number of concurrent runs of one schedule.
 pub(super) const MOST_RUNS: usize = 32;
-
-/// Returns `after` with the schedule and the run that its spec needs. `before` is the service before the change.
-pub(super) fn follow(before: &Service, after: Service, at: Timestamp) -> Service {
-    match (&before.spec.schedule, &after.spec.schedule) {
-        (_, None) if after.schedule.is_none() => after,
-        (_, None) => {
-            let job = Some(JobRun::begin(after.generation, at));
-            Service { schedule: None, job, ..after }
-        }
-        (old, Some(new)) => {
-            let same = old.as_ref().is_some_and(|old| old.has_same_due_times(new));
-            let begun = ScheduleState { since: at, last: after.schedule.and_then(|state| state.last) };
-            let schedule = if same { after.schedule } else { Some(begun) };
-            Service { schedule, job: None, waits: false, ..after }
-        }
-    }
-}
 
 /// Handles one due time.
 pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
@@ -201,7 +184,7 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
             format!("job {name} is still running: wait for it to finish, or remove it"),
         ));
     }
-    let again = rollout::begin(step, service, service.spec.clone(), false);
+    let again = generation::begin(step, service, service.spec.clone(), false);
     let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());
     step.service_event(EventSeverity::Info, "RunStarted", &again, message);
@@ -232,7 +215,7 @@ pub(super) fn control(
     let message = format!("schedule of {} {what}", spec.name);
     let at = step.state.time;
     let changed = Service { spec: Arc::new(spec), updated_at: at, ..service.clone() };
-    let changed = follow(&service, changed, at);
+    let changed = generation::with_schedule(&service, changed, at);
     step.put_service(changed.clone());
     step.service_event(EventSeverity::Info, reason, &changed, message);
     Ok(CommandOutcome::Service(id))

@@ -14,8 +14,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, networks, precondition, rollout,
-    scheduled_jobs,
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, generation, networks, precondition,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -91,12 +90,12 @@ pub(super) fn update(
         let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
         (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
     } else {
-        let updated = rollout::begin(step, &service, spec.clone(), false);
+        let updated = generation::begin(step, &service, spec.clone(), false);
         let generation = updated.generation;
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
         (updated, message)
     };
-    let service = scheduled_jobs::follow(&service, updated, at);
+    let service = generation::with_schedule(&service, updated, at);
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
     Ok(CommandOutcome::Service(id))

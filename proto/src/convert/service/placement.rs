@@ -10,12 +10,10 @@ use skein_common::{
     },
 };
 
-use crate::{convert::InvalidMessage, v1};
-
-/// Returns `None` and adds a violation when the text cannot be parsed.
-pub(crate) fn read<T: FromStr<Err: Display>>(found: &mut Violations, field: &str, text: &str) -> Option<T> {
-    text.parse().map_err(|error: T::Err| found.add(field, error.to_string())).ok()
-}
+use crate::{
+    convert::{InvalidMessage, field_reader::read},
+    v1,
+};
 
 /// A value that is too large becomes the maximum, which `check` rejects.
 fn saturating_narrow<T: TryFrom<u32>>(number: u32, largest: T) -> T {

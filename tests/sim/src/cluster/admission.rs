@@ -15,7 +15,7 @@ use skein_master_state::{
     networks::NetworkCommand,
 };
 
-use super::{SimCluster, raft::ProposalOrigin};
+use super::{ProposalOrigin, SimCluster};
 
 pub fn is_admitted(state: &ClusterState, node: NodeId) -> bool {
     !state.access().requires_tls || state.access().node_keys.contains_key(&node)

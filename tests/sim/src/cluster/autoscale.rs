@@ -22,7 +22,7 @@ use skein_common::{
 use skein_master_autoscaler::Observations;
 use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, state::Service};
 
-use super::{SimCluster, SimEvent, raft::ProposalOrigin, user::UserCommand};
+use super::{ProposalOrigin, SimCluster, SimEvent, user::UserCommand};
 use crate::story::AUTOSCALED as NAME;
 
 const QUEUE: &str = "queue";

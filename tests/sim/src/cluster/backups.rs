@@ -5,14 +5,19 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use skein_common::access::Caller;
 use skein_common::{NodeId, VolumeTaskId, instance::Slot, service::BackupMethod};
-use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner, catalog::Snapshot};
+use skein_master_planner::volume_tasks::{
+    StepResult, Transition, VolumePlanner,
+    catalog::Snapshot,
+    restore_request::{Replica, RestoreRequest, check_node},
+};
 use skein_master_state::{
     CommandKind,
-    volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+    volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
-use super::{SimCluster, SimEvent, engine::Rows, raft::ProposalOrigin};
+use super::{ProposalOrigin, SimCluster, SimEvent, engine::Rows};
 use crate::promise::Promise;
 
 const PERIOD: u64 = 1_000;
@@ -36,11 +41,16 @@ impl SimCluster {
     }
 
     pub(super) fn request_restore(&mut self, name: &str, to: Option<NodeId>) -> Option<()> {
-        let service = self.raft.state.service_by_name(name)?.id;
-        let (latest, _) = self.repository.iter().rfind(|(backup, _)| backup.service == name)?;
-        let (backup, volumes) = (Some(latest.source()), latest.volumes.clone());
-        let work = RestoreWork { service, slot: FIRST, backup, volumes, path: String::new(), lost: None };
-        self.request_task(VolumeWork::Restore(work), to.or(self.raft.state.data_node(service, FIRST))?)
+        let (state, request) = (&self.raft.state, RestoreRequest::default());
+        let replica = Replica::new(state, state.service_by_name(name)?, FIRST);
+        let node = to.or(replica.node(state))?;
+        check_node(&replica, state.node(node)?).ok()?;
+        let backups =
+            self.repository.iter().map(|(backup, _)| backup).filter(|backup| backup.service == name);
+        let backup =
+            request.select(state, replica.name.clone(), &backups.cloned().collect::<Vec<_>>(), true).ok()?;
+        let (work, _) = request.replace(state, &Caller::Root, &replica, &backup, node).ok()?;
+        self.request_task(VolumeWork::Restore(work), node)
     }
 
     fn request_task(&mut self, work: VolumeWork, node: NodeId) -> Option<()> {

@@ -33,12 +33,11 @@ use skein_master_state::{
 };
 
 use super::{
-    SimCluster, SimEvent,
+    ProposalOrigin, SimCluster, SimEvent,
     admission::is_admitted,
     backups::VolumeDriver,
     check,
     network::{Direction, SimMessage, StreamId},
-    raft::ProposalOrigin,
     rules,
 };
 

@@ -15,7 +15,7 @@ use skein_master_planner::node_pools::{
 };
 use skein_master_state::CommandKind;
 
-use super::{SimCluster, SimEvent, node::SimNode, raft::ProposalOrigin};
+use super::{ProposalOrigin, SimCluster, SimEvent, node::SimNode};
 
 pub const NAME: &str = "cloud";
 const PERIOD: u64 = 2_000;

@@ -4,28 +4,14 @@
 //! Invariant: there is one committed log, and a replaced leader commits nothing more.
 //! The real Raft implementation is covered by openraft's tests and by those in `master`.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use skein_common::Revision;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
-    volume_tasks::VolumeTask,
 };
 
-use super::{SimCluster, SimEvent, check, masters::SimLeader, network::StreamId, reload};
-
-/// The part of the simulation that waits for the result of a proposal.
-#[derive(Debug, Clone)]
-pub enum ProposalOrigin {
-    Nobody,
-    Planner,
-    Reports,
-    Judge,
-    Pools,
-    Volumes { call: Option<Arc<VolumeTask>> },
-    Registration { stream: StreamId },
-    User { sequence: u64 },
-}
+use super::{ProposalOrigin, SimCluster, SimEvent, check, masters::SimLeader, reload};
 
 #[derive(Debug)]
 pub struct Proposal {

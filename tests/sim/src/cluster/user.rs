@@ -24,9 +24,8 @@ use skein_master_state::{
 };
 
 use super::{
-    SimCluster, SimEvent,
+    ProposalOrigin, SimCluster, SimEvent,
     engine::{ABSENT_IMAGE, CHECKED_IMAGE, CRASHING_IMAGE, REMOTE_IMAGE},
-    raft::ProposalOrigin,
 };
 use crate::story::FAILING_COMMAND;
 

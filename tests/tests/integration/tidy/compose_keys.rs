@@ -50,10 +50,8 @@ const PLACES_OF_KEYS: [(&str, &str, &str); 3] = [
     ("master/compose/src/", "parse it", ""),
     ("master/compose/src/stack/print", "declare it as a number or boolean",
         // Strings, or collections of strings.
-        "cap_add cap_drop command dns dns_opt dns_search endpoint_mode entrypoint expose extra_hosts \
-         devices extends ipc mem_limit mem_reservation pid profiles security_opt shm_size \
-         group_add hostname image labels logging pull_policy stop_grace_period stop_signal sysctls user \
-         working_dir network_mode x-skein"),
+        "devices endpoint_mode expose extends extra_hosts ipc labels logging mem_limit mem_reservation network_mode \
+         pid profiles pull_policy security_opt shm_size stop_grace_period x-skein"),
     ("cli/src/swarm", "import it from Swarm",
         // Swarm does not store these.
         "devices extends ipc mem_limit mem_reservation pid pre_start privileged profiles scale shm_size \

@@ -1,5 +1,5 @@
-//! Checks that the top-level modules of a crate have no import cycles, so that each can be read after the modules that
-//! it uses.
+//! Checks that the modules of a directory have no import cycles, so that each can be read after the modules that it
+//! uses. A module may use its parent, unless that is the root file.
 //!
 //! Tests, and modules that only tests use, do not count.
 //! See `tidy.rs` for dependencies between crates.
@@ -35,8 +35,8 @@ fn modules_have_no_import_cycles() {
 struct CrateModules<'a> {
     /// The top-level modules, without those that only tests have.
     modules: BTreeSet<&'a str>,
-    /// Names that the root file re-exports, and the modules that define them.
-    exported: BTreeMap<String, &'a str>,
+    /// Each name that a module imports, and the path that it stands for.
+    aliases: BTreeMap<Vec<String>, Vec<String>>,
     root: &'a str,
     /// The module path and the text of each file.
     files: Vec<(Vec<&'a str>, &'a SourceFile)>,
@@ -60,29 +60,41 @@ impl<'a> CrateModules<'a> {
             modules.extend(declared.filter(|_| !is_of_tests && !line.starts_with("//")));
             attribute = line;
         }
-        let mut exported = BTreeMap::new();
-        for path in imports(&root.text) {
-            let path: Vec<_> = path.into_iter().filter(|part| part != "self" && part != "crate").collect();
-            if let [first, .., last] = path.as_slice()
-                && let Some(module) = modules.get(first.as_str())
-            {
-                exported.insert(last.clone(), *module);
-            }
-        }
         let files = sources.iter().map(|(path, file)| (path.split('/').collect::<Vec<_>>(), *file));
         let is_code = |path: &[&str]| {
             path.first().is_some_and(|first| modules.contains(first))
                 && !path.iter().any(|part| *part == "tests" || part.ends_with("_tests"))
         };
-        let files = files.filter(|(path, _)| is_code(path)).collect();
-        Self { modules, exported, root: &root.text, files }
+        let files: Vec<_> = files.filter(|(path, _)| is_code(path)).collect();
+        let mut found = Self { modules, aliases: BTreeMap::new(), root: &root.text, files: files.clone() };
+        for (module, file) in files.into_iter().chain([(Vec::new(), *root)]) {
+            for path in imports(file.without_tests()) {
+                let owned = module.iter().map(|part| (*part).to_owned());
+                let alias: Vec<_> = owned.clone().chain(path.last().cloned()).collect();
+                let target = absolute(&module, &path).unwrap_or_else(|| owned.chain(path).collect());
+                if !found.is_module(&alias) {
+                    found.aliases.insert(alias, target);
+                }
+            }
+        }
+        found
     }
 
-    /// Returns the top-level module that a path refers to.
-    fn module(&self, path: &[String]) -> Option<&str> {
-        let first = path.first()?.as_str();
-        let module = self.modules.get(first).or_else(|| self.exported.get(first));
-        Some(module.copied().unwrap_or(ROOT))
+    fn is_module(&self, path: &[String]) -> bool {
+        matches!(path, [name] if self.modules.contains(name.as_str()))
+            || self.files.iter().any(|(module, _)| module == path)
+    }
+
+    /// Returns the two sibling modules between which an import of `path` in `module` goes.
+    fn edge(&self, module: &[&str], path: &[String]) -> Option<(String, String)> {
+        let shared = |path: &[String]| module.iter().zip(path).take_while(|(a, b)| *a == b).count();
+        let path = self.aliases.get(path.get(..=shared(path))?).map_or(path, Vec::as_slice);
+        let (from, to) = (module.get(..=shared(path))?.join("/"), path.get(..=shared(path))?);
+        if self.is_module(to) {
+            Some((from, to.join("/")))
+        } else {
+            (to.len() == 1).then(|| (from, ROOT.to_owned()))
+        }
     }
 
     fn uses(&self) -> ImportGraph {
@@ -94,8 +106,8 @@ impl<'a> CrateModules<'a> {
         };
         for (module, file) in &self.files {
             for path in imports(file.without_tests()) {
-                if let Some(to) = absolute(module, &path).as_deref().and_then(|path| self.module(path)) {
-                    add(module[0], to, &file.path);
+                if let Some((from, to)) = absolute(module, &path).and_then(|path| self.edge(module, &path)) {
+                    add(&from, &to, &file.path);
                 }
             }
         }
@@ -238,6 +250,11 @@ fn an_import_cycle_is_reported_with_its_files() {
     let found =
         |files: &[SourceFile]| cycles(&CrateModules::read("x", files).uses()).into_iter().collect::<Vec<_>>();
     assert_eq!(found(&files), Vec::<String>::new());
+    files.push(file("b.rs", "use self::one::One;\n"));
+    files.push(file("b/one.rs", "use super::two::Two;\n"));
+    files.push(file("b/two.rs", "use super::One;\n"));
+    assert_eq!(found(&files), ["b/one uses b/two (x/src/b/one.rs), b/two uses b/one (x/src/b/two.rs)"]);
+    files.pop();
     files.push(file("c/deep.rs", "fn f() -> crate::a::A {}\n"));
     let wider = "b uses c (x/src/b/inner.rs), c uses a (x/src/c/deep.rs), a uses b (x/src/a.rs)";
     assert_eq!(found(&files), ["a uses c (x/src/a.rs), c uses a (x/src/c/deep.rs)", wider]);

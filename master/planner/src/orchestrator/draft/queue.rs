@@ -13,11 +13,11 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId, Timestamp,
     instance::{DesiredState, Instance, Slot},
-    service::{Generation, ServiceMode, ServiceSpec},
+    service::{ConcurrencyPolicy, Generation, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{
     command::{PendingExplanation, Placement},
-    state::ClusterState,
+    state::{ClusterState, Service},
     volume_backups::StopCause,
 };
 
@@ -25,14 +25,15 @@ use super::{
     super::{
         GIVES_WAY, PlanScope,
         retry_pending::{RetryFilter, RetryProspect},
-        scheduled_jobs,
     },
     PlanDraft,
 };
-use crate::data_placement::{DataPin, PlannedNodes, Replica};
-use crate::scheduler::{
-    BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
-    PlacementItem, Preemption, Scheduler,
+use crate::{
+    data_placement::{DataPin, PlannedNodes, Replica},
+    scheduler::{
+        BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
+        PlacementItem, Preemption, Scheduler,
+    },
 };
 
 const WAITS_FOR_PREDECESSOR: &str = "waiting for its predecessor to stop";
@@ -225,7 +226,7 @@ impl<'a> PlanDraft<'a> {
             return false;
         }
         let run = self.state.service(waiting.service);
-        if let Some(earlier) = run.and_then(|run| scheduled_jobs::replaced_run(self.state, run)) {
+        if let Some(earlier) = run.and_then(|run| replaced_run(self.state, run)) {
             self.explain(waiting, &format!("waiting for {earlier} to stop"));
             return false;
         }
@@ -433,4 +434,14 @@ impl<'a> PlanDraft<'a> {
             }
         }
     }
+}
+
+/// The name of an earlier run that this one replaces and that has not stopped yet.
+fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option<&'a str> {
+    let owner = state.service(run.owner?)?;
+    let replaces = owner.spec.schedule.as_ref().is_some_and(|s| s.concurrency == ConcurrencyPolicy::Replace);
+    let mut earlier =
+        state.scheduled_runs_of(owner.id).filter(|other| replaces && other.deleting && other.id != run.id);
+    let runs = |run: &Service| state.instances_of(run.id).any(|i| i.occupies().is_some() && !i.lost);
+    earlier.find(|other| runs(other)).map(|other| other.spec.name.as_str())
 }

@@ -17,9 +17,9 @@ use skein_common::{
 use crate::{
     ClusterState,
     apply::{
-        ApplyContext,
+        ApplyContext, generation,
         networks::{assign_first_blocks, some_names},
-        precondition, rollout,
+        precondition,
     },
     command::{Precondition, Rejection},
     networks::addresses::held_address,
@@ -150,7 +150,7 @@ pub(super) fn follow(step: &mut ApplyContext<'_>, before: &NetworkingConfig) {
             Service { spec, ..Service::clone(service) }
         } else {
             // Dependencies and `pre_start` steps that are already satisfied are not repeated.
-            let next = rollout::begin(step, service, spec, false);
+            let next = generation::begin(step, service, spec, false);
             Service {
                 waits: service.waits,
                 pending_steps: service.pending_steps.and(next.pending_steps),

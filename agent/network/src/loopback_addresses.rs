@@ -3,27 +3,28 @@
 //! Invariant: only addresses with this node's label are removed. An address that already exists is reused: agents on
 //! the same machine share it, and their balancers share the port.
 //!
-//! See `balancer/virtual_addresses` for which addresses should exist.
+//! See `virtual_addresses` in `agent/balancer` for which addresses should exist.
 
-mod netlink;
-
-use std::{io, net::Ipv4Addr, sync::Arc};
-
-use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage,
-    NetlinkPayload,
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
 };
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SocketAddrNetlink};
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_route::{
+    AddressFamily, RouteNetlinkMessage as Message,
+    address::{AddressAttribute, AddressMessage, AddressScope},
+};
+use rustix::io::Errno;
 use skein_common::NodeId;
 
-use netlink::{AddressMessage, AddressMessageKind};
+use crate::netlink::{Netlink, unless};
 
 /// The kernel's index of the loopback interface in every network namespace.
 const LOOPBACK: u32 = 1;
 /// The longest label that the kernel stores.
 const LONGEST_LABEL: usize = 15;
-/// Maximum size of one netlink response from the kernel.
-const ANSWER: usize = 32 * 1024;
 
 /// Access to the loopback interface. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -54,11 +55,8 @@ impl LoopbackInterface {
     /// # Errors
     /// The kernel rejects the request.
     pub fn add_address(&self, address: Ipv4Addr) -> io::Result<()> {
-        let flags = NLM_F_CREATE | NLM_F_EXCL;
-        match netlink_request(self.message(AddressMessageKind::New, address), flags) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            done => done.map(drop),
-        }
+        let request = Message::NewAddress(self.message(address));
+        unless(Errno::EXIST, Netlink::route()?.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
     }
 
     /// Removes the address if this node added it.
@@ -66,11 +64,9 @@ impl LoopbackInterface {
     /// # Errors
     /// The kernel rejects the request.
     pub fn remove_address(&self, address: Ipv4Addr) -> io::Result<()> {
-        match netlink_request(self.message(AddressMessageKind::Delete, address), 0) {
-            // It is gone, or another node has added it: the label does not match.
-            Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => Ok(()),
-            done => done.map(drop),
-        }
+        let request = Message::DelAddress(self.message(address));
+        // It may be gone, or another node has added it: the label does not match.
+        unless(Errno::ADDRNOTAVAIL, Netlink::route()?.change(request, 0)).map(drop)
     }
 
     /// Returns the addresses that this node has added.
@@ -78,8 +74,7 @@ impl LoopbackInterface {
     /// # Errors
     /// The netlink request fails.
     pub fn own_addresses(&self) -> io::Result<Vec<Ipv4Addr>> {
-        let held = all()?.into_iter().filter(|held| *held.label == *self.label);
-        Ok(held.map(|held| held.address).collect())
+        with_label(&self.label)
     }
 
     /// Returns the first address of an interface.
@@ -90,8 +85,18 @@ impl LoopbackInterface {
         Ok(all()?.into_iter().find(|held| held.label == interface).map(|held| held.address))
     }
 
-    fn message(&self, kind: AddressMessageKind, address: Ipv4Addr) -> AddressMessage {
-        AddressMessage::of_machine(kind, LOOPBACK, address, &self.label)
+    fn message(&self, address: Ipv4Addr) -> AddressMessage {
+        let mut message = AddressMessage::default();
+        message.header.family = AddressFamily::Inet;
+        message.header.prefix_len = 32;
+        message.header.index = LOOPBACK;
+        message.header.scope = AddressScope::Host;
+        message.attributes = vec![
+            AddressAttribute::Address(address.into()),
+            AddressAttribute::Local(address.into()),
+            AddressAttribute::Label(self.label.to_string()),
+        ];
+        message
     }
 }
 
@@ -117,48 +122,27 @@ fn label(node: NodeId) -> String {
     format!("lo:{}", id.get(id.len().saturating_sub(room)..).unwrap_or(&id))
 }
 
-fn all() -> io::Result<Vec<InterfaceAddress>> {
-    let answers = netlink_request(AddressMessage::all(), NLM_F_DUMP)?;
-    let held = answers
-        .into_iter()
-        .filter_map(|one| Some(InterfaceAddress { address: one.address?, label: one.label }));
-    Ok(held.collect())
+pub(crate) fn with_label(label: &str) -> io::Result<Vec<Ipv4Addr>> {
+    Ok(all()?.into_iter().filter(|held| held.label == label).map(|held| held.address).collect())
 }
 
-/// Sends a message to the kernel and returns its response. The kernel responds immediately, so this does not block.
-fn netlink_request(message: AddressMessage, flags: u16) -> io::Result<Vec<AddressMessage>> {
-    let is_dump = flags == NLM_F_DUMP;
-    let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST | flags | if is_dump { 0 } else { NLM_F_ACK };
-    let mut message = NetlinkMessage::new(header, NetlinkPayload::from(message));
-    message.finalize();
-    let mut request = vec![0; message.buffer_len()];
-    message.serialize(&mut request);
-    let socket =
-        rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
-    rustix::net::bind(&socket, &SocketAddrNetlink::new(0, 0))?;
-    rustix::net::sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    let (mut answers, mut buffer) = (Vec::new(), vec![0; ANSWER]);
-    loop {
-        let (length, _) = rustix::net::recv(&socket, buffer.as_mut_slice(), RecvFlags::DONTWAIT)?;
-        let mut rest = buffer.get(..length).unwrap_or_default();
-        if rest.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        while !rest.is_empty() {
-            let answer = NetlinkMessage::<AddressMessage>::deserialize(rest).map_err(io::Error::other)?;
-            // Parts are aligned to four bytes.
-            let length = (answer.header.length as usize).next_multiple_of(4).max(4);
-            rest = rest.get(length..).unwrap_or_default();
-            match answer.payload {
-                NetlinkPayload::Done(_) => return Ok(answers),
-                NetlinkPayload::Error(error) if error.code.is_none() => return Ok(answers),
-                NetlinkPayload::Error(error) => return Err(error.to_io()),
-                NetlinkPayload::InnerMessage(answer) => answers.push(answer),
+fn all() -> io::Result<Vec<InterfaceAddress>> {
+    let mut request = AddressMessage::default();
+    request.header.family = AddressFamily::Inet;
+    let mut addresses = Vec::new();
+    Netlink::route()?.for_each(Message::GetAddress(request), NLM_F_DUMP, |response| {
+        let Message::NewAddress(found) = response else { return };
+        let (mut address, mut label) = (None, String::new());
+        for attribute in found.attributes {
+            match attribute {
+                AddressAttribute::Local(IpAddr::V4(local)) => address = Some(local),
+                AddressAttribute::Label(text) => label = text,
                 _ => {}
             }
         }
-    }
+        addresses.extend(address.map(|address| InterfaceAddress { address, label }));
+    })?;
+    Ok(addresses)
 }
 
 #[cfg(test)]

@@ -1,0 +1,72 @@
+//! Starts a new generation of a service, for an update, a rollback or another run of a job.
+
+use std::sync::Arc;
+
+use skein_common::{
+    Timestamp,
+    service::{Generation, JobRun, KEPT_GENERATIONS, ScheduleState, ServiceSpec, rollout::Rollout},
+};
+
+use super::ApplyContext;
+use crate::{command_runs::PendingSteps, state::Service};
+
+/// Returns the service with a new generation that has this spec.
+pub(super) fn begin(
+    step: &ApplyContext<'_>,
+    service: &Service,
+    spec: Arc<ServiceSpec>,
+    is_rollback: bool,
+) -> Service {
+    let (at, generation) = (step.state.time, Generation(service.generation.0 + 1));
+    // An automatic rollback must not return to a generation whose rollout never completed.
+    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    let from = unfinished.map_or(service.generation, |rollout| rollout.from);
+    let mut kept = service.kept.clone();
+    kept.push(service.generation);
+    let excess = kept.len().saturating_sub(KEPT_GENERATIONS);
+    // The target of a rollback is kept, however many generations followed it.
+    let stale: Vec<_> = kept.iter().copied().filter(|old| *old != from).take(excess).collect();
+    kept.retain(|old| !stale.contains(old));
+    // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
+    let is_job = spec.mode.is_job();
+    let job = (is_job && spec.schedule.is_none()).then(|| JobRun::begin(generation, at));
+    let is_new = || service.pending_steps.is_some() || !spec.is_restart_of(&service.spec);
+    let pending_steps = (!spec.pre_start.is_empty() && !is_rollback && is_new()).then(|| PendingSteps {
+        next: 0,
+        fallback: service.pending_steps.map_or((!is_job).then_some(from), |steps| steps.fallback),
+    });
+    // A rollback must not wait for dependencies.
+    let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
+    let rollout = Rollout {
+        unfinished_since: unfinished.map(Rollout::disrupts_since),
+        ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
+    };
+    Service {
+        spec,
+        generation,
+        kept,
+        rollout: (!is_job).then_some(rollout),
+        job,
+        waits: waits || pending_steps.is_some(),
+        pending_steps,
+        updated_at: at,
+        ..service.clone()
+    }
+}
+
+/// Returns `after` with the schedule and the run that its spec needs. `before` is the service before the change.
+pub(super) fn with_schedule(before: &Service, after: Service, at: Timestamp) -> Service {
+    match (&before.spec.schedule, &after.spec.schedule) {
+        (_, None) if after.schedule.is_none() => after,
+        (_, None) => {
+            let job = Some(JobRun::begin(after.generation, at));
+            Service { schedule: None, job, ..after }
+        }
+        (old, Some(new)) => {
+            let same = old.as_ref().is_some_and(|old| old.has_same_due_times(new));
+            let begun = ScheduleState { since: at, last: after.schedule.and_then(|state| state.last) };
+            let schedule = if same { after.schedule } else { Some(begun) };
+            Service { schedule, job: None, waits: false, ..after }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Reads the fields of a message that a user wrote, and collects all violations.
+
+use std::{fmt::Display, str::FromStr, time::Duration};
+
+use skein_common::Violations;
+
+use super::duration_from_wire;
+
+/// Collects violations while the remaining values are read.
+pub(super) struct FieldReader<'a> {
+    pub(super) found: &'a mut Violations,
+}
+
+impl FieldReader<'_> {
+    pub(super) fn duration(&mut self, field: &str, wire: Option<prost_types::Duration>) -> Option<Duration> {
+        wire.and_then(|wire| match duration_from_wire("", wire) {
+            Ok(duration) => Some(duration),
+            Err(error) => {
+                self.found.add(field, error.reason());
+                None
+            }
+        })
+    }
+
+    pub(super) fn port(&mut self, field: &str, number: u32) -> u16 {
+        u16::try_from(number).unwrap_or_else(|_| {
+            self.found.add(field, format!("{number} exceeds the maximum of 65535"));
+            // Prevents a second violation for a missing port.
+            u16::MAX
+        })
+    }
+
+    pub(super) fn known<T>(
+        &mut self,
+        field: &str,
+        number: i32,
+        value: Result<T, prost::UnknownEnumValue>,
+    ) -> Option<T> {
+        value.map_err(|_| self.found.add(field, format!("{number} is not a valid enum value"))).ok()
+    }
+}
+
+/// Returns `None` and adds a violation when the text cannot be parsed.
+pub(super) fn read<T: FromStr<Err: Display>>(found: &mut Violations, field: &str, text: &str) -> Option<T> {
+    text.parse().map_err(|error: T::Err| found.add(field, error.to_string())).ok()
+}
