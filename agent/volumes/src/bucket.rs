@@ -5,7 +5,7 @@
 use std::io;
 
 use bytes::Bytes;
-use rustic_core::{ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use skein_s3::{Credentials, DEFAULT_REGION, S3Client, S3Config, S3Error, S3Location, SettingNames};
 use skein_volumes_protocol::S3Access;
 
@@ -103,8 +103,13 @@ impl ReadBackend for S3Backend {
 }
 
 impl WriteBackend for S3Backend {
-    fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: Bytes) -> RusticResult<()> {
-        self.0.put(&key(kind, id), &bytes).map_err(failed)
+    fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: BytesList) -> RusticResult<()> {
+        // Each part is freed once it is copied, so that a pack is not held twice during its upload.
+        let mut body = Vec::with_capacity(bytes.size());
+        for part in bytes.into_vec() {
+            body.extend_from_slice(&part);
+        }
+        self.0.put(&key(kind, id), &body).map_err(failed)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {

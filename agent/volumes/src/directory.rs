@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind as Kind, Write},
+    io::{self, BufWriter, ErrorKind as Kind, Write},
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     time::Duration,
@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use rustic_core::{
-    ALL_FILE_TYPES, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
+    ALL_FILE_TYPES, BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
 };
 use rustix::fs::{FlockOperation, flock};
 
@@ -116,15 +116,17 @@ impl DirectoryBackend {
         Ok(found)
     }
 
-    fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, path: &Path, parts: &[Bytes]) -> io::Result<()> {
         let folder = path.parent().unwrap_or(&self.0);
         fs::create_dir_all(folder)?;
         let mut unfinished = path.to_owned().into_os_string();
         unfinished.push(UNFINISHED);
         let options = File::options().create(true).truncate(true).write(true).mode(0o600).clone();
-        let written = options.open(&unfinished).and_then(|mut file| {
-            file.write_all(bytes)?;
-            file.sync_all()
+        let written = options.open(&unfinished).and_then(|file| {
+            // A pack of small files has thousands of parts.
+            let mut file = BufWriter::with_capacity(256 << 10, file);
+            parts.iter().try_for_each(|part| file.write_all(part))?;
+            file.into_inner()?.sync_all()
         });
         if let Err(error) = written.and_then(|()| fs::rename(&unfinished, path)) {
             let _ = fs::remove_file(&unfinished);
@@ -201,9 +203,9 @@ impl WriteBackend for DirectoryBackend {
         Ok(())
     }
 
-    fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: Bytes) -> RusticResult<()> {
+    fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: BytesList) -> RusticResult<()> {
         let path = self.path(kind, id);
-        self.write(&path, &bytes).map_err(failed("writing", &path))
+        self.write(&path, bytes.slice()).map_err(failed("writing", &path))
     }
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {

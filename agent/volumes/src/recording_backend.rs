@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rustic_core::{FileType, Id, ReadBackend, RusticResult, WriteBackend};
+use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
 
 use crate::{explain::explain, problems::BackupErrors};
 
@@ -56,7 +56,7 @@ impl WriteBackend for ErrorRecordingBackend {
         self.record_error(self.files.create())
     }
 
-    fn write_bytes(&self, kind: FileType, id: &Id, cacheable: bool, bytes: Bytes) -> RusticResult<()> {
+    fn write_bytes(&self, kind: FileType, id: &Id, cacheable: bool, bytes: BytesList) -> RusticResult<()> {
         self.record_error(self.files.write_bytes(kind, id, cacheable, bytes))
     }
 
