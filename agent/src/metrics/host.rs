@@ -7,7 +7,7 @@ use skein_common::metric::MetricLabels;
 use super::page::ScrapePage;
 use crate::{
     host::kernel_stats::{Stall, network::Traffic},
-    usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY},
+    usage::host::{DiskCounters, EVENTS, FileSystem, HostCounters, MEMORY, MEMORY_DETAILS},
 };
 
 /// The name prefix of container interfaces, whose traffic is reported in the container metrics.
@@ -21,7 +21,8 @@ pub fn write(page: &mut ScrapePage, host: &HostCounters, kernel: &MetricLabels) 
     page.family("node_uname_info", [(kernel, 1)]);
     page.single("node_time_seconds", Some(host.at.since(skein_common::Timestamp::default()).as_secs_f64()));
     write_processors(page, host);
-    for (name, value) in MEMORY.iter().zip(host.memory) {
+    for (name, value) in MEMORY.iter().zip(host.memory).chain(MEMORY_DETAILS.iter().zip(host.memory_details))
+    {
         page.single(&format!("node_memory_{name}_bytes"), value);
     }
     for (name, value) in EVENTS.iter().zip(host.events) {
@@ -43,9 +44,9 @@ fn write_processors(page: &mut ScrapePage, host: &HostCounters) {
     let times: Vec<_> = times.collect();
     page.family("node_cpu_seconds_total", times.iter().map(|(labels, seconds)| (labels, seconds)));
     for (at, name) in ["node_load1", "node_load5", "node_load15"].into_iter().enumerate() {
-        page.single(name, host.load.and_then(|load| load.averages.get(at).copied()));
+        page.single(name, host.load.and_then(|load| load.get(at).copied()));
     }
-    page.single("node_processes_threads", host.load.map(|load| load.threads));
+    page.single("node_processes_threads", host.threads);
     page.single("node_procs_running", stat.running);
     page.single("node_procs_blocked", stat.blocked);
     page.single("node_forks_total", stat.forks);

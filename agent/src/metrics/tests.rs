@@ -26,10 +26,7 @@ use crate::{
     runtime::{ContainerSample, DiskBytes, MemoryGauges, Throttling},
     usage::{
         RunningContainer, UsageCounters,
-        host::{
-            CpuTime, Disk, DiskCounters, FileSystem, FileSystemMount, HostCounters, LoadAverages,
-            ProcStatCounters,
-        },
+        host::{CpuTime, Disk, DiskCounters, FileSystem, FileSystemMount, HostCounters, ProcStatCounters},
     },
 };
 
@@ -55,8 +52,8 @@ fn machine() -> HostCounters {
     let read = DiskCounters { read_bytes: 4_096, ..DiskCounters::default() };
     HostCounters {
         at: Timestamp::from_unix_ms(1_000),
+        cpu_percent: 0.0,
         stat: ProcStatCounters {
-            total: CpuTime::default(),
             processors: vec![(0, CpuTime::default())],
             context_switches: some,
             forks: some,
@@ -65,8 +62,10 @@ fn machine() -> HostCounters {
             blocked: some,
         },
         memory: [some; _],
+        memory_details: [some; _],
         events: [some; _],
-        load: Some(LoadAverages { averages: [0.5, 0.25, 0.125], threads: 80 }),
+        load: Some([0.5, 0.25, 0.125]),
+        threads: Some(80),
         stalls: stalls(),
         interfaces: vec![interface("eth0"), interface("veth12")],
         disks: vec![Disk { name: "vda".to_owned(), is_physical: true, counters: read }],

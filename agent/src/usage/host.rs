@@ -1,7 +1,9 @@
 //! Samples the usage of this machine. Individual processes and temperatures are not sampled.
 //!
-//! Invariant: a single read of a few `/proc` files and file systems provides both the rates sent to the masters and
-//! the counters in `/metrics`. A value that the kernel does not report is `None`.
+//! sysinfo provides CPU usage, memory, swap and load. The values that it lacks are parsed from `/proc`.
+//!
+//! Invariant: a single reading provides both the rates sent to the masters and the counters in `/metrics`. A value that
+//! the kernel does not report is `None`.
 
 mod disks;
 mod filesystem;
@@ -14,6 +16,7 @@ use std::{
 };
 
 use skein_common::{Timestamp, metric::usage::HostUsage};
+use sysinfo::System;
 
 pub use self::{
     disks::{Disk, DiskCounters},
@@ -27,21 +30,11 @@ use crate::host::kernel_stats::{
 };
 
 const CPU_MILLIS_PER_CORE: u64 = 1000;
-/// Lines of `/proc/meminfo` that are kept.
-pub const MEMORY: [&str; 12] = [
-    "MemTotal",
-    "MemFree",
-    "MemAvailable",
-    "Buffers",
-    "Cached",
-    "SwapCached",
-    "SwapTotal",
-    "SwapFree",
-    "Dirty",
-    "Shmem",
-    "Slab",
-    "SReclaimable",
-];
+/// The values that sysinfo provides, by their names in `/proc/meminfo`.
+pub const MEMORY: [&str; 5] = ["MemTotal", "MemFree", "MemAvailable", "SwapTotal", "SwapFree"];
+/// Other lines of `/proc/meminfo` that are kept.
+pub const MEMORY_DETAILS: [&str; 7] =
+    ["Buffers", "Cached", "SwapCached", "Dirty", "Shmem", "Slab", "SReclaimable"];
 const MEMORY_UNIT: u64 = 1024;
 /// Lines of `/proc/vmstat` that are kept.
 pub const EVENTS: [&str; 7] = ["oom_kill", "pgpgin", "pgpgout", "pswpin", "pswpout", "pgfault", "pgmajfault"];
@@ -50,12 +43,19 @@ pub const EVENTS: [&str; 7] = ["oom_kill", "pgpgin", "pgpgout", "pswpin", "pswpo
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct HostCounters {
     pub at: Timestamp,
+    /// The busy share of all CPUs since the previous reading. Waiting for I/O counts as idle.
+    pub cpu_percent: f32,
     pub stat: ProcStatCounters,
     /// Bytes, in the order of [`MEMORY`].
     pub memory: [Option<u64>; MEMORY.len()],
+    /// Bytes, in the order of [`MEMORY_DETAILS`].
+    pub memory_details: [Option<u64>; MEMORY_DETAILS.len()],
     /// In the order of [`EVENTS`].
     pub events: [Option<u64>; EVENTS.len()],
-    pub load: Option<LoadAverages>,
+    /// The load averages over one, five and fifteen minutes.
+    pub load: Option<[f64; 3]>,
+    /// The total number of processes and threads.
+    pub threads: Option<u64>,
     pub stalls: Stalls,
     pub interfaces: Vec<Interface>,
     pub disks: Vec<Disk>,
@@ -63,17 +63,11 @@ pub struct HostCounters {
     pub file_systems: Vec<FileSystem>,
 }
 
-/// The load averages over one, five and fifteen minutes.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct LoadAverages {
-    pub averages: [f64; 3],
-    /// The total number of processes and threads.
-    pub threads: u64,
-}
-
 /// Samples the host, keeping the previous sample to compute rates.
 #[derive(Debug)]
 pub struct HostSampler {
+    /// `None` if sysinfo does not support this system.
+    system: Option<System>,
     /// `/proc`, except in tests.
     kernel: PathBuf,
     /// The agent's data directory, then the engine's directories.
@@ -86,12 +80,13 @@ impl HostSampler {
     /// Reports the file system that contains `data_dir`. Takes the first sample.
     #[must_use]
     pub fn new(data_dir: PathBuf) -> Self {
-        Self::reading(PathBuf::from("/proc"), data_dir)
+        Self::reading(System::new().ok(), PathBuf::from("/proc"), data_dir)
     }
 
-    fn reading(kernel: PathBuf, data_dir: PathBuf) -> Self {
+    fn reading(system: Option<System>, kernel: PathBuf, data_dir: PathBuf) -> Self {
         let mounts = filesystem::mounts(&[&data_dir, Path::new("/")]);
         let mut sampler = Self {
+            system,
             kernel,
             directories: vec![data_dir],
             mounts,
@@ -125,16 +120,26 @@ impl HostSampler {
         (usage, counters)
     }
 
-    fn read(&self, at: Timestamp) -> HostCounters {
+    fn read(&mut self, at: Timestamp) -> HostCounters {
+        if let Some(system) = &mut self.system {
+            system.refresh_cpu_usage();
+            system.refresh_memory();
+        }
+        let system = self.system.as_ref();
+        let load = system.and_then(|_| System::load_average().ok());
         let text = |name: &str| fs::read_to_string(self.kernel.join(name)).ok();
         let some = |name: &str| text(name).unwrap_or_default();
         let is_device = |path: &str| fs::exists(Path::new("/sys/block").join(path)).unwrap_or_default();
         HostCounters {
             at,
+            cpu_percent: system.map_or(0.0, System::global_cpu_usage),
             stat: stat::parse(&some("stat")),
-            memory: fields(&some("meminfo"), MEMORY).map(|value| value?.checked_mul(MEMORY_UNIT)),
+            memory: system.map(memory).unwrap_or_default(),
+            memory_details: fields(&some("meminfo"), MEMORY_DETAILS)
+                .map(|value| value?.checked_mul(MEMORY_UNIT)),
             events: fields(&some("vmstat"), EVENTS),
-            load: text("loadavg").as_deref().and_then(load),
+            load: load.map(|load| [load.one, load.five, load.fifteen]),
+            threads: threads(&some("loadavg")),
             stalls: Stalls::read(|resource| text(&format!("pressure/{resource}"))),
             interfaces: network::interfaces(&some("net/dev")).collect(),
             disks: disks::parse(&some("diskstats"), is_device),
@@ -152,23 +157,26 @@ fn fullest<'a>(all: &'a [FileSystem], directories: &[PathBuf]) -> Option<&'a Fil
 
 /// Computes everything except disk space usage.
 fn usage(before: &HostCounters, now: &HostCounters, passed: Duration) -> HostUsage {
+    // sysinfo's list omits CPUs that are added while the agent runs, although its usage covers them.
     let cpu_total_millis = now.stat.processors.len() as u64 * CPU_MILLIS_PER_CORE;
+    #[expect(clippy::cast_possible_truncation, reason = "at most the total")]
+    let cpu_millis = (f64::from(now.cpu_percent) / 100.0 * cpu_total_millis as f64).round() as u64;
     let [total, free, available, ..] = now.memory.map(Option::unwrap_or_default);
     let (sent_before, sent) = (external_traffic(&before.interfaces), external_traffic(&now.interfaces));
     let transferred = disks::transferred(&before.disks).zip(disks::transferred(&now.disks));
     let [oom_kills, ..] = now.events;
     HostUsage {
         at: now.at,
-        cpu_millis: now.stat.total.busy_millis(&before.stat.total, cpu_total_millis),
+        cpu_millis,
         cpu_total_millis,
         memory_bytes: total.saturating_sub(available.max(free)),
         memory_total_bytes: total,
-        load_one: now.load.map_or(0.0, |load| load.averages[0]),
+        load_one: now.load.map_or(0.0, |load| load[0]),
         network_receive_rate: per_second(sent_before.receive.bytes, sent.receive.bytes, passed),
         network_transmit_rate: per_second(sent_before.transmit.bytes, sent.transmit.bytes, passed),
         disk_read_rate: transferred.map(|(before, now)| per_second(before.0, now.0, passed)),
         disk_write_rate: transferred.map(|(before, now)| per_second(before.1, now.1, passed)),
-        pids: now.load.map(|load| load.threads),
+        pids: now.threads,
         oom_kills,
         pressure: now.stalls.pressure(&before.stalls, passed),
         ..HostUsage::default()
@@ -183,13 +191,16 @@ fn external_traffic(interfaces: &[Interface]) -> Traffic {
     interfaces.iter().filter(counts).map(|one| one.traffic).sum()
 }
 
-/// Parses `0.20 0.18 0.12 1/80 11206`: the load averages, then runnable and total threads.
-fn load(text: &str) -> Option<LoadAverages> {
-    let mut words = text.split_ascii_whitespace();
-    let mut average = || words.next()?.parse().ok();
-    let averages = [average()?, average()?, average()?];
-    let (_, threads) = words.next()?.split_once('/')?;
-    Some(LoadAverages { averages, threads: threads.parse().ok()? })
+/// The values of [`MEMORY`]. sysinfo reports zeros if it cannot read them.
+fn memory(system: &System) -> [Option<u64>; MEMORY.len()] {
+    let total = system.total_memory();
+    [total, system.free_memory(), system.available_memory(), system.total_swap(), system.free_swap()]
+        .map(|bytes| (total > 0).then_some(bytes))
+}
+
+/// Parses the total number of threads, 80 in `0.20 0.18 0.12 1/80 11206`.
+fn threads(loadavg: &str) -> Option<u64> {
+    loadavg.split_once('/')?.1.split(' ').next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -210,6 +221,17 @@ mod tests {
     }
 
     #[test]
+    fn sysinfo_values_have_the_units_of_their_metrics() {
+        let (_, counters) = HostSampler::new(std::env::temp_dir()).sample(Timestamp::default());
+        let meminfo = fields(&fs::read_to_string("/proc/meminfo").unwrap(), MEMORY);
+        for at in (0..MEMORY.len()).filter(|at| MEMORY[*at].ends_with("Total")) {
+            assert_eq!(counters.memory[at], meminfo[at].map(|value| value * MEMORY_UNIT));
+        }
+        let busy = HostCounters { cpu_percent: 30.0, stat: stat::parse("cpu0\ncpu1"), ..counters };
+        assert_eq!(usage(&busy, &busy, Duration::ZERO).cpu_millis, 600);
+    }
+
+    #[test]
     fn missing_kernel_counters_are_none_rather_than_zero() {
         let kernel = tempfile::tempdir().expect("a folder");
         fs::write(
@@ -218,7 +240,8 @@ mod tests {
 ",
         )
         .expect("written");
-        let mut sampler = HostSampler::reading(kernel.path().to_owned(), PathBuf::from("/no/such/folder"));
+        let mut sampler =
+            HostSampler::reading(None, kernel.path().to_owned(), PathBuf::from("/no/such/folder"));
         let (usage, _) = sampler.sample(Timestamp::default());
         assert_eq!(usage, HostUsage::default());
         assert_eq!((usage.oom_kills, usage.pids, usage.disk_read_rate), (None, None, None));
@@ -235,8 +258,8 @@ mod tests {
         let all = [interface("lo", false, 1), interface("veth1", false, 20), interface("eth0", true, 300)];
         assert_eq!(external_traffic(&all).receive.bytes, 300);
         assert_eq!(external_traffic(&all[..2]).receive.bytes, 20);
-        assert_eq!(load("0.20 0.18 0.12 1/80 11206\n").map(|load| load.threads), Some(80));
-        assert_eq!(load("0.20 0.18"), None);
+        assert_eq!(threads("0.20 0.18 0.12 1/80 11206\n"), Some(80));
+        assert_eq!(threads("0.20 0.18"), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Parses `/proc/diskstats`, the activity of block devices.
+//! Parses `/proc/diskstats`, the activity of block devices. sysinfo has only byte counts, and only for mounted devices.
 //!
 //! Invariant: partitions, loop devices and RAM disks are skipped, because their activity would be counted twice or does
 //! not belong to any disk.

@@ -1,6 +1,7 @@
 //! The usage of the file systems that hold the agent's and the engine's data, and of the root file system.
 //!
-//! Invariant: no other file system is queried. 50 containers mean 100 mounts, any of which may hang.
+//! Invariant: no other file system is queried. 50 containers mean 100 mounts, any of which may hang. sysinfo is not
+//! used because it queries every mount that it lists, and reports neither inodes nor reserved space.
 
 use std::{
     fs,

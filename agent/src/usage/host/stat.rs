@@ -1,11 +1,9 @@
-//! Parses `/proc/stat`: CPU times and process counts.
+//! Parses `/proc/stat`: CPU times by mode and process counts, which sysinfo does not expose.
 
 use skein_common::metric::process::TICKS_PER_SECOND;
 
 /// The CPU modes, in the kernel's order. Guest time is included in `user` and `nice`.
 pub const MODES: [&str; 8] = ["user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal"];
-const IDLE: usize = 3;
-const WAITING: usize = 4;
 
 /// Ticks by mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -14,8 +12,6 @@ pub struct CpuTime([u64; MODES.len()]);
 /// Counters since boot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProcStatCounters {
-    /// The sum over all CPUs.
-    pub total: CpuTime,
     /// Per CPU, with its number.
     pub processors: Vec<(u32, CpuTime)>,
     pub context_switches: Option<u64>,
@@ -35,14 +31,6 @@ impl CpuTime {
     pub fn seconds(&self) -> impl Iterator<Item = (&'static str, f64)> {
         MODES.into_iter().zip(self.0.map(|ticks| ticks as f64 / TICKS_PER_SECOND))
     }
-
-    /// Returns the average millicores in use since `earlier`, or zero if no time has passed.
-    pub fn busy_millis(&self, earlier: &Self, total_millis: u64) -> u64 {
-        let passed = |mode: usize| self.0[mode].saturating_sub(earlier.0[mode]);
-        let all: u64 = (0..MODES.len()).map(passed).sum();
-        let busy = all - passed(IDLE) - passed(WAITING);
-        busy.saturating_mul(total_millis).checked_div(all).unwrap_or(0)
-    }
 }
 
 /// Input in an unexpected format yields a machine without CPUs.
@@ -58,7 +46,6 @@ pub fn parse(text: &str) -> ProcStatCounters {
             "processes" => stat.forks = number(),
             "procs_running" => stat.running = number(),
             "procs_blocked" => stat.blocked = number(),
-            "cpu" => stat.total = CpuTime::parse(words),
             _ => {
                 if let Some(Ok(number)) = name.strip_prefix("cpu").map(str::parse) {
                     stat.processors.push((number, CpuTime::parse(words)));
@@ -93,15 +80,7 @@ softirq 9 1
             (stat.context_switches, stat.boot_time, stat.forks, stat.running, stat.blocked),
             (Some(77), Some(1_797_000_000), Some(42), Some(2), Some(0))
         );
-        assert_eq!(stat.total.seconds().take(4).map(|(_, value)| value).sum::<f64>(), 9.0);
+        assert_eq!(stat.processors[0].1.seconds().take(4).map(|(_, value)| value).sum::<f64>(), 5.0);
         assert_eq!(parse("nonsense"), ProcStatCounters::default());
-    }
-
-    #[test]
-    fn iowait_does_not_count_as_busy() {
-        let stat = parse(TEXT);
-        assert_eq!(stat.total.busy_millis(&CpuTime::default(), 2_000), 600);
-        assert_eq!(stat.total.busy_millis(&stat.total, 2_000), 0, "no time passed");
-        assert_eq!(CpuTime::default().busy_millis(&stat.total, 2_000), 0, "counters that began anew");
     }
 }
