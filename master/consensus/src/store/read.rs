@@ -31,6 +31,9 @@ use crate::raft::{
     term_of,
 };
 
+#[cfg(test)]
+mod tests;
+
 /// A linearizable read fails if the follower does not catch up within this time.
 const APPLY_PATIENCE: Duration = Duration::from_secs(5);
 
