@@ -4,10 +4,12 @@
 //! seconds each time. The code is therefore instantiated once, here, and all other crates call it. The callers add file
 //! formats, checksums and encryption.
 
+mod decoder;
+
 use std::io::{self, BufWriter, Read, Write};
 
 use rmp_serde::{decode, encode};
-use serde::{Deserialize as _, Serialize, ser::Error as _};
+use serde::{Serialize, de::DeserializeOwned, ser::Error as _};
 
 use crate::{ClusterState, Command};
 
@@ -19,6 +21,10 @@ fn write(value: &impl Serialize, out: &mut dyn Write, buffer_bytes: usize) -> io
         error => io::Error::other(error),
     })?;
     out.into_inner().map(drop).map_err(io::IntoInnerError::into_error)
+}
+
+pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, decode::Error> {
+    decoder::split_first(bytes).map(|(value, _)| value)
 }
 
 impl ClusterState {
@@ -35,10 +41,8 @@ impl ClusterState {
     pub fn read_from(input: &mut dyn Read) -> Result<Self, decode::Error> {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes).map_err(decode::Error::InvalidDataRead)?;
-        let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes.as_slice());
-        let state = Self::deserialize(&mut decoder)?;
-        match bool::deserialize(&mut decoder) {
-            Err(decode::Error::InvalidMarkerRead(_)) => Ok(state),
+        match decoder::split_first(&bytes)? {
+            (state, []) => Ok(state),
             _ => Err(decode::Error::Syntax("there is unexpected data after the state".to_owned())),
         }
     }
@@ -68,6 +72,6 @@ impl Command {
     /// # Errors
     /// When this version does not know the command.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, decode::Error> {
-        rmp_serde::from_slice(bytes)
+        from_slice(bytes)
     }
 }

@@ -218,7 +218,7 @@ fn state() -> ClusterState {
 fn old_commands_load() {
     let expected = commands();
     let bytes = golden("commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
+    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
@@ -260,6 +260,6 @@ fn fields_added_later_may_be_absent() {
         explanation: String::new(),
     };
     let bytes = rmp_serde::to_vec_named(&before).expect("encodes");
-    let loaded: NewInstance = rmp_serde::from_slice(&bytes).expect("loads");
+    let loaded: NewInstance = crate::encoding::from_slice(&bytes).expect("loads");
     assert_eq!((loaded.id, loaded.failures), (before.id, 0));
 }

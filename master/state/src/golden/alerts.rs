@@ -134,7 +134,7 @@ fn commands_load() {
     let commands = commands.map(|kind| Command { request: None, at: EPOCH, actor: Actor::User, kind });
     let expected: Vec<Command> = commands.collect();
     let bytes = golden("alert_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
+    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
@@ -147,7 +147,7 @@ fn unconfirmed_notifications_load() {
     cluster.accept(CommandKind::Alerts(pass.clone()));
     let expected = (pass, AlertingState::clone(cluster.state.alerts()));
     let bytes = golden("alert_doubts", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: (AlertPass, AlertingState) = rmp_serde::from_slice(&bytes).expect("doubts load");
+    let loaded: (AlertPass, AlertingState) = crate::encoding::from_slice(&bytes).expect("doubts load");
     assert_eq!(loaded, expected);
 }
 

@@ -92,7 +92,7 @@ fn state() -> ClusterState {
 fn autoscaler_commands_and_state_load() {
     let expected = commands(ServiceId::from_random(31), Revision(7));
     let bytes = golden("autoscale_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
+    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
     let bytes = golden("autoscale_state", 1, &rmp_serde::to_vec_named(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");

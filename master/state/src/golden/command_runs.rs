@@ -42,7 +42,7 @@ fn commands() -> Vec<Command> {
 #[test]
 fn commands_load() {
     let bytes = golden("run-commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
 }
 
 #[test]

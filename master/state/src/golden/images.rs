@@ -40,7 +40,7 @@ fn commands() -> Vec<Command> {
 #[test]
 fn commands_load() {
     let bytes = golden("image_commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 
@@ -49,5 +49,5 @@ fn state_loads() {
     let mut state = ClusterState::default();
     state.apply(Revision(1), &commands()[0]).outcome.expect("registered");
     let bytes = golden("image_state", 1, &rmp_serde::to_vec_named(&state).expect("encodes"));
-    assert_eq!(rmp_serde::from_slice::<ClusterState>(&bytes).expect("state loads"), state);
+    assert_eq!(crate::encoding::from_slice::<ClusterState>(&bytes).expect("state loads"), state);
 }

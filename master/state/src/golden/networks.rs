@@ -42,7 +42,7 @@ fn kinds() -> [CommandKind; 5] {
 fn commands_load_and_need_the_third_level() {
     let commands = kinds().map(|kind| Command::by(Actor::User, kind));
     let bytes = golden("network_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 

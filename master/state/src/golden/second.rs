@@ -146,7 +146,7 @@ fn state() -> ClusterState {
 fn commands_load() {
     let expected = commands();
     let bytes = golden("commands", 2, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
+    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 

@@ -63,7 +63,7 @@ fn commands_load() {
         let expected = commands(ServiceId::from_random(31), changes);
         let fresh = rmp_serde::to_vec_named(&expected).expect("encodes");
         let bytes = golden("volume_commands", version, &fresh);
-        let loaded: Vec<Command> = rmp_serde::from_slice(&bytes).expect("commands load");
+        let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
         assert_eq!(loaded, expected);
     }
 }
@@ -146,7 +146,7 @@ fn tasks_load() {
     let updates = task_updates(cluster.create(replicated("db", 1)), cluster.node("n1"));
     let expected: Vec<_> = updates.into_iter().map(|kind| Command::by(Actor::User, kind)).collect();
     let bytes = golden("volume_commands", 3, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    assert_eq!(rmp_serde::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
     expected.into_iter().for_each(|command| drop(cluster.accept(command.kind)));
     let bytes = golden("volume_state", 2, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");

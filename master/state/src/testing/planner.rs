@@ -46,5 +46,5 @@ impl Cluster {
 
 fn stored<T: DeserializeOwned>(value: &impl Serialize) -> T {
     let bytes = rmp_serde::to_vec_named(value).expect("encodes");
-    rmp_serde::from_slice(&bytes).expect("decodes")
+    crate::encoding::from_slice(&bytes).expect("decodes")
 }
