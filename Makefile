@@ -88,6 +88,10 @@ soak: setup build ## Mix user operations and outages under load for 10 minutes; 
 chaos: setup build ## Break three masters and their network under load, then check; needs root (ARGS='kill-leader --seeds 5')
 	@$(TARGET)/debug/harness chaos $(ARGS)
 
+.PHONY: fuzz
+fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
+	@tests/fuzz/run.sh $(ARGS)
+
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
 	@tests/upgrade.sh $(or $(ARGS),0.3)

@@ -15,6 +15,7 @@
 #                               $CARGO_TARGET_DIR/tools
 #   tests/setup.sh firewalls    the packages of ufw and firewalld, which a test installs on its machines
 #   tests/setup.sh guest        qemu, and Debian's kernel for the test of kernel WireGuard
+#   tests/setup.sh fuzz         a C++ compiler, for libFuzzer
 #   tests/setup.sh node         Node.js under $CARGO_TARGET_DIR/tools, and the web console's packages
 #   tests/setup.sh console      the same, and Chromium for the browser tests
 #   tests/setup.sh etcd         the etcd the benches compare with, unpacked under
@@ -693,6 +694,7 @@ case "${1:-all}" in
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
     guest) ensure_guest ;;
+    fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|current-docker|firewalls|guest|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|current-docker|firewalls|guest|fuzz|rivals]" >&2; exit 64 ;;
 esac

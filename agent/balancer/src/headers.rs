@@ -14,6 +14,8 @@ use hyper::{
 };
 use skein_common::{network::cidr::Cidr, service::UpstreamProtocol};
 
+use crate::http1::lists;
+
 /// Headers that proxies use to describe the original request. They are removed unless the client is a trusted proxy.
 /// Vendor-specific headers such as `CF-Connecting-IP` are kept: an application that reads one has decided to trust it.
 const CLAIMS: [&str; 15] = [
@@ -295,11 +297,6 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
     while let Some(name) = headers.iter().find(is_hop_by_hop).map(|(name, _)| name.clone()) {
         headers.remove(name);
     }
-}
-
-/// Whether a comma-separated list contains this word.
-pub(crate) fn lists(value: &HeaderValue, word: &str) -> bool {
-    value.to_str().is_ok_and(|text| text.split(',').any(|part| part.trim().eq_ignore_ascii_case(word)))
 }
 
 #[cfg(test)]

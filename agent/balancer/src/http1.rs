@@ -3,6 +3,8 @@
 //! Invariant: framing is never copied from one connection to another. Every message is parsed into a head and a body,
 //! and `writer` derives the framing from the body that it sends. A receiver therefore cannot disagree with the balancer
 //! about where a message ends.
+//!
+//! `tests/fuzz` includes this module, so it must not use the rest of the crate.
 
 mod body_decoder;
 mod fields;
@@ -17,6 +19,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use hyper::header::HeaderValue;
 use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
@@ -61,6 +64,11 @@ pub(crate) fn poll_receive(
 /// Removes and returns the first bytes. Unlike [`Bytes::split_to`], it guarantees that an empty rest holds no memory.
 fn take_front(received: &mut Bytes, count: usize) -> Bytes {
     if count == received.len() { std::mem::take(received) } else { received.split_to(count) }
+}
+
+/// Whether a comma-separated list contains this word.
+pub(crate) fn lists(value: &HeaderValue, word: &str) -> bool {
+    value.to_str().is_ok_and(|text| text.split(',').any(|part| part.trim().eq_ignore_ascii_case(word)))
 }
 
 fn invalid(part: &str) -> io::Error {

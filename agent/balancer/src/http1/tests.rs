@@ -1,4 +1,5 @@
 //! Seeded differential tests against hyper: both must agree on what a message contains and where it ends.
+//! `tests/fuzz` shares the comparison.
 
 use std::{
     cell::RefCell,
@@ -25,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::*;
 
 const SEEDS: u64 = 10_000;
-const REQUEST_LINES: &[&str] = &[
+pub(crate) const REQUEST_LINES: &[&str] = &[
     "GET / HTTP/1.1",
     "POST /a?b=c HTTP/1.1",
     "HEAD /a%20? HTTP/1.1",
@@ -35,7 +36,7 @@ const REQUEST_LINES: &[&str] = &[
     "GET http://a/b HTTP/1.1",
     "CONNECT / HTTP/1.1",
 ];
-const STATUS_LINES: &[&str] = &[
+pub(crate) const STATUS_LINES: &[&str] = &[
     "HTTP/1.1 200 OK",
     "HTTP/1.1 200",
     "HTTP/1.1 599 Custom",
@@ -78,7 +79,7 @@ const ENDINGS: &[&str] = &[
 ];
 
 /// Returns a message, and whether individual bytes of it were changed.
-fn generate(random: &mut SplitMix64, first_lines: &[&str]) -> (Vec<u8>, bool) {
+pub(crate) fn generate(random: &mut SplitMix64, first_lines: &[&str]) -> (Vec<u8>, bool) {
     const NOISE: &[u8] = b"\r\n\0\t\x0b :;,0f-\x7f\xff";
     let mut lines = vec![first_lines[random.index(first_lines.len())]];
     lines.extend((0..random.below(3)).map(|_| FIELDS[random.index(FIELDS.len())]));
@@ -97,7 +98,7 @@ fn generate(random: &mut SplitMix64, first_lines: &[&str]) -> (Vec<u8>, bool) {
 
 /// A message without its framing.
 #[derive(Debug, Clone, PartialEq)]
-struct Message {
+pub(crate) struct Message {
     first_line: String,
     headers: HeaderMap,
     body: Bytes,
@@ -123,7 +124,7 @@ impl Message {
     }
 }
 
-async fn requests_by_hyper(bytes: &[u8]) -> Vec<Message> {
+pub(crate) async fn requests_by_hyper(bytes: &[u8]) -> Vec<Message> {
     let requests = RefCell::new(Vec::new());
     let service = service_fn(|request: Request<Incoming>| async {
         let message = Message::of_request(request).await;
@@ -136,7 +137,7 @@ async fn requests_by_hyper(bytes: &[u8]) -> Vec<Message> {
 }
 
 /// Returns the response and the bytes after it.
-async fn response_by_hyper(bytes: &[u8], method: &Method) -> Option<(Message, Bytes)> {
+pub(crate) async fn response_by_hyper(bytes: &[u8], method: &Method) -> Option<(Message, Bytes)> {
     let (near, mut far) = tokio::io::duplex(1 << 20);
     let (mut sender, mut connection) = client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
     let response =
@@ -157,7 +158,11 @@ async fn response_by_hyper(bytes: &[u8], method: &Method) -> Option<(Message, By
 }
 
 /// Like [`response_by_hyper`], for bytes that arrive in pieces of this size.
-async fn response_by_balancer(bytes: &[u8], method: &Method, size: usize) -> Option<(Message, Bytes)> {
+pub(crate) async fn response_by_balancer(
+    bytes: &[u8],
+    method: &Method,
+    size: usize,
+) -> Option<(Message, Bytes)> {
     let (mut pieces, mut received, mut frames) = (bytes.chunks(size), Bytes::new(), Vec::new());
     let mut receive =
         |received: &mut Bytes| pieces.next().map(|piece| *received = [received, piece].concat().into());
@@ -191,6 +196,26 @@ async fn written(
     (bytes, result.is_ok())
 }
 
+/// The balancer reads the first `arrived` bytes, and leaves the rest to hyper. Returns the number of simple requests.
+pub(crate) async fn compare_requests(sent: &Bytes, arrived: usize) -> u64 {
+    let (mut received, mut requests, mut forwarded) = (sent.slice(..arrived), Vec::new(), Vec::new());
+    let (mut is_open, mut simple) = (true, 0);
+    while is_open && let Some(request) = take_simple_request(&mut received) {
+        is_open = !asks_to_close(request.headers());
+        let request = request.map(Full::new);
+        let writer = MessageWriter::request(&request, request.body());
+        forwarded.extend(written(writer, request.body().clone(), 64).await.0);
+        requests.extend(Message::of_request(request).await);
+        simple += 1;
+    }
+    assert_eq!(requests_by_hyper(&forwarded).await, requests, "{arrived} bytes of {sent:?}");
+    if is_open {
+        requests.extend(requests_by_hyper(&[&received, &sent[arrived..]].concat()).await);
+    }
+    assert_eq!(requests, requests_by_hyper(sent).await, "{arrived} bytes of {sent:?}");
+    simple
+}
+
 #[tokio::test]
 async fn pipelined_requests_are_split_and_forwarded_as_hyper_reads_them() {
     let mut simple = 0;
@@ -198,21 +223,7 @@ async fn pipelined_requests_are_split_and_forwarded_as_hyper_reads_them() {
         let mut random = SplitMix64::new(seed);
         let sent: Bytes = (0..3).flat_map(|_| generate(&mut random, REQUEST_LINES).0).collect();
         let arrived = sent.len().min(random.index(2 * sent.len()));
-        let (mut received, mut requests, mut forwarded) = (sent.slice(..arrived), Vec::new(), Vec::new());
-        let mut is_open = true;
-        while is_open && let Some(request) = take_simple_request(&mut received) {
-            is_open = !asks_to_close(request.headers());
-            let request = request.map(Full::new);
-            let writer = MessageWriter::request(&request, request.body());
-            forwarded.extend(written(writer, request.body().clone(), 64).await.0);
-            requests.extend(Message::of_request(request).await);
-            simple += 1;
-        }
-        assert_eq!(requests_by_hyper(&forwarded).await, requests, "seed {seed}: {sent:?}");
-        if is_open {
-            requests.extend(requests_by_hyper(&[&received, &sent[arrived..]].concat()).await);
-        }
-        assert_eq!(requests, requests_by_hyper(&sent).await, "seed {seed}: {sent:?}");
+        simple += compare_requests(&sent, arrived).await;
     }
     assert!(simple > SEEDS / 10, "only {simple} simple requests");
 }

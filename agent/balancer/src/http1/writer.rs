@@ -20,8 +20,7 @@ use hyper::{
 };
 use tokio::io::AsyncWrite;
 
-use super::{COPIED_BYTES, heads::forbids_body, invalid, take_front};
-use crate::headers::lists;
+use super::{COPIED_BYTES, heads::forbids_body, invalid, lists, take_front};
 
 /// Enough for most heads.
 const HEAD_BYTES: usize = 512;

@@ -149,6 +149,7 @@ impl Http1Tracker {
                 skip_headers(&mut bytes);
             }
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
+            let line = without_end(line, message.part)?;
             if message.part != MessagePart::Start {
                 if message.read(line)? {
                     self.is_last |= !message.stays_open();
@@ -185,6 +186,7 @@ impl Http1Tracker {
                 return Err(NotHttp1);
             }
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
+            let line = without_end(line, message.part)?;
             if message.part != MessagePart::Start {
                 if message.read(line)? {
                     self.is_last |= !message.stays_open();
@@ -313,7 +315,7 @@ fn skip_headers(bytes: &mut &[u8]) {
     }
 }
 
-/// Returns the next line without its terminator; `None` = it is incomplete.
+/// Returns the next line with its terminator; `None` = it is incomplete.
 fn next_line<'line, 'sent: 'line>(
     unfinished: &'line mut Vec<u8>,
     bytes: &mut &'sent [u8],
@@ -324,13 +326,13 @@ fn next_line<'line, 'sent: 'line>(
     *bytes = rest;
     let is_whole = end.is_some();
     if is_whole && unfinished.is_empty() {
-        return Ok(Some(without_end(piece)));
+        return Ok(Some(piece));
     }
     if unfinished.len() + piece.len() > MAX_LINE {
         return Err(NotHttp1);
     }
     unfinished.extend_from_slice(piece);
-    Ok(is_whole.then(|| without_end(unfinished)))
+    Ok(is_whole.then_some(unfinished))
 }
 
 /// Finds the first line feed. It scans eight bytes at a time, because this dominates the cost of tracking a request.
@@ -354,9 +356,14 @@ fn value_of<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     (begin.last() == name.last() && begin.eq_ignore_ascii_case(name)).then(|| value.trim_ascii())
 }
 
-fn without_end(line: &[u8]) -> &[u8] {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    line.strip_suffix(b"\r").unwrap_or(line)
+/// A bare line feed may end a line only in a head (RFC 9112, 2.2). Within a chunked body, servers disagree about it.
+fn without_end(line: &[u8], part: MessagePart) -> Result<&[u8], NotHttp1> {
+    match (line, part) {
+        ([line @ .., b'\r', b'\n'], _) | ([line @ .., b'\n'], MessagePart::Start | MessagePart::Headers) => {
+            Ok(line)
+        }
+        _ => Err(NotHttp1),
+    }
 }
 
 /// Whether these first bytes can start an HTTP/1.1 request, so that other protocols are detected without waiting for a

@@ -169,6 +169,13 @@ const CASES: &[Case] = &[
         "o",
     ),
     (
+        "a bare line feed in trailers",
+        &[Client("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nx: y\n\r\n"), OK],
+        1,
+        &[],
+        "oo",
+    ),
+    (
         "a length that is none",
         &[GET, Instance("HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n")],
         1,

@@ -1,4 +1,4 @@
-//! Tests route selection against models of servers that read paths in different ways.
+//! Tests route selection against models of servers that read paths in different ways. `tests/fuzz` shares them.
 
 use skein_common::random::SplitMix64;
 
@@ -6,8 +6,9 @@ use super::*;
 
 const PUBLIC: [&str; 3] = ["/", "/x", "/admin/x"];
 const PROTECTED: [&str; 2] = ["/admin", "/x/b/"];
+pub(crate) const SERVER_STEPS: usize = 10;
 
-fn matcher() -> RouteMatcher<&'static str> {
+pub(crate) fn matcher() -> RouteMatcher<&'static str> {
     let mut routes = vec![(Route::new("", "/", 80), "any"), (Route::new("blog", "/", 80), "blog")];
     for path in PUBLIC.into_iter().chain(PROTECTED) {
         let mut route = Route::new("shop", path, 80);
@@ -22,7 +23,7 @@ fn matcher() -> RouteMatcher<&'static str> {
 }
 
 /// Returns the route, and the path that the instance receives.
-fn forward(
+pub(crate) fn forward(
     matcher: &RouteMatcher<&'static str>,
     host: &str,
     path: &str,
@@ -62,7 +63,7 @@ fn ambiguous_requests_are_rejected() {
     }
 }
 
-fn random_path(random: &mut SplitMix64) -> String {
+pub(crate) fn random_path(random: &mut SplitMix64) -> String {
     let names = [
         "admin",
         "admin",
@@ -99,7 +100,15 @@ fn server_step(path: &str, step: usize) -> String {
             let mut parts = path.split('%');
             let first = parts.next().unwrap().to_owned();
             parts.fold(first, |done, part| {
-                format!("{done}{}{}", char::from(u8::from_str_radix(&part[..2], 16).unwrap()), &part[2..])
+                match part
+                    .split_at_checked(2)
+                    .filter(|(digits, _)| digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
+                {
+                    Some((digits, rest)) => {
+                        format!("{done}{}{rest}", char::from(u8::from_str_radix(digits, 16).unwrap()))
+                    }
+                    None => format!("{done}%{part}"),
+                }
             })
         }
         2 => path.replace('\\', "/"),
@@ -125,6 +134,21 @@ fn server_step(path: &str, step: usize) -> String {
     }
 }
 
+pub(crate) fn assert_no_bypass(path: &str, route: &str, sent: &str, steps: impl Iterator<Item = usize>) {
+    let mut read = sent.to_owned();
+    for step in steps {
+        let holds =
+            |prefix: &&str| format!("{read}/").starts_with(&format!("{}/", prefix.trim_end_matches('/')));
+        let reached =
+            PUBLIC.into_iter().chain(PROTECTED).filter(holds).max_by_key(|prefix| prefix.len()).unwrap();
+        assert!(
+            reached == route || PUBLIC.contains(&reached),
+            "{path} takes {route} as {sent}, and is read as {read}"
+        );
+        read = server_step(&read, step);
+    }
+}
+
 #[test]
 fn no_server_reaches_a_protected_path_through_another_route() {
     let (matcher, mut public, mut protected) = (matcher(), 0, 0);
@@ -133,18 +157,7 @@ fn no_server_reaches_a_protected_path_through_another_route() {
         let path = random_path(&mut random);
         let Ok((route, sent)) = forward(&matcher, "shop", &path) else { continue };
         *(if PUBLIC.contains(&route) { &mut public } else { &mut protected }) += 1;
-        let mut read = sent.clone();
-        for _ in 0..16 {
-            let holds =
-                |prefix: &&str| format!("{read}/").starts_with(&format!("{}/", prefix.trim_end_matches('/')));
-            let reached =
-                PUBLIC.into_iter().chain(PROTECTED).filter(holds).max_by_key(|prefix| prefix.len()).unwrap();
-            assert!(
-                reached == route || PUBLIC.contains(&reached),
-                "{path} takes {route} as {sent}, and is read as {read}"
-            );
-            read = server_step(&read, random.index(10));
-        }
+        assert_no_bypass(&path, route, &sent, (0..16).map(|_| random.index(SERVER_STEPS)));
     }
     assert!(public > 5000 && protected > 1000, "{public} {protected}");
 }
