@@ -6,7 +6,11 @@ use bytes::Bytes;
 use httparse::{Header, ParserConfig, Status};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, ext::ReasonPhrase, header};
 
-use super::{BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES, invalid, lists, take_front};
+use super::{
+    BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES,
+    fields::{MAX_HEADERS, header_map, share},
+    invalid, lists, take_front,
+};
 
 /// The number of headers that the balancer adds to a request.
 const FORWARDING_HEADERS: usize = 5;

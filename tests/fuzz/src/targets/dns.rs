@@ -2,7 +2,7 @@
 //!
 //! Input: the number of records in the answer, the length of the query, the query, and an upstream server's response.
 
-#[path = "../../../../agent/src/names/wire.rs"]
+#[path = "../../../../agent/src/network/names/wire.rs"]
 #[allow(dead_code)]
 mod wire;
 
