@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Context as _, Result, ensure};
 use skein_tests::{machines::MachineSet, process::binary};
 
-const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/packages/build.sh");
+const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/install/packages/build.sh");
 /// Compression would only take time here, and the maintainer's address is that of the host that builds the package.
 const IGNORED_TAGS: &str = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball,\
                             bogus-mail-host,bogus-mail-host-in-debian-changelog";

@@ -6,7 +6,7 @@
 # All packages have the same binaries. tests/upgrade.sh goes from a release to this build.
 
 set -euo pipefail
-root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../../../.." && pwd)"
+root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../../../../.." && pwd)"
 binaries="$1" output="$2"
 export COMPRESSION=none
 

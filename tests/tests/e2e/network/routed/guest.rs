@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{deploy, start, succeeds};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/routed/guest.sh");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/network/routed/guest.sh");
 
 pub async fn kernel_wireguard_carries_traffic_and_rotates_its_key() -> Result<()> {
     let cluster = start(1).await?;
