@@ -68,7 +68,7 @@ impl<'a> CrateModules<'a> {
         let files: Vec<_> = files.filter(|(path, _)| is_code(path)).collect();
         let mut found = Self { modules, aliases: BTreeMap::new(), root: &root.text, files: files.clone() };
         for (module, file) in files.into_iter().chain([(Vec::new(), *root)]) {
-            for path in imports(file.without_tests()) {
+            for path in imports(if module.is_empty() { &file.text } else { file.without_tests() }) {
                 let owned = module.iter().map(|part| (*part).to_owned());
                 let alias: Vec<_> = owned.clone().chain(path.last().cloned()).collect();
                 let target = absolute(&module, &path).unwrap_or_else(|| owned.chain(path).collect());
