@@ -63,6 +63,10 @@ pub(super) fn parse(packet: &[u8]) -> ParsedPacket {
     }
     let Ok(message) = Message::from_vec(packet) else { return refuse(ResponseCode::FormErr) };
     let [query] = message.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
+    // A compression pointer in the first name can only point into the header, which forwarding changes.
+    if question_end(packet).is_none() {
+        return refuse(ResponseCode::FormErr);
+    }
     let is_transfer = matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR);
     if is_transfer || !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) {
         return refuse(ResponseCode::Refused);
@@ -123,11 +127,11 @@ impl DnsQuery {
         if answer.len() <= limit {
             return Some(answer);
         }
-        let Ok(mut answer) = Message::from_vec(&answer) else {
-            return encode_within(self.reply().truncate(), limit);
-        };
-        answer.edns = self.reply().edns;
-        encode_within(answer, limit)
+        let shortened = Message::from_vec(&answer).ok().and_then(|mut answer| {
+            answer.edns = self.reply().edns;
+            encode_within(answer, limit)
+        });
+        shortened.or_else(|| encode_within(self.reply().truncate(), limit))
     }
 
     pub(super) fn encode_error(&self, code: ResponseCode) -> Option<Vec<u8>> {
@@ -240,7 +244,8 @@ pub(super) fn question_end(packet: &[u8]) -> Option<usize> {
     (packet.len() >= end).then_some(end)
 }
 
-/// Whether `answer` matches `question` by id and name. A server that could not parse the question may omit it.
+/// Whether `answer` matches `question` by id, name, type and class. A server that could not parse the question may
+/// omit it.
 pub(super) fn is_answer(question: &[u8], answer: &[u8]) -> bool {
     let is_its = question.get(..2) == answer.get(..2) && answer.get(2).is_some_and(|flags| flags & 0x80 != 0);
     if is_its && answer.get(4..6) == Some(&[0, 0]) {
@@ -250,7 +255,7 @@ pub(super) fn is_answer(question: &[u8], answer: &[u8]) -> bool {
     let (Some(asked), Some(answered)) = (question.get(HEADER..end), answer.get(HEADER..end)) else {
         return false;
     };
-    is_its && asked.eq_ignore_ascii_case(answered)
+    is_its && asked.eq_ignore_ascii_case(answered) && asked.last_chunk::<4>() == answered.last_chunk()
 }
 
 /// Whether queries from this address may be forwarded. Queries from the Internet never are.
@@ -411,6 +416,7 @@ mod tests {
             (with(2, 5 << 3), Some(ResponseCode::NotImp)),
             (with(5, 2), Some(ResponseCode::FormErr)),
             (with(5, 0), Some(ResponseCode::FormErr)),
+            ([&fine[..HEADER], &[0xc0, 4, 0, 1, 0, 1]].concat(), Some(ResponseCode::FormErr)),
             (fine[..14].to_vec(), Some(ResponseCode::FormErr)),
             (packet("web.", RecordType::AXFR, None), Some(ResponseCode::Refused)),
         ] {
@@ -436,6 +442,25 @@ mod tests {
         assert!(!is_answer(&asked, &header), "nothing is answered without a question");
         answer[0] ^= 1;
         assert!(!is_answer(&asked, &answer));
+    }
+
+    #[test]
+    fn only_the_name_of_a_response_may_differ_in_case() {
+        // HTTPS is type 65, which is also the letter `A`.
+        for (kind, expected) in [(b'A', true), (b'a', false)] {
+            let mut answer = packet("WEB.", u16::from(kind).into(), None);
+            answer[2] |= 0x80;
+            assert_eq!(is_answer(&packet("web.", RecordType::HTTPS, None), &answer), expected);
+        }
+    }
+
+    #[test]
+    fn upstream_response_that_cannot_be_shortened_is_replaced() {
+        let question = question(&packet("web.", RecordType::A, None));
+        let mut upstream = question.reply();
+        upstream.queries = vec![question.query.clone(); 120];
+        let short = question.fit_upstream_response(upstream.to_vec().unwrap(), 512).unwrap();
+        assert!(Message::from_vec(&short).unwrap().metadata.truncation);
     }
 
     #[test]
