@@ -81,7 +81,7 @@ mod tests {
         inner.args([
             "--ignored",
             "--exact",
-            "service_names::tests::a_missing_capability_is_logged_once_and_disables_service_names",
+            "balancer::service_names::tests::a_missing_capability_is_logged_once_and_disables_service_names",
         ]);
         let output = inner.output().expect("setpriv starts");
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
