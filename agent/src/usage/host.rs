@@ -241,7 +241,7 @@ mod tests {
         )
         .expect("written");
         let mut sampler =
-            HostSampler::reading(None, kernel.path().to_owned(), PathBuf::from("/no/such/folder"));
+            HostSampler::reading(None, kernel.path().to_owned(), PathBuf::from("/no/such/directory"));
         let (usage, _) = sampler.sample(Timestamp::default());
         assert_eq!(usage, HostUsage::default());
         assert_eq!((usage.oom_kills, usage.pids, usage.disk_read_rate), (None, None, None));

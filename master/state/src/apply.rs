@@ -48,7 +48,6 @@ use skein_common::{
 
 pub use self::observe::progress;
 use crate::{
-    apply::access::owners,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
 };
@@ -154,7 +153,7 @@ impl ApplyContext<'_> {
             service.user_revision = self.state.revision;
         }
         service.address = self.state.address_for(&service);
-        owners::record(self.state, &service);
+        access::owners::record(self.state, &service);
         let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
         if self.state.tracks_volumes()
             && service.spec.has_local_volumes()

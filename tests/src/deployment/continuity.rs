@@ -2,7 +2,7 @@
 //! rollouts in both orders, scaling, a drain, a killed instance, and dead masters.
 //!
 //! Invariant: a step counts the requests that completed between its start and its end.
-//! See `e2e/continuity` and `make bench` for how many requests may fail.
+//! See `e2e/outages/continuity` and `make bench` for how many requests may fail.
 
 use std::time::{Duration, Instant};
 

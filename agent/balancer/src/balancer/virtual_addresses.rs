@@ -3,7 +3,7 @@
 //! Invariant: an address that no longer belongs to a service is removed, even if an earlier run of this agent added it,
 //! but only after the leader has sent all services. A failed step is logged once and retried.
 //!
-//! See `loopback_addresses` for how addresses are added.
+//! See `loopback_addresses` in `agent/network` for how addresses are added.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn file_systems_are_deduplicated() {
-        let (root, none) = (Path::new("/"), Path::new("/no/such/folder"));
+        let (root, none) = (Path::new("/"), Path::new("/no/such/directory"));
         let mounts = mounts(&[none, root, Path::new("/.")]);
         assert_eq!(mounts.len(), 1);
         let root = mounts[0].measure().expect("it answers");

@@ -4,7 +4,8 @@
 //! generation. A client that is waiting for an earlier generation can see from the number that another change has
 //! superseded it.
 //!
-//! See `rollout` and `slots` for how the planner reacts, and `grpc/view` in `master` for the counts that users see.
+//! See `rollout` and `slots` for how the planner reacts, and `grpc/response/view` in `master` for the counts that
+//! users see.
 
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
