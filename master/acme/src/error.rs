@@ -12,6 +12,8 @@ pub(crate) struct AttemptError {
     pub(crate) kind: FailureKind,
     pub(crate) message: String,
     pub(crate) retry_after: Option<Duration>,
+    /// The server responded with 404, which Let's Encrypt also does while a database replica lags.
+    pub(crate) is_not_found: bool,
 }
 
 impl AttemptError {
@@ -19,7 +21,7 @@ impl AttemptError {
     pub(crate) fn new(kind: FailureKind, message: impl fmt::Display) -> Self {
         let message =
             message.to_string().replace(char::is_control, " ").chars().take(MAX_MESSAGE_CHARS).collect();
-        Self { kind, message, retry_after: None }
+        Self { kind, message, retry_after: None, is_not_found: false }
     }
 
     pub(crate) fn unavailable(message: impl fmt::Display) -> Self {

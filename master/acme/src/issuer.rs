@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use hyper::Uri;
 use instant_acme::{Account, CertificateIdentifier, Identifier, Key, NewOrder, Order};
 use rustls::pki_types::PrivatePkcs8KeyDer;
-use skein_common::{ConfigId, Timestamp, cluster::AcmeConfig};
+use skein_common::{ConfigId, Timestamp, cluster::AcmeConfig, time::backoff::Backoff};
 use skein_master_state::{
     ClusterState,
     certificates::{
@@ -17,7 +17,7 @@ use skein_security::{
     ClusterKey, sealing,
     site_certificate::{SiteCertificate, generate_key, signing_request},
 };
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::sleep};
 
 use crate::{
     environment::Environment,
@@ -30,6 +30,9 @@ use crate::{
 /// The interval between checks of a host, and the delay before a step whose result was not committed is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(20);
 const RENEWAL_INFO_EVERY: Duration = Duration::from_hours(6);
+/// A 404 is final only after about a minute, because giving up discards the order and any certificate issued for it.
+const AFTER_NOT_FOUND: Backoff = Backoff { initial: Duration::from_secs(1), max: Duration::from_secs(30) };
+const NOT_FOUND_RETRIES: u32 = 6;
 
 /// The ACME client of one leader.
 pub struct Issuer {
@@ -85,7 +88,24 @@ impl Issuer {
 impl Attempt<'_> {
     async fn obtain(&mut self) -> Result<AcmeCertificate, AttemptError> {
         let account = self.account().await?;
-        let (mut order, key) = self.open_order(&account).await?;
+        let mut retries = 0;
+        loop {
+            let is_last = retries == NOT_FOUND_RETRIES;
+            match self.complete_order(&account, is_last).await {
+                Err(error) if error.is_not_found && !is_last => retries += 1,
+                result => return result,
+            }
+            sleep(AFTER_NOT_FOUND.after(retries)).await;
+        }
+    }
+
+    /// `replaces_missing`: if the server does not find the open order, start a new one.
+    async fn complete_order(
+        &mut self,
+        account: &Account,
+        replaces_missing: bool,
+    ) -> Result<AcmeCertificate, AttemptError> {
+        let (mut order, key) = self.open_order(account, replaces_missing).await?;
         if self.config.uses_dns(self.host) {
             order::validate_by_dns(self.environment, &mut order, self.host).await?;
         } else {
@@ -143,16 +163,26 @@ impl Attempt<'_> {
     }
 
     /// Returns the order and its private key, both of which are committed.
-    async fn open_order(&mut self, account: &Account) -> Result<(Order, String), AttemptError> {
-        if let Some(open) = &self.record.order
-            && let Some(order) = unless_rejected(account.order(open.url.clone()).await)?
-        {
-            return Ok((order, String::from_utf8_lossy(&self.open(&open.key)?).into_owned()));
+    async fn open_order(
+        &mut self,
+        account: &Account,
+        replaces_missing: bool,
+    ) -> Result<(Order, String), AttemptError> {
+        if let Some(open) = &self.record.order {
+            match account.order(open.url.clone()).await.map_err(AttemptError::from) {
+                Ok(order) => {
+                    return Ok((order, String::from_utf8_lossy(&self.open(&open.key)?).into_owned()));
+                }
+                Err(error)
+                    if error.kind == FailureKind::Rejected && (replaces_missing || !error.is_not_found) => {}
+                Err(error) => return Err(error),
+            }
         }
         let order = self.new_order(account).await?;
         let key = generate_key().map_err(AttemptError::unavailable)?;
         let open = OpenOrder { url: order.url().to_owned(), key: self.seal(key.as_bytes()) };
-        self.commit(HostChange::Ordered(open)).await?;
+        self.commit(HostChange::Ordered(open.clone())).await?;
+        self.record.order = Some(open);
         Ok((order, key))
     }
 

@@ -40,7 +40,7 @@ pub(crate) async fn validate_by_dns(
     let result = validate(order, ChallengeType::Dns01).await;
     // The server may still read the record while the order stays open. Otherwise, this also removes the record of a
     // previous leader. A leftover record is harmless.
-    if !result.as_ref().is_err_and(|error| error.kind == FailureKind::Unavailable) {
+    if !result.as_ref().is_err_and(|error| error.kind == FailureKind::Unavailable || error.is_not_found) {
         let _ = environment.change_dns(DnsAction::Cleanup, &name, &value).await;
     }
     result

@@ -121,7 +121,7 @@ pub(crate) fn failure(
     is_reachable: bool,
     now: Timestamp,
 ) -> OrderFailure {
-    let AttemptError { kind, message, retry_after } = error;
+    let AttemptError { kind, message, retry_after, .. } = error;
     let before = before.filter(|before| before.kind == kind);
     let has_new_record = is_reachable && before.is_some_and(|before| !before.was_reachable);
     let count = before.filter(|_| !has_new_record).map_or(1, |before| before.count.saturating_add(1));

@@ -167,3 +167,32 @@ async fn a_new_cluster_key_replaces_stored_keys_and_outdates_results() {
         [b"new"; 2]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_transient_404_keeps_the_order() {
+    for (uses_dns, challenge) in [(false, "/http-01"), (true, "/dns-01")] {
+        for path in ["/authorization", challenge, "/order", "/finalize", "/chain"] {
+            let world = World::new();
+            world.configure(|config| {
+                (config.acme.dns_only, config.acme.dns_provider) = (Some(uses_dns), Some("dns".to_owned()));
+            });
+            world.model().not_found = (path, 3);
+            tokio::time::timeout(MINUTE / 4, world.run_after(Duration::ZERO)).await.unwrap();
+            assert!(world.record().certificate.is_some(), "{path}: {:?}", world.record().failure);
+            let model = world.model();
+            assert_eq!((model.orders, model.issued, model.has_txt_record), (1, 1, false), "{path}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_404_ends_the_order() {
+    for (path, orders) in [("/chain", 1), ("/order", 2)] {
+        let world = World::new();
+        world.model().not_found = (path, usize::MAX);
+        world.run_after(Duration::ZERO).await;
+        let record = world.record();
+        assert_eq!((record.failure.unwrap().kind, record.order), (FailureKind::Rejected, None), "{path}");
+        assert_eq!(world.model().orders, orders, "{path}");
+    }
+}

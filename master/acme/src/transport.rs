@@ -42,6 +42,11 @@ fn check(mut response: Response<Bytes>, now: Timestamp) -> Result<Response<Bytes
     let header = response.headers_mut().remove(RETRY_AFTER);
     let retry_after = header.and_then(|value| parse_retry_after(value.to_str().ok()?, now));
     let status = response.status();
+    if status == StatusCode::NOT_FOUND
+        && let Ok(problem @ Problem { r#type: Some(_), .. }) = serde_json::from_slice(response.body())
+    {
+        return Err(AttemptError { is_not_found: true, ..(&problem).into() });
+    }
     let kind = match status {
         StatusCode::TOO_MANY_REQUESTS => FailureKind::RateLimited,
         _ if status.is_server_error() => FailureKind::Unavailable,
@@ -55,7 +60,7 @@ fn check(mut response: Response<Bytes>, now: Timestamp) -> Result<Response<Bytes
         Ok(problem) => AttemptError::from(&problem).message,
         Err(_) => format!("the ACME server responded with {status}"),
     };
-    Err(AttemptError { kind, message, retry_after })
+    Err(AttemptError { kind, message, retry_after, is_not_found: false })
 }
 
 /// Reads a number of seconds or an HTTP date.

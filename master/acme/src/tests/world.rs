@@ -29,6 +29,8 @@ pub struct Model {
     pub passes_validation: bool,
     pub is_reachable: bool,
     pub is_rate_limited: bool,
+    /// The next requests for this path, up to this number, receive status 404.
+    pub not_found: (&'static str, usize),
     pub has_txt_record: bool,
     pub window: Option<[Timestamp; 2]>,
     pub replaces: Value,
@@ -47,6 +49,7 @@ impl World {
             passes_validation: true,
             is_reachable: false,
             is_rate_limited: false,
+            not_found: ("", 0),
             has_txt_record: false,
             window: None,
             replaces: Value::Null,
@@ -178,6 +181,13 @@ impl Environment for World {
             .header("retry-after", "7200");
         if self.model().is_rate_limited {
             return Ok(head.status(429).body(Bytes::new()).unwrap());
+        }
+        if let (path, left @ 1..) = &mut self.model().not_found
+            && *path == request.uri().path()
+        {
+            *left -= 1;
+            let problem = json!({"type": "urn:ietf:params:acme:error:malformed", "detail": "not found"});
+            return Ok(head.status(404).body(problem.to_string().into()).unwrap());
         }
         Ok(head.body(self.effect(|model| model.respond(&request)).await.into()).unwrap())
     }
