@@ -4,9 +4,10 @@
 //! the request without processing it, so that it can be retried on another instance. A client that sends too much data,
 //! or sends it too slowly, fails only its own request, and the failure does not count against any instance.
 
+pub(crate) mod unread;
+
 use std::{
     cell::{Cell, RefCell},
-    future::poll_fn,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -15,13 +16,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use skein_agent_core::balance::EndpointLoad;
-use tokio::{
-    runtime::Handle,
-    time::{Instant, timeout},
-};
+use tokio::time::Instant;
 
+use self::unread::IncomingBody;
 use super::forward_error::UploadError;
 
 /// Maximum number of bytes buffered per request for a retry. Most gRPC calls are shorter.
@@ -30,8 +29,6 @@ const KEPT_BYTES: u64 = 64 << 10;
 /// MinRate).
 const SLOWEST_BYTES: u64 = 500;
 
-/// How long a client may continue an upload that its instance no longer reads.
-const DISCARD_FOR: Duration = Duration::from_secs(5);
 /// How often a stream without a time limit is checked.
 const MAY_REST: Duration = Duration::from_secs(60);
 
@@ -47,7 +44,7 @@ pub(crate) fn data<E>(frame: &Poll<Option<Result<Frame<Bytes>, E>>>) -> Option<u
 #[derive(Debug)]
 pub(crate) enum ClientBody {
     Complete(Bytes),
-    Streamed(Incoming),
+    Streamed(IncomingBody),
 }
 
 impl Default for ClientBody {
@@ -61,7 +58,7 @@ impl ClientBody {
         match self {
             Self::Complete(data) if data.is_empty() => Poll::Ready(None),
             Self::Complete(data) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(data))))),
-            Self::Streamed(body) => Pin::new(body).poll_frame(context),
+            Self::Streamed(body) => body.poll_frame(context),
         }
     }
 
@@ -166,24 +163,6 @@ impl RequestBody {
         match self {
             Self::Upload(uploaded) => Some(&uploaded.upload),
             Self::Empty => None,
-        }
-    }
-}
-
-/// Discards the rest of an upload whose instance responded without reading it. A client that is cut off while it sends
-/// often reports that error instead of the response.
-impl Drop for RequestUpload {
-    fn drop(&mut self) {
-        let is_unfinished = !self.body.get_mut().is_end_stream() && self.fault.get().is_none();
-        if is_unfinished
-            && self.is_settled.get()
-            && self.limits.patience.is_some()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let mut body = self.body.take();
-            let discard =
-                async move { while let Some(Ok(_)) = poll_fn(|context| body.poll_frame(context)).await {} };
-            runtime.spawn(async move { timeout(DISCARD_FOR, discard).await });
         }
     }
 }
@@ -377,10 +356,10 @@ impl Body for RequestBody {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
+    use std::{convert::Infallible, future::poll_fn};
 
     use http_body_util::Empty;
-    use hyper::{Request, Response, server::conn::http1, service::service_fn};
+    use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
     use hyper_util::rt::TokioIo;
     use tokio::io::AsyncWriteExt as _;
 
@@ -397,28 +376,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_can_finish_an_upload_that_its_instance_ignored() {
-        let (mut client, server) = tokio::io::duplex(1 << 10);
-        let service = service_fn(|request: Request<Incoming>| async {
-            let limits = UploadLimits { bytes: u64::MAX, patience: Some(MAY_REST) };
-            let body = RequestBody::of(ClientBody::Streamed(request.into_body()), limits, false).unwrap();
-            body.upload().unwrap().mark_responded();
-            Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
-        });
-        let request = format!("POST / HTTP/1.1\r\ncontent-length: 50000\r\n\r\n{}", "x".repeat(50_000));
-        tokio::select! {
-            closed = http1::Builder::new().serve_connection(TokioIo::new(server), service) => panic!("{closed:?}"),
-            sent = client.write_all(request.as_bytes()) => sent.unwrap(),
-        }
-    }
-
-    #[tokio::test]
     async fn instance_that_responds_early_still_receives_the_whole_body() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
         client.write_all(POST).await.unwrap();
         let service = service_fn(|request: Request<Incoming>| async {
-            let mut refused =
-                RequestBody::of(ClientBody::Streamed(request.into_body()), LIMITS, true).unwrap();
+            let mut refused = RequestBody::of(
+                ClientBody::Streamed(IncomingBody::new(request.into_body(), false).0),
+                LIMITS,
+                true,
+            )
+            .unwrap();
             let upload = Rc::clone(refused.upload().unwrap());
             assert_eq!(next(&mut refused).await.as_deref(), Some(&b"he"[..]));
             assert_eq!(next(&mut refused).await.as_deref(), Some(&b"llo"[..]));

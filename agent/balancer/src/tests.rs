@@ -23,6 +23,7 @@ mod service_port;
 mod tcp;
 mod tls;
 mod udp;
+mod uploads;
 
 use std::{
     collections::BTreeMap,

@@ -15,9 +15,9 @@ use std::{
 
 use futures_util::FutureExt;
 use hyper::{
-    Method, Request, Response,
+    Method, Request, Response, StatusCode,
     body::Incoming,
-    header::{CONNECTION, HeaderValue},
+    header::{CONNECTION, EXPECT, HeaderValue},
     server::conn::{http1, http2},
     service::service_fn,
 };
@@ -26,6 +26,7 @@ use tokio::{io::AsyncWriteExt, time};
 
 use super::{
     coarse_timer::{HeadTimer, QUIET},
+    error_response::ResponseFormat,
     respond,
 };
 use crate::{
@@ -33,7 +34,7 @@ use crate::{
     connection_pool::ConnectionPool,
     headers::ClientIdentity,
     http1::{MAX_HEAD_BYTES, MessageWriter, asks_to_close},
-    request_body::ClientBody,
+    request_body::{ClientBody, unread::IncomingBody},
     response_body::ResponseBody,
     shared_port::PortOwner,
     transport::{
@@ -259,11 +260,21 @@ fn respond_to_hyper(
     connection: Rc<HttpClientConnection>,
     request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> {
-    let mut request = request.map(ClientBody::Streamed);
+    // A gRPC client expects its stream to be reset when the call ends.
+    let discards = connection.is_watched || ResponseFormat::of(&request) != ResponseFormat::Grpc;
+    let (head, body) = request.into_parts();
+    let (body, unread) = IncomingBody::new(body, discards);
+    let mut request = Request::from_parts(head, ClientBody::Streamed(body));
     Box::pin(async move {
-        let _busy = connection.requests.begin();
+        let busy = connection.requests.begin();
         let mut response = respond(&connection, &mut request).await;
-        if connection.is_watched && !response.status().is_informational() && connection.permit.is_closing() {
+        *request.body_mut() = ClientBody::default();
+        let unread = unread.filter(|_| response.status() != StatusCode::REQUEST_TIMEOUT);
+        // A client that waited for `100 Continue` may or may not send the body, so no request can follow.
+        let is_last = (unread.is_some_and(|unread| unread.discard(busy))
+            && request.headers().contains_key(EXPECT))
+            || connection.permit.is_closing();
+        if connection.is_watched && is_last && !response.status().is_informational() {
             announce_close(&mut response);
         }
         Ok(response)

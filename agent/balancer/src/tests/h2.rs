@@ -228,9 +228,9 @@ async fn call_without_instances_gets_a_grpc_status() {
     rig.stop().await;
 }
 
-type Sender = http2::SendRequest<Empty<Bytes>>;
+pub(super) type Sender = http2::SendRequest<Empty<Bytes>>;
 
-async fn http2(port: u16) -> Sender {
+pub(super) async fn http2(port: u16) -> Sender {
     let stream = tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
@@ -244,7 +244,7 @@ async fn get(sender: &mut Sender, request: Request<Empty<Bytes>>) -> (u16, Strin
     (status, String::from_utf8_lossy(&body).into_owned())
 }
 
-fn request(path: &str) -> Request<Empty<Bytes>> {
+pub(super) fn request(path: &str) -> Request<Empty<Bytes>> {
     Request::get(format!("http://shop.example{path}")).body(Empty::new()).unwrap()
 }
 

@@ -11,7 +11,7 @@ use super::{TestBalancer, TestEndpoint, http};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: web\r\n\r\n";
 
-async fn read_through(stream: &mut TcpStream, end: &str) -> String {
+pub(super) async fn read_through(stream: &mut TcpStream, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
         text.push(stream.read_u8().await.unwrap().into());
