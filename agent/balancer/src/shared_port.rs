@@ -17,7 +17,10 @@ use std::{
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use skein_agent_core::routes::{RouteTable, matcher::RouteMatcher};
-use skein_common::{network::cidr::Cidr, service::BalancePolicy};
+use skein_common::{
+    network::cidr::Cidr,
+    service::{BalancePolicy, UpstreamProtocol},
+};
 use tokio::sync::Notify;
 
 use self::challenges::Challenges;
@@ -59,6 +62,8 @@ pub(crate) struct SharedPortState {
     pub(crate) tls: SharedPortTls,
     /// For each host with TLS, whether its first certificate is being loaded.
     pub(crate) loading: RouteTable<bool>,
+    /// The hosts with a route to a service that speaks HTTP/2.
+    pub(crate) h2c_hosts: RouteTable<()>,
     pub(crate) challenges: Challenges,
     /// Clients from these networks send a PROXY header. This is the union over all services.
     pub(crate) proxy_from: Vec<Cidr>,
@@ -175,6 +180,17 @@ impl PortOwner {
         match self {
             Self::Service(port) => is_in(&port.state().policy.proxy_from),
             Self::Shared(shared_port) => is_in(&shared_port.state().proxy_from),
+        }
+    }
+
+    /// Whether a connection for this TLS server name is likely to carry requests to instances that speak HTTP/2.
+    pub(crate) fn may_reach_h2c(&self, server_name: Option<&str>) -> bool {
+        match (self, server_name) {
+            (Self::Service(port), _) => port.state().policy.upstream == UpstreamProtocol::H2c,
+            (Self::Shared(shared_port), Some(name)) => {
+                shared_port.state().h2c_hosts.find_host(name).is_some()
+            }
+            (Self::Shared(shared_port), None) => !shared_port.state().h2c_hosts.is_empty(),
         }
     }
 

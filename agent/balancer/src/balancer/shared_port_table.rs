@@ -13,7 +13,7 @@ use skein_agent_core::routes::matcher::RouteMatcher;
 use skein_common::{
     ServiceId,
     endpoint::ServiceEndpoints,
-    service::{BalancePolicy, HTTP_PORT, Route},
+    service::{BalancePolicy, HTTP_PORT, Route, UpstreamProtocol},
 };
 use skein_proto::v1;
 use skein_security::crypto::digest;
@@ -210,9 +210,13 @@ impl SharedPortDraft {
         let rest = policy.timeouts.idle;
         let silence = effective_idle_timeout(policy, route.request_timeout);
         let connections = policy.limits.connections;
-        let has_tls = route.tls.is_some();
-        self.made_from
-            .push(format!("{host}{path} {to} {rest:?} {silence:?} {connections} {from:?} {has_tls}"));
+        let (has_tls, is_h2c) = (route.tls.is_some(), policy.upstream == UpstreamProtocol::H2c);
+        self.made_from.push(format!(
+            "{host}{path} {to} {rest:?} {silence:?} {connections} {from:?} {has_tls} {is_h2c}"
+        ));
+        if is_h2c {
+            self.state.h2c_hosts.insert(host, "/", ());
+        }
         self.routes.push((route.clone(), target));
         self.state.has_passthrough |= route.rules.tls_passthrough;
         self.state.idle = self.state.idle.max(silence).max(Duration::from_secs(1));

@@ -48,10 +48,13 @@ use crate::{
 const HEAD_WITHIN: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
-/// Flow control windows per request and per connection: how far a client may send ahead of a slow instance. The
-/// connection window is large enough that dozens of blocked requests do not block the others.
-const STREAM_WINDOW: u32 = 64 << 10;
-const CONNECTION_WINDOW: u32 = 4 << 20;
+/// Flow control windows: how much a client may send per round trip, and how far ahead of a slow instance. A request may
+/// have as much in flight as Linux allows a TCP sender by default (`tcp_wmem`).
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+/// gRPC streams may be blocked for long, and dozens of them must not block the others. h2 also closes a connection on
+/// which too many small messages wait, relative to the connection window.
+const H2C_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 64;
 /// Maximum number of bytes buffered per request for a slow client.
 const SEND_BUFFER: usize = 64 << 10;
 
@@ -100,9 +103,11 @@ pub(crate) async fn serve(
 
 async fn serve_h2(stream: ClientStream, connection: &Rc<HttpClientConnection>) -> hyper::Result<()> {
     let service = service_fn(|request| respond_to_hyper(Rc::clone(connection), request));
+    let window =
+        if connection.owner.may_reach_h2c(stream.server_name()) { H2C_STREAM_WINDOW } else { STREAM_WINDOW };
     let serving = http2::Builder::new(LocalExecutor)
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_concurrent_streams(MAX_STREAMS)
         .max_send_buf_size(SEND_BUFFER)

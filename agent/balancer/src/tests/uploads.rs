@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Request;
+use skein_common::service::UpstreamProtocol;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time,
@@ -105,5 +106,23 @@ async fn denied_client_is_not_asked_to_continue() {
     assert!(head.starts_with("HTTP/1.1 403") && head.contains("connection: close"), "{head}");
     stream.write_all(b"x").await.unwrap();
     assert!(stream.read_u8().await.is_err());
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn http2_upload_may_send_megabytes_per_round_trip_unless_it_may_be_grpc() {
+    let (web, mut rig) = (TestEndpoint::start(1).await, TestBalancer::bare(none()).await);
+    for (upstream, window) in [(UpstreamProtocol::Http1, 4 << 20), (UpstreamProtocol::H2c, 256 << 10)] {
+        rig.policy.upstream = upstream;
+        rig.route(&[("web", &web, vec![route("web", "/", rig.port)])]).await;
+        let mut stream = rig.connect().await;
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await.unwrap();
+        let mut settings = vec![0; head[2].into()];
+        stream.read_exact(&mut settings).await.unwrap();
+        let initial_window_size = settings.chunks(6).find_map(|entry| entry.strip_prefix(&[0, 4]));
+        assert_eq!(initial_window_size, Some(&u32::to_be_bytes(window)[..]), "{upstream:?}");
+    }
     rig.stop().await;
 }

@@ -60,6 +60,14 @@ impl ClientStream {
         matches!(self.transport, ClientTransport::Tls(_))
     }
 
+    /// The host that the client requested in the TLS handshake (SNI).
+    pub(crate) fn server_name(&self) -> Option<&str> {
+        match &self.transport {
+            ClientTransport::Plain(_) => None,
+            ClientTransport::Tls(stream) => stream.get_ref().1.server_name(),
+        }
+    }
+
     pub(crate) fn activity(&self) -> ConnectionActivity {
         self.activity.clone()
     }
