@@ -73,7 +73,11 @@ impl ClientIdentity {
         }
     }
 
-    /// The client's address for access rules, looking past these proxies. `None` = they report an invalid one.
+    pub(crate) fn is_in(&self, ranges: &[Cidr]) -> bool {
+        ranges.iter().any(|range| range.contains(self.source))
+    }
+
+    /// The client's address, looking past these proxies. `None` = they report an invalid one.
     pub(crate) fn original_address(&self, headers: &HeaderMap, trusted: &[Cidr]) -> Option<IpAddr> {
         let (mut address, mut earlier) = (self.source, forwarded_for(headers));
         while trusted.iter().any(|range| range.contains(address))
@@ -139,11 +143,8 @@ pub(crate) fn rewrite_request<B>(
     let upgrade = is_upgrade(request.headers()).then(|| request.headers().get(header::UPGRADE).cloned());
     let is_h2 = request.version() == Version::HTTP_2;
     strip_hop_by_hop(request.headers_mut());
-    let is_trusted = |address| to.trusted.iter().any(|range| range.contains(address));
-    let from_proxy = is_trusted(client.source);
-    if !from_proxy {
-        remove_forwarding_headers(request.headers_mut());
-    }
+    let from_proxy = client.is_in(to.trusted);
+    remove_forwarding_headers(request.headers_mut(), from_proxy);
     retarget(request, to)?;
     let headers = request.headers_mut();
     if let Some(protocol) = upgrade.flatten().filter(|_| upstream == UpstreamProtocol::Http1 && !is_h2) {
@@ -155,8 +156,12 @@ pub(crate) fn rewrite_request<B>(
         join_cookies(headers);
     }
     if from_proxy {
-        if !headers.contains_key(&REAL_IP) {
-            headers.insert(REAL_IP, origin(headers, is_trusted).unwrap_or_else(|| client.address.clone()));
+        // Most proxies only append to `X-Forwarded-For`, and pass on the client's own `X-Real-IP`.
+        if headers.contains_key(&FORWARDED_FOR) || !headers.contains_key(&REAL_IP) {
+            let origin = client
+                .original_address(headers, to.trusted)
+                .and_then(|origin| origin.to_string().parse().ok());
+            headers.insert(REAL_IP, origin.unwrap_or_else(|| client.address.clone()));
         }
         extend(headers, FORWARDED_FOR, &client.address);
         extend(headers, header::FORWARDED, &client.forwarded);
@@ -170,29 +175,24 @@ pub(crate) fn rewrite_request<B>(
     Ok(())
 }
 
-fn remove_forwarding_headers(headers: &mut HeaderMap) {
+/// A proxy sets only the standard spellings, so any other spelling comes from its client.
+fn remove_forwarding_headers(headers: &mut HeaderMap, from_proxy: bool) {
     // Most requests have none, so one pass over the names is enough.
     let is_claim = |name: &&HeaderName| {
         let name = name.as_str();
-        matches!(name.as_bytes().first(), Some(b'c' | b'f' | b't' | b'x')) && CLAIMS.contains(&name)
+        matches!(name.as_bytes().first(), Some(b'c' | b'f' | b't' | b'x'))
+            && CLAIMS.iter().any(|claim| is_same_name(claim, name) && !(from_proxy && *claim == name))
     };
     while let Some(name) = headers.keys().find(is_claim).cloned() {
         headers.remove(name);
     }
 }
 
-/// Returns the client's address as trusted proxies report it: the last one in `X-Forwarded-For` that is not a trusted
-/// proxy.
-fn origin(headers: &HeaderMap, is_trusted: impl Fn(IpAddr) -> bool) -> Option<HeaderValue> {
-    let mut origin = None;
-    for name in forwarded_for(headers) {
-        let Ok(address) = name.parse() else { break };
-        origin = Some(name);
-        if !is_trusted(address) {
-            break;
-        }
-    }
-    HeaderValue::from_str(origin?).ok()
+/// Compares header names as CGI, PHP and WSGI do, which do not distinguish `X_User` from `X-User`.
+#[inline]
+pub(crate) fn is_same_name(a: &str, b: &str) -> bool {
+    let fold = |byte: u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
+    a.len() == b.len() && a.bytes().map(fold).eq(b.bytes().map(fold))
 }
 
 /// Returns the entries of `X-Forwarded-For`, the last one first. One that is not text is empty.
@@ -341,6 +341,16 @@ mod tests {
     }
 
     #[test]
+    fn other_spellings_of_forwarding_headers_are_removed_even_behind_a_proxy() {
+        let sent = ["X_Forwarded_For", "x-forwarded_port", "X.Real.IP", "client_ip"]
+            .map(|name| (name, "203.0.113.9"));
+        for is_trusted in [false, true] {
+            assert_eq!(forwarded(&sent, is_trusted), forwarded(&[], is_trusted));
+            assert!(forwarded(&[("x_other", "1")], is_trusted).contains(&"x_other: 1".to_owned()));
+        }
+    }
+
+    #[test]
     fn trusted_forwarding_headers_are_joined_into_one_line() {
         for (sent, forwarded_for, real_ip) in [
             (&["203.0.113.9"][..], "203.0.113.9, 192.0.2.1", "203.0.113.9"),
@@ -365,6 +375,8 @@ mod tests {
             assert!(expected.iter().all(|line| headers.contains(line)), "{expected:?} in {headers:?}");
             assert_eq!(headers.iter().filter(|line| line.starts_with("x-forwarded-for")).count(), 1);
         }
+        let headers = forwarded(&[("x-real-ip", "10.0.0.1"), ("x-forwarded-for", "203.0.113.9:5")], true);
+        assert!(headers.contains(&"x-real-ip: 203.0.113.9".to_owned()), "{headers:?}");
         let headers = forwarded(&[("x-real-ip", "203.0.113.9"), ("forwarded", "for=203.0.113.9")], true);
         assert!(headers.contains(&"x-real-ip: 203.0.113.9".to_owned()), "{headers:?}");
         let both = "forwarded: for=203.0.113.9, for=192.0.2.1;proto=http".to_owned();

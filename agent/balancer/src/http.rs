@@ -199,7 +199,9 @@ impl HttpExchange {
     fn start_log_record(&self, request: &Request<ClientBody>) -> Option<Box<AccessLogRecord>> {
         let client = &self.connection.client;
         let mut record = self.port.record("http", client.peer)?;
-        record.request = Some(access_log::LoggedRequest::of(request, client.has_tls));
+        let origin = client.original_address(request.headers(), &self.port.state().policy.forwarded_from);
+        let forwarded_for = origin.filter(|origin| *origin != client.source);
+        record.request = Some(access_log::LoggedRequest::of(request, client.has_tls, forwarded_for));
         Some(record)
     }
 

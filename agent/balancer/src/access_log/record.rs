@@ -3,7 +3,12 @@
 //! Invariant: the line is written when the record is dropped, regardless of the outcome of the request. Its length is
 //! bounded for any client input.
 
-use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
+use std::{
+    cell::Cell,
+    net::{IpAddr, SocketAddr},
+    rc::Rc,
+    time::Instant,
+};
 
 use hyper::{HeaderMap, Version, header};
 use serde::Serialize;
@@ -51,6 +56,8 @@ pub(crate) struct LoggedRequest {
     referer: Option<String>,
     trace: Option<String>,
     id: Option<String>,
+    /// The client's address, if a trusted proxy reported it.
+    forwarded_for: Option<IpAddr>,
     /// Its body, which counts the bytes received.
     pub(crate) upload: Option<Rc<RequestUpload>>,
 }
@@ -63,6 +70,8 @@ struct AccessLogLine<'a> {
     service: &'a str,
     protocol: &'a str,
     client: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    forwarded_for: Option<IpAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -95,7 +104,7 @@ struct AccessLogLine<'a> {
 }
 
 impl LoggedRequest {
-    pub(crate) fn of<B>(request: &hyper::Request<B>, tls: bool) -> Self {
+    pub(crate) fn of<B>(request: &hyper::Request<B>, tls: bool, forwarded_for: Option<IpAddr>) -> Self {
         let headers = request.headers();
         let named = headers::host(request).ok().flatten();
         Self {
@@ -108,6 +117,7 @@ impl LoggedRequest {
             referer: header_field(headers, header::REFERER.as_str()),
             trace: headers.get(TRACE_PARENT).and_then(|value| parse_trace_id(value.to_str().ok()?)),
             id: header_field(headers, REQUEST_ID),
+            forwarded_for,
             upload: None,
         }
     }
@@ -167,6 +177,7 @@ impl AccessLogRecord {
             service: &self.service,
             protocol: request.map_or(self.protocol, |request| version(request.version)),
             client: SocketAddr::new(self.client.ip().to_canonical(), self.client.port()).to_string(),
+            forwarded_for: request.and_then(|request| request.forwarded_for),
             tls: request.map(|request| request.tls),
             method: request.map(|request| request.method.as_str()),
             host: request.and_then(|request| request.host.as_deref()),

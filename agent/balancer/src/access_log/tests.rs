@@ -74,7 +74,7 @@ fn line_length_is_bounded_for_any_client_input() {
         .body(())
         .unwrap();
     let mut record = AccessLogRecord::begin(&log, "web", "http", client());
-    record.request = Some(LoggedRequest::of(&request, true));
+    record.request = Some(LoggedRequest::of(&request, true, None));
     drop(record);
     let line = written.try_recv().unwrap();
     assert!(line.len() < 8 << 10, "{} bytes", line.len());

@@ -258,11 +258,10 @@ fn set(headers: &mut HeaderMap, changes: &[(HeaderName, HeaderValue)]) {
     }
 }
 
-/// Also removes spellings such as `X_User`, which CGI, PHP and WSGI do not distinguish from `X-User`.
+/// Also removes spellings such as `X_User` for `X-User`.
 fn remove(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
-    let fold = |byte: u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
-    let is_same = |a: &str, b: &str| a.len() == b.len() && a.bytes().map(fold).eq(b.bytes().map(fold));
-    let is_listed = |key: &&HeaderName| names.iter().any(|name| is_same(name.as_ref(), key.as_str()));
+    let is_listed =
+        |key: &&HeaderName| names.iter().any(|name| headers::is_same_name(name.as_ref(), key.as_str()));
     for key in headers.keys().filter(is_listed).cloned().collect::<Vec<_>>() {
         headers.remove(key);
     }

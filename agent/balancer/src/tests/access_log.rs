@@ -146,3 +146,17 @@ async fn each_tcp_connection_and_udp_session_is_logged() {
     );
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn client_behind_a_trusted_proxy_is_logged() {
+    let one = TestEndpoint::start(1).await;
+    let request = "GET / HTTP/1.0\r\nx-forwarded-for: 10.0.0.1, 203.0.113.9\r\n\r\n";
+    for (trusted, expected) in [("127.0.0.1", json!("203.0.113.9")), ("192.0.2.1", Value::Null)] {
+        let (log, lines, _) = AccessLog::memory(64);
+        let policy = BalancePolicy { forwarded_from: vec![trusted.parse().unwrap()], ..logged(http()) };
+        let rig = TestBalancer::logged(policy, &[&one], log).await;
+        assert_eq!(rig.send_raw_request(request).await.0, 200);
+        assert_has(&line(&lines).await, &json!({ "forwarded_for": expected }));
+        rig.stop().await;
+    }
+}
