@@ -121,6 +121,13 @@ pub(crate) fn host<B>(request: &Request<B>) -> Result<Option<&str>, BadTarget> {
     first.map(|host| host.to_str().map_err(|_| BadTarget)).transpose()
 }
 
+/// Whether the sender reports that its own client used HTTPS. Earlier entries of a list may come from that client.
+pub(crate) fn claims_https(headers: &HeaderMap) -> bool {
+    let line = headers.get_all(FORWARDED_PROTO).iter().next_back();
+    let last = line.and_then(|line| line.as_bytes().rsplit(|byte| *byte == b',').next());
+    last.is_some_and(|proto| proto.trim_ascii().eq_ignore_ascii_case(b"https"))
+}
+
 /// Whether the client wants to upgrade to another protocol, such as WebSocket. An upgrade to HTTP/2 is not accepted,
 /// because the balancer could not see its requests. Clients can speak HTTP/2 from the start instead.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {

@@ -25,7 +25,7 @@ use std::{
     net::SocketAddr,
     ops::ControlFlow::{self, Break, Continue},
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -51,7 +51,7 @@ use super::{
     request_body::{ClientBody, RequestBody, UploadLimits},
     response_body::{ResponseBody, StreamedBody},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
-    shared_port::{PortOwner, RouteTarget},
+    shared_port::{PortOwner, RouteTarget, SharedPort},
 };
 
 /// One request and its response.
@@ -112,13 +112,38 @@ fn route(
                 }
                 Ok((RouteTarget::Passthrough { .. }, _)) => return Break(error_response::misdirected()),
                 Ok((RouteTarget::Redirect(port), _)) => {
-                    return Break(error_response::redirect(host.unwrap_or_default(), *port, request.uri()));
+                    let (host, tls_port) = (host.unwrap_or_default(), state.tls_ports.get(port));
+                    return match tls_port.and_then(|port| route_behind_proxy(connection, request, host, port))
+                    {
+                        Some(routed) => Continue(routed),
+                        None => Break(error_response::redirect(host, *port, request.uri())),
+                    };
                 }
                 Err(why) => return Break(error_response::no_route(why)),
             }
         }
     };
     Continue((HttpExchange::new(Rc::clone(connection), port, limit), ruled))
+}
+
+/// Routes a request whose TLS was terminated by a proxy that the service trusts. It uses the routes of the TLS port,
+/// because a protected path may have no redirect of its own.
+fn route_behind_proxy(
+    connection: &Rc<HttpClientConnection>,
+    request: &Request<ClientBody>,
+    host: &str,
+    tls_port: &Weak<SharedPort>,
+) -> Option<(HttpExchange, Option<Box<RuledRequest>>)> {
+    let state = tls_port.upgrade().filter(|_| headers::claims_https(request.headers()))?.state();
+    let (RouteTarget::Service { port, limit, rules }, path) =
+        state.routes.find(host, request.uri().path()).ok()?
+    else {
+        return None;
+    };
+    connection.client.is_in(&port.state().policy.forwarded_from).then(|| {
+        let ruled = path.map(|path| RuledRequest::new(rules.clone(), path));
+        (HttpExchange::new(Rc::clone(connection), Arc::clone(port), *limit), ruled)
+    })
 }
 
 impl HttpExchange {

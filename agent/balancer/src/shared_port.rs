@@ -6,9 +6,10 @@
 pub(crate) mod challenges;
 
 use std::{
+    collections::BTreeMap,
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
@@ -57,6 +58,8 @@ pub(crate) enum SharedPortTls {
 #[derive(Debug, Default)]
 pub(crate) struct SharedPortState {
     pub(crate) routes: RouteMatcher<RouteTarget>,
+    /// The ports that routes redirect to.
+    pub(crate) tls_ports: BTreeMap<u16, Weak<SharedPort>>,
     /// Some route uses TLS passthrough, so the server name is needed before the handshake.
     pub(crate) has_passthrough: bool,
     pub(crate) tls: SharedPortTls,

@@ -54,6 +54,7 @@ struct SharedPortDraft {
     made_from: Vec<String>,
     routes: Vec<(Route, RouteTarget)>,
     state: SharedPortState,
+    redirects_to: BTreeSet<u16>,
     has_tls: bool,
     /// The certificate for clients that request no known host is being loaded.
     is_first_loading: bool,
@@ -105,11 +106,10 @@ impl SharedPortTable {
         self.shared_ports.retain(|port, _| drafts.contains_key(port));
         for (port, mut draft) in drafts {
             draft.made_from.push(format!("{thumbprints:?}"));
-            let known = self.shared_ports.entry(port).or_insert_with(|| BuiltPort {
-                made_from: Vec::new(),
-                fingerprints: BTreeMap::new(),
-                shared_port: Arc::new(SharedPort::new(port)),
-            });
+            for to in &draft.redirects_to {
+                draft.state.tls_ports.insert(*to, Arc::downgrade(&self.built_port(*to).shared_port));
+            }
+            let known = self.built_port(port);
             if known.made_from != draft.made_from {
                 known.made_from.clone_from(&draft.made_from);
                 known.fingerprints = draft.fingerprints();
@@ -117,6 +117,14 @@ impl SharedPortTable {
                 known.shared_port.update(finished(port, draft));
             }
         }
+    }
+
+    fn built_port(&mut self, port: u16) -> &mut BuiltPort {
+        self.shared_ports.entry(port).or_insert_with(|| BuiltPort {
+            made_from: Vec::new(),
+            fingerprints: BTreeMap::new(),
+            shared_port: Arc::new(SharedPort::new(port)),
+        })
     }
 
     /// What clients get from the ports now. `listen_error` returns why a port is not open.
@@ -172,7 +180,9 @@ impl SharedPortTable {
             draft.is_first_loading |= draft.certificates.is_empty();
         }
         if let Some(port) = tls.redirect_from {
-            drafts.entry(port).or_default().add(route, policy, RouteTarget::Redirect(route.listen));
+            let draft = drafts.entry(port).or_default();
+            draft.add(route, policy, RouteTarget::Redirect(route.listen));
+            draft.redirects_to.insert(route.listen);
         }
     }
 }

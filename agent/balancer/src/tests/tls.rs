@@ -294,3 +294,28 @@ async fn passthrough_shares_a_port_with_terminated_hosts() {
     rig.stop().await;
     inner.stop().await;
 }
+
+#[tokio::test]
+async fn trusted_proxy_that_terminated_tls_gets_the_routes_of_the_tls_port() {
+    let one = TestEndpoint::start(1).await;
+    let (mut rig, plain) =
+        (TestBalancer::bare(TestCertificateStore::default().fetch()).await, free_port().await);
+    // This route has no redirect, so the plain port does not know it.
+    let mut admin = with_tls(route("shop", "/admin", rig.port), 1, None);
+    admin.rules.allow_from = vec!["10.0.0.0/8".parse().unwrap()];
+    let routes = vec![with_tls(route("shop", "/", rig.port), 1, Some(plain)), admin];
+    for (trusted, path, proto, status) in [
+        ("127.0.0.1", "/", "https", 200),
+        ("127.0.0.1", "/admin", "https", 403),
+        ("127.0.0.1", "/x/../admin", "https", 403),
+        ("127.0.0.1", "/", "http", 308),
+        ("127.0.0.1", "/", "https, http", 308),
+        ("192.0.2.1", "/", "https", 308),
+    ] {
+        rig.policy.forwarded_from = vec![trusted.parse().unwrap()];
+        rig.route(&[("shop", &one, routes.clone())]).await;
+        let request = format!("GET {path} HTTP/1.0\r\nhost: shop\r\nx-forwarded-proto: {proto}\r\n\r\n");
+        assert_eq!(super::send_raw_request_to(plain, &request).await.0, status, "{trusted} {path} {proto}");
+    }
+    rig.stop().await;
+}
