@@ -8,7 +8,7 @@ use std::{borrow::Cow, future::poll_fn, pin::Pin, rc::Rc, sync::Arc, time::Durat
 use hyper::{
     HeaderMap, Method, Request, Response, Uri,
     body::Body,
-    header::{HeaderName, HeaderValue},
+    header::{self, HeaderName, HeaderValue},
 };
 use skein_agent_core::routes::matcher::CheckedPath;
 use skein_common::service::{ForwardAuth, RouteAuth};
@@ -32,6 +32,8 @@ const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 /// Some frameworks prefer these to the request line.
 const TARGET_OVERRIDES: [&str; 4] =
     ["x-original-method", "x-original-uri", "x-original-url", "x-rewrite-url"];
+/// The authenticator needs the client's values even if it replaces them through `copy`.
+const CREDENTIALS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
 /// These concern the body or the resource of the original request.
 const NOT_FOR_AUTHENTICATOR: [&str; 10] = [
     "content-length",
@@ -153,7 +155,8 @@ impl RuledRequest {
         headers.insert("host", host.parse().ok()?);
         remove(headers, &NOT_FOR_AUTHENTICATOR);
         remove(headers, &TARGET_OVERRIDES);
-        remove(headers, &forward.copy);
+        let is_credential = |name: &&String| CREDENTIALS.iter().any(|one| name.eq_ignore_ascii_case(one));
+        remove(headers, &forward.copy.iter().filter(|name| !is_credential(name)).collect::<Vec<_>>());
         let (upstream, state) = (port.state().policy.upstream, exchange.port.state());
         let to = ForwardTarget { upstream, name: &port.name, trusted: &state.policy.forwarded_from };
         headers::rewrite_request(&mut question, &exchange.connection.client, to).ok()?;
@@ -194,6 +197,7 @@ impl RuledRequest {
 
     pub(super) fn rewrite_response(&self, response: &mut Response<ResponseBody>) {
         let Some(rules) = &self.rules else { return };
+        self.relay_cookies(response.headers_mut());
         set(response.headers_mut(), &rules.response_headers);
         if rules.spec.compress {
             let length = response.body().size_hint().exact();
@@ -201,6 +205,18 @@ impl RuledRequest {
             if compression::negotiate(response.headers_mut(), length, is_accepted) {
                 let body = std::mem::replace(response.body_mut(), ResponseBody::Line(None));
                 *response.body_mut() = ResponseBody::Compressed(Box::new(GzipBody::new(body)));
+            }
+        }
+    }
+
+    /// Gives the client the authenticator's cookies if `copy` lists `Set-Cookie`. The service may have declared its
+    /// response cacheable, and a shared cache must not store a session.
+    fn relay_cookies(&self, headers: &mut HeaderMap) {
+        let mut cookies = self.identity.iter().filter(|(name, _)| name == header::SET_COOKIE).peekable();
+        if cookies.peek().is_some() {
+            headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
+            for (name, value) in cookies {
+                headers.append(name, value.clone());
             }
         }
     }

@@ -366,3 +366,39 @@ async fn an_agent_that_ignores_rules_has_no_route_for_their_host() {
     assert_eq!(h1(&rig, "blog.example/", "").await.0, 200);
     rig.stop().await;
 }
+
+/// Serves `shop` with forward authentication. Both services are mirrors.
+async fn copying(names: &[&str]) -> TestBalancer {
+    let (both, mut rig) = (mirror().await, start().await);
+    let copy = names.iter().map(|name| (*name).to_owned()).collect();
+    let forward = ForwardAuth { service: "sso".into(), port: 80, path: "/".into(), copy };
+    let routes = vec![ruled(&rig, "shop", "/", |rules| rules.auth = Some(RouteAuth::Forward(forward)))];
+    rig.route(&[("web", &both, routes), ("sso", &both, Vec::new())]).await;
+    rig
+}
+
+#[tokio::test]
+async fn authenticator_receives_the_credentials_that_it_replaces() {
+    let rig = copying(&["Authorization", "Cookie"]).await;
+    let sent = "authorization: client\ncookie: client\n";
+    let (_, asked) = h1(&rig, "shop/", &format!("{sent}reply-status: 401\n")).await;
+    assert!(asked.contains("\nauthorization: client\n") && asked.contains("\ncookie: client\n"), "{asked}");
+    let (_, seen) = h1(&rig, "shop/", &format!("{sent}reply-authorization: internal\n")).await;
+    assert!(seen.contains("\nauthorization: internal\n") && !seen.contains("client"), "{seen}");
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn cookies_of_the_authenticator_reach_the_client_if_they_are_copied() {
+    // The service sets the same two cookies.
+    for (copy, cookies, is_private) in [("X-User", 2, false), ("Set-Cookie", 4, true)] {
+        let rig = copying(&[copy]).await;
+        let response = h2(&rig, "shop/", "reply-set-cookie: a=1\nreply-set-cookie: b=2").await;
+        assert_eq!(response.headers().get_all("set-cookie").iter().count(), cookies);
+        assert_eq!(
+            response.headers().get("cache-control").is_some_and(|value| value == "private"),
+            is_private
+        );
+        rig.stop().await;
+    }
+}
