@@ -170,9 +170,11 @@ impl Http2Stream {
         let is_refused = cause.is_some_and(|cause| {
             cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
         });
+        let is_invalid = cause.is_some_and(h2::Error::is_library);
+        let kind = if is_invalid { io::ErrorKind::InvalidData } else { io::ErrorKind::Other };
         Err(SendFailure {
             is_unseen: unwritten.is_some() || is_refused,
-            error: io::Error::other(error),
+            error: io::Error::new(kind, error),
             unwritten,
         })
     }

@@ -25,6 +25,10 @@ pub(crate) enum ForwardError {
     Late(Duration),
     #[error("the instance closed the connection before it responded")]
     Broken(#[source] io::Error),
+    #[error(
+        "the instance's response is invalid or has too many headers; check `port` and `upstream` (TLS is not supported)"
+    )]
+    Invalid(#[source] io::Error),
     #[error("the instance refused the request on this connection")]
     Refused(#[source] io::Error),
     #[error(transparent)]
@@ -34,7 +38,7 @@ pub(crate) enum ForwardError {
 impl ForwardError {
     /// Whether an instance may have processed the request.
     pub(crate) const fn was_sent(&self) -> bool {
-        matches!(self, Self::Late(_) | Self::Broken(_))
+        matches!(self, Self::Late(_) | Self::Broken(_) | Self::Invalid(_))
     }
 
     pub(crate) fn ending(&self) -> AttemptResult {
@@ -44,7 +48,7 @@ impl ForwardError {
             }
             Self::NoEndpoint(_) | Self::Connect(_) | Self::Refused(_) => AttemptResult::Unreachable,
             Self::Late(_) => AttemptResult::Late,
-            Self::Broken(_) => AttemptResult::Broken,
+            Self::Broken(_) | Self::Invalid(_) => AttemptResult::Broken,
             Self::Client(_) => AttemptResult::Abandoned,
         }
     }
@@ -52,9 +56,12 @@ impl ForwardError {
     pub(crate) const fn status(&self) -> StatusCode {
         match self {
             Self::NoEndpoint(_) => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Connect(_) | Self::Broken(_) | Self::Refused(_) => StatusCode::BAD_GATEWAY,
+            Self::Connect(_) | Self::Broken(_) | Self::Invalid(_) | Self::Refused(_) => {
+                StatusCode::BAD_GATEWAY
+            }
             Self::Late(_) => StatusCode::GATEWAY_TIMEOUT,
             Self::Client(UploadError::TooLarge(_)) => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Client(UploadError::LengthRequired) => StatusCode::LENGTH_REQUIRED,
             Self::Client(UploadError::TooSlow) => StatusCode::REQUEST_TIMEOUT,
             Self::Client(UploadError::Broken) => StatusCode::BAD_REQUEST,
         }
@@ -62,11 +69,15 @@ impl ForwardError {
 
     pub(crate) const fn grpc_status(&self) -> &'static str {
         match self {
-            Self::NoEndpoint(_) | Self::Connect(_) | Self::Broken(_) | Self::Refused(_) => GRPC_UNAVAILABLE,
+            Self::NoEndpoint(_)
+            | Self::Connect(_)
+            | Self::Broken(_)
+            | Self::Invalid(_)
+            | Self::Refused(_) => GRPC_UNAVAILABLE,
             Self::Late(_) | Self::Client(UploadError::TooSlow | UploadError::Broken) => {
                 GRPC_DEADLINE_EXCEEDED
             }
-            Self::Client(UploadError::TooLarge(_)) => GRPC_RESOURCE_EXHAUSTED,
+            Self::Client(UploadError::TooLarge(_) | UploadError::LengthRequired) => GRPC_RESOURCE_EXHAUSTED,
         }
     }
 }
@@ -87,6 +98,8 @@ pub(crate) enum ConnectError {
 pub(crate) enum UploadError {
     #[error("the request body exceeds this service's limit of {0} bytes")]
     TooLarge(u64),
+    #[error("a GET or HEAD request with a body of this size needs a Content-Length header")]
+    LengthRequired,
     #[error("the client sent the request body too slowly")]
     TooSlow,
     #[error("the client closed the connection before the end of the request")]

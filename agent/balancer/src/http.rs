@@ -169,7 +169,15 @@ impl HttpExchange {
         if ruled.as_ref().is_some_and(|ruled| ruled.rewrite_request(request).is_err()) {
             return error_response::bad_request();
         }
-        let forwarded = match RequestBody::of(std::mem::take(request.body_mut()), limits, is_h2) {
+        // The writer sends no chunks after GET or HEAD.
+        let needs_length = !is_h2 && matches!(*request.method(), Method::GET | Method::HEAD);
+        let buffered = match needs_length && request.body().has_unknown_length() {
+            true => Box::pin(request.body_mut().buffer(limits)).await,
+            false => Ok(()),
+        };
+        let forwarded = match buffered
+            .and_then(|()| RequestBody::of(std::mem::take(request.body_mut()), limits, is_h2))
+        {
             Ok(body) => {
                 if let Some(known) = record.as_mut().and_then(|record| record.request.as_mut()) {
                     known.upload = body.upload().cloned();
@@ -252,6 +260,10 @@ impl HttpExchange {
     ) -> Response<ResponseBody> {
         let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         headers::rewrite_response(response.headers_mut(), is_upgrade);
+        // HTTP/2 clients treat it as a protocol error (RFC 9110, 8.6).
+        if response.status() == StatusCode::NO_CONTENT {
+            response.headers_mut().remove(header::CONTENT_LENGTH);
+        }
         if let Some(time) = held.policy().affinity
             && let Ok(cookie) = self.affinity_cookie(held.mark(), time)
         {

@@ -31,6 +31,8 @@ pub(crate) use self::{
 
 /// Maximum size of a message head. A larger request gets status 431.
 pub(crate) const MAX_HEAD_BYTES: u32 = 64 << 10;
+/// A response that deletes many cookies can exceed the usual 100 headers. Only then are this many slots allocated.
+pub(crate) const MAX_RESPONSE_HEADERS: usize = 1_000;
 /// Large reads save system calls, but a slow client holds one until it has received it.
 const READ_BYTES: usize = 128 << 10;
 /// Smaller pieces are copied, and larger ones are passed on in their buffer.

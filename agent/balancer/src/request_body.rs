@@ -1,13 +1,14 @@
 //! Streams a request body to an instance.
 //!
-//! Invariant: bodies are never fully buffered. Up to [`KEPT_BYTES`] are kept while an HTTP/2 instance may still reject
-//! the request without processing it, so that it can be retried on another instance. A client that sends too much data,
-//! or sends it too slowly, fails only its own request, and the failure does not count against any instance.
+//! Invariant: at most [`KEPT_BYTES`] of a body are buffered: while an HTTP/2 instance may still reject the request
+//! without processing it, or to learn the length of a GET request's body. A client that sends too much data, or sends
+//! it too slowly, fails only its own request, and the failure does not count against any instance.
 
 pub(crate) mod unread;
 
 use std::{
     cell::{Cell, RefCell},
+    future::poll_fn,
     pin::Pin,
     rc::Rc,
     sync::Arc,
@@ -18,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use skein_agent_core::balance::EndpointLoad;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use self::unread::IncomingBody;
 use super::forward_error::UploadError;
@@ -54,6 +55,29 @@ impl Default for ClientBody {
 }
 
 impl ClientBody {
+    pub(crate) fn has_unknown_length(&self) -> bool {
+        !self.is_end_stream() && self.size_hint().exact().is_none()
+    }
+
+    /// Receives the whole body, so that it can be sent with its length.
+    pub(crate) async fn buffer(&mut self, limits: UploadLimits) -> Result<(), UploadError> {
+        let receiving = async {
+            let mut whole = Vec::new();
+            while let Some(frame) = poll_fn(|context| self.poll_frame(context)).await {
+                whole.extend_from_slice(
+                    &frame.map_err(|_| UploadError::Broken)?.into_data().unwrap_or_default(),
+                );
+                if whole.len() as u64 > KEPT_BYTES {
+                    return Err(UploadError::LengthRequired);
+                }
+            }
+            Ok(whole)
+        };
+        let received = timeout(limits.patience.unwrap_or(MAY_REST), receiving).await;
+        *self = Self::Complete(received.map_err(|_| UploadError::TooSlow)??.into());
+        Ok(())
+    }
+
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         match self {
             Self::Complete(data) if data.is_empty() => Poll::Ready(None),
@@ -356,7 +380,7 @@ impl Body for RequestBody {
 
 #[cfg(test)]
 mod tests {
-    use std::{convert::Infallible, future::poll_fn};
+    use std::convert::Infallible;
 
     use http_body_util::Empty;
     use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};

@@ -94,6 +94,9 @@ impl LoggedBody {
         self.record.sent(data(&frame).unwrap_or(0));
         match &frame {
             Poll::Ready(None) => self.is_done = true,
+            Poll::Ready(Some(Err(error))) if error.kind() == io::ErrorKind::InvalidData => {
+                self.record.error = Some(format!("the instance's response is invalid: {error}"));
+            }
             Poll::Ready(Some(Err(_))) => {
                 self.record.error =
                     Some("the instance closed the connection before the end of its response".to_owned());

@@ -3,7 +3,7 @@
 //! Invariant: a request is retried only if no instance has processed it, or if it is idempotent and has no body. It is
 //! sent to the same instance at most twice, and further attempts are limited by the service's retry budget.
 
-use std::{pin::pin, time::Duration};
+use std::{io, pin::pin, time::Duration};
 
 use hyper::{Request, Response, Version, header};
 use skein_agent_core::balance::ResolvedEndpoint;
@@ -140,7 +140,11 @@ impl HttpExchange {
             Some(upload) => upload.replay_body(),
             None => Some(RequestBody::Empty),
         });
-        let error = if is_unseen { ForwardError::Refused(error) } else { ForwardError::Broken(error) };
+        let error = match error.kind() {
+            _ if is_unseen => ForwardError::Refused(error),
+            io::ErrorKind::InvalidData => ForwardError::Invalid(error),
+            _ => ForwardError::Broken(error),
+        };
         Err(FailedAttempt { error, body })
     }
 }

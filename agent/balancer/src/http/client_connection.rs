@@ -273,6 +273,13 @@ fn respond_to_hyper(
     Box::pin(async move {
         let busy = connection.requests.begin();
         let mut response = respond(&connection, &mut request).await;
+        // Over HTTP/2, hyper would send the body of the balancer's own response.
+        if !connection.is_watched
+            && request.method() == Method::HEAD
+            && let ResponseBody::Line(line) = response.body_mut()
+        {
+            *line = None;
+        }
         *request.body_mut() = ClientBody::default();
         let unread = unread.filter(|_| response.status() != StatusCode::REQUEST_TIMEOUT);
         // A client that waited for `100 Continue` may or may not send the body, so no request can follow.

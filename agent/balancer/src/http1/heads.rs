@@ -7,7 +7,7 @@ use httparse::{Header, ParserConfig, Status};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri, ext::ReasonPhrase, header};
 
 use super::{
-    BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES,
+    BodyDecoder, COPIED_BYTES, MAX_HEAD_BYTES, MAX_RESPONSE_HEADERS,
     fields::{MAX_HEADERS, header_map, share},
     invalid, lists, take_front,
 };
@@ -62,8 +62,12 @@ pub(crate) fn take_response_head(received: &mut Bytes, method: &Method) -> io::R
     while !received.is_empty() {
         let (mut slots, mut parsed) =
             ([MaybeUninit::uninit(); MAX_HEADERS], httparse::Response::new(&mut []));
-        let status =
-            ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, received, &mut slots);
+        let (parser, mut more_slots) = (ParserConfig::default(), Vec::new());
+        let mut status = parser.parse_response_with_uninit_headers(&mut parsed, received, &mut slots);
+        if status == Err(httparse::Error::TooManyHeaders) {
+            more_slots.resize(MAX_RESPONSE_HEADERS, MaybeUninit::uninit());
+            status = parser.parse_response_with_uninit_headers(&mut parsed, received, &mut more_slots);
+        }
         let length = match status {
             Ok(Status::Complete(length)) if length <= MAX_HEAD_BYTES as usize => length,
             Ok(Status::Partial) if received.len() < MAX_HEAD_BYTES as usize => break,
@@ -111,8 +115,15 @@ fn response_head(
     let keeps_alive = (is_http_1_1 || has_connection_option(headers, "keep-alive"))
         && !asks_to_close(headers)
         && decoder != BodyDecoder::UntilClose
-        && status != StatusCode::SWITCHING_PROTOCOLS;
+        && status != StatusCode::SWITCHING_PROTOCOLS
+        && !(status == StatusCode::NO_CONTENT && declares_body(headers));
     Some(ResponseHead { response, decoder, keeps_alive })
+}
+
+/// Servers that declare a body with status 204 often send it, and it would be read as the next response.
+fn declares_body(headers: &HeaderMap) -> bool {
+    headers.contains_key(header::TRANSFER_ENCODING)
+        || headers.get(header::CONTENT_LENGTH).is_some_and(|length| length != "0")
 }
 
 pub(super) fn forbids_body(status: StatusCode) -> bool {

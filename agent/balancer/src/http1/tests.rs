@@ -139,7 +139,9 @@ pub(crate) async fn requests_by_hyper(bytes: &[u8]) -> Vec<Message> {
 /// Returns the response and the bytes after it.
 pub(crate) async fn response_by_hyper(bytes: &[u8], method: &Method) -> Option<(Message, Bytes)> {
     let (near, mut far) = tokio::io::duplex(1 << 20);
-    let (mut sender, mut connection) = client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
+    let mut builder = client::conn::http1::Builder::new();
+    builder.max_headers(MAX_RESPONSE_HEADERS);
+    let (mut sender, mut connection) = builder.handshake(TokioIo::new(near)).await.unwrap();
     let response =
         sender.send_request(Request::builder().method(method).body(Empty::<Bytes>::new()).unwrap());
     let (message, rest, ()) = tokio::join!(

@@ -60,7 +60,8 @@ pub(crate) struct MessageWriter {
 
 impl MessageWriter {
     pub(crate) fn request<B>(head: &Request<B>, body: &impl Body) -> Self {
-        // Many servers do not expect chunks after GET or HEAD, and would read them as the next request.
+        // Many servers do not expect chunks after GET or HEAD, and would read them as the next request. The caller
+        // buffers such a body, so that its length is known.
         let is_bodiless = matches!(*head.method(), Method::GET | Method::HEAD);
         let mut writer = Self::new(length(body).or(is_bodiless.then_some(0)));
         writer.push([head.method().as_str().as_bytes(), b" ", head.uri().path().as_bytes()]);

@@ -387,3 +387,19 @@ async fn extended_connect_is_not_advertised() {
     assert_eq!(refused.status(), 405);
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn instance_that_does_not_speak_http2_is_reported_as_invalid() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let rig = TestBalancer::start(h2c(), &[&TestEndpoint::at(1, listener.local_addr().unwrap())]).await;
+    let instance = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        super::http1::read_through(&mut stream, "#").await;
+        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
+        stream
+    };
+    let request = "POST / HTTP/1.0\r\ncontent-length: 1\r\n\r\n#";
+    let ((status, text), _stream) = tokio::join!(rig.send_raw_request(request), instance);
+    assert!(status == 502 && text.contains("response is invalid"), "{text}");
+    rig.stop().await;
+}

@@ -2,12 +2,14 @@
 
 use std::net::Ipv4Addr;
 
+use http_body_util::BodyExt;
+use hyper::Method;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
-use super::{TestBalancer, TestEndpoint, http};
+use super::{TestBalancer, TestEndpoint, h2, http, routes};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: web\r\n\r\n";
 
@@ -54,6 +56,8 @@ async fn instance_connection_is_reused_only_after_exactly_one_response() {
         ("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n#", true),
         ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n#\r\n0\r\nx: y\r\n\r\n", true),
         ("HTTP/1.0 200 OK\r\nconnection: keep-alive\r\ncontent-length: 1\r\n\r\n#", true),
+        ("HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n", true),
+        ("HTTP/1.1 204 No Content\r\ncontent-length: 2\r\n\r\n", false),
         ("HTTP/1.0 200 OK\r\ncontent-length: 1\r\n\r\n#", false),
         ("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 1\r\n\r\n#", false),
         ("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n#HTTP/1.1 204 No Content\r\n\r\n", false),
@@ -85,5 +89,59 @@ async fn bytes_that_arrive_with_an_upgrade_response_reach_the_client() {
         exchange(&request, &format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}hi")).await;
     assert!(read_through(&mut client, "\r\n\r\nhi").await.starts_with("HTTP/1.1 101"));
     drop(client);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn chunked_get_body_is_forwarded_with_its_length_or_rejected() {
+    let one = TestEndpoint::start(1).await;
+    let rig = TestBalancer::start(http(), &[&one]).await;
+    let get = async |path: &str, chunks: &str| {
+        let head =
+            format!("GET {path} HTTP/1.1\r\nhost: web\r\nconnection: close\r\ntransfer-encoding: chunked");
+        rig.send_raw_request(&format!("{head}\r\n\r\n{chunks}0\r\n\r\n")).await
+    };
+    assert_eq!(get("/echo", "2\r\nqu\r\n3\r\nery\r\n").await, (200, "query".to_owned()));
+    assert!(get("/headers", "1\r\nq\r\n").await.1.contains("content-length: 1\n"));
+    assert_eq!(get("/echo", "").await, (200, String::new()));
+    assert_eq!(get("/echo", &format!("10001\r\n{}\r\n", "x".repeat(0x10001))).await.0, 411);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn response_may_have_many_headers_and_an_unreadable_one_is_reported_as_such() {
+    let cookies = |count| {
+        format!("HTTP/1.1 200 OK\r\n{}content-length: 2\r\n\r\nok", "set-cookie: a=\r\n".repeat(count))
+    };
+    let tls_alert = "\x15\x03\x01\x00\x02\x02\x16".to_owned();
+    let invalid = "response is invalid";
+    for (response, expected) in
+        [(cookies(110), "\r\n\r\nok"), (cookies(1_000), invalid), (tls_alert, invalid)]
+    {
+        let (rig, mut client, _instance) = exchange("POST / HTTP/1.0\r\n\r\n", &response).await;
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.unwrap();
+        assert!(received.contains(expected), "{received}");
+        rig.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn http2_responses_without_a_body_are_well_formed() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (web, mut rig) =
+        (TestEndpoint::at(1, listener.local_addr().unwrap()), TestBalancer::bare(routes::none()).await);
+    rig.route(&[("web", &web, vec![routes::route("", "/app", rig.port)])]).await;
+    let mut sender = h2::http2(rig.port).await;
+    let deleted = sender.send_request(h2::request("/app"));
+    let (mut instance, _) = listener.accept().await.unwrap();
+    read_through(&mut instance, "\r\n\r\n").await;
+    instance.write_all(b"HTTP/1.1 204 No Content\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
+    assert!(!deleted.await.unwrap().headers().contains_key("content-length"));
+    let mut head = h2::request("/other");
+    *head.method_mut() = Method::HEAD;
+    let response = sender.send_request(head).await.unwrap();
+    assert_eq!(response.status(), 404);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
     rig.stop().await;
 }
