@@ -20,6 +20,8 @@ pub struct RouteMatcher<T> {
     literal: RouteTable<(T, bool)>,
     /// By the normalized path, with its length before any trailing slash.
     normalized: RouteTable<(T, usize)>,
+    /// Routes such as `/api/` by `/api`, which they serve if no other route matches it.
+    fallback: RouteTable<(T, usize)>,
     /// The routes with rules, with their path if they protect it.
     ruled: RouteTable<Option<LenientPath>>,
 }
@@ -45,6 +47,7 @@ impl<T> Default for RouteMatcher<T> {
         Self {
             literal: RouteTable::default(),
             normalized: RouteTable::default(),
+            fallback: RouteTable::default(),
             ruled: RouteTable::default(),
         }
     }
@@ -69,6 +72,8 @@ impl<T: Clone> RouteMatcher<T> {
                     protects(&route).then(|| LenientPath::of(prefix).unwrap_or_default()),
                 );
                 without_slash.push((host.clone(), prefix.to_owned(), target.clone()));
+            } else if prefix.len() < path.len() && !prefix.is_empty() {
+                matcher.fallback.insert(host, prefix, (target.clone(), prefix.len()));
             }
             let is_pattern = host.is_empty() || host.starts_with('*');
             let needs_check =
@@ -95,8 +100,16 @@ impl<T: Clone> RouteMatcher<T> {
         }
         match self.find_checked(host, path)? {
             Some((target, path)) => Ok((target, Some(path))),
-            None => literal.map(|(target, _)| (target, None)).ok_or(NoMatch::NoRoute),
+            None => {
+                let target =
+                    literal.map(|(target, _)| target).or_else(|| Some(&self.find_fallback(host, path)?.0));
+                Ok((target.ok_or(NoMatch::NoRoute)?, None))
+            }
         }
+    }
+
+    fn find_fallback(&self, host: &str, path: &str) -> Option<&(T, usize)> {
+        self.fallback.find(host, path).filter(|(_, prefix_len)| *prefix_len == path.len())
     }
 
     /// Returns a target for this host, whatever the path.
@@ -128,7 +141,8 @@ impl<T: Clone> RouteMatcher<T> {
                 return Err(NoMatch::AmbiguousPath);
             }
         }
-        let (target, prefix_len) = self.normalized.find(&host, &normal).ok_or(NoMatch::NoRoute)?;
+        let found = self.normalized.find(&host, &normal).or_else(|| self.find_fallback(&host, &normal));
+        let (target, prefix_len) = found.ok_or(NoMatch::NoRoute)?;
         // Signed URLs and object keys depend on their spelling, so keep it where it cannot affect the route.
         let is_harmless = |rest: &str| !rest.starts_with("//") && !has_dot_segment(rest);
         let is_kept = normal == path || path.strip_prefix(&normal[..*prefix_len]).is_some_and(is_harmless);

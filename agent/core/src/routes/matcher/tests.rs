@@ -52,6 +52,20 @@ fn paths_are_rewritten_only_where_they_could_affect_the_route() {
 }
 
 #[test]
+fn a_trailing_slash_is_optional_unless_another_route_matches() {
+    let paths = [("shop", "/a/"), ("ruled", "/a/"), ("ruled", "/b"), ("blog", "/a/"), ("blog", "/")];
+    let mut routes = paths.map(|(host, path)| (Route::new(host, path, 80), path));
+    routes[2].0.rules.compress = true;
+    let matcher = RouteMatcher::new(routes.into());
+    for (host, route) in [("shop", "/a/"), ("ruled", "/a/"), ("blog", "/")] {
+        assert_eq!(forward(&matcher, host, "/a"), Ok((route, "/a".to_owned())), "{host}");
+    }
+    for (host, path) in [("shop", "/ab"), ("ruled", "/a/../c")] {
+        assert_eq!(forward(&matcher, host, path), Err(NoMatch::NoRoute), "{host}{path}");
+    }
+}
+
+#[test]
 fn ambiguous_requests_are_rejected() {
     for path in
         ["/ADMIN", "/admin;a", "/admin%2fa", "/y/..;/admin", "/%2561dmin", "/%%361dmin", "/admin%00", "admin"]
