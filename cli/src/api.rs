@@ -18,7 +18,8 @@ use skein_proto::{
         network_service_client::NetworkServiceClient, node_service_client::NodeServiceClient,
         owner_service_client::OwnerServiceClient, pool_service_client::PoolServiceClient,
         secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
-        usage_service_client::UsageServiceClient, volume_service_client::VolumeServiceClient,
+        stack_service_client::StackServiceClient, usage_service_client::UsageServiceClient,
+        volume_service_client::VolumeServiceClient,
     },
 };
 
@@ -46,7 +47,7 @@ macro_rules! clients {
 clients!(
     access AccessServiceClient, cluster_key ClusterKeyServiceClient, secrets SecretServiceClient, services ServiceServiceClient, autoscale AutoscaleServiceClient, instances InstanceServiceClient, nodes NodeServiceClient,
     alerts AlertServiceClient, backups BackupServiceClient, balance BalanceServiceClient, cluster ClusterServiceClient, configs ConfigServiceClient, events EventServiceClient, metrics MetricsServiceClient, pools PoolServiceClient, usage UsageServiceClient,
-    networks NetworkServiceClient,
+    networks NetworkServiceClient, stacks StackServiceClient,
     certificates CertificateServiceClient, owners OwnerServiceClient, volumes VolumeServiceClient
 );
 
@@ -98,6 +99,7 @@ mod networks;
 mod owners;
 mod runs;
 mod secrets;
+mod stacks;
 mod users;
 mod volumes;
 

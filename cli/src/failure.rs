@@ -69,6 +69,8 @@ pub enum UnmetGoalReason {
     DependencyFailed,
     PreStartFailed,
     RecoveryOpen,
+    /// Another change replaced the requested version before it had finished.
+    Superseded,
     /// A drained node has the volumes of instances that cannot run elsewhere.
     VolumesOnNode,
 }
@@ -87,6 +89,7 @@ impl UnmetGoalReason {
             Self::DependencyFailed => "dependency-failed",
             Self::PreStartFailed => "pre-start-failed",
             Self::RecoveryOpen => "recovery-open",
+            Self::Superseded => "superseded",
         }
     }
 }
@@ -97,7 +100,7 @@ pub struct UnmetGoal {
     pub name: String,
     pub obstacle: UnmetGoalReason,
     pub message: String,
-    /// The next command to run.
+    /// The next command to run; may be empty.
     pub next: String,
 }
 
@@ -115,7 +118,8 @@ impl UnmetGoal {
 impl fmt::Display for UnmetGoal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timed_out = if self.obstacle == UnmetGoalReason::TimedOut { "timed out: " } else { "" };
-        write!(f, "{timed_out}{}\nnext: {}", self.message, self.next)
+        write!(f, "{timed_out}{}", self.message)?;
+        if self.next.is_empty() { Ok(()) } else { write!(f, "\nnext: {}", self.next) }
     }
 }
 
@@ -201,6 +205,7 @@ impl ApiRejection {
                  gone, retry the command with --force",
             ),
             (Code::NotFound, _) if is("secret") => Some("skein secret ls"),
+            (Code::NotFound, _) if is("deployment") => Some("skein stack history STACK"),
             (Code::NotFound, _) if is("user") => Some("skein user ls"),
             (Code::NotFound, _) if is("token") => Some("skein token ls"),
             (Code::NotFound, _) if about(&["node"]) => Some("skein node ls"),

@@ -6,8 +6,13 @@ mod docker;
 mod platform;
 pub mod push;
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::{image::is_pushed, service::ServiceSpec};
+use skein_common::{
+    image::{is_pushed, with_tag},
+    service::ServiceSpec,
+};
 use skein_compose::{
     Stack, StackService,
     stack::image_pins::{
@@ -54,23 +59,32 @@ pub async fn build(app: &App, stack: &mut Stack, all: bool, dry_run: bool) -> Re
     if all && stack.services.iter().all(|service| service.build.is_none()) {
         app.terminal.note("--build has no effect: no service has a build section");
     }
+    let mut built = BTreeMap::new();
     for StackService { build, spec, .. } in &mut stack.services {
         let Some(build) = build.as_ref().filter(|build| all || build.on_every_deployment) else { continue };
         if !build.errors.is_empty() {
             return Err(Failure::Usage(format!("cannot build {}: {}", spec.name, build.errors.join("; "))));
         }
-        let image = &spec.container.image;
+        let image = spec.container.image.clone();
         if dry_run {
             app.terminal.print_line(&format!("{image} would be built, which may update {}", spec.name))?;
             continue;
         }
-        let platform = platform::choose(&platform::of_nodes(app).await?, &build.platforms)
-            .map_err(|reason| Failure::Failed(format!("cannot build {}: {reason}", spec.name)))?;
-        app.terminal.note(&format!("building {image} for {platform}"));
-        docker::build(app, image, build, &platform, &stack.secrets).await?;
-        let pushed = Box::pin(push::push(app, &stack.name, image)).await?;
-        image_pins::pin(spec, &pushed.reference);
+        // Services may build one name in different ways. Each then runs its own result.
+        let same = built.get(&with_tag(&image)).filter(|(earlier, _)| earlier == build);
+        let reference = if let Some((_, reference)) = same {
+            String::clone(reference)
+        } else {
+            let platform = platform::choose(&platform::of_nodes(app).await?, &build.platforms)
+                .map_err(|reason| Failure::Failed(format!("cannot build {}: {reason}", spec.name)))?;
+            app.terminal.note(&format!("building {image} for {platform}"));
+            docker::build(app, &image, build, &platform, &stack.secrets).await?;
+            Box::pin(push::push(app, &stack.name, &image)).await?.reference
+        };
+        image_pins::pin(spec, &reference);
+        built.insert(with_tag(&image), (build.clone(), reference));
     }
+    stack.pin_built(&built.into_iter().map(|(name, (_, reference))| (name, reference)).collect());
     Ok(())
 }
 

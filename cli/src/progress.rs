@@ -18,7 +18,6 @@ use crate::{
     app::App,
     convergence::{GoalStatus, of_drained, of_removed, of_running},
     failure::{Failure, UnmetGoal, UnmetGoalReason},
-    first_deployment::FirstDeploymentMonitor,
     watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };
 
@@ -28,9 +27,6 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Without a terminal, progress is written at most once per second, except for the last line.
 const LINE_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long a global service without instances may still be waiting for its first plan.
-const PLANNING_TIME: Duration = Duration::from_secs(2);
 
 /// How much of the log of a failed `pre_start` step is shown, and the timeout for reading it.
 const STEP_LOG_LINES: u32 = 100;
@@ -89,19 +85,6 @@ pub struct WaitArgs {
 /// # Errors
 /// `NotConverged` after the timeout, or when the user must act first.
 pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<(), Failure> {
-    wait_and_monitor(app, goals, args, Some(Duration::ZERO)).await
-}
-
-/// Like [`wait`], but the instances of new services must also stay ready for `period`; `None` = each service's own.
-///
-/// # Errors
-/// As [`wait`].
-pub async fn wait_and_monitor(
-    app: &App,
-    goals: Vec<WaitGoal>,
-    args: &WaitArgs,
-    period: Option<Duration>,
-) -> Result<(), Failure> {
     if args.detach || goals.is_empty() {
         return Ok(());
     }
@@ -110,9 +93,7 @@ pub async fn wait_and_monitor(
         goals.first().map(next_command).unwrap_or_default()
     ));
     let mut view = GoalTracker::new(app, goals);
-    let began = Instant::now();
-    let mut monitor = FirstDeploymentMonitor::new(period, skein_os::clock::now());
-    let deadline = began + args.wait_timeout;
+    let deadline = Instant::now() + args.wait_timeout;
     let mut printer = ProgressPrinter::new(app);
     // The watches must be complete first. Otherwise existing instances would look as if they were missing.
     tokio::select! {
@@ -121,9 +102,9 @@ pub async fn wait_and_monitor(
     }
     loop {
         let looked = Instant::now();
-        let standings = view.check_goals(app, &mut monitor, began.elapsed()).await?;
-        let reached = standings.iter().all(|standing| standing.reached) && !is_too_early(&standings, began);
-        printer.show(&standings, reached);
+        let standings = view.check_goals(app).await?;
+        let reached = standings.iter().all(|standing| standing.reached);
+        printer.show(standings.iter().map(|standing| standing.text.clone()).collect(), reached);
         if reached {
             app.on_interrupt(String::new());
             view.warnings().iter().for_each(|warning| app.terminal.note(warning));
@@ -196,11 +177,6 @@ pub fn not_converged(app: &App, unreached: Vec<UnmetGoal>) -> Failure {
     }
 }
 
-/// Returns whether a service without planned instances may still be waiting for its first plan.
-fn is_too_early(standings: &[GoalStatus], began: Instant) -> bool {
-    began.elapsed() < PLANNING_TIME && standings.iter().any(|standing| standing.doubtful)
-}
-
 fn next_command(goal: &WaitGoal) -> String {
     match goal {
         WaitGoal::Running { name, .. } => format!("skein service ps {name} --watch"),
@@ -243,12 +219,7 @@ impl<'a> GoalTracker<'a> {
         Self { goals, watch: ResumableWatch::new(&app.api.masters, subject), instances: BTreeMap::new() }
     }
 
-    async fn check_goals(
-        &self,
-        app: &App,
-        monitor: &mut FirstDeploymentMonitor,
-        elapsed: Duration,
-    ) -> Result<Vec<GoalStatus>, Failure> {
+    async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
         let mut standings = Vec::new();
         for goal in &self.goals {
             let standing = match goal {
@@ -256,9 +227,7 @@ impl<'a> GoalTracker<'a> {
                     let service = found(app.api.service(id).await)?.filter(|service| !service.deleting);
                     let service = service
                         .ok_or_else(|| Failure::Failed(format!("{name} has been removed by someone else")))?;
-                    let instances = self.of_service(id);
-                    let status = of_running(name, *generation, &service, &instances);
-                    monitor.review(status, &service, &instances, elapsed)
+                    of_running(name, *generation, &service)
                 }
                 WaitGoal::Removed { id, name } => {
                     let service = found(app.api.service(id).await)?;
@@ -366,7 +335,7 @@ fn found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
 }
 
 /// Redraws the progress on a terminal, and otherwise writes only changed lines.
-struct ProgressPrinter<'a> {
+pub struct ProgressPrinter<'a> {
     app: &'a App,
     drawn: usize,
     last: Vec<String>,
@@ -374,13 +343,12 @@ struct ProgressPrinter<'a> {
 }
 
 impl<'a> ProgressPrinter<'a> {
-    const fn new(app: &'a App) -> Self {
+    pub const fn new(app: &'a App) -> Self {
         Self { app, drawn: 0, last: Vec::new(), last_at: None }
     }
 
-    fn show(&mut self, standings: &[GoalStatus], is_last: bool) {
+    pub fn show(&mut self, lines: Vec<String>, is_last: bool) {
         let terminal = &self.app.terminal;
-        let lines: Vec<String> = standings.iter().map(|standing| standing.text.clone()).collect();
         if terminal.quiet || lines == self.last {
             return;
         }

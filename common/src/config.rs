@@ -77,6 +77,18 @@ pub struct ConfigRef {
     pub id: Option<ConfigId>,
 }
 
+impl ConfigSpec {
+    /// The error for a config whose name exists with other content.
+    #[must_use]
+    pub fn conflict(&self) -> String {
+        format!(
+            "the config {} already exists with different content, and configs are immutable: \
+             choose another name, or omit name: so that skein derives the name from the content",
+            self.name
+        )
+    }
+}
+
 impl ConfigRef {
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {

@@ -58,7 +58,9 @@ pub use self::probe::{
     Probe, ProbeKind, ProbeTest, Probes,
 };
 pub use self::route::rules::{ForwardAuth, RouteAuth, RouteRateLimit, RouteRules};
-pub use self::route::{HTTP_PORT, HTTPS_PORT, Route, RouteAcme, RouteKey, RouteTls, host_error};
+pub use self::route::{
+    HTTP_PORT, HTTPS_PORT, Route, RouteAcme, RouteKey, RouteTls, host_error, lost_access_rules,
+};
 pub use self::schedule::{
     ConcurrencyPolicy, CronCalendar, DEFAULT_KEEP_COMPLETED, DEFAULT_KEEP_FAILED, DEFAULT_TOLERANCE,
     MAX_SCHEDULED_NAME, MissedRuns, Schedule,

@@ -25,6 +25,7 @@ pub mod pool;
 pub mod request;
 pub mod response;
 pub mod service;
+mod stack;
 pub mod usage;
 mod volume;
 

@@ -39,8 +39,8 @@ use skein_proto::v1::{
     metrics_service_server::MetricsServiceServer, network_service_server::NetworkServiceServer,
     node_service_server::NodeServiceServer, owner_service_server::OwnerServiceServer,
     pool_service_server::PoolServiceServer, secret_service_server::SecretServiceServer,
-    service_service_server::ServiceServiceServer, usage_service_server::UsageServiceServer,
-    volume_service_server::VolumeServiceServer,
+    service_service_server::ServiceServiceServer, stack_service_server::StackServiceServer,
+    usage_service_server::UsageServiceServer, volume_service_server::VolumeServiceServer,
 };
 use skein_security::cluster_key::ClusterKeyError;
 use tokio::{net::TcpListener, task::JoinHandle, time::timeout};
@@ -470,6 +470,7 @@ fn api_routes(api: &Arc<Api>, limits: &ApiLimits, health: HealthServer<impl Heal
         // `PlanServices` receives all specs of a deployment in one request. Each spec has its own limit
         // (`grpc::write`).
         ServiceServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
+        StackServiceServer up to bytes.max(skein_proto::MAX_MESSAGE_BYTES);
         InstanceServiceServer up to bytes;
         NodeServiceServer up to bytes;
         ClusterServiceServer up to bytes;
@@ -527,6 +528,7 @@ const SERVICES: &[&str] = &[
     <SecretServiceServer<Api> as NamedService>::NAME,
     <NetworkServiceServer<Api> as NamedService>::NAME,
     <OwnerServiceServer<Api> as NamedService>::NAME,
+    <StackServiceServer<Api> as NamedService>::NAME,
     <BackupServiceServer<Api> as NamedService>::NAME,
     <VolumeServiceServer<Api> as NamedService>::NAME,
     <ClusterKeyServiceServer<Api> as NamedService>::NAME,

@@ -5885,6 +5885,9 @@ pub struct ServiceStatus {
     /// Whether the service is running as specified. Not set by masters that predate this field.
     #[prost(message, optional, tag = "8")]
     pub readiness: ::core::option::Option<Readiness>,
+    /// Number of instances that are stopping, or that exceed the desired number and are about to stop.
+    #[prost(uint32, tag = "9")]
+    pub stopping: u32,
 }
 /// Whether a service is running as specified. Deployment tools wait on this. It refers to Service.generation; if that is
 /// higher than the generation that a write returned, another change has superseded the caller's.
@@ -5902,6 +5905,9 @@ pub struct Readiness {
     /// A human-readable cause. Empty if the service is healthy.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
+    /// The progress in one line, such as `2/3 ready (1 pulling)`.
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
 }
 /// The desired configuration of a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9930,7 +9936,7 @@ pub struct StreamLogsRequest {
     #[prost(bool, tag = "6")]
     pub previous: bool,
     /// The source of the logs. Required.
-    #[prost(oneof = "stream_logs_request::Source", tags = "1, 2")]
+    #[prost(oneof = "stream_logs_request::Source", tags = "1, 2, 7")]
     pub source: ::core::option::Option<stream_logs_request::Source>,
 }
 /// Nested message and enum types in `StreamLogsRequest`.
@@ -9945,6 +9951,9 @@ pub mod stream_logs_request {
         /// instance that ran. With `previous`, selects their earlier containers and the instances that were replaced.
         #[prost(string, tag = "2")]
         Service(::prost::alloc::string::String),
+        /// Name of a stack. Selects the instances of each of its services. With `follow`, new runs of jobs are included.
+        #[prost(string, tag = "7")]
+        Stack(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -20641,6 +20650,688 @@ pub mod raft_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "skein.v1.RaftService";
     impl<T> tonic::server::NamedService for RaftServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// One change to a whole stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Deployment {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Counts the deployments of the stack, from 1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// When it was committed.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Who deployed it: a user, or `masters` for an automatic rollback. Empty for the entry that records the services from
+    /// before the stack's first deployment.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// The author's description.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// What the masters have decided.
+    #[prost(enumeration = "DeploymentOutcome", tag = "6")]
+    pub outcome: i32,
+    /// Why it failed or was superseded.
+    #[prost(string, tag = "7")]
+    pub reason: ::prost::alloc::string::String,
+    /// When the outcome was decided. Unset while it is in progress.
+    #[prost(message, optional, tag = "8")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// For a rollback, the deployment that it returns to.
+    #[prost(uint64, tag = "9")]
+    pub restores: u64,
+    /// The rollback that has undone it, or 0.
+    #[prost(uint64, tag = "10")]
+    pub rolled_back_by: u64,
+    /// Whether the masters roll it back if it fails.
+    #[prost(bool, tag = "11")]
+    pub rollback_on_failure: bool,
+    /// Its services, followed by those that it pruned.
+    #[prost(message, repeated, tag = "12")]
+    pub services: ::prost::alloc::vec::Vec<DeployedService>,
+    /// The configs and secrets that it changed.
+    #[prost(message, repeated, tag = "13")]
+    pub files: ::prost::alloc::vec::Vec<DeployedFile>,
+    /// The first ten services that made it fail.
+    #[prost(message, repeated, tag = "14")]
+    pub failures: ::prost::alloc::vec::Vec<DeploymentFailure>,
+    /// For a rollback, what it cannot undo and which access rules it removes.
+    #[prost(string, repeated, tag = "15")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It is in progress, and gets no further until a user acts. The services' reasons say how.
+    #[prost(bool, tag = "16")]
+    pub needs_user: bool,
+    /// A Compose file that deploys the same services, and refers to configs and secrets as external. Only set with
+    /// include_definition, and only if the deployment came with one.
+    #[prost(string, tag = "17")]
+    pub compose_file: ::prost::alloc::string::String,
+}
+/// A service in a deployment.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeployedService {
+    /// The name of the service.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// What the deployment did to it.
+    #[prost(enumeration = "DeployedChange", tag = "2")]
+    pub change: i32,
+    /// The image as it was deployed. Empty for a pruned service.
+    #[prost(string, tag = "3")]
+    pub image: ::prost::alloc::string::String,
+    /// The image as the user named it, if it was resolved to a digest or pushed.
+    #[prost(string, tag = "4")]
+    pub image_name: ::prost::alloc::string::String,
+    /// The generation that the deployment left it with.
+    #[prost(uint64, tag = "5")]
+    pub generation: u64,
+    /// Its current progress. Only GetDeployment sets it. Besides the reasons of a service, it can have Monitoring,
+    /// InstancesStopping, InstancesFailed, HandingOver, TakingOver and Superseded.
+    #[prost(message, optional, tag = "6")]
+    pub readiness: ::core::option::Option<Readiness>,
+    /// Problems of the nodes that run its instances, such as a published port that another process uses. Only
+    /// GetDeployment sets them.
+    #[prost(string, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The deployed spec. Only set with include_definition.
+    #[prost(message, optional, tag = "8")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    /// Whether the service now differs from this deployment. Restarts and autoscaling do not count. Only set with
+    /// include_definition.
+    #[prost(bool, tag = "9")]
+    pub has_drifted: bool,
+    /// If it has drifted, its current spec. Unset if it no longer exists.
+    #[prost(message, optional, tag = "10")]
+    pub current_spec: ::core::option::Option<ServiceSpec>,
+}
+/// A config or secret that a deployment changed.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployedFile {
+    /// The name of the config or secret.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether it is a secret.
+    #[prost(bool, tag = "2")]
+    pub is_secret: bool,
+    /// The new version: 1 if it was created, and 0 if it was removed.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+}
+/// Why a service made its deployment fail.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeploymentFailure {
+    /// The name of the service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// A stable, machine-readable cause: a reason of Readiness, or InstancesFailed.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// A human-readable cause.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// The instance that failed, such as web.1. May be empty.
+    #[prost(string, tag = "4")]
+    pub instance: ::prost::alloc::string::String,
+    /// The last lines that it wrote.
+    #[prost(string, repeated, tag = "5")]
+    pub log: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployStackRequest {
+    /// The name of the stack. Required, unless the files in `compose` have one.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Compose files for the master to read, instead of services, configs, secrets, keep and compose_file. Errors then
+    /// have a position in a file as their field.
+    #[prost(message, optional, tag = "2")]
+    pub compose: ::core::option::Option<ReadComposeRequest>,
+    /// The services. Each gets the label skein.stack, and brings the networks that it defines.
+    #[prost(message, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
+    /// The configs. One that exists must have the same content.
+    #[prost(message, repeated, tag = "4")]
+    pub configs: ::prost::alloc::vec::Vec<ConfigSpec>,
+    /// The secrets, each with its name, labels and content. Changed content creates a new version.
+    #[prost(message, repeated, tag = "5")]
+    pub secrets: ::prost::alloc::vec::Vec<ConfigSpec>,
+    /// Removes the services of the stack that are not listed. Its configs and secrets are removed in any case, once they
+    /// are neither listed, used, nor needed for a rollback.
+    #[prost(bool, tag = "6")]
+    pub prune: bool,
+    /// Names of services, configs and secrets that are not listed, but must not be removed.
+    #[prost(string, repeated, tag = "7")]
+    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A Compose file for GetDeployment to return. Every viewer can read it.
+    #[prost(string, tag = "8")]
+    pub compose_file: ::prost::alloc::string::String,
+    /// A description for the history, of up to 1,024 bytes.
+    #[prost(string, tag = "9")]
+    pub message: ::prost::alloc::string::String,
+    /// If the deployment fails, the masters roll the stack back to the last one that succeeded.
+    #[prost(bool, tag = "10")]
+    pub rollback_on_failure: bool,
+    /// How long the instances of new services must stay ready. Default: the monitor of each service's update policy.
+    #[prost(message, optional, tag = "11")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// If set, the call fails with FAILED_PRECONDITION if the services have changed since a response had this etag.
+    #[prost(string, tag = "12")]
+    pub plan_etag: ::prost::alloc::string::String,
+    /// Return the resulting services.
+    #[prost(bool, tag = "13")]
+    pub include_services: bool,
+    /// With validate_only, also predict the effect on instances, as PlanServices does.
+    #[prost(bool, tag = "14")]
+    pub predict_instances: bool,
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the same deployment; see api.proto.
+    #[prost(string, tag = "15")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "16")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeployStackResponse {
+    /// The new deployment or, with validate_only, the one that would result.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+    /// With include_services, the resulting state of the listed and the pruned services.
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+    /// Settings that are ignored or cannot work on this cluster. Each starts with a field, such as
+    /// services\[0\].container.image, or with a position in a file, followed by a colon and a space.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With validate_only, an etag that covers the current specs of the listed and the pruned services.
+    #[prost(string, tag = "4")]
+    pub plan_etag: ::prost::alloc::string::String,
+    /// With predict_instances, the slots that would change.
+    #[prost(message, repeated, tag = "5")]
+    pub instances: ::prost::alloc::vec::Vec<PlannedInstance>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RollBackStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The number of a deployment that has succeeded. Default: the last one or, if that is the current one, the last one
+    /// with other specs.
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// A description for the history, of up to 1,024 bytes.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the same deployment; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RollBackStackResponse {
+    /// The new deployment or, with validate_only, the one that would result.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetDeploymentRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The number of the deployment. Default: the latest.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Delays the response until the deployment has an outcome or needs a user, by at most this long, up to an hour.
+    #[prost(message, optional, tag = "3")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
+    /// Also return the specs, the Compose file, and how the stack has drifted from them.
+    #[prost(bool, tag = "4")]
+    pub include_definition: bool,
+    /// The consistency level of the read.
+    #[prost(enumeration = "Consistency", tag = "5")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetDeploymentResponse {
+    /// The requested deployment.
+    #[prost(message, optional, tag = "1")]
+    pub deployment: ::core::option::Option<Deployment>,
+    /// With include_definition, the services that the stack has now and the deployment does not record.
+    #[prost(message, repeated, tag = "2")]
+    pub added_services: ::prost::alloc::vec::Vec<ServiceSpec>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDeploymentsRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The consistency level of the read.
+    #[prost(enumeration = "Consistency", tag = "2")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListDeploymentsResponse {
+    /// Empty if the stack has not been deployed with DeployStack.
+    #[prost(message, repeated, tag = "1")]
+    pub deployments: ::prost::alloc::vec::Vec<Deployment>,
+    /// The deployment to which RollBackStack returns by default, or 0.
+    #[prost(uint64, tag = "2")]
+    pub rollback_target: u64,
+}
+/// The outcome of a deployment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeploymentOutcome {
+    Unspecified = 0,
+    /// At least one service has not finished.
+    InProgress = 1,
+    /// All services run as specified and have stayed ready, and pruned services are gone.
+    Succeeded = 2,
+    /// A service has failed. The latest deployment of a stack still succeeds if its services recover.
+    Failed = 3,
+    /// Another deployment or a user changed one of its services before it had finished.
+    Superseded = 4,
+    /// A rollback has undone it. It had succeeded if reason is empty.
+    RolledBack = 5,
+}
+impl DeploymentOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DEPLOYMENT_OUTCOME_UNSPECIFIED",
+            Self::InProgress => "DEPLOYMENT_OUTCOME_IN_PROGRESS",
+            Self::Succeeded => "DEPLOYMENT_OUTCOME_SUCCEEDED",
+            Self::Failed => "DEPLOYMENT_OUTCOME_FAILED",
+            Self::Superseded => "DEPLOYMENT_OUTCOME_SUPERSEDED",
+            Self::RolledBack => "DEPLOYMENT_OUTCOME_ROLLED_BACK",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPLOYMENT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "DEPLOYMENT_OUTCOME_IN_PROGRESS" => Some(Self::InProgress),
+            "DEPLOYMENT_OUTCOME_SUCCEEDED" => Some(Self::Succeeded),
+            "DEPLOYMENT_OUTCOME_FAILED" => Some(Self::Failed),
+            "DEPLOYMENT_OUTCOME_SUPERSEDED" => Some(Self::Superseded),
+            "DEPLOYMENT_OUTCOME_ROLLED_BACK" => Some(Self::RolledBack),
+            _ => None,
+        }
+    }
+}
+/// What a deployment did to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum DeployedChange {
+    Unspecified = 0,
+    /// The service did not exist.
+    Created = 1,
+    /// It had another spec, or its failed pre_start step is retried.
+    Updated = 2,
+    /// It already had this spec.
+    Unchanged = 3,
+    /// It was pruned.
+    Removed = 4,
+    /// It belongs to the stack, but the deployment did not list it.
+    Omitted = 5,
+}
+impl DeployedChange {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DEPLOYED_CHANGE_UNSPECIFIED",
+            Self::Created => "DEPLOYED_CHANGE_CREATED",
+            Self::Updated => "DEPLOYED_CHANGE_UPDATED",
+            Self::Unchanged => "DEPLOYED_CHANGE_UNCHANGED",
+            Self::Removed => "DEPLOYED_CHANGE_REMOVED",
+            Self::Omitted => "DEPLOYED_CHANGE_OMITTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DEPLOYED_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "DEPLOYED_CHANGE_CREATED" => Some(Self::Created),
+            "DEPLOYED_CHANGE_UPDATED" => Some(Self::Updated),
+            "DEPLOYED_CHANGE_UNCHANGED" => Some(Self::Unchanged),
+            "DEPLOYED_CHANGE_REMOVED" => Some(Self::Removed),
+            "DEPLOYED_CHANGE_OMITTED" => Some(Self::Omitted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod stack_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Deploys stacks as a whole, and keeps their histories. Writes fail with UPGRADE_INCOMPLETE until all masters run 0.4.
+    #[derive(Debug, Clone)]
+    pub struct StackServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> StackServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StackServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StackServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
+        /// committed; use GetDeployment to wait for the outcome.
+        pub async fn deploy_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeployStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/DeployStack", request.into_request()).await
+        }
+        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
+        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
+        pub async fn roll_back_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RollBackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
+        }
+        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
+        pub async fn get_deployment(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetDeploymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetDeployment", request.into_request()).await
+        }
+        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
+        pub async fn list_deployments(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListDeploymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListDeployments", request.into_request()).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod stack_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StackServiceServer.
+    #[async_trait]
+    pub trait StackService: std::marker::Send + std::marker::Sync + 'static {
+        /// Validates and authorizes the final state of a stack, and commits all of it or nothing. Returns once it is
+        /// committed; use GetDeployment to wait for the outcome.
+        async fn deploy_stack(
+            &self,
+            request: tonic::Request<super::DeployStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeployStackResponse>,
+            tonic::Status,
+        >;
+        /// Starts a deployment that returns all services to an earlier one, restores those that were pruned, and removes those
+        /// that were added. Volumes are kept. Jobs and pre_start steps do not run again.
+        async fn roll_back_stack(
+            &self,
+            request: tonic::Request<super::RollBackStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        >;
+        /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
+        async fn get_deployment(
+            &self,
+            request: tonic::Request<super::GetDeploymentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetDeploymentResponse>,
+            tonic::Status,
+        >;
+        /// Lists the history of a stack, latest first. Each entry lists only the services that it changed.
+        async fn list_deployments(
+            &self,
+            request: tonic::Request<super::ListDeploymentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeploymentsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Deploys stacks as a whole, and keeps their histories. Writes fail with UPGRADE_INCOMPLETE until all masters run 0.4.
+    #[derive(Debug)]
+    pub struct StackServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StackServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StackServiceServer<T>
+    where
+        T: StackService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
+            match req.uri().path() {
+                "/skein.v1.StackService/DeployStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::deploy_stack(it, req)))
+                }
+                "/skein.v1.StackService/RollBackStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)))
+                }
+                "/skein.v1.StackService/GetDeployment" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))
+                }
+                "/skein.v1.StackService/ListDeployments" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_deployments(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StackServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "skein.v1.StackService";
+    impl<T> tonic::server::NamedService for StackServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -64,3 +64,5 @@ pub const STDIN_PIECE: usize = 32 * 1024;
 
 /// Maximum size of a message on any stream, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
+/// Maximum encoded size of a deployment. With the names of its fields, it must fit into one entry of the Raft log.
+pub const MAX_DEPLOYMENT_BYTES: usize = 12 * 1024 * 1024;

@@ -74,6 +74,9 @@ use crate::{
 const TRY_AGAIN: Duration = Duration::from_secs(5);
 /// How often the balancer checks whether a removed endpoint has finished its last request.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How long a closed port keeps its endpoints, for the connections that it has just accepted. Their requests must not
+/// fail when the port only moves to another service or container port.
+const CLOSED_PORT_GRACE: Duration = Duration::from_millis(250);
 
 /// The settings of this node's balancer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,6 +176,8 @@ pub struct Balancer {
     hosts: HostNames,
     /// Removed endpoints that may still have requests in flight.
     leaving: Vec<(InstanceId, Arc<EndpointLoad>)>,
+    /// Ports that have closed, and until when they keep their endpoints.
+    closed: Vec<(Instant, Arc<ServicePort>)>,
     warnings: watch::Sender<PortWarnings>,
     /// When failed steps are retried.
     retry_at: Option<Instant>,
@@ -267,6 +272,7 @@ impl Balancer {
             lost: Arc::default(),
             hosts: HostNames::default(),
             leaving: Vec::new(),
+            closed: Vec::new(),
             warnings: watch::Sender::default(),
             retry_at: None,
             stop,
@@ -380,7 +386,7 @@ impl Balancer {
                     self.serve().await;
                     self.publish();
                 }
-                () = time::sleep(LOOK_EVERY), if !self.leaving.is_empty() => self.publish(),
+                () = time::sleep(LOOK_EVERY), if !(self.leaving.is_empty() && self.closed.is_empty()) => self.publish(),
             }
         }
         if let Some(threads) = self.threads.take() {
@@ -423,9 +429,8 @@ impl Balancer {
         let (kept, gone) =
             std::mem::take(&mut self.served).into_iter().partition(|(key, _)| wanted.contains(key));
         self.served = kept;
-        for served in gone.into_values() {
-            self.leaving.extend(served.service_port.remove_all_endpoints());
-        }
+        let until = Instant::now() + CLOSED_PORT_GRACE;
+        self.closed.extend(gone.into_values().map(|served| (until, served.service_port)));
         for service in &services {
             for port in tcp_ports(service) {
                 let endpoints = self.resolve(&port.endpoints, service.policy.prefer.as_ref());
@@ -488,8 +493,13 @@ impl Balancer {
 
     /// Reports what new requests use now, if it has changed.
     fn publish(&mut self) {
+        let now = Instant::now();
+        for (_, port) in self.closed.extract_if(.., |(until, _)| *until <= now) {
+            self.leaving.extend(port.remove_all_endpoints());
+        }
         self.leaving.retain(|(_, load)| load.in_flight() > 0);
         let mut busy: Vec<InstanceId> = self.leaving.iter().map(|(instance, _)| *instance).collect();
+        busy.extend(self.closed.iter().flat_map(|(_, port)| port.instances()));
         busy.sort_unstable();
         busy.dedup();
         self.feed.publish(&self.told, busy);

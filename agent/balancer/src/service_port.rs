@@ -189,6 +189,11 @@ impl ServicePort {
         departures.entry((instance, address)).or_insert(departure).clone()
     }
 
+    /// The instances behind the endpoints.
+    pub(crate) fn instances(&self) -> Vec<InstanceId> {
+        self.state.load().set.members().iter().map(|member| member.endpoint.instance).collect()
+    }
+
     /// Removes all endpoints.
     pub(crate) fn remove_all_endpoints(&self) -> Vec<(InstanceId, Arc<EndpointLoad>)> {
         let policy = self.state.load().policy.clone();

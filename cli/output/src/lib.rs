@@ -10,6 +10,7 @@ pub mod certificate;
 pub mod chart;
 pub mod check;
 pub mod config;
+pub mod deployment;
 pub mod event;
 pub mod image;
 pub mod instance;

@@ -36,6 +36,12 @@ pub struct LogsArgs {
     /// Name or ID of a service or an instance (shop_web.3)
     #[arg(value_name = "SERVICE|INSTANCE", add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
+    #[command(flatten)]
+    pub options: LogOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct LogOptions {
     /// Follow log output
     #[arg(long, short)]
     pub follow: bool,
@@ -68,8 +74,17 @@ pub fn parse_since(text: &str) -> Result<SystemTime, String> {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
-    let (source, previous) = find(app, &args.target, args.previous).await?;
-    app.until_stdout_closes(Box::pin(LogStreamReader::new(app, &args, source, previous).run())).await
+    let (source, previous) = find(app, &args.target, args.options.previous).await?;
+    show(app, &args.options, source, previous).await
+}
+
+pub(super) async fn show(
+    app: &App,
+    options: &LogOptions,
+    source: Source,
+    previous: bool,
+) -> Result<(), Failure> {
+    app.until_stdout_closes(Box::pin(LogStreamReader::new(app, options, source, previous).run())).await
 }
 
 /// Returns the latest run of a scheduled job, because the job's output is the output of its runs.

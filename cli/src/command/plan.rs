@@ -2,25 +2,28 @@
 //!
 //! Invariant: the command only reads and validates. Exit codes: 0 no changes, 1 changes, 2 failed.
 
+mod changes;
+mod per_service;
+
 use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
 use serde_json::{Value, json};
-use skein_compose::{Stack, StackService};
-use skein_output::{self as output, OutputFormat, service::name};
-use skein_proto::v1::{ApplyResult, PlannedChange, PlannedInstance, Service, ServiceSpec};
+use skein_output::{
+    self as output, OutputFormat,
+    service::{is_run, name},
+};
+use skein_proto::v1::{DeployStackRequest, PlannedChange, PlannedInstance, Service};
 
+use self::changes::{PlanAction, ServicePlan, StackPlan, attach, note_omitted, spec};
 use super::{
-    apply::{
-        self,
-        files::{self, MissingFiles},
-    },
+    apply::transaction::{self, Submission},
     service::update::keep_restarts,
 };
 use crate::{
     app::App,
     completion, compose_files,
-    difference::{self, Difference},
+    difference::Difference,
     failure::Failure,
     images::{self, ResolveArgs},
 };
@@ -29,7 +32,7 @@ use crate::{
 ///
 /// The cluster validates each service and compares it field by field with the current one. The scheduler then reports
 /// where new instances would run, which instances would be preempted, and which would remain pending and why. Nothing
-/// is changed. Secret contents are not compared.
+/// is changed.
 ///
 /// Variables are read from the shell environment, then from a `.env` file in the same directory as the first Compose
 /// file. (`docker stack deploy` does not read `.env`.)
@@ -60,63 +63,6 @@ pub struct PlanArgs {
     pub resolve: ResolveArgs,
 }
 
-/// The planned change of one service.
-struct ServicePlan {
-    name: String,
-    action: PlanAction,
-    changes: Vec<Difference>,
-    /// Instances that would be created, moved or stopped.
-    instances: Vec<PlannedInstance>,
-}
-
-/// The planned changes, and the value for `skein apply --plan-etag`.
-struct StackPlan {
-    steps: Vec<ServicePlan>,
-    etag: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PlanAction {
-    Create,
-    /// The instances are replaced in a rollout.
-    Replace,
-    /// The instances keep running.
-    Change,
-    Keep,
-    Remove,
-}
-
-impl PlanAction {
-    const fn mark(self) -> char {
-        match self {
-            Self::Create => '+',
-            Self::Replace | Self::Change => '~',
-            Self::Keep => '=',
-            Self::Remove => '-',
-        }
-    }
-
-    const fn words(self) -> &'static str {
-        match self {
-            Self::Create => "created",
-            Self::Replace => "updated, and its instances replaced",
-            Self::Change => "updated without replacing its instances",
-            Self::Keep => "unchanged",
-            Self::Remove => "removed",
-        }
-    }
-
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Create => "create",
-            Self::Replace => "replace",
-            Self::Change => "change",
-            Self::Keep => "keep",
-            Self::Remove => "remove",
-        }
-    }
-}
-
 /// # Errors
 /// `Changes` when something would change, `NoPlan` when the plan could not be computed.
 pub async fn run(app: &App, args: PlanArgs) -> Result<(), Failure> {
@@ -130,117 +76,35 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     compose_files::settle_roles(app, &mut stack).await?;
     let known = keep_restarts(app, &mut stack).await?;
     images::pin_stack(app, &mut stack, &known, args.resolve).await?;
-    let missing = files::missing(app, &stack).await?;
-    let (mut steps, mut refused) = (Vec::new(), Vec::new());
-    for service in &stack.services {
-        match Box::pin(step(app, &stack, service, &missing)).await {
-            Ok(step) => steps.push(step),
-            Err(failure) => refused.extend(apply::violations(failure, &stack, service)?),
-        }
-    }
-    if !refused.is_empty() {
-        return Err(Failure::File(refused));
-    }
-    let remove = surplus(app, args, &stack, &mut steps).await?;
-    let specs = stack.services.iter().map(|service| files::without_missing_files(&service.spec, &missing));
-    let specs = specs.map(|spec| ServiceSpec::from(&spec)).collect();
-    let planned = app.api.plan(specs, remove, "").await?;
-    attach(&mut steps, planned.instances);
-    Ok(StackPlan { steps, etag: planned.plan_etag })
-}
-
-/// Adds the planned instances to their services. Services that are not in the files come last.
-fn attach(steps: &mut Vec<ServicePlan>, instances: Vec<PlannedInstance>) {
-    for instance in instances {
-        let name = instance.service_name.clone();
-        match steps.iter_mut().find(|step| step.name == name) {
-            Some(step) => step.instances.push(instance),
-            None => steps
-                .push(ServicePlan { instances: vec![instance], ..ServicePlan::new(name, PlanAction::Keep) }),
-        }
-    }
-}
-
-impl ServicePlan {
-    const fn new(name: String, action: PlanAction) -> Self {
-        Self { name, action, changes: Vec::new(), instances: Vec::new() }
-    }
-}
-
-async fn step(
-    app: &App,
-    stack: &Stack,
-    service: &StackService,
-    missing: &MissingFiles,
-) -> Result<ServicePlan, Failure> {
-    let name = service.spec.name.clone();
-    let known = match app.api.service(&name).await {
-        Ok(known) if !known.deleting => Some(known),
-        Ok(_) => None,
-        Err(failure) if failure.is_not_found() => None,
-        Err(failure) => return Err(failure),
+    let request = DeployStackRequest {
+        prune: args.prune,
+        predict_instances: true,
+        validate_only: true,
+        ..Default::default()
     };
-    let answer =
-        app.api.apply(ServiceSpec::from(&files::without_missing_files(&service.spec, missing)), true).await?;
-    apply::warn(app, stack, service, &answer.warnings);
-    let planned = answer.service.clone().unwrap_or_default();
-    let Some(known) = known else { return Ok(ServicePlan::new(name, PlanAction::Create)) };
-    let planned_spec = with_missing_configs(&spec(&planned), &service.spec);
-    let changes = difference::between(&spec(&known), &planned_spec);
-    let action = match answer.result() {
-        ApplyResult::Unchanged => PlanAction::Keep,
-        _ if changes.is_empty() => PlanAction::Keep,
-        _ if planned.generation > known.generation => PlanAction::Replace,
-        _ => PlanAction::Change,
+    let response = match Box::pin(transaction::submit(app, &stack, request)).await? {
+        Submission::Accepted(response) => response,
+        Submission::Unsupported(_) => return Box::pin(per_service::plan(app, &stack, args.prune)).await,
     };
-    Ok(ServicePlan { changes, ..ServicePlan::new(name, action) })
-}
-
-fn spec(service: &Service) -> Value {
-    service.spec.as_ref().map(|spec| output::json::with_field_names("ServiceSpec", spec)).unwrap_or_default()
-}
-
-/// Adds the configs that do not exist yet, which were omitted for validation.
-fn with_missing_configs(planned: &Value, wanted: &skein_common::service::ServiceSpec) -> Value {
-    let wanted = output::json::with_field_names("ServiceSpec", &ServiceSpec::from(wanted));
-    let mut planned = planned.clone();
-    let configs = wanted.pointer("/container/configs").and_then(Value::as_array).cloned().unwrap_or_default();
-    let known = planned.pointer("/container/configs").and_then(Value::as_array).cloned().unwrap_or_default();
-    if configs.len() != known.len()
-        && let Some(container) = planned.get_mut("container").and_then(Value::as_object_mut)
-    {
-        container.insert("configs".to_owned(), Value::Array(configs));
-    }
-    if let (Some(routes), Some(planned)) = (wanted.pointer("/routes"), planned.as_object_mut())
-        && routes.as_array().map(Vec::len) != planned.get("routes").and_then(Value::as_array).map(Vec::len)
-    {
-        planned.insert("routes".to_owned(), routes.clone());
-    }
-    planned
-}
-
-/// Returns the ids of the services that would be removed.
-async fn surplus(
-    app: &App,
-    args: &PlanArgs,
-    stack: &Stack,
-    steps: &mut Vec<ServicePlan>,
-) -> Result<Vec<String>, Failure> {
-    let surplus = apply::surplus(app, stack).await?;
-    if args.prune {
-        steps.extend(
-            surplus.iter().map(|service| ServicePlan::new(name(service).to_owned(), PlanAction::Remove)),
-        );
-        return Ok(surplus.into_iter().map(|service| service.id).collect());
-    }
-    if !surplus.is_empty() {
-        let names: Vec<&str> = surplus.iter().map(name).collect();
-        app.terminal.note(&format!(
-            "keeping services that are not in the Compose files (use --prune to remove them): {}",
-            names.join(", ")
-        ));
-    }
-    Ok(Vec::new())
+    let compare = |planned: &Service| {
+        let name = name(planned).to_owned();
+        match known.iter().find(|known| known.id == planned.id && !known.deleting) {
+            None => ServicePlan::new(name, PlanAction::Create),
+            Some(_) if planned.deleting => ServicePlan::new(name, PlanAction::Remove),
+            Some(known) => ServicePlan::of_update(known, planned, &spec(planned)),
+        }
+    };
+    let mut steps: Vec<_> = response.services.iter().map(compare).collect();
+    let is_omitted = |one: &&Service| {
+        let key = name(one).strip_prefix(&format!("{}_", stack.name)).unwrap_or_default();
+        !one.deleting
+            && !is_run(one)
+            && !stack.inactive.contains(key)
+            && steps.iter().all(|step| step.name != name(one))
+    };
+    note_omitted(app, known.iter().filter(is_omitted));
+    attach(&mut steps, response.instances);
+    Ok(StackPlan { steps, etag: response.plan_etag })
 }
 
 fn show(app: &App, args: &PlanArgs, plan: &StackPlan) -> Result<(), Failure> {

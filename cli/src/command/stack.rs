@@ -1,5 +1,6 @@
 //! `skein stack`: manages the services of a Compose file as a group, identified by a shared label.
 
+mod history;
 mod import;
 
 use std::path::PathBuf;
@@ -10,9 +11,9 @@ use skein_output::{
     self as output, OutputFormat,
     service::{StackSummary, is_run, name},
 };
-use skein_proto::v1::{Instance, Service};
+use skein_proto::v1::{Instance, Service, stream_logs_request::Source};
 
-use super::apply;
+use super::{apply, logs};
 use crate::{
     app::App,
     completion, compose_files, docker_compat,
@@ -28,6 +29,11 @@ pub enum StackCommand {
     Deploy(DeployArgs),
     Config(ConfigArgs),
     Import(import::ImportArgs),
+    History(history::HistoryArgs),
+    Diff(history::DiffArgs),
+    Export(history::ExportArgs),
+    Rollback(history::RollbackArgs),
+    Logs(StackLogsArgs),
     Ls(LsArgs),
     /// List the instances of a stack
     Ps(StackListingArgs),
@@ -47,7 +53,8 @@ pub enum StackCommand {
 Examples:
   skein stack deploy -c compose.yaml shop
   skein stack deploy -c compose.yaml --build shop     build the images first; no registry is needed
-  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file"
+  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file
+  skein stack deploy -c compose.yaml --rollback-on-failure --message \"release 1.4\" shop"
 )]
 pub struct DeployArgs {
     /// Compose file, or - for standard input; later files override earlier ones
@@ -102,9 +109,21 @@ pub struct StackListingArgs {
     pub watch: bool,
 }
 
+/// Show the container logs of all services of a stack, merged in time order
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein stack logs shop --since 10m\n  skein stack logs -f shop")]
+pub struct StackLogsArgs {
+    /// Stack name
+    #[arg(add = ArgValueCompleter::new(completion::stacks))]
+    pub name: String,
+    #[command(flatten)]
+    pub options: logs::LogOptions,
+}
+
 /// Remove stacks and all their services
 ///
-/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
+/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept, but the stack's history
+/// is deleted.
 #[derive(Debug, clap::Args)]
 #[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
 pub struct RmArgs {
@@ -125,6 +144,14 @@ pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
         }
         StackCommand::Config(args) => config(app, &args),
         StackCommand::Import(args) => import::run(app, &args),
+        StackCommand::History(args) => history::history(app, &args).await,
+        StackCommand::Diff(args) => history::diff(app, &args).await,
+        StackCommand::Export(args) => history::export(app, &args).await,
+        StackCommand::Rollback(args) => history::rollback(app, args).await,
+        StackCommand::Logs(args) => {
+            services(app, &args.name).await?;
+            logs::show(app, &args.options, Source::Stack(args.name), args.options.previous).await
+        }
         StackCommand::Ls(args) => {
             live::list(app, args.watch, RefreshTrigger::Services, || async {
                 Ok(StackSummary::of(&app.api.services(&[(STACK_LABEL, "")]).await?))

@@ -84,6 +84,12 @@ impl ServiceSpec {
         self.local_volumes().next().is_some()
     }
 
+    /// Whether both mount one local volume.
+    #[must_use]
+    pub fn shares_volume_with(&self, other: &Self) -> bool {
+        self.local_volumes().any(|own| other.local_volumes().any(|mount| mount.source == own.source))
+    }
+
     /// How long a replica waits for a node that is down, before it leaves a bind mount or anonymous volume behind.
     #[must_use]
     pub fn failover_after(&self) -> Duration {

@@ -174,6 +174,37 @@ impl ServiceSpec {
     }
 }
 
+/// Describes the access rules that requests no longer pass if the routes `after` replace those `before`.
+pub fn lost_access_rules<'a>(
+    before: impl IntoIterator<Item = &'a Route>,
+    after: impl IntoIterator<Item = &'a Route> + Clone,
+) -> Vec<String> {
+    let mut lost = Vec::new();
+    for old in before.into_iter().filter(|route| route.rules.restricts_access()) {
+        // Without the route itself, its requests go to the most specific one that covers it.
+        let covering = after
+            .clone()
+            .into_iter()
+            .filter(|new| new.covers_host_of(old) && old.path.starts_with(&new.path));
+        let Some(new) = covering.max_by_key(|new| (new.listen == old.listen, new.host.len(), new.path.len()))
+        else {
+            continue;
+        };
+        let (was, is) = (&old.rules, &new.rules);
+        let is_wider =
+            is.allow_from.is_empty() || is.allow_from.iter().any(|range| !was.allow_from.contains(range));
+        let rules = [
+            ("auth", was.auth.is_some() && is.auth.is_none()),
+            ("allow_from", !was.allow_from.is_empty() && is_wider),
+        ];
+        for (rule, _) in rules.into_iter().filter(|(_, is_lost)| *is_lost) {
+            let key = RouteKey { listen: old.listen, host: old.host.clone(), path: old.path.clone() };
+            lost.push(format!("this removes the {rule} rule of route {key}"));
+        }
+    }
+    lost
+}
+
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
     if spec.routes.len() > MAX_ROUTES {
         found.add(
@@ -214,7 +245,7 @@ fn check_route(spec: &ServiceSpec, route: &Route, field: &str, found: &mut Viola
     if !is_path(&route.path) {
         found.add(
             format!("{field}.path"),
-            format!("{:?} is not a valid path: it must start with /", route.path),
+            format!("{:?} is not a valid path: it must start with / and contain only ASCII characters without spaces, ? and #; percent-encode others", route.path),
         );
     }
     let is_served = |port: &super::PortSpec| {
@@ -261,6 +292,9 @@ pub fn host_error(host: &str) -> Option<&'static str> {
             && label.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || b"-_".contains(&c))
     };
     let is_name = name.len() <= MAX_HOST && name.split('.').all(is_label);
+    if !host.is_ascii() {
+        return Some("is not a valid host: write international names in Punycode (xn--...)");
+    }
     (!host.is_empty() && !is_name)
         .then_some("is not a valid host: use shop.example or *.example, in lowercase and without a port")
 }

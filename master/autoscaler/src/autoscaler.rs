@@ -168,16 +168,15 @@ impl Autoscaler {
     }
 }
 
-/// The effective policy, including a temporary minimum set by a user.
+/// The effective policy, including a temporary minimum: one that a user has set, or the instance that a rollout needs.
 fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePolicy>> {
     let policy = service.spec.autoscale.as_deref()?;
     let floor = service.autoscale.as_ref().and_then(|state| state.floor).filter(|floor| now < floor.until);
-    Some(match floor {
-        Some(floor) if floor.replicas > policy.min => {
-            let min = floor.replicas.min(policy.max);
-            Cow::Owned(AutoscalePolicy { min, ..policy.clone() })
-        }
-        _ => Cow::Borrowed(policy),
+    let min = floor.map_or(0, |floor| floor.replicas).max(service.is_trying_new_version().into());
+    Some(if min > policy.min {
+        Cow::Owned(AutoscalePolicy { min: min.min(policy.max), ..policy.clone() })
+    } else {
+        Cow::Borrowed(policy)
     })
 }
 

@@ -1,6 +1,7 @@
 //! Reads a whole stack: its name, what the files declare at the top level, and then each service.
 
 pub(crate) mod deployed;
+mod export;
 pub mod foreign_labels;
 pub mod image_pins;
 pub(crate) mod print;
@@ -42,6 +43,8 @@ pub struct Stack {
     pub secrets: Vec<StackFile>,
     /// The names in the file of the services whose profiles are not active.
     pub inactive: BTreeSet<String>,
+    /// The names in the cluster of the external configs and secrets.
+    external: Vec<String>,
     pub warnings: Vec<Diagnostic>,
     /// Variables whose values came from `.env`.
     pub from_dotenv: BTreeSet<String>,
@@ -109,14 +112,14 @@ pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
         inactive = profiles::select(&mut document, &variables, &mut report);
         local_files::send(&mut document, &file_context(input, &variables), &mut report);
         let (name, services, configs) = read_into(input, &document, &variables, &mut report)?;
-        Some((name, services, configs.into_defined(), document))
+        Some((name, services, configs.external_names(), configs.into_defined(), document))
     });
     variables.report(&mut report);
     let failed = report.errors() > 0;
     let files = report.files().to_vec();
     let found = report.into_diagnostics();
     match stack {
-        Some((name, services, (configs, secrets), document)) if !failed => {
+        Some((name, services, external, (configs, secrets), document)) if !failed => {
             let from_dotenv = variables.into_used_from_dotenv();
             Ok(Stack {
                 name,
@@ -124,6 +127,7 @@ pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
                 configs,
                 secrets,
                 inactive,
+                external,
                 warnings: found,
                 from_dotenv,
                 document,

@@ -9,6 +9,7 @@
 pub mod connection;
 pub mod data_placement;
 pub mod data_warnings;
+pub mod deployments;
 pub mod liveness;
 pub mod network_warnings;
 pub mod node_conditions;

@@ -13,6 +13,7 @@
 mod dependencies;
 mod draft;
 pub mod dry_run;
+mod handovers;
 mod history;
 mod image_pulls;
 mod job;
@@ -107,10 +108,13 @@ pub fn plan_measured(
 }
 
 fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
-    if service.deleting {
-        history::delete(draft, service);
-        return;
+    if draft.state.is_retired(service) {
+        return history::delete(draft, service);
     }
+    if service.deleting {
+        return handovers::leave_drained_nodes(draft, service);
+    }
+    handovers::advance(draft, service);
     draft.assign_address(service);
     scheduled_jobs::advance(draft, service);
     pre_start::advance(draft, service);

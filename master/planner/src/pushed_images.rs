@@ -1,6 +1,7 @@
 //! Decides which nodes store a pushed image, and when images and blobs are deleted.
 //!
-//! Invariant: an image that a stored spec uses is never deleted, and neither is a blob of a recorded image.
+//! Invariant: an image that a stored spec or a deployment uses never expires, and neither does a blob of a recorded
+//! image.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
@@ -61,7 +62,9 @@ pub fn repair_targets(state: &ClusterState, image: &PushedImage) -> Vec<NodeId> 
 #[must_use]
 pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<ImageCommand> {
     let users = state.image_users();
-    let unused = state.images().filter(|image| !users.contains_key(image.spec.reference.as_str()));
+    let deployed: BTreeSet<_> = state.deployed_specs().map(|spec| spec.container.image.as_str()).collect();
+    let is_used = |reference| users.contains_key(reference) || deployed.contains(reference);
+    let unused = state.images().filter(|image| !is_used(image.spec.reference.as_str()));
     let expired = unused.filter(|image| {
         let is_latest = state.image_by_name(&image.spec.stack, &image.spec.name) == Some(image);
         now.since(image.pushed_at) >= if is_latest { UNUSED_KEPT_FOR } else { SUPERSEDED_KEPT_FOR }

@@ -4,12 +4,17 @@
 //! Invariant: only what a command changes is checked, so an expired certificate does not block unrelated updates.
 
 use skein_common::{
-    Timestamp, Violations,
+    ConfigId, Timestamp, Violations,
     access::htpasswd::{self, InvalidHtpasswd},
     cluster::ClusterConfig,
     service::{RouteTls, STACK_LABEL, ServiceSpec},
 };
-use skein_master_state::{CommandKind, access::AccessCommand};
+use skein_master_state::{
+    Command, CommandKind,
+    access::AccessCommand,
+    command::Actor,
+    deployments::{DeployStack, add_under},
+};
 use skein_security::site_certificate::{CertificateProblem, SiteCertificate};
 
 use super::CertificateReader;
@@ -35,9 +40,29 @@ impl CertificateReader<'_> {
                 self.check_secret(name, sealed, now, &mut found);
                 self.check_password_list(name, sealed, &mut found);
             }
+            CommandKind::DeployStack(deploy) => self.check_deployment(deploy, now, &mut found),
             _ => {}
         }
         found
+    }
+
+    /// Checks the routes with the configs and secrets that the same deployment brings.
+    fn check_deployment(self, deploy: &DeployStack, now: Timestamp, found: &mut Violations) {
+        let mut state = self.state.clone();
+        let secrets = deploy.secrets.iter().cloned().map(CommandKind::Access);
+        let configs = deploy.configs.iter().zip(1..).map(|(spec, id)| CommandKind::CreateConfig {
+            id: ConfigId::from_random(id),
+            spec: spec.clone(),
+        });
+        for (position, kind) in secrets.chain(configs).enumerate() {
+            add_under(found, "secrets", position, self.violations(&kind, now));
+            state.apply(state.revision(), &Command::by(Actor::User, kind));
+        }
+        for (position, spec) in deploy.services.iter().enumerate() {
+            let mut own = Violations::default();
+            CertificateReader { state: &state, ..self }.check_routes(spec, now, &mut own);
+            add_under(found, "services", position, own);
+        }
     }
 
     fn check_routes(self, spec: &ServiceSpec, now: Timestamp, found: &mut Violations) {

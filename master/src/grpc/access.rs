@@ -2,7 +2,7 @@
 
 mod join;
 pub(super) mod owner;
-mod secret;
+pub(super) mod secret;
 
 use std::{sync::Arc, time::Duration};
 

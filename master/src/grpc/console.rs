@@ -1,6 +1,6 @@
 //! ConsoleService: browser sessions, the combined watch, and uploaded Compose files.
 
-mod compose;
+pub(super) mod compose;
 mod watch;
 
 use std::{sync::Arc, time::Duration};
@@ -9,7 +9,6 @@ use skein_common::access::Caller;
 use skein_master_state::access::{AccessCommand, ConsoleSession, Token, TokenKind};
 use skein_proto::v1::{self, console_service_server::ConsoleService};
 use skein_security::{TokenPurpose, TokenText};
-use tokio::sync::Semaphore;
 use tonic::{Request, Response};
 
 use super::{Api, RpcResult, access::stored};
@@ -19,8 +18,6 @@ use crate::{
 };
 
 const CODE_LIFETIME: Duration = Duration::from_mins(1);
-/// Anchors let a small file expand to many megabytes, so only a few are read at a time.
-static COMPOSE_READERS: Semaphore = Semaphore::const_new(2);
 
 impl Api {
     fn calling_token(&self) -> Option<Arc<Token>> {
@@ -84,18 +81,13 @@ impl ConsoleService for Api {
         &self,
         request: Request<v1::ReadComposeRequest>,
     ) -> RpcResult<v1::ReadComposeResponse> {
-        let permit = COMPOSE_READERS.acquire().await;
-        let state = self.linearizable_state().await?;
-        let (parsed, permit) = blocking::run(move || (compose::parse(request.get_ref()), permit)).await;
-        let mut stack = match parsed {
+        let stack = match compose::read(self, request.into_inner()).await? {
             Ok(stack) => stack,
             Err(findings) => return Ok(Response::new(compose::rejected(&findings))),
         };
-        compose::adapt(self, &mut stack, &state).await?;
-        let response = blocking::run(move || {
-            let _permit = permit;
-            compose::prepare(&stack, &state).unwrap_or_else(|findings| compose::rejected(&findings))
-        });
-        Ok(Response::new(response.await))
+        let state = self.store.snapshot();
+        let prepare =
+            move || compose::prepare(&stack, &state).unwrap_or_else(|findings| compose::rejected(&findings));
+        Ok(Response::new(blocking::run(prepare).await))
     }
 }

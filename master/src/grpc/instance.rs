@@ -2,7 +2,7 @@
 
 pub(super) mod exec;
 mod explain;
-pub(super) mod logs;
+pub(crate) mod logs;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,6 +1,6 @@
 //! The ServiceService handlers.
 
-mod plan;
+pub(super) mod plan;
 mod service_watch;
 
 use std::sync::Arc;
@@ -214,7 +214,7 @@ impl ServiceService for Api {
     }
 }
 
-fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
+pub(super) fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     [
         spec_warnings(state, spec),
         network_warnings(state, spec),
@@ -284,6 +284,7 @@ fn shown(written: &WriteResult) -> Result<v1::Service, CallError> {
         | CommandOutcome::Cluster(_)
         | CommandOutcome::Done
         | CommandOutcome::Pool(_)
+        | CommandOutcome::Deployment(_)
         | CommandOutcome::Silence(_) => {
             return Err(gone().into());
         }

@@ -178,6 +178,9 @@ pub struct SecretVersion {
     pub sealed: ConfigBytes,
     /// A keyed hash of the content, used to detect whether a new version differs.
     pub fingerprint: Digest,
+    /// A deployment has set this version, so rolling it back restores the previous one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deployed: bool,
 }
 
 /// The re-encrypted content of a secret version.

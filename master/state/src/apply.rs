@@ -18,6 +18,7 @@ mod certificates;
 mod cluster;
 mod command_runs;
 mod config;
+mod deployment;
 mod generation;
 mod idempotent_requests;
 mod images;
@@ -80,6 +81,7 @@ impl ClusterState {
         }
         let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
         let outcome = step.dispatch(&command.kind);
+        deployment::handover::end_stale(&mut step);
         let changes = last_of_each(step.changes);
         idempotent_requests::record(self, command, &outcome);
         AppliedCommand { outcome, changes }
@@ -97,7 +99,14 @@ impl ApplyContext<'_> {
             CommandKind::ScaleService { id, expected, replicas, stops } => {
                 service::scale(self, *id, *expected, *replicas, *stops)
             }
-            CommandKind::DeleteService { id, expected } => service::delete(self, *id, *expected),
+            CommandKind::DeleteService { id, expected } => {
+                service::delete(self, *id, *expected).inspect(|_| {
+                    deployment::handover::cancel(self, *id);
+                    deployment::history::forget_removed_stack(self.state, *id);
+                })
+            }
+            CommandKind::DeployStack(deploy) => deployment::deploy(self, deploy),
+            CommandKind::ConcludeDeployment(verdict) => deployment::conclude(self, verdict),
             CommandKind::ControlRollout { id, expected, control } => {
                 rollout::control(self, *id, *expected, *control)
             }

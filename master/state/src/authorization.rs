@@ -5,11 +5,12 @@
 //!
 //! See `skein.v1.access` in the API descriptors for the role that a call requires before its command is known.
 
+mod deployment;
 mod names;
 mod privileges;
 mod service;
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use skein_common::{
     ServiceId,
@@ -17,15 +18,17 @@ use skein_common::{
     service::{Generation, STACK_LABEL},
 };
 
+pub use self::deployment::parts as deployment_parts;
 use self::names::NameRules;
 pub use self::service::{Exemption, exemptions, foreign_name_warnings, resulting_spec};
 use crate::{
     ClusterState, CommandKind,
     access::AccessCommand,
     certificates::CertificateCommand,
+    deployments::DeployStack,
     images::ImageCommand,
     networks::NetworkCommand,
-    owners::{self, NameKind, Owner},
+    owners::{self, NameKind, Owner, OwnerTable},
 };
 
 /// Why a caller is denied. The message states the missing permission.
@@ -62,6 +65,20 @@ pub enum AuthorizationDenied {
     Several(Vec<Self>),
     #[error("only masters may issue this command")]
     Internal,
+}
+
+/// Maximum number of denials in one error, because gRPC sends the message in a header.
+const MAX_DENIALS: usize = 6;
+
+type LazyOwners<'a> = LazyCell<OwnerTable, Box<dyn FnOnce() -> OwnerTable + 'a>>;
+
+impl AuthorizationDenied {
+    /// Combines the denials, if there are any.
+    fn all(mut found: Vec<Self>) -> Result<(), Self> {
+        found.dedup();
+        found.truncate(MAX_DENIALS);
+        if found.len() > 1 { Err(Self::Several(found)) } else { found.pop().map_or(Ok(()), Err) }
+    }
 }
 
 /// A role as users write it.
@@ -109,6 +126,7 @@ enum RequiredPermission<'a> {
     Image {
         stack: &'a str,
     },
+    Deployment(&'a DeployStack),
     /// Only masters and agents issue this command, not users.
     Internal,
 }
@@ -122,12 +140,24 @@ pub fn authorize(
     state: &ClusterState,
     kind: &CommandKind,
 ) -> Result<(), AuthorizationDenied> {
-    let Some(user) = user_of(caller)? else { return Ok(()) };
+    // Most updates add no name, and do not need the table.
+    let owners = LazyCell::new(Box::new(|| state.owners()) as Box<dyn FnOnce() -> _>);
+    user_of(caller)?.map_or(Ok(()), |user| authorize_user(user, state, &owners, kind))
+}
+
+fn authorize_user(
+    user: &User,
+    state: &ClusterState,
+    owners: &LazyOwners<'_>,
+    kind: &CommandKind,
+) -> Result<(), AuthorizationDenied> {
     match need(state, kind) {
         RequiredPermission::Internal => Err(AuthorizationDenied::Internal),
         RequiredPermission::Role(role) if user.role >= role => Ok(()),
         RequiredPermission::Role(role) => Err(AuthorizationDenied::Role { caller: user.name.clone(), role }),
-        RequiredPermission::File { .. } | RequiredPermission::Service { .. }
+        RequiredPermission::File { .. }
+        | RequiredPermission::Service { .. }
+        | RequiredPermission::Deployment(_)
             if user.role >= Role::Operator =>
         {
             Ok(())
@@ -135,12 +165,18 @@ pub fn authorize(
         RequiredPermission::File { kind, name, before, after } => {
             change_stack(user, &format!("{kind} {name}"), before, after)?;
             match (before, after) {
-                (None, Some(stack)) => NameRules::new(user, state, &state.owners(), stack).create(kind, name),
+                (None, Some(stack)) => NameRules::new(user, state, owners, stack).create(kind, name),
                 _ => Ok(()),
             }
         }
-        RequiredPermission::Image { stack } => authorize_images(caller, stack),
-        RequiredPermission::Service { id } => service::authorize(user, state, id, kind),
+        RequiredPermission::Image { stack } => in_stack(user, "change the images of", stack),
+        RequiredPermission::Service { id } => service::authorize(user, state, owners, id, kind),
+        RequiredPermission::Deployment(deploy) => {
+            in_stack(user, "deploy", &deploy.stack)?;
+            let parts = deployment::parts(state, deploy);
+            let found = parts.iter().filter_map(|part| authorize_user(user, state, owners, part).err());
+            AuthorizationDenied::all(found.collect())
+        }
     }
 }
 
@@ -232,6 +268,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
             before: None,
             after: Some(stack_of(&spec.labels)),
         },
+        CommandKind::DeployStack(deploy) => RequiredPermission::Deployment(deploy),
         CommandKind::Image(command) => image(state, command),
         CommandKind::DeleteConfig { id } => match state.config(*id) {
             Some(known) => RequiredPermission::File {
@@ -277,6 +314,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::Observe { .. }
         | CommandKind::JudgeNodes { .. }
         | CommandKind::Plan(_)
+        | CommandKind::ConcludeDeployment(_)
         | CommandKind::Autoscale { .. }
         | CommandKind::RecordDemand { .. }
         | CommandKind::PoolSteps { .. }

@@ -35,6 +35,8 @@ use skein_common::{
 };
 
 use crate::command_runs::StepLaunch;
+use crate::deployments::{DeployStack, DeploymentVerdict};
+use crate::handovers::HandoverStep;
 use crate::images::ImageCommand;
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
@@ -44,7 +46,7 @@ use crate::{
 };
 
 pub use self::{
-    compatibility::required_level,
+    compatibility::{level_of_spec, required_level},
     network::NetworkCommand,
     precondition::Precondition,
     recovery::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},
@@ -148,6 +150,10 @@ pub enum CommandKind {
         id: ServiceId,
         expected: Option<Revision>,
     },
+    /// Deploys or rolls back a whole stack.
+    DeployStack(Arc<DeployStack>),
+    /// The outcome of a deployment.
+    ConcludeDeployment(Arc<DeploymentVerdict>),
     /// A user's command to a rollout.
     ControlRollout {
         id: ServiceId,
@@ -415,6 +421,9 @@ pub struct Plan {
     /// Groups of the instances above that must be placed together or not at all.
     #[serde(default)]
     pub gangs: Vec<Vec<InstanceId>>,
+    /// Services that are ready for the routes and ports that others still serve. Only at the fourth feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub handovers: Vec<HandoverStep>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -579,6 +588,8 @@ pub enum CommandOutcome {
     Done,
     Pool(PoolId),
     Silence(SilenceId),
+    /// The number of a deployment within its stack.
+    Deployment(u64),
 }
 
 /// Why the state machine rejected a command. Rejections are deterministic: they are the same on every master.
@@ -619,6 +630,7 @@ pub enum ObjectKind {
     Token,
     Secret,
     Owner,
+    Deployment,
 }
 
 impl fmt::Display for ObjectKind {
@@ -639,6 +651,7 @@ impl fmt::Display for ObjectKind {
             Self::Token => "token",
             Self::Secret => "secret",
             Self::Owner => "retained owner",
+            Self::Deployment => "deployment",
         })
     }
 }

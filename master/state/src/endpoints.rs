@@ -3,7 +3,7 @@
 //! Invariant: the endpoints are a function of the state. An endpoint is an instance that should run, is ready, and is
 //! on a node that is not down. An instance that should stop is no longer an endpoint, so balancers stop using it before
 //! it is stopped. An instance that has yet to restore its data from a backup is not an endpoint either, because clients
-//! would see an empty database.
+//! would see an empty database. Each instance receives traffic on the port of its own generation.
 //!
 //! See `balance` in `agent/core` for how an endpoint is selected for a request.
 
@@ -17,11 +17,14 @@ use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointPlace, ServiceEndpoints},
     instance::Instance,
-    service::{LocalityPreference, PortPublishing, PortSpec, Protocol},
+    service::{LocalityPreference, PortPublishing, PortSpec, Protocol, Route},
 };
 
 pub use self::book::{EndpointBook, SentEndpoints, touched};
-use crate::state::{ClusterState, Service};
+use crate::{
+    handovers::{self, Frontend},
+    state::{ClusterState, Service},
+};
 
 impl ClusterState {
     /// The service as balancers and name servers see it. Services of a stack are always included, because containers of
@@ -34,18 +37,16 @@ impl ClusterState {
         let is_known = |service: &Service| {
             !service.spec.ports.is_empty() || service.address.is_some() || !service.spec.stack().is_empty()
         };
-        let service = self.service(id).filter(|service| !service.deleting && is_known(service))?;
+        let service = self.service(id).filter(|service| !self.is_retired(service) && is_known(service))?;
         let is_serving = |instance: &&Instance| {
             self.is_serving(instance) && !self.lacks_data(instance.service, instance.slot)
         };
         let serving: Vec<&Instance> = self.instances_of(id).map(AsRef::as_ref).filter(is_serving).collect();
         let weights = weights::of(self, service, &serving);
         let prefer = service.spec.balance.prefer.as_ref();
-        let declared = service.spec.ports.iter().copied();
-        let mut ports: Vec<BalancedPort> = declared
-            .chain(self.exposed_by(service))
-            .map(|port| self.balanced(port, &serving, &weights))
-            .collect();
+        let (ports, routes) = self.served_by(service);
+        let balanced = |port| self.balanced(service, port, &routes, &serving, &weights);
+        let mut ports: Vec<BalancedPort> = ports.into_iter().map(balanced).collect();
         // The balancer must not listen on a port that a process in the node's network namespace needs.
         let uses_host = service.spec.networking.uses_host();
         for port in ports.iter_mut().filter(|port| uses_host && port.published == Some(port.container_port)) {
@@ -64,8 +65,33 @@ impl ClusterState {
             address: service.address.filter(|_| !uses_host),
             policy: service.spec.balance.clone(),
             ports,
-            routes: self.with_certificates(service.spec.routes.clone()),
+            routes: self.with_certificates(routes),
         })
+    }
+
+    /// The ports and routes whose traffic the service receives. During a handover, they differ from those in its spec.
+    fn served_by(&self, service: &Service) -> (Vec<PortSpec>, Vec<Route>) {
+        let is_served = |frontend| !service.pruned && !self.handovers.contains_key(&frontend);
+        let mut routes = service.spec.routes.clone();
+        routes.retain(|route| is_served(Frontend::of_route(route)));
+        let mut ports = [service.spec.ports.clone(), self.exposed_by(service)].concat();
+        for port in &mut ports {
+            if let PortPublishing::Ingress { port: published } = &mut port.publish {
+                published.take_if(|number| !is_served(Frontend::Port(port.protocol, *number)));
+            }
+        }
+        for (frontend, handover) in self.handovers_from(service.id) {
+            let new_routes = self.service(handover.to).into_iter().flat_map(|owner| &owner.spec.routes);
+            let moved = new_routes.filter(|route| Frontend::of_route(route) == *frontend);
+            routes.extend(moved.map(|route| Route { port: handover.port, ..route.clone() }));
+            let published = if let Frontend::Port(_, number) = frontend { Some(*number) } else { None };
+            let publish = PortPublishing::Ingress { port: published };
+            let port = PortSpec { container_port: handover.port, protocol: frontend.protocol(), publish };
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+        (ports, routes)
     }
 
     /// Ports that the images expose and the spec does not declare. While no current instance has run yet, the ports of
@@ -93,21 +119,34 @@ impl ClusterState {
         found.into_iter().filter(is_new).map(spec).collect()
     }
 
-    fn balanced(&self, port: PortSpec, serving: &[&Instance], weights: &[u32]) -> BalancedPort {
-        BalancedPort {
-            container_port: port.container_port,
-            protocol: port.protocol,
-            published: match port.publish {
-                PortPublishing::Ingress { port } => port,
-                // The engine publishes the port on the instance's own node.
-                PortPublishing::Host { .. } => None,
-            },
-            endpoints: serving
-                .iter()
-                .zip(weights)
-                .filter_map(|(instance, weight)| self.endpoint(port, instance, *weight))
-                .collect(),
-        }
+    fn balanced(
+        &self,
+        service: &Service,
+        port: PortSpec,
+        routes: &[Route],
+        serving: &[&Instance],
+        weights: &[u32],
+    ) -> BalancedPort {
+        let PortSpec { container_port, protocol, publish } = port;
+        let published = match publish {
+            PortPublishing::Ingress { port } => port,
+            // The engine publishes the port on the instance's own node.
+            PortPublishing::Host { .. } => None,
+        };
+        // An earlier generation may have another container port behind the same published port or route.
+        let own_port = |instance: &Instance| {
+            let spec = self.spec_of(instance).filter(|_| instance.generation != service.generation)?;
+            let routes =
+                routes.iter().filter(|route| (route.port, Protocol::Tcp) == (container_port, protocol));
+            let published = published.map(|number| Frontend::Port(protocol, number));
+            let mut frontends = published.into_iter().chain(routes.map(Frontend::of_route));
+            frontends.find_map(|frontend| handovers::container_port(spec, &frontend))
+        };
+        let endpoints = serving.iter().zip(weights).filter_map(|(instance, weight)| {
+            let container_port = own_port(instance).unwrap_or(container_port);
+            self.endpoint(PortSpec { container_port, ..port }, instance, *weight)
+        });
+        BalancedPort { container_port, protocol, published, endpoints: endpoints.collect() }
     }
 
     fn endpoint(&self, port: PortSpec, instance: &Instance, weight: u32) -> Option<Endpoint> {

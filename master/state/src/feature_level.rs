@@ -21,7 +21,7 @@ impl FeatureLevel {
     pub const SECOND: Self = Self(2);
     /// Version 0.3: owners of names, and volume tasks.
     pub const THIRD: Self = Self(3);
-    /// Version 0.4: records of the data on each node, and instances that return with their node.
+    /// Version 0.4: deployments, records of the data on each node, and instances that return with their node.
     pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FOURTH;

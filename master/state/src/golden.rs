@@ -8,6 +8,7 @@ mod alerts;
 mod autoscale;
 mod certificates;
 mod command_runs;
+mod deployments;
 mod every_kind;
 mod images;
 mod networks;
@@ -120,6 +121,7 @@ fn plan() -> Plan {
         steps: Vec::new(),
         addresses: Vec::new(),
         gangs: Vec::new(),
+        handovers: Vec::new(),
         finish: vec![ServiceId::from_random(31)],
     }
 }

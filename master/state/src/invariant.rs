@@ -149,7 +149,7 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
     };
     for (old, new) in before.services().filter_map(|old| Some((old, after.service(old.id)?))) {
         forward(old.generation <= new.generation, "generation", &old.id);
-        forward(!old.deleting || new.deleting, "deleting", &old.id);
+        forward(!old.deleting || new.deleting || old.pruned, "deleting", &old.id);
         let decided = |service: &Service| service.schedule.map(ScheduleState::decided);
         forward(new.schedule.is_none() || decided(old) <= decided(new), "schedule", &old.id);
         let waits_again = !old.waits && new.waits && old.generation == new.generation;
@@ -240,6 +240,9 @@ fn recompute(state: &ClusterState) -> StateIndexes {
         index.waiting.extend(awaited.map(|dependency| (dependency.service.clone(), service.id)));
         for rule in service.spec.placement.affinities.iter().filter(|rule| rule.is_required_away()) {
             index.repelling.entry(rule.service.clone()).or_default().insert(service.id);
+        }
+        if service.pruned {
+            continue;
         }
         for port in &service.spec.ports {
             if let PortPublishing::Ingress { port: Some(number) } = port.publish {

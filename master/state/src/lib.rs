@@ -14,12 +14,14 @@ pub mod authorization;
 pub mod certificates;
 pub mod command;
 pub mod command_runs;
+pub mod deployments;
 pub mod drain;
 mod encoding;
 pub mod endpoints;
 pub mod feature_level;
 #[cfg(test)]
 mod golden;
+pub mod handovers;
 pub mod images;
 pub mod invariant;
 pub mod networks;

@@ -10,6 +10,7 @@ mod access;
 mod address;
 mod autoscale;
 mod certificates;
+mod deployments;
 mod images;
 mod index;
 mod node_data;
@@ -52,7 +53,9 @@ use crate::{
     certificates::AcmeState,
     command::{CommandOutcome, Rejection},
     command_runs::{PendingSteps, RunPurpose},
+    deployments::Deployment,
     feature_level::FeatureLevel,
+    handovers::{Frontend, Handover},
     images::PushedImage,
     owners::OwnerTable,
     volume_backups::ReplicaBackups,
@@ -71,6 +74,9 @@ pub struct ClusterState {
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,
+    /// The history of each stack, oldest first. Empty below [`FeatureLevel::FOURTH`], like `handovers`.
+    pub(crate) deployments: OrdMap<String, Vec<Arc<Deployment>>>,
+    pub(crate) handovers: OrdMap<Frontend, Handover>,
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) configs: OrdMap<ConfigId, Arc<Config>>,
     /// By reference.
@@ -195,9 +201,15 @@ pub struct Service {
     pub generation: Generation,
     /// The instances are being removed. The record is deleted after the last one.
     pub deleting: bool,
+    /// A deployment is deleting the service, and has released its ports and routes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pruned: bool,
     /// Earlier generations whose specs are kept for rollbacks, oldest first.
     #[serde(default)]
     pub kept: Vec<Generation>,
+    /// The kept generations that failed, or were replaced before their rollout was complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed: Vec<Generation>,
     /// The rollout of `generation`; `None` = the spec was never changed.
     #[serde(default)]
     pub rollout: Option<Rollout>,
@@ -222,6 +234,10 @@ pub struct Service {
     /// The first instances of this generation wait for the dependencies and `pre_start` steps of the service.
     #[serde(default)]
     pub waits: bool,
+    /// The dependency that was rolled back while this generation waited for it. The generation may need what has failed
+    /// there, such as a migration, so it does not start until it is deployed again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<String>,
     /// The virtual address of the service. It stays the same until the service is deleted.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

@@ -1,4 +1,5 @@
-//! Creates a stack's configs and secrets before a deployment, and removes unused ones afterwards.
+//! Creates and removes a stack's configs and secrets with individual calls, where the masters do not do that as part of
+//! a deployment.
 //!
 //! Invariant: they are created before the services that mount them and removed after those services. The cluster keeps
 //! any object that a service uses in its current generation or in one that it can be rolled back to. Secret contents

@@ -11,7 +11,7 @@ use skein_output::{
 };
 use skein_proto::v1::{LogStream, StreamLogsResponse};
 
-use super::LogsArgs;
+use super::LogOptions;
 use crate::{app::App, failure::Failure};
 
 /// Seconds and nanoseconds.
@@ -34,7 +34,7 @@ const NO_COLOR: &str = "NO_COLOR";
 
 pub struct LogPrinter<'a> {
     app: &'a App,
-    args: &'a LogsArgs,
+    args: &'a LogOptions,
     shown: LogCursors,
     prefix_width: usize,
     /// Names of the instances in the order of their first lines. `None` disables colours.
@@ -42,7 +42,7 @@ pub struct LogPrinter<'a> {
 }
 
 impl<'a> LogPrinter<'a> {
-    pub fn new(app: &'a App, args: &'a LogsArgs) -> Self {
+    pub fn new(app: &'a App, args: &'a LogOptions) -> Self {
         let is_wanted = app.environment.get(NO_COLOR).is_none_or(String::is_empty);
         let coloured = (app.terminal.out_is_terminal && is_wanted).then(Vec::new);
         Self { app, args, shown: LogCursors::new(), prefix_width: 0, coloured }

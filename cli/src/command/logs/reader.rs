@@ -15,7 +15,7 @@ use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 use super::{
-    LogsArgs,
+    LogOptions,
     printer::{LogCursors, LogPrinter},
 };
 use crate::{
@@ -35,7 +35,7 @@ type LogMessageStream = std::pin::Pin<Box<dyn Stream<Item = StreamMessage>>>;
 
 pub struct LogStreamReader<'a> {
     app: &'a App,
-    args: &'a LogsArgs,
+    args: &'a LogOptions,
     source: Source,
     /// Whether to read the previous container.
     previous: bool,
@@ -59,7 +59,7 @@ pub struct LogStreamReader<'a> {
 }
 
 impl<'a> LogStreamReader<'a> {
-    pub fn new(app: &'a App, args: &'a LogsArgs, source: Source, previous: bool) -> Self {
+    pub fn new(app: &'a App, args: &'a LogOptions, source: Source, previous: bool) -> Self {
         Self {
             app,
             args,

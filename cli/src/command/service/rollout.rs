@@ -21,7 +21,7 @@ use crate::{
     visible_alias = "undo",
     after_help = "\
 Examples:
-  skein service rollback shop_web                roll back to the previous generation
+  skein service rollback shop_web                roll back to the last generation that worked
   skein service history shop_web                 list the generations
   skein service rollback shop_web --to 3"
 )]
@@ -29,7 +29,7 @@ pub struct RollbackArgs {
     /// Name or ID of a service
     #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
     pub service: String,
-    /// Generation to roll back to [default: the previous generation]
+    /// Generation to roll back to [default: the last one that was rolled out completely]
     #[arg(long, value_name = "GENERATION")]
     pub to: Option<u64>,
     #[command(flatten)]

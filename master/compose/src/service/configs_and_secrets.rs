@@ -5,7 +5,7 @@
 //! secret is named `<stack>_<name>`, because the cluster versions secrets, and a hash would let others guess the
 //! content. An object with an explicit `name:` keeps exactly that name. Messages never contain the content of a secret.
 //!
-//! See `command/apply/files` in `cli` for how configs and secrets are created and removed.
+//! See `apply/deployment/files.rs` in `master/state` for how configs and secrets are created and removed.
 
 use std::collections::BTreeMap;
 
@@ -125,6 +125,12 @@ impl ConfigsAndSecrets {
     /// Returns the names of all configs and secrets in the file.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.secrets.keys().chain(self.configs.keys()).map(String::as_str)
+    }
+
+    /// Returns the names in the cluster of the configs and secrets that are external.
+    pub fn external_names(&self) -> Vec<String> {
+        let all = self.configs.values().chain(self.secrets.values());
+        all.filter(|declared| declared.made.is_none()).map(|declared| declared.name.clone()).collect()
     }
 
     /// Returns the configs and the secrets that the stack defines.

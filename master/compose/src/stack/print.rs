@@ -168,6 +168,6 @@ fn number(scalar: &Scalar) -> Option<Number> {
     }
 }
 
-fn text(text: &str) -> Json {
+pub(super) fn text(text: &str) -> Json {
     Json::String(text.replace('$', "$$"))
 }

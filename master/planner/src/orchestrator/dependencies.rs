@@ -15,7 +15,14 @@ use skein_master_state::state::{ClusterState, Service};
 
 /// The dependencies that the service is still waiting for; `None` = all are satisfied.
 pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String> {
-    let missing: Vec<_> = service.spec.depends_on.iter().filter_map(|each| unmet(state, each)).collect();
+    if let Some(name) = &service.blocked_by {
+        return Some(format!("not starting, because its dependency {name} was rolled back"));
+    }
+    let unmet = service.spec.depends_on.iter().filter_map(|each| unmet(state, each));
+    let sharers = state
+        .pruned_sharers(&service.spec)
+        .map(|other| format!("{} to release its volumes", other.spec.name));
+    let missing: Vec<_> = unmet.chain(sharers).collect();
     (!missing.is_empty()).then(|| format!("waiting for {}", missing.join(" and ")))
 }
 
@@ -83,7 +90,8 @@ pub(super) fn has_failed_dependency(state: &ClusterState, service: &Service) -> 
         service.spec.depends_on.iter().filter(|one| one.condition != DependencyCondition::Started);
     let mut jobs = must_complete.filter_map(|one| state.service_by_name(&one.service));
     let mut all = service.spec.depends_on.iter().filter_map(|one| state.service_by_name(&one.service));
-    jobs.any(|job| latest_run(state, job) == Some(JobPhase::Failed))
+    service.blocked_by.is_some()
+        || jobs.any(|job| latest_run(state, job) == Some(JobPhase::Failed))
         || all.any(|other| has_failed_step(state, other))
 }
 

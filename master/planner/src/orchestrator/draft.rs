@@ -19,6 +19,7 @@ use skein_master_state::{
         ScheduleStep,
     },
     command_runs::{RunPurpose, StepLaunch},
+    handovers::HandoverStep,
     state::{ClusterState, Service},
 };
 
@@ -139,6 +140,10 @@ impl<'a> PlanDraft<'a> {
         if lacks && self.state.address_for(service).is_some() {
             self.plan.addresses.push(service.id);
         }
+    }
+
+    pub(super) fn complete_handovers(&mut self, ready: HandoverStep) {
+        self.plan.handovers.push(ready);
     }
 
     pub(super) fn expire(&mut self, service: ServiceId) {

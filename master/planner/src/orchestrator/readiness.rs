@@ -7,7 +7,10 @@
 //! See `rollout` and `slots` for how the planner reacts, and `grpc/response/view` in `master` for the counts that
 //! users see.
 
+pub mod summary;
+
 use skein_common::{
+    Timestamp,
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
     service::{
@@ -142,7 +145,7 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
             .or_else(|| dependencies(state, service))
             .or_else(|| obstacle(ObstacleCause::PreStartRunning, message))
     } else if let Some(run) = &service.job {
-        of_job(run)
+        service.runs_now().then(|| dependencies(state, service)).flatten().or_else(|| of_job(run))
     } else {
         rollout_obstacle(service)
             .or_else(|| dependencies(state, service))
@@ -150,6 +153,13 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
             .or_else(|| monitoring_obstacle(service))
     };
     ServiceReadiness { obstacle }
+}
+
+/// Since when all ready instances of a service have been ready; `None` = it has none, or is a job.
+#[must_use]
+pub fn ready_since(state: &ClusterState, service: &Service) -> Option<Timestamp> {
+    let serving = state.instances_of(service.id).filter(|one| service.job.is_none() && state.is_serving(one));
+    serving.filter_map(|one| one.ready_since).max()
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every caller wants an option")]

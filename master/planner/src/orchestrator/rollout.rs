@@ -53,10 +53,13 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
     let policy = policy(slots.service);
     finish_successions(draft, slots);
     let mut survey = survey(draft, slots);
-    if draft.release_or_missing(slots.service).is_some() {
+    let service = slots.service;
+    let waits = draft.release_or_missing(service).is_some();
+    if waits || draft.state.is_held_for_handover(service.id) {
         // Running instances continue. They are not replaced by instances that could not start yet.
-        if slots.service.pending_steps.is_some() && slots.service.held_generation().is_some() {
-            // A failed step can block the rollout indefinitely, so drains proceed with the previous generation.
+        let is_blocked = service.pending_steps.is_some() || service.blocked_by.is_some();
+        if !waits || (is_blocked && service.held_generation().is_some()) {
+            // A failure can block the rollout indefinitely, so drains proceed.
             let to_stop = replace(draft, slots, &policy, survey, 0);
             pulls::replace_when_pulled(draft, slots, &to_stop);
         }

@@ -99,11 +99,15 @@ impl PlanScope {
         let known = || services.iter().filter_map(|id| state.service(*id));
         let schedules = known().filter_map(|s| s.owner.or_else(|| s.spec.schedule.as_ref().map(|_| s.id)));
         let runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
-        if nodes.is_empty() && runs.is_empty() && !state.does_anything_wait() {
+        let has_pruned = known().any(|service| service.pruned && service.spec.has_local_volumes());
+        if nodes.is_empty() && runs.is_empty() && !has_pruned && !state.does_anything_wait() {
             return Cow::Borrowed(self);
         }
         let mut wider = services.clone();
         wider.extend(runs);
+        // A service can wait for the volumes of a pruned one.
+        let all = has_pruned.then(|| state.services()).into_iter().flatten();
+        wider.extend(all.filter(|service| service.waits).map(|service| service.id));
         // The next `pre_start` step waits until the instances of the previous one have stopped.
         wider.extend(known().filter_map(|run| run.purpose.and(run.owner)));
         if !nodes.is_empty() {

@@ -153,6 +153,9 @@ impl<'a> ServiceSlots<'a> {
             free.into_iter().for_each(|slot| self.create(draft, slot, SlotRetry::default()));
             return;
         }
+        if draft.state.is_held_for_handover(self.service.id) {
+            return;
+        }
         let mut order = held;
         order.sort_by_key(|(slot, hold)| (hold.runs(), hold.serves(), std::cmp::Reverse(*slot)));
         let excess = order.len() - wanted;

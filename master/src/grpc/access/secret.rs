@@ -98,7 +98,7 @@ fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
     granted.or_else(|| first().filter(|_| user.role == Role::Deployer).map(str::to_owned))
 }
 
-fn check(name: &str, bytes: usize) -> Result<(), Violations> {
+pub(in crate::grpc) fn check(name: &str, bytes: usize) -> Result<(), Violations> {
     // Secrets are named like configs.
     let spec = ConfigSpec {
         name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! Converts uploaded Compose files to the calls that `skein stack deploy` would make.
+//! Converts uploaded Compose files to the stack that `skein stack deploy` would deploy.
 //!
 //! Invariant: the master's own files and environment variables are never read.
 
@@ -16,19 +16,40 @@ use skein_master_state::ClusterState;
 use skein_proto::v1::{
     self, ReadComposeRequest, ReadComposeResponse, image_service_server::ImageService as _,
 };
+use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
 
-use crate::grpc::Api;
+use crate::{blocking, grpc::Api};
 
 /// The imaginary directory of the uploaded files.
 const UPLOAD: &str = "/uploaded-files";
 const MAX_COMPOSE_FILES: usize = 16;
+/// Anchors let a small file expand to many megabytes, so only a few are read at a time.
+static COMPOSE_READERS: Semaphore = Semaphore::const_new(2);
+
+/// Returns the stack with its images pinned, or the errors in the files.
+pub(in crate::grpc) async fn read(
+    api: &Api,
+    request: ReadComposeRequest,
+) -> Result<Result<Stack, Vec<Diagnostic>>, Status> {
+    let permit = COMPOSE_READERS.acquire().await;
+    let state = api.linearizable_state().await?;
+    let (mut stack, _permit) = match blocking::run(move || (parse(&request), permit)).await {
+        (Ok(stack), permit) => (stack, permit),
+        (Err(findings), _) => return Ok(Err(findings)),
+    };
+    adapt(api, &mut stack, &state).await?;
+    let mut errors: Vec<_> =
+        stack.services.iter().flat_map(|service| needs_client(&stack, service)).collect();
+    errors.extend(stack.unbuilt_services());
+    Ok(if errors.is_empty() { Ok(stack) } else { Err(errors) })
+}
 
 pub(super) fn rejected(findings: &[Diagnostic]) -> ReadComposeResponse {
     ReadComposeResponse { findings: findings.iter().map(finding).collect(), ..Default::default() }
 }
 
-pub(super) fn parse(request: &ReadComposeRequest) -> Result<Stack, Vec<Diagnostic>> {
+fn parse(request: &ReadComposeRequest) -> Result<Stack, Vec<Diagnostic>> {
     let root = Path::new(UPLOAD);
     let read_file = |path: &Path| {
         let uploaded = request.files.iter().find(|(name, _)| root.join(name) == path);
@@ -60,7 +81,7 @@ pub(super) fn parse(request: &ReadComposeRequest) -> Result<Stack, Vec<Diagnosti
 }
 
 /// Adapts the stack to what the cluster already has.
-pub(super) async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(), Status> {
+async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(), Status> {
     let roles =
         state.nodes().map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)));
     let warnings = stack.drop_unmatched_roles(RoleCounts::count(roles.map(|role| role.map(String::as_str))));
@@ -98,9 +119,7 @@ async fn resolve(api: &Api, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
 }
 
 pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadComposeResponse, Vec<Diagnostic>> {
-    let mut errors: Vec<_> = stack.services.iter().flat_map(|service| needs_client(stack, service)).collect();
-    errors.extend(stack.unbuilt_services());
-    let mut missing = MissingFiles::default();
+    let (mut errors, mut missing) = (Vec::new(), MissingFiles::default());
     for config in &stack.configs {
         match state.config_by_name(&config.spec.name) {
             None => missing.configs.push(config.spec.clone()),
@@ -165,7 +184,7 @@ fn file_error(file: &str, message: impl ToString) -> Vec<Diagnostic> {
     }]
 }
 
-fn finding(diagnostic: &Diagnostic) -> v1::ComposeFinding {
+pub(in crate::grpc) fn finding(diagnostic: &Diagnostic) -> v1::ComposeFinding {
     v1::ComposeFinding {
         is_error: diagnostic.severity == Severity::Error,
         position: Some(position(diagnostic)),
@@ -173,7 +192,7 @@ fn finding(diagnostic: &Diagnostic) -> v1::ComposeFinding {
     }
 }
 
-fn position(diagnostic: &Diagnostic) -> v1::ComposePosition {
+pub(in crate::grpc) fn position(diagnostic: &Diagnostic) -> v1::ComposePosition {
     let numbers = diagnostic.at.map_or([0, 0], |at| [at.line, at.column]);
     let [line, column] = numbers.map(|number| u32::try_from(number).unwrap_or_default());
     v1::ComposePosition {

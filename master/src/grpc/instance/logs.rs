@@ -168,6 +168,31 @@ impl LogCalls {
     }
 }
 
+/// The last lines of an instance's container that has exited, or else of its current one.
+pub(crate) async fn failure_log(
+    store: &Store,
+    agents: &Arc<LogStreams>,
+    id: InstanceId,
+    lines: u32,
+) -> Vec<String> {
+    let was_restarted = store
+        .snapshot()
+        .instance(id)
+        .is_some_and(|one| one.observed.failed_attempts() > 0 && !one.has_failed());
+    for previous in [true, false].into_iter().skip(usize::from(!was_restarted)) {
+        let source = Some(Source::Instance(id.to_string()));
+        let request = v1::StreamLogsRequest { source, tail: Some(lines), previous, ..Default::default() };
+        let Ok(stream) = start(store, agents, request) else { break };
+        let received =
+            stream.collect::<Vec<_>>().await.into_iter().flatten().filter(|one| one.error.is_empty());
+        let found: Vec<_> = received.map(|one| String::from_utf8_lossy(&one.line).into_owned()).collect();
+        if !found.is_empty() {
+            return found;
+        }
+    }
+    Vec::new()
+}
+
 /// Requests the output of all selected instances from their agents, and returns the merged stream.
 fn start(
     store: &Store,
@@ -241,17 +266,10 @@ fn sources(
         Some(Source::Instance(id)) => {
             Ok(vec![RequestedLogStream { instance: read::instance(state, id)?, previous }])
         }
-        Some(Source::Service(name)) => {
-            let service = read::service(state, name)?.id;
-            let kept =
-                state.instances_of(service).filter(|instance| instance.desired != DesiredState::Remove);
-            let kept: Vec<Arc<Instance>> = kept.cloned().collect();
-            let candidates: Vec<Candidate> = kept.iter().map(|instance| instance.as_ref().into()).collect();
-            let wanted = |choice: LogSelection| RequestedLogStream {
-                instance: Arc::clone(&kept[choice.position]),
-                previous: choice.previous,
-            };
-            Ok(choice::choose(&candidates, previous).into_iter().map(wanted).collect())
+        Some(Source::Service(name)) => Ok(of_service(state, read::service(state, name)?.id, previous)),
+        Some(Source::Stack(name)) => {
+            let services = state.services_of_stack(name).filter(|_| !name.is_empty());
+            Ok(services.flat_map(|service| of_service(state, service.id, previous)).collect())
         }
         None => {
             let mut found = Violations::default();
@@ -259,6 +277,17 @@ fn sources(
             Err(found.into())
         }
     }
+}
+
+fn of_service(state: &ClusterState, service: ServiceId, previous: bool) -> Vec<RequestedLogStream> {
+    let kept: Vec<_> =
+        state.instances_of(service).filter(|instance| instance.desired != DesiredState::Remove).collect();
+    let candidates: Vec<Candidate> = kept.iter().map(|instance| instance.as_ref().into()).collect();
+    let wanted = |choice: LogSelection| RequestedLogStream {
+        instance: Arc::clone(kept[choice.position]),
+        previous: choice.previous,
+    };
+    choice::choose(&candidates, previous).into_iter().map(wanted).collect()
 }
 
 fn label(state: &ClusterState, instance: &Instance) -> v1::StreamLogsResponse {
@@ -290,11 +319,17 @@ fn request_agent_logs(
     agents.request(Some(node), ask).map_err(|error| format!("its node {error}"))
 }
 
-/// Adds new instances of a service while a caller follows its output.
+#[derive(PartialEq)]
+enum Followed {
+    Service(ServiceId),
+    Stack(String),
+}
+
+/// Adds new instances of a service or a stack while a caller follows its output.
 struct ServiceLogFollower {
     store: Store,
     agents: Arc<LogStreams>,
-    service: ServiceId,
+    followed: Followed,
     feed: ChangeFeed,
     caller: mpsc::Sender<LogResponseItem>,
     sources: LogSourceSender,
@@ -311,14 +346,16 @@ impl ServiceLogFollower {
         sources: &LogSourceSender,
         wanted: &[RequestedLogStream],
     ) -> Option<Self> {
-        let Some(Source::Service(name)) = request.source.as_ref().filter(|_| request.follow) else {
-            return None;
+        let followed = match request.source.as_ref().filter(|_| request.follow)? {
+            Source::Service(name) => Followed::Service(read::service(state, name).ok()?.id),
+            Source::Stack(name) => Followed::Stack(Some(name).filter(|name| !name.is_empty())?.clone()),
+            Source::Instance(_) => return None,
         };
         let placed = wanted.iter().map(|one| &one.instance).filter(|instance| instance.node.is_some());
         Some(Self {
             store: store.clone(),
             agents: agents.clone(),
-            service: read::service(state, name).ok()?.id,
+            followed,
             feed: store.feed(state.revision()).ok()?,
             caller: caller.clone(),
             sources: sources.clone(),
@@ -342,10 +379,12 @@ impl ServiceLogFollower {
         while let Ok(batches) = self.feed.next().await {
             for change in batches.iter().flat_map(|batch| &batch.changes) {
                 match change {
-                    StateChange::Service { service, deleted: true } if service.id == self.service => return,
-                    StateChange::Instance { instance, deleted: false }
-                        if instance.service == self.service =>
+                    StateChange::Service { service, deleted: true }
+                        if self.followed == Followed::Service(service.id) =>
                     {
+                        return;
+                    }
+                    StateChange::Instance { instance, deleted: false } if self.follows(instance) => {
                         self.consider(instance);
                     }
                     _ => {}
@@ -354,6 +393,15 @@ impl ServiceLogFollower {
         }
         // The change feed has skipped changes, so the caller must retry.
         let _ = self.caller.try_send(Err(CallError::Stopping.into()));
+    }
+
+    fn follows(&self, instance: &Instance) -> bool {
+        match &self.followed {
+            Followed::Service(id) => instance.service == *id,
+            Followed::Stack(name) => {
+                self.store.snapshot().spec_of(instance).is_some_and(|spec| spec.stack() == name)
+            }
+        }
     }
 
     fn consider(&mut self, instance: &Instance) {

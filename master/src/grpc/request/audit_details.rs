@@ -33,6 +33,10 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
                 RolloutControl::Undo { .. } => "roll back",
             });
         }
+        CommandKind::DeployStack(deploy) => {
+            let action = deploy.info.restores.map(|number| format!("roll back to deployment {number}"));
+            details.action = action.unwrap_or_else(|| "deploy".to_owned());
+        }
         CommandKind::RunOneOff { one_off, .. } => {
             details.command = [&one_off.entrypoint[..], &one_off.process.command].concat();
         }
@@ -75,6 +79,7 @@ fn object(state: &ClusterState, kind: &CommandKind) -> Option<String> {
         | CommandKind::Rebalance { service: Some(id), .. } => {
             format!("service {}", state.service(*id)?.spec.name)
         }
+        CommandKind::DeployStack(deploy) => format!("stack {}", deploy.stack),
         CommandKind::CreateConfig { spec, .. } => format!("config {}", spec.name),
         CommandKind::Image(ImageCommand::Register { spec, .. }) => format!("image {}", spec.reference),
         CommandKind::Image(ImageCommand::Delete { reference, .. }) => format!("image {reference}"),

@@ -14,7 +14,7 @@ use skein_common::{
 use skein_master_consensus::store::Store;
 use skein_master_state::{
     ClusterState, CommandKind, Rejection,
-    authorization::{AuthorizationDenied, resulting_spec},
+    authorization::{AuthorizationDenied, deployment_parts, resulting_spec},
     command::Precondition,
     owners::published_ports,
 };
@@ -39,6 +39,9 @@ pub(crate) fn check(
 ) -> Result<(), CallError> {
     if matches!(kind, CommandKind::ScaleService { .. }) {
         return Ok(());
+    }
+    if let CommandKind::DeployStack(deploy) = kind {
+        return deployment_parts(state, deploy).iter().try_for_each(|part| check(store, state, caller, part));
     }
     let Some(spec) = resulting_spec(state, kind) else { return Ok(()) };
     let current = state.service_by_name(&spec.name).map(|service| &*service.spec);

@@ -101,6 +101,11 @@ impl RequestValidator {
         self.found.0.extend(found.0);
     }
 
+    #[must_use]
+    pub fn into_violations(self) -> Violations {
+        self.found
+    }
+
     pub fn etag(&mut self, text: &str) -> Option<Revision> {
         parse_etag(text, &mut self.found)
     }
@@ -128,6 +133,16 @@ impl RequestValidator {
 pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
     if spec.container.host_access.is_some() && !state.settings().config.allow_host_access {
         Arc::make_mut(spec).container.host_access = None;
+    }
+}
+
+/// Removes what the cluster does not allow or use from a spec. `state` must be current.
+pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
+    drop_host_access(state, spec);
+    // Files that were accepted with host ports then need no new permission, and the switch to routed networks activates
+    // nothing that was not authorized.
+    if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {
+        Arc::make_mut(spec).networking = ServiceNetworking::default();
     }
 }
 
@@ -231,15 +246,17 @@ impl WriteOptions {
         Box::pin(async move {
             if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } =
                 &mut kind
-                && spec.container.host_access.is_some()
+                && (spec.container.host_access.is_some()
+                    || (!spec.networking.is_default()
+                        && store.snapshot().network_mode() == NetworkMode::HostPorts))
             {
+                // This master may not have seen the latest settings.
                 store.linearize().await?;
-                drop_host_access(&store.snapshot(), spec);
+                adapt_to_cluster(&store.snapshot(), spec);
             }
             let state = store.snapshot();
             current_call::record(|details| audit_details::of_command(details, &state, &kind));
             drop(state);
-            drop_unused_settings(store, &mut kind).await?;
             if self.validate_only {
                 return Box::pin(self.apply_to_copy(store, kind)).await;
             }
@@ -345,23 +362,6 @@ pub async fn wait_applied(store: &Store, revision: Revision) -> Result<(), CallE
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(CallError::NotYetVisible { revision }),
     }
-}
-
-/// Removes a spec's network settings in a cluster with host ports, before the command is authorized. Files that were
-/// accepted there then need no new permission, and the switch activates nothing that was not authorized.
-async fn drop_unused_settings(store: &Store, kind: &mut CommandKind) -> Result<(), CallError> {
-    let (CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. }) = kind else {
-        return Ok(());
-    };
-    let uses_host_ports = || store.snapshot().network_mode() == NetworkMode::HostPorts;
-    if !spec.networking.is_default() && uses_host_ports() {
-        // This master may not have seen the switch yet.
-        store.linearize().await?;
-        if uses_host_ports() {
-            Arc::make_mut(spec).networking = ServiceNetworking::default();
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use skein_common::{
 use skein_master_consensus::store::{Member, Role};
 use skein_master_planner::orchestrator::{
     dry_run::PredictedMove,
-    readiness::{self, DeploymentStatus},
+    readiness::{self, DeploymentStatus, summary},
 };
 use skein_master_state::{
     ClusterState,
@@ -160,6 +160,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     if status.ready < status.desired {
         status.message = complaint.map(|(_, name, text)| format!("{name}: {text}")).unwrap_or_default();
     }
+    status.stopping = u32::try_from(summary::stopping(state, service)).unwrap_or(u32::MAX);
     status.readiness = Some(readiness(state, service));
     status
 }
@@ -172,9 +173,10 @@ fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
         DeploymentStatus::Failed => v1::ReadinessState::Failed,
         DeploymentStatus::AwaitingPromotion => v1::ReadinessState::AwaitingPromotion,
     };
+    let summary = summary::summary(state, service, &readiness);
     let (reason, message) =
         readiness.obstacle.map(|one| (one.cause.name().to_owned(), one.message)).unwrap_or_default();
-    v1::Readiness { state: standing.into(), reason, message }
+    v1::Readiness { state: standing.into(), reason, message, summary }
 }
 
 /// Why a running instance receives no traffic although it may be ready.

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::{ServiceId, Timestamp, Violations, service::ServiceSpec};
 use skein_master_consensus::raft::fnv1a;
 use skein_master_planner::orchestrator::dry_run::changes::{self, SlotChange, SlotChangeKind};
-use skein_master_state::{ClusterState, Rejection, command::Precondition};
+use skein_master_state::{ClusterState, Rejection, command::Precondition, deployments::add_under};
 use skein_proto::v1;
 
 use crate::{
@@ -29,16 +29,7 @@ impl Api {
         for reference in &request.remove {
             remove.push(read::service(&state, reference)?.id);
         }
-        let plan_etag = plan_etag(&state, &specs, &remove);
-        if !request.plan_etag.is_empty() && request.plan_etag != plan_etag {
-            let message = format!(
-                "services have changed since the plan with etag {} (it would be {plan_etag} now): plan again",
-                request.plan_etag
-            );
-            return Err(
-                Rejection::FailedPrecondition { message, precondition: Precondition::StalePlan }.into()
-            );
-        }
+        let plan_etag = checked_etag(&state, &specs, &remove, &request.plan_etag)?;
         let known = specs.iter().filter_map(|spec| state.service_by_name(&spec.name));
         let etags = known.map(|s| (s.spec.name.clone(), view::etag(s.modified_revision))).collect();
         let fates = predict_changes(Arc::clone(&state), specs, remove, self.store.now()).await?;
@@ -52,14 +43,27 @@ fn specs(wire: Vec<v1::ServiceSpec>) -> Result<Vec<Arc<ServiceSpec>>, Violations
     for (number, spec) in wire.into_iter().enumerate() {
         match ServiceSpec::try_from(spec) {
             Ok(spec) => specs.push(Arc::new(spec)),
-            Err(violations) => found.0.extend(violations.0.into_iter().map(|mut violation| {
-                let rest = violation.field.strip_prefix("spec").unwrap_or(&violation.field);
-                violation.field = format!("specs[{number}]{rest}");
-                violation
-            })),
+            Err(violations) => add_under(&mut found, "specs", number, violations),
         }
     }
     found.into_result(specs)
+}
+
+/// Returns the etag of a plan. Fails if `expected` is set and differs from it.
+pub(in crate::grpc) fn checked_etag(
+    state: &ClusterState,
+    specs: &[Arc<ServiceSpec>],
+    remove: &[ServiceId],
+    expected: &str,
+) -> Result<String, Rejection> {
+    let etag = plan_etag(state, specs, remove);
+    if expected.is_empty() || expected == etag {
+        return Ok(etag);
+    }
+    let message = format!(
+        "services have changed since the plan with etag {expected} (it would be {etag} now): plan again"
+    );
+    Err(Rejection::FailedPrecondition { message, precondition: Precondition::StalePlan })
 }
 
 /// Identifies the state that a plan depends on: each service's current spec, or the absence of the service.
@@ -89,7 +93,7 @@ async fn predict_changes(
     Ok(run_for_caller(foresee).await?)
 }
 
-fn instance(state: &ClusterState, fate: &SlotChange) -> v1::PlannedInstance {
+pub(in crate::grpc) fn instance(state: &ClusterState, fate: &SlotChange) -> v1::PlannedInstance {
     let change = match fate.what {
         SlotChangeKind::Created => v1::PlannedChange::Created,
         SlotChangeKind::Replaced => v1::PlannedChange::Replaced,

@@ -226,10 +226,20 @@ fn set_secret(
         return Ok(CommandOutcome::Config(id));
     }
     let number = secret.newest().map_or(1, |newest| newest.number + 1);
-    secret.versions.retain(|version| !step.state.config_users(version.id).is_empty());
+    secret.versions.retain(|version| {
+        !step.state.config_users(version.id).is_empty()
+            || step.state.deployed_specs().any(|spec| spec.uses_config(version.id))
+    });
     secret.rollout_pending = new.defer_rollout && step.state.services().any(|one| one.spec.uses_secret(name));
     let (sealed, fingerprint) = (new.sealed.clone(), new.fingerprint);
-    secret.versions.push(SecretVersion { id: new.id, number, set_at: now, sealed, fingerprint });
+    secret.versions.push(SecretVersion {
+        id: new.id,
+        number,
+        set_at: now,
+        sealed,
+        fingerprint,
+        deployed: false,
+    });
     change(step, |access| drop(access.secrets.insert(name.to_owned(), Arc::new(secret))));
     announce(step, "SecretSet", format!("secret {name} set to version {number}"))?;
     if !new.defer_rollout {

@@ -17,6 +17,7 @@ use skein_common::{
 use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
     command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
+    feature_level::FeatureLevel,
     state::{AutoscaleState, DemandHistory, ManualFloor, Service, has_active_policy},
 };
 
@@ -63,6 +64,19 @@ pub(super) fn updated_spec(
     }
     state.step(step.state.time, present, number);
     (with_replicas(spec, number), Some(Arc::new(state)))
+}
+
+/// Starts one instance of a service that sleeps at zero, because a rollout without instances cannot fail.
+pub(super) fn wake_for_rollout(step: &ApplyContext<'_>, service: Service) -> Service {
+    let sleeps =
+        service.spec.replicas() == Some(0) && service.is_autoscaled() && !service.is_stopped_by_hand();
+    if !sleeps || !service.is_trying_new_version() || step.state.level < FeatureLevel::FOURTH {
+        return service;
+    }
+    let mut state =
+        AutoscaleState { asleep: false, ..service.autoscale.as_deref().cloned().unwrap_or_default() };
+    state.step(step.state.time, 0, 1);
+    Service { spec: with_replicas(&service.spec, 1), autoscale: Some(Arc::new(state)), ..service }
 }
 
 /// The initial count, clamped to the policy's bounds. Zero stays zero.

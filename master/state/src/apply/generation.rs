@@ -8,7 +8,7 @@ use skein_common::{
 };
 
 use super::ApplyContext;
-use crate::{command_runs::PendingSteps, state::Service};
+use crate::{command_runs::PendingSteps, feature_level::FeatureLevel, state::Service};
 
 /// Returns the service with a new generation that has this spec.
 pub(super) fn begin(
@@ -27,6 +27,12 @@ pub(super) fn begin(
     // The target of a rollback is kept, however many generations followed it.
     let stale: Vec<_> = kept.iter().copied().filter(|old| *old != from).take(excess).collect();
     kept.retain(|old| !stale.contains(old));
+    let mut failed = service.failed.clone();
+    failed.extend(
+        (step.state.level >= FeatureLevel::FOURTH && service.has_failed(step.state))
+            .then_some(service.generation),
+    );
+    failed.retain(|old| kept.contains(old));
     // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
     let is_job = spec.mode.is_job();
     let job = (is_job && spec.schedule.is_none()).then(|| JobRun::begin(generation, at));
@@ -45,6 +51,8 @@ pub(super) fn begin(
         spec,
         generation,
         kept,
+        failed,
+        blocked_by: None,
         rollout: (!is_job).then_some(rollout),
         job,
         waits: waits || pending_steps.is_some(),

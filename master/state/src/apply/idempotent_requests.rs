@@ -65,7 +65,7 @@ fn written(state: &ClusterState, kind: &CommandKind, outcome: &CommandOutcome) -
         CommandOutcome::Config(id) => state.configs.get(id).cloned().map(WrittenObject::Config),
         CommandOutcome::Pool(id) => state.pools.get(id).cloned().map(WrittenObject::Pool),
         CommandOutcome::Silence(id) => state.alerts.silences.get(id).cloned().map(WrittenObject::Silence),
-        CommandOutcome::Cluster(_) => None,
+        CommandOutcome::Cluster(_) | CommandOutcome::Deployment(_) => None,
         CommandOutcome::Done => match kind {
             CommandKind::ConfigureCluster { .. } | CommandKind::Rebalance { .. } => {
                 Some(WrittenObject::Settings(state.settings.clone()))

@@ -10,8 +10,8 @@ use skein_common::{
     cluster::NetworkMode,
     event::EventSeverity,
     service::{
-        Generation, ServiceSpec,
-        rollout::{Rollout, RolloutControl, RolloutPhase},
+        Generation, ServiceSpec, lost_access_rules,
+        rollout::{PAUSED_BY_USER, Rollout, RolloutControl, RolloutPhase},
     },
 };
 
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
+    command_runs::PendingSteps,
     feature_level::FeatureLevel,
     state::Service,
 };
@@ -38,7 +39,10 @@ pub(super) fn control(
         let to = to.or_else(|| service.rollback_target()).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
-                format!("service {name} has no earlier generation to roll back to"),
+                match service.failed.last() {
+                    Some(last) => format!("all earlier generations of service {name} have failed: to run one anyway, add --to {last}"),
+                    None => format!("service {name} has no earlier generation to roll back to"),
+                },
             )
         })?;
         return roll_back_to(step, &service, to, None);
@@ -52,7 +56,7 @@ pub(super) fn control(
     let (at, since) = (step.state.time, step.state.revision);
     let (rollout, reason, what) = match control {
         RolloutControl::Pause => {
-            let reason = "a user asked for it".to_owned();
+            let reason = PAUSED_BY_USER.to_owned();
             (Rollout { phase: RolloutPhase::Paused, reason, ..rollout }, "RolloutPaused", "paused")
         }
         RolloutControl::Resume => {
@@ -97,6 +101,13 @@ fn roll_back_to(
             ),
         ));
     };
+    if let Some((frontend, _)) = step.state.handovers_to(service.id).next() {
+        let stack = service.spec.stack();
+        let message = format!(
+            "service {name} is taking over {frontend}, which a rollback of this service alone would remove: run skein stack rollback {stack}"
+        );
+        return Err(precondition(Precondition::InUse, message));
+    }
     // The number of replicas is not part of the rollback.
     let mut spec = ServiceSpec { mode: service.spec.mode, ..ServiceSpec::clone(&kept) };
     // Only during the switch can a single service return to host ports.
@@ -111,11 +122,39 @@ fn roll_back_to(
         rollout.rolled_back_because = failure.map(str::to_owned);
     }
     let reason = failure.unwrap_or("requested by a user");
-    let message =
+    let mut message =
         format!("service {name} is rolling back from generation {} to {to}: {reason}", service.generation);
+    if step.state.level >= FeatureLevel::FOURTH {
+        message =
+            [vec![message], lost_access_rules(&service.spec.routes, &back.spec.routes)].concat().join("; ");
+        repeat_steps(&mut back, to);
+        block_dependents(step, service);
+    }
     step.put_service(back.clone());
     step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
     Ok(CommandOutcome::Service(service.id))
+}
+
+/// A generation that has failed may never have passed its `pre_start` steps, so it does not start without them.
+fn repeat_steps(back: &mut Service, to: Generation) {
+    if back.failed.contains(&to) && !back.spec.pre_start.is_empty() {
+        let fallback = back.rolls_out_from().filter(|from| !back.failed.contains(from));
+        (back.pending_steps, back.waits) = (Some(PendingSteps { next: 0, fallback }), true);
+    }
+}
+
+/// Keeps the services that wait for the abandoned generation from starting with the earlier one.
+fn block_dependents(step: &mut ApplyContext<'_>, abandoned: &Service) {
+    if !abandoned.has_failed(step.state) {
+        return;
+    }
+    let waiting = step.state.waiting_for(&abandoned.spec.name).filter_map(|id| step.state.service(id));
+    for dependent in waiting.filter(|one| one.owner.is_none() && !one.deleting).cloned().collect::<Vec<_>>() {
+        step.put_service(Service {
+            blocked_by: Some(abandoned.spec.name.clone()),
+            ..Service::clone(&dependent)
+        });
+    }
 }
 
 /// Applies the planner's conclusion. It is skipped when it is about an earlier generation, or when a user has paused

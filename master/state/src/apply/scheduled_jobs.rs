@@ -117,7 +117,10 @@ pub(super) fn new_run(
         spec,
         generation: Generation(1),
         deleting: false,
+        pruned: false,
         kept: Vec::new(),
+        failed: Vec::new(),
+        blocked_by: None,
         rollout: None,
         job: Some(JobRun::begin(Generation(1), step.state.time)),
         schedule: None,
@@ -224,7 +227,8 @@ pub(super) fn control(
 /// The dependencies of the service are available. The deadlines of its run and its rollout count from now.
 pub(super) fn release(step: &mut ApplyContext<'_>, release: DependencyRelease) {
     let Some(service) = step.state.service(release.service).cloned() else { return };
-    if !service.waits || service.pending_steps.is_some() || service.generation != release.generation {
+    let is_held = service.pending_steps.is_some() || service.blocked_by.is_some();
+    if !service.waits || is_held || service.generation != release.generation {
         return;
     }
     let at = step.state.time;

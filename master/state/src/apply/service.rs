@@ -8,9 +8,11 @@ mod routes;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use skein_common::{
-    FieldViolation, Revision, ServiceId,
+    FieldViolation, Revision, ServiceId, Timestamp,
     event::EventSeverity,
-    service::{Generation, JobRun, PortPublishing, Protocol, ScheduleState, ServiceMode, ServiceSpec},
+    service::{
+        Generation, JobPhase, JobRun, PortPublishing, Protocol, ScheduleState, ServiceMode, ServiceSpec,
+    },
 };
 
 use super::{
@@ -22,34 +24,63 @@ use crate::{
     state::{ClusterState, Service},
 };
 
+/// Why a service gets a spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SpecOrigin {
+    User,
+    /// The spec has run before, so it does not wait, and its job and `pre_start` steps are not repeated.
+    Rollback,
+}
+
 pub(super) fn create(
     step: &mut ApplyContext<'_>,
     id: ServiceId,
     spec: &Arc<ServiceSpec>,
 ) -> ApplyCommandResult {
-    let spec = &config::resolve(step.state, spec)?;
-    let spec = &networks::resolve(step.state, spec)?;
+    let spec = &resolve(step.state, spec)?;
     check_free(step.state, id, &spec.name)?;
     check_published(step.state, id, spec)?;
     check_no_cycle(step.state, spec)?;
+    insert(step, id, spec, SpecOrigin::User);
+    Ok(CommandOutcome::Service(id))
+}
+
+/// The spec with the configs, secrets and networks that its names refer to now.
+pub(super) fn resolve(state: &ClusterState, spec: &Arc<ServiceSpec>) -> Result<Arc<ServiceSpec>, Rejection> {
+    networks::resolve(state, &config::resolve(state, spec)?)
+}
+
+/// Creates a service from a spec that has been resolved and checked.
+pub(super) fn insert(
+    step: &mut ApplyContext<'_>,
+    id: ServiceId,
+    spec: &Arc<ServiceSpec>,
+    origin: SpecOrigin,
+) {
     let (spec, autoscale) = autoscale::first(spec);
     let spec = &spec;
     let at = step.state.time;
     let has_schedule = spec.schedule.is_some();
+    let is_new = origin == SpecOrigin::User;
+    let waits = (is_new && !(spec.depends_on.is_empty() && spec.pre_start.is_empty()))
+        || step.state.pruned_sharers(spec).next().is_some();
     let service = Service {
         id,
         spec: spec.clone(),
         generation: Generation(1),
         deleting: false,
+        pruned: false,
         kept: Vec::new(),
+        failed: Vec::new(),
         rollout: None,
-        job: (spec.mode.is_job() && !has_schedule).then(|| JobRun::begin(Generation(1), at)),
+        job: (spec.mode.is_job() && !has_schedule).then(|| job_run(Generation(1), at, origin)),
         schedule: has_schedule.then(|| ScheduleState::begin(at)),
         owner: None,
         scheduled_for: None,
         purpose: None,
-        pending_steps: (!spec.pre_start.is_empty()).then(PendingSteps::default),
-        waits: (!spec.depends_on.is_empty() || !spec.pre_start.is_empty()) && !has_schedule,
+        pending_steps: (is_new && !spec.pre_start.is_empty()).then(PendingSteps::default),
+        waits: waits && !has_schedule,
+        blocked_by: None,
         address: None,
         autoscale,
         created_at: step.state.time,
@@ -61,7 +92,17 @@ pub(super) fn create(
     let message = format!("service {} created: {}", spec.name, wanted(spec));
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceCreated", &service, message);
-    Ok(CommandOutcome::Service(id))
+}
+
+fn job_run(generation: Generation, at: Timestamp, origin: SpecOrigin) -> JobRun {
+    let run = JobRun::begin(generation, at);
+    match origin {
+        SpecOrigin::User => run,
+        SpecOrigin::Rollback => {
+            let reason = "restored by a rollback, without running again".to_owned();
+            JobRun { phase: JobPhase::Completed, reason, finished_at: Some(at), ..run }
+        }
+    }
 }
 
 pub(super) fn update(
@@ -72,33 +113,45 @@ pub(super) fn update(
 ) -> ApplyCommandResult {
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
-    let spec = &config::resolve(step.state, spec)?;
-    let spec = &networks::resolve(step.state, spec)?;
+    let spec = &resolve(step.state, spec)?;
     check_same_identity(&service.spec, spec)?;
     check_published(step.state, id, spec)?;
     check_no_cycle(step.state, spec)?;
+    replace(step, service, spec, SpecOrigin::User);
+    Ok(CommandOutcome::Service(id))
+}
+
+/// Gives a service a spec that has been resolved and checked. Returns whether that changes anything.
+pub(super) fn replace(
+    step: &mut ApplyContext<'_>,
+    service: Service,
+    spec: &Arc<ServiceSpec>,
+    origin: SpecOrigin,
+) -> bool {
     let (spec, autoscale) = autoscale::updated_spec(step, &service, spec);
     let spec = &spec;
-    let retries = retry_failed_step(step, &service);
+    let retries = retry_failed_step(step, &service) || service.blocked_by.is_some();
     if service.spec == *spec && service.autoscale == autoscale && !retries {
-        return Ok(CommandOutcome::Service(id));
+        return false;
     }
-    let service = Service { autoscale, ..service };
+    let service = Service { autoscale, blocked_by: None, ..service };
     let at = step.state.time;
     let (updated, message) = if service.spec.can_reuse_instances(spec) {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
         let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
         (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
     } else {
-        let updated = generation::begin(step, &service, spec.clone(), false);
-        let generation = updated.generation;
+        let next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
+        let generation = next.generation;
+        let job = next.job.as_ref().map(|_| job_run(generation, at, origin));
+        let updated = autoscale::wake_for_rollout(step, Service { job, ..next });
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
         (updated, message)
     };
     let service = generation::with_schedule(&service, updated, at);
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
-    Ok(CommandOutcome::Service(id))
+    true
 }
 
 /// Deletes the run of a failed `pre_start` step, so that the planner starts another. Returns whether there was one.
@@ -193,28 +246,31 @@ pub(super) fn check_no_run(state: &ClusterState, service: &Service) -> Result<()
 }
 
 /// Rejects dependency cycles, because their services would wait forever.
-fn check_no_cycle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
-    for (position, dependency) in spec.depends_on.iter().enumerate() {
-        let mut seen = BTreeSet::new();
-        let mut open = vec![dependency.service.as_str()];
-        while let Some(name) = open.pop() {
-            if name == spec.name {
-                let field = format!("spec.depends_on[{position}].service");
-                let description = format!(
-                    "dependency cycle: {} depends on {}, directly or indirectly",
-                    dependency.service, spec.name
-                );
-                return Err(Rejection::Invalid { violations: vec![FieldViolation { field, description }] });
-            }
-            if seen.insert(name) {
-                let known = state.service_by_name(name).into_iter();
-                open.extend(
-                    known.flat_map(|service| &service.spec.depends_on).map(|next| next.service.as_str()),
-                );
-            }
+pub(super) fn check_no_cycle(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let mut dependencies = spec.depends_on.iter().enumerate();
+    let Some((position, dependency)) = dependencies.find(|(_, one)| reaches(state, &one.service, &spec.name))
+    else {
+        return Ok(());
+    };
+    let field = format!("spec.depends_on[{position}].service");
+    let description =
+        format!("dependency cycle: {} depends on {}, directly or indirectly", dependency.service, spec.name);
+    Err(Rejection::Invalid { violations: vec![FieldViolation { field, description }] })
+}
+
+/// Whether `from` is `to`, or depends on it directly or indirectly.
+pub(super) fn reaches(state: &ClusterState, from: &str, to: &str) -> bool {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
+    while let Some(name) = open.pop() {
+        if name == to {
+            return true;
+        }
+        if seen.insert(name) {
+            let known = state.service_by_name(name).into_iter();
+            open.extend(known.flat_map(|service| &service.spec.depends_on).map(|next| next.service.as_str()));
         }
     }
-    Ok(())
+    false
 }
 
 pub(super) fn check_free(state: &ClusterState, id: ServiceId, name: &str) -> Result<(), Rejection> {
@@ -229,7 +285,7 @@ pub(super) fn check_free(state: &ClusterState, id: ServiceId, name: &str) -> Res
     }
 }
 
-fn check_same_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Rejection> {
+pub(super) fn check_same_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), Rejection> {
     if before.name != after.name {
         return Err(precondition(
             Precondition::Immutable,
@@ -293,7 +349,7 @@ fn wanted(spec: &ServiceSpec) -> impl fmt::Display {
     })
 }
 
-fn not_found(id: ServiceId) -> Rejection {
+pub(super) fn not_found(id: ServiceId) -> Rejection {
     Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only the current spec counts as already granted. What an earlier generation had must be authorized again.
 
-use std::{cell::LazyCell, sync::Arc};
+use std::sync::Arc;
 
 use skein_common::{
     ServiceId,
@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use super::{
-    AuthorizationDenied, change_stack,
+    AuthorizationDenied, LazyOwners, change_stack,
     names::{NameRules, name_uses},
     privileges::privileged_settings,
     stack_of,
@@ -20,9 +20,6 @@ use crate::{
     ClusterState, CommandKind,
     owners::{NameKind, OwnerTable, claims},
 };
-
-/// Maximum number of denials in one error, because gRPC sends the message in a header.
-const MAX_DENIALS: usize = 6;
 
 /// The spec that a service has after the command; `None` if the command does not replace a spec.
 #[must_use]
@@ -46,24 +43,16 @@ pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<Se
 pub(super) fn authorize(
     user: &User,
     state: &ClusterState,
+    owners: &LazyOwners<'_>,
     id: Option<ServiceId>,
     kind: &CommandKind,
 ) -> Result<(), AuthorizationDenied> {
     let service = id.and_then(|id| state.service(id));
     let current = service.map(|service| &*service.spec);
-    // Most updates add no name, and do not need the table.
-    let owners = LazyCell::new(|| state.owners());
     let check = |spec: &ServiceSpec| {
         let object = format!("service {}", current.unwrap_or(spec).name);
         change_stack(user, &object, current.map(ServiceSpec::stack), Some(spec.stack()))?;
-        let mut found = denials(user, state, || &*owners, current, spec);
-        found.dedup();
-        found.truncate(MAX_DENIALS);
-        if found.len() > 1 {
-            Err(AuthorizationDenied::Several(found))
-        } else {
-            found.pop().map_or(Ok(()), Err)
-        }
+        AuthorizationDenied::all(denials(user, state, || &**owners, current, spec))
     };
     resulting_spec(state, kind).as_deref().or(current).map_or(Ok(()), check)?;
 

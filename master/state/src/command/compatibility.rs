@@ -12,8 +12,6 @@
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
-use std::sync::Arc;
-
 use skein_common::{
     access::{Privilege, credential::HasCredentials as _},
     cluster::NetworkingConfig,
@@ -51,13 +49,6 @@ impl Command {
             adopt.iter_mut().for_each(|instance| instance.observed.volumes.clear());
         }
         if level < FeatureLevel::THIRD {
-            // Version 0.2 ignores these keys, so files that have them can be deployed during an upgrade.
-            if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } =
-                &mut self.kind
-            {
-                let container = &mut Arc::make_mut(spec).container;
-                (container.shm_bytes, container.no_new_privileges) = (None, false);
-            }
             if let Actor::Deployer { name, .. } = self.actor {
                 self.actor = Actor::Person(name);
             }
@@ -152,16 +143,15 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::SetOwner { kind: _, name: _, stacks: _ }
         | CommandKind::Image(_)
         | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,
+        CommandKind::DeployStack(deploy) => {
+            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FOURTH, Ord::max)
+        }
+        CommandKind::ConcludeDeployment(_) => FeatureLevel::FOURTH,
         CommandKind::Certificate(_) => FeatureLevel::THIRD,
         CommandKind::ConfigureCluster { config, .. }
             if !config.acme.is_unset() || !config.console.is_unset() =>
         {
             FeatureLevel::THIRD
-        }
-        CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. }
-            if spec.acme_hosts().next().is_some() =>
-        {
-            level_of_spec(spec).max(FeatureLevel::THIRD)
         }
         CommandKind::Network(_) => FeatureLevel::THIRD,
         CommandKind::ConfigureCluster { config, .. } if has_routing_settings(&config.networking) => {
@@ -220,8 +210,10 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     }
 }
 
+/// The lowest level whose masters store all of this spec.
+#[must_use]
 #[rustfmt::skip] // One field on each line would take a page.
-fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
+pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     let ServiceSpec {
         container, ports, backup, networking, pre_start, data,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
@@ -230,7 +222,7 @@ fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     if data.is_some() {
         return FeatureLevel::FOURTH;
     }
-    if !networking.is_default() {
+    if !networking.is_default() || spec.acme_hosts().next().is_some() {
         return FeatureLevel::THIRD;
     }
     if backup.as_ref().is_some_and(|policy| policy.unfenced) || spec.routes.iter().any(|route| !route.rules.is_empty()) {

@@ -9,7 +9,7 @@ use crate::images::ImageCommand;
 impl CommandKind {
     /// Whether the command adds new work, and can therefore wait until disk space is available again.
     #[must_use]
-    pub const fn brings_new_work(&self) -> bool {
+    pub fn brings_new_work(&self) -> bool {
         match self {
             Self::CreateService { .. }
             | Self::UpdateService { .. }
@@ -28,6 +28,7 @@ impl CommandKind {
                 | AccessCommand::CreateToken { .. }
                 | AccessCommand::SetSecret { .. },
             ) => true,
+            Self::DeployStack(deploy) => !deploy.is_rollback(),
             // Scaling may free resources, and a rollout may have to be rolled back.
             Self::FormCluster { .. }
             | Self::RaiseLevel { .. }
@@ -51,6 +52,7 @@ impl CommandKind {
             | Self::ScalePool { .. }
             | Self::DeletePool { .. }
             | Self::PoolSteps { .. }
+            | Self::ConcludeDeployment(_)
             | Self::CreateSilence { .. }
             | Self::ExpireSilence { .. }
             | Self::Alerts(_)

@@ -44,11 +44,12 @@ impl CommandKind {
         match self {
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.violations(),
             Self::ScaleService { replicas: count, .. } => replicas(*count),
-Self::RunOneOff { one_off, .. } => one_off.violations(),
+            Self::DeployStack(deploy) => deploy.violations(),
+            Self::RunOneOff { one_off, .. } => one_off.violations(),
             Self::CreateConfig { spec, .. } => spec.violations(),
             Self::SetOwner { kind, name, stacks: Some(stacks) } => owners::violations(*kind, name, stacks),
             Self::Network(command) => command.violations(),
-Self::RegisterNode { description, .. } => node_description(description),
+            Self::RegisterNode { description, .. } => node_description(description),
             Self::UpdateNode { availability, labels, drain_within, .. } => {
                 node_update(*availability, labels.as_ref(), *drain_within)
             }
@@ -82,6 +83,7 @@ Self::RegisterNode { description, .. } => node_description(description),
             Self::Observe { .. }
             | Self::JudgeNodes { .. }
             | Self::Plan(_)
+            | Self::ConcludeDeployment(_)
             | Self::Autoscale { .. }
             | Self::RecordDemand { .. }
             | Self::PoolSteps { .. }

@@ -108,7 +108,8 @@ pub fn touched<'a>(
     state: &ClusterState,
     changes: impl Iterator<Item = &'a StateChange>,
 ) -> BTreeSet<ServiceId> {
-    let mut touched = BTreeSet::new();
+    // These services serve routes that belong to others.
+    let mut touched: BTreeSet<_> = state.handovers.values().map(|handover| handover.from).collect();
     for change in changes {
         match change {
             StateChange::Service { service, .. } => _ = touched.insert(service.id),

@@ -55,7 +55,7 @@ impl ClusterState {
     #[must_use]
     pub fn network_service(&self, service: &Service) -> Option<NetworkService> {
         let spec = &service.spec;
-        if service.deleting || spec.networking.uses_host() {
+        if self.is_retired(service) || spec.networking.uses_host() {
             return None;
         }
         // Until the switch is complete, only the balancer reaches both kinds of instances.

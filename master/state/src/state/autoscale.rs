@@ -11,7 +11,7 @@ use imbl::Vector;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     Timestamp,
-    service::{AutoscaleMetric, AutoscaleMode, ServiceSpec},
+    service::{AutoscaleMetric, AutoscaleMode, ServiceSpec, rollout::RolloutPhase},
 };
 
 use super::Service;
@@ -109,6 +109,14 @@ impl Service {
     #[must_use]
     pub fn is_autoscaled(&self) -> bool {
         has_active_policy(&self.spec) && !self.deleting
+    }
+
+    /// Whether a rollout is running a version for the first time. That needs at least one instance.
+    #[must_use]
+    pub fn is_trying_new_version(&self) -> bool {
+        self.rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.phase == RolloutPhase::Running && !rollout.is_rollback)
     }
 
     /// Whether a user has scaled the service to 0. The policy then does nothing until the service is scaled again,

@@ -52,7 +52,7 @@ fn repelled(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
 
 /// Whether everything in the two versions of a service that the indexes depend on is equal.
 fn has_same_index(before: &Service, after: &Service) -> bool {
-    let own = |service: &Service| (service.address, service.owner, service.waits);
+    let own = |service: &Service| (service.address, service.owner, service.waits, service.pruned);
     let (old, new) = (&before.spec, &after.spec);
     own(before) == own(after)
         && old.name == new.name
@@ -83,12 +83,7 @@ impl ClusterState {
         if let Some(address) = service.address {
             self.index.addresses.insert(address, service.id);
         }
-        for port in ingress_ports(&service.spec) {
-            self.index.ingress_ports.insert(port, service.id);
-        }
-        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
-            self.index.routes.insert(key, (service.id, has_tls));
-        }
+        self.index_frontends(service);
         for name in repelled(&service.spec) {
             self.index.repelling.entry(name.to_owned()).or_default().insert(service.id);
         }
@@ -97,6 +92,18 @@ impl ClusterState {
         }
         for dependency in service.spec.depends_on.iter().filter(|_| service.waits) {
             self.index.waiting.insert((dependency.service.clone(), service.id));
+        }
+    }
+
+    pub(crate) fn index_frontends(&mut self, service: &Service) {
+        if service.pruned {
+            return;
+        }
+        for port in ingress_ports(&service.spec) {
+            self.index.ingress_ports.insert(port, service.id);
+        }
+        for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
+            self.index.routes.insert(key, (service.id, has_tls));
         }
     }
 
@@ -154,6 +161,11 @@ impl ClusterState {
         for name in repelled(&service.spec) {
             self.index.stop_repelling(name, service.id);
         }
+        self.unindex_frontends(service);
+    }
+
+    /// A deployment releases the ports and routes of all its services first, and indexes them again one by one.
+    pub(crate) fn unindex_frontends(&mut self, service: &Service) {
         for port in ingress_ports(&service.spec) {
             if self.index.ingress_ports.get(&port) == Some(&service.id) {
                 self.index.ingress_ports.remove(&port);

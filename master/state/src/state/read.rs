@@ -466,7 +466,29 @@ impl Service {
     /// The rollback target when the user does not specify a generation.
     #[must_use]
     pub fn rollback_target(&self) -> Option<Generation> {
-        self.rolls_out_from().or_else(|| self.kept.last().copied())
+        self.rolls_out_from().or_else(|| self.last_good_generation())
+    }
+
+    /// The latest earlier generation that has not failed.
+    #[must_use]
+    pub fn last_good_generation(&self) -> Option<Generation> {
+        self.kept.iter().copied().rfind(|generation| !self.failed.contains(generation))
+    }
+
+    /// Whether the current generation is not known to work: it has failed, or has not been rolled out completely.
+    #[must_use]
+    pub fn has_failed(&self, state: &ClusterState) -> bool {
+        let instances = || state.instances_of(self.id);
+        self.pending_steps.is_some()
+            || match (&self.job, &self.rollout) {
+                (Some(run), _) => run.phase == JobPhase::Failed,
+                (None, Some(rollout)) => rollout.is_in_progress() && !rollout.is_rollback,
+                // The first generation has no rollout that would judge it.
+                (None, None) => {
+                    instances().any(|one| one.failed_revision > Revision(0))
+                        && !instances().any(|one| one.is_ready())
+                }
+            }
     }
 
     /// Whether this is a job with a run in progress.
@@ -484,13 +506,17 @@ impl Service {
         self.held_generation().filter(|_| !is_new).unwrap_or(self.generation)
     }
 
-    /// The last generation whose rollout was complete, while the current rollout is paused or waits for a step.
+    /// The last generation whose rollout was complete, while the current rollout is paused, is blocked or waits for a
+    /// step.
     #[must_use]
     pub fn held_generation(&self) -> Option<Generation> {
         if let Some(steps) = self.pending_steps {
             return steps.fallback.filter(|fallback| self.kept.contains(fallback));
         }
-        let rollout = self.rollout.as_ref().filter(|rollout| rollout.is_waiting_for_user())?;
+        let rollout = self
+            .rollout
+            .as_ref()
+            .filter(|rollout| rollout.is_waiting_for_user() || self.blocked_by.is_some())?;
         self.kept.contains(&rollout.from).then_some(rollout.from)
     }
 

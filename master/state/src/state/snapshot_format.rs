@@ -25,7 +25,9 @@ use crate::{
     access::AccessState,
     alerts::AlertingState,
     certificates::AcmeState,
+    deployments::Deployment,
     feature_level::FeatureLevel,
+    handovers::{Frontend, Handover},
     images::PushedImage,
     owners::{NameKind, Owner},
     volume_backups::ReplicaBackups,
@@ -81,6 +83,10 @@ pub(super) struct Stored {
     volume_sequence: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    deployments: Vec<Arc<Deployment>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    handovers: Vec<(Frontend, Handover)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -122,6 +128,8 @@ impl From<ClusterState> for Stored {
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             data: state.data.into_iter().collect(),
+            deployments: state.deployments.values().flatten().cloned().collect(),
+            handovers: state.handovers.into_iter().collect(),
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
             retained_volumes: state.retained_volumes.iter().cloned().collect(),
             volume_tasks: state.volume_tasks.all().cloned().collect(),
@@ -158,6 +166,10 @@ impl From<Stored> for ClusterState {
         state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
         state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
         state.data.extend(stored.data);
+        for deployment in stored.deployments {
+            state.deployments.entry(deployment.stack.clone()).or_default().push(deployment);
+        }
+        state.handovers.extend(stored.handovers);
         state.retained_volumes.extend(stored.retained_volumes);
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::{image::is_pushed, service::ServiceSpec};
+use skein_common::{
+    image::{is_pushed, with_tag},
+    service::ServiceSpec,
+};
 
-use super::{ImageQuery, PinNotice, ResolveWhen, ResolvedImage, apply, is_fixed, query};
+use super::{ImageQuery, PinNotice, ResolveWhen, ResolvedImage, apply, is_fixed, pin, query};
 use crate::{diagnostic::Diagnostic, service::stack_service::StackService, stack::Stack};
 
 /// The current specs by service name.
@@ -64,6 +67,21 @@ impl Stack {
             }
         }
         notices
+    }
+
+    /// Gives every service and step that names one of these images the result of this deployment's build, even if
+    /// another one is pushed under that name in the meantime. The keys are names with their tags.
+    pub fn pin_built(&mut self, references: &BTreeMap<String, String>) {
+        for StackService { spec, .. } in &mut self.services {
+            if let Some(reference) = references.get(&with_tag(&spec.container.image)) {
+                pin(spec, reference);
+            }
+            for step in &mut spec.pre_start {
+                if let Some(reference) = references.get(&with_tag(&step.image)) {
+                    step.image.clone_from(reference);
+                }
+            }
+        }
     }
 
     /// Errors for the services that have neither an image name nor a pushed image.

@@ -14,6 +14,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{CommandKind, Plan, Rejection},
+    deployments::DeployStack,
     state::{ClusterState, Service},
 };
 
@@ -78,8 +79,41 @@ pub fn predict_changes(
     for id in remove {
         dry_run.command(CommandKind::DeleteService { id: *id, expected: None })?;
     }
-    let victims = run_to_completion(&mut dry_run, &planned, is_awaited);
-    Ok(victims.map_or_else(Vec::new, |victims| compare(state, &dry_run.state, &planned, &victims)))
+    Ok(follow(state, dry_run, &planned, is_awaited))
+}
+
+/// Like [`predict_changes`], for a deployment.
+///
+/// # Errors
+/// If it would be rejected.
+pub fn predict_deployment(
+    state: &ClusterState,
+    deploy: &DeployStack,
+    now: Timestamp,
+    is_awaited: &dyn Fn() -> bool,
+) -> Result<Vec<SlotChange>, Rejection> {
+    let id = |state: &ClusterState, spec: &ServiceSpec| {
+        state.service_by_name(&spec.name).map(|service| service.id)
+    };
+    let services =
+        deploy.services.iter().map(|spec| Arc::new(with_fast_rollout(state, id(state, spec), spec)));
+    let mut dry_run = DryRun::new(state, now);
+    dry_run.command(CommandKind::DeployStack(Arc::new(DeployStack {
+        services: services.collect(),
+        ..deploy.clone()
+    })))?;
+    let planned: Vec<_> = deploy.services.iter().filter_map(|spec| id(&dry_run.state, spec)).collect();
+    Ok(follow(state, dry_run, &planned, is_awaited))
+}
+
+fn follow(
+    before: &ClusterState,
+    mut dry_run: DryRun,
+    planned: &[ServiceId],
+    is_awaited: &dyn Fn() -> bool,
+) -> Vec<SlotChange> {
+    let victims = run_to_completion(&mut dry_run, planned, is_awaited);
+    victims.map_or_else(Vec::new, |victims| compare(before, &dry_run.state, planned, &victims))
 }
 
 /// The spec with a pace that needs few passes and no waiting. The pace changes when instances are replaced, not which.

@@ -2,11 +2,12 @@
 //!
 //! Invariant: nothing is recorded below [`FeatureLevel::THIRD`], so masters of version 0.2 hold the same state.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    Revision,
+    Revision, ServiceId,
     event::{EventSeverity, EventSubject},
+    service::ServiceSpec,
 };
 
 use crate::{
@@ -78,19 +79,28 @@ pub(crate) fn check_authorization_is_current(
     command: &Command,
 ) -> Result<(), Rejection> {
     let Actor::Deployer { authorized_at, .. } = command.actor else { return Ok(()) };
-    let (id, spec) = match &command.kind {
-        CommandKind::CreateService { id, spec } | CommandKind::UpdateService { id, spec, .. } => {
-            (id, Some(spec))
-        }
-        CommandKind::ControlRollout { id, .. } => (id, None),
-        _ => return Ok(()),
-    };
     let is_later = |revision: Revision| revision > authorized_at;
-    let was_taken = spec.into_iter().flat_map(|spec| claims(spec)).any(|claim| {
-        let mut owners = state.retained_owners.matching(claim.kind, &claim.name).into_iter();
-        owners.any(|owner| owner.retained_since.is_some_and(is_later) && !owner.stacks.contains(claim.stack))
-    });
-    if was_taken || state.service(*id).is_some_and(|service| is_later(service.modified_revision)) {
+    let was_taken = |spec: &Arc<ServiceSpec>| {
+        claims(spec).iter().any(|claim| {
+            let mut owners = state.retained_owners.matching(claim.kind, &claim.name).into_iter();
+            owners.any(|owner| {
+                owner.retained_since.is_some_and(is_later) && !owner.stacks.contains(claim.stack)
+            })
+        })
+    };
+    let has_changed =
+        |id: &ServiceId| state.service(*id).is_some_and(|service| is_later(service.modified_revision));
+    let is_stale = match &command.kind {
+        CommandKind::CreateService { id, spec } | CommandKind::UpdateService { id, spec, .. } => {
+            was_taken(spec) || has_changed(id)
+        }
+        CommandKind::ControlRollout { id, .. } => has_changed(id),
+        CommandKind::DeployStack(deploy) => {
+            deploy.services.iter().any(was_taken) || state.has_stack_changed(deploy, authorized_at)
+        }
+        _ => false,
+    };
+    if is_stale {
         let message = "the service or one of its names was modified concurrently: retry the request";
         return Err(precondition(Precondition::StaleAuthorization, message));
     }

@@ -153,6 +153,7 @@ pub(super) fn follow(step: &mut ApplyContext<'_>, before: &NetworkingConfig) {
             let next = generation::begin(step, service, spec, false);
             Service {
                 waits: service.waits,
+                blocked_by: service.blocked_by.clone(),
                 pending_steps: service.pending_steps.and(next.pending_steps),
                 ..next
             }

@@ -1,0 +1,56 @@
+//! API calls for the deployments of stacks.
+
+use std::time::Duration;
+
+use skein_proto::{convert::duration_to_wire, v1};
+
+use super::{ApiClient, missing, request_id, stacks};
+use crate::{failure::Failure, masters::RetrySafety};
+
+impl ApiClient {
+    pub async fn deploy_stack(
+        &self,
+        request: v1::DeployStackRequest,
+    ) -> Result<v1::DeployStackResponse, Failure> {
+        let request = v1::DeployStackRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Write, stacks.deploy_stack(request))
+    }
+
+    pub async fn roll_back_stack(
+        &self,
+        request: v1::RollBackStackRequest,
+    ) -> Result<v1::Deployment, Failure> {
+        let request = v1::RollBackStackRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
+    }
+
+    /// Returns a deployment once it has an outcome, or after `wait`.
+    pub async fn deployment(
+        &self,
+        stack: &str,
+        number: u64,
+        wait: Duration,
+    ) -> Result<v1::Deployment, Failure> {
+        let (stack, wait) = (stack.to_owned(), Some(duration_to_wire(wait)));
+        let request = v1::GetDeploymentRequest { stack, number, wait, ..Default::default() };
+        call!(self, RetrySafety::Read, stacks.get_deployment(request), deployment)
+    }
+
+    /// Returns a deployment with its specs, and the services that were added since. Number 0 is the latest.
+    pub async fn deployed_definition(
+        &self,
+        stack: &str,
+        number: u64,
+    ) -> Result<(v1::Deployment, Vec<v1::ServiceSpec>), Failure> {
+        let (stack, consistency) = (stack.to_owned(), self.consistency);
+        let request =
+            v1::GetDeploymentRequest { stack, number, include_definition: true, consistency, wait: None };
+        let response = call!(self, RetrySafety::Read, stacks.get_deployment(request))?;
+        Ok((response.deployment.ok_or_else(|| missing("deployment"))?, response.added_services))
+    }
+
+    pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse, Failure> {
+        let request = v1::ListDeploymentsRequest { stack: stack.to_owned(), consistency: self.consistency };
+        call!(self, RetrySafety::Read, stacks.list_deployments(request))
+    }
+}

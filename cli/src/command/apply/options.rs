@@ -1,0 +1,39 @@
+//! The options that `skein apply` and `skein stack deploy` share.
+
+use std::time::Duration;
+
+use crate::{compose_files, images::ResolveArgs, progress::WaitArgs};
+
+#[derive(Debug, clap::Args)]
+pub struct DeploymentOptions {
+    /// Build the images of services that have a build section, and send them to the cluster
+    #[arg(long)]
+    pub build: bool,
+    #[command(flatten)]
+    pub resolve: ResolveArgs,
+    #[command(flatten)]
+    pub profiles: compose_files::ProfileArgs,
+    /// Remove services of the stack that are no longer in the file
+    #[arg(long)]
+    pub prune: bool,
+    /// Description for the stack's history, such as a commit
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub message: String,
+    /// If a service fails, the masters return the stack to the last deployment that succeeded
+    #[arg(long)]
+    pub rollback_on_failure: bool,
+    /// Show what would change without applying it
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Accept the certificate authority's terms of service, which tls: auto requires once
+    #[arg(long)]
+    pub acme_agree: bool,
+    /// Fail if the services have changed since skein plan printed this etag
+    #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true)]
+    pub plan_etag: String,
+    /// How long the instances of a new service must stay ready [default: its update_config.monitor]
+    #[arg(long, env = "SKEIN_WAIT_MONITOR", hide_env_values = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub wait_monitor: Option<Duration>,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}

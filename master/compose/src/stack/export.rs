@@ -1,0 +1,98 @@
+//! Writes the Compose file that a cluster stores with a deployment.
+//!
+//! Invariant: the file yields the same specs without any other file or variable. Every viewer can read it, so it has
+//! nothing that the specs do not show: no content of a secret, no build arguments, and no unused `x-` sections.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value as Json, json};
+use skein_common::service::{MountKind, ServiceSpec};
+
+use super::{Stack, print::text};
+use crate::{STACK_LABEL, input::paths};
+
+impl Stack {
+    /// Returns the file as JSON, which is also YAML. Call it after the images were pinned.
+    pub fn export(&self) -> String {
+        let mut document = self.document();
+        let Some(top) = document.as_object_mut() else { return String::new() };
+        top.retain(|key, _| !key.starts_with("x-"));
+        top.insert("name".to_owned(), json!(self.name));
+        for file in self.configs.iter().chain(&self.secrets) {
+            let declared = file.path.split_once('.').and_then(|(kind, key)| top.get_mut(kind)?.get_mut(key));
+            if let Some(declared) = declared.and_then(Json::as_object_mut) {
+                declared.retain(|key, _| key == "template_driver");
+                declared.extend([
+                    ("external".to_owned(), json!(true)),
+                    ("name".to_owned(), text(&file.spec.name)),
+                ]);
+            }
+        }
+        for section in top.values_mut().filter_map(Json::as_object_mut) {
+            section.retain(|key, _| !key.starts_with("x-"));
+        }
+        for service in &self.services {
+            let written = top.get_mut("services").and_then(|services| services.get_mut(&service.key));
+            if let Some(written) = written.and_then(Json::as_object_mut) {
+                resolve(written, &service.spec);
+            }
+        }
+        document.to_string()
+    }
+}
+
+/// Replaces what depends on the user's computer with its result.
+fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec) {
+    service.retain(|key, value| {
+        let is_build = key == "build" || (key == "pull_policy" && value == "build");
+        !is_build && (key == "x-skein" || !key.starts_with("x-"))
+    });
+    service.insert("image".to_owned(), text(&spec.container.image));
+    if service.remove("env_file").is_some() && !service.contains_key("environment") {
+        service.insert("environment".to_owned(), texts(&spec.container.environment));
+    }
+    let mut labels = spec.labels.clone();
+    labels.remove(STACK_LABEL);
+    if !labels.is_empty() {
+        let deploy = service.entry("deploy").or_insert(Json::Null);
+        // Indexing turns null into an object.
+        deploy["labels"] = texts(&labels);
+    }
+    let steps = service.get_mut("pre_start").and_then(Json::as_array_mut).into_iter().flatten();
+    for (written, step) in steps.filter_map(Json::as_object_mut).zip(&spec.pre_start) {
+        written.retain(|key, _| key != "env_file" && key != "environment");
+        let environment = &step.process.environment;
+        written.extend((!environment.is_empty()).then(|| ("environment".to_owned(), texts(environment))));
+        written.extend((!step.image.is_empty()).then(|| ("image".to_owned(), text(&step.image))));
+    }
+    for mount in service.get_mut("volumes").and_then(Json::as_array_mut).into_iter().flatten() {
+        resolve_bind_mount(mount, spec);
+    }
+}
+
+fn resolve_bind_mount(written: &mut Json, spec: &ServiceSpec) {
+    let source = |target: &str| {
+        let mut binds = spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Bind);
+        let target = paths::normalize(target.as_ref());
+        binds
+            .find(|mount| paths::normalize(mount.target.as_ref()) == target)
+            .map(|mount| mount.source.replace('$', "$$"))
+    };
+    match written {
+        Json::String(short) => {
+            let rest = short.split_once(':').map(|(_, rest)| rest).unwrap_or_default();
+            if let Some(source) = rest.split(':').next().and_then(source) {
+                *short = format!("{source}:{rest}");
+            }
+        }
+        Json::Object(long) => {
+            let source = long.get("target").and_then(Json::as_str).and_then(source);
+            long.extend(source.map(|source| ("source".to_owned(), Json::String(source))));
+        }
+        _ => {}
+    }
+}
+
+fn texts(values: &BTreeMap<String, String>) -> Json {
+    Json::Object(values.iter().map(|(name, value)| (name.clone(), text(value))).collect())
+}

@@ -1,0 +1,181 @@
+//! Decides the outcome of deployments.
+//!
+//! A deployment succeeds when each of its services runs as specified and has stayed ready, and the services that it
+//! pruned are gone. It fails when one service has failed and the others have finished, or with the first failure if the
+//! masters are to roll it back.
+//!
+//! Invariant: only the count of exits is kept in the leader's memory. A new leader counts from zero, which can delay a
+//! failure but never causes one.
+
+mod progress;
+pub mod rollback;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use skein_common::{InstanceId, Revision, ServiceId, Timestamp, instance::Slot, service::FailureAction};
+use skein_master_state::{
+    ClusterState,
+    deployments::{
+        DeployStack, Deployment, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceChange,
+        ServiceFailure,
+    },
+};
+
+pub use self::progress::{ProgressState, ServiceProgress, progress};
+
+/// A service has failed when one replica has exited this often after the other services have started. One exit is not
+/// final, because applications often exit until their database is up.
+const MAX_EXITS: u32 = 3;
+/// Number of failures that a result lists.
+const MAX_FAILURES: usize = 10;
+
+/// A verdict whose failures do not have their logs yet.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DraftVerdict {
+    pub verdict: DeploymentVerdict,
+    /// For each failure, the instance whose output explains it.
+    pub failed_instances: Vec<Option<InstanceId>>,
+}
+
+/// The number of times that each replica had exited when the count began.
+type ExitCounts = BTreeMap<(ServiceId, Slot), u32>;
+
+#[derive(Debug, Default)]
+pub struct DeploymentJudge {
+    /// By the revision of the deployment.
+    exits: BTreeMap<Revision, ExitCounts>,
+}
+
+impl DeploymentJudge {
+    /// Returns the verdicts that are due. A rollback derives the IDs of new services from `id_seed`.
+    pub fn pass(&mut self, state: &ClusterState, now: Timestamp, id_seed: u64) -> Vec<DraftVerdict> {
+        let mut known = std::mem::take(&mut self.exits);
+        let judge = |deployment: &Arc<Deployment>| {
+            let mut services: Vec<_> = progress(state, deployment, now).collect();
+            let mut exits = known.remove(&deployment.revision).unwrap_or_default();
+            fail_crash_loops(state, deployment, &mut services, &mut exits);
+            self.exits.insert(deployment.revision, exits);
+            verdict(state, deployment, &services, id_seed ^ deployment.revision.0)
+        };
+        state.open_deployments().filter(|_| state.recovery().is_none()).filter_map(judge).collect()
+    }
+}
+
+fn fail_crash_loops(
+    state: &ClusterState,
+    deployment: &Deployment,
+    services: &mut [ServiceProgress],
+    counts: &mut ExitCounts,
+) {
+    let exits = |id| {
+        let live = state.instances_of(id).filter(|one| one.is_live());
+        live.map(|one| (one, one.failures + one.observed.failed_attempts()))
+    };
+    let is_starting = |one: &ServiceProgress| {
+        one.state == ProgressState::Converging && exits(one.id).all(|(_, exits)| exits == 0)
+    };
+    if services.iter().any(is_starting) {
+        counts.clear();
+    }
+    for progress in services.iter_mut().filter(|one| one.state == ProgressState::Converging) {
+        // Rollouts and jobs have their own rules.
+        let service =
+            state.service(progress.id).filter(|one| one.rolls_out_from().is_none() && one.job.is_none());
+        let is_monitored = service.is_some_and(|service| {
+            service.spec.update.failure_action != FailureAction::Continue
+                && progress::monitor(deployment, service) > Duration::ZERO
+        });
+        for (instance, exits) in exits(progress.id).filter(|_| is_monitored) {
+            let before = counts.entry((instance.service, instance.slot)).or_insert(exits);
+            *before = exits.min(*before);
+            if exits - *before >= MAX_EXITS {
+                let causes = [&instance.observed.message, &instance.explanation];
+                let cause = causes.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}"));
+                progress.message =
+                    format!("{} keeps exiting{}", state.instance_name(instance), cause.unwrap_or_default());
+                (progress.state, progress.cause) = (ProgressState::Failed, "InstancesFailed");
+            }
+        }
+    }
+}
+
+fn verdict(
+    state: &ClusterState,
+    deployment: &Deployment,
+    services: &[ServiceProgress],
+    id_seed: u64,
+) -> Option<DraftVerdict> {
+    use ProgressState::{Converging, Done, Failed, RollingBack, Superseded};
+    let with =
+        |states: &'static [ProgressState]| services.iter().filter(move |one| states.contains(&one.state));
+    let mut draft = DraftVerdict {
+        verdict: DeploymentVerdict {
+            stack: deployment.stack.clone(),
+            revision: deployment.revision,
+            result: DeploymentResult::default(),
+            rollback: None,
+        },
+        failed_instances: Vec::new(),
+    };
+    let DeploymentVerdict { result, rollback, .. } = &mut draft.verdict;
+    if services.iter().all(|one| one.state == Done) {
+        result.outcome = DeploymentOutcome::Succeeded;
+        return Some(draft);
+    }
+    if !deployment.is_in_progress() {
+        return None;
+    }
+    if let Some(changed) = with(&[Superseded]).next() {
+        (result.outcome, result.reason) = (DeploymentOutcome::Superseded, changed.message.clone());
+        return Some(draft);
+    }
+    let mut failed: Vec<_> = with(&[Failed, RollingBack]).collect();
+    // The cause comes before the services that only depend on it.
+    failed.sort_by_key(|one| one.cause == "DependencyFailed");
+    let first = failed.first()?;
+    (result.outcome, result.reason) =
+        (DeploymentOutcome::Failed, format!("{}: {}", first.name, first.message));
+    match deployment.info.rollback_on_failure.then(|| automatic_rollback(state, deployment, id_seed)) {
+        Some(Ok(command)) => *rollback = Some(command),
+        _ if with(&[Converging, RollingBack]).next().is_some() => return None,
+        Some(Err(why)) => result.reason = format!("{}; not rolled back, because {why}", result.reason),
+        None => {}
+    }
+    for one in failed.into_iter().take(MAX_FAILURES) {
+        let instance = progress::failed_instance(state, deployment, one.id);
+        result.failures.push(ServiceFailure {
+            service: one.name.clone(),
+            cause: one.cause.to_owned(),
+            message: one.message.clone(),
+            log_source: instance.map(|instance| state.instance_name(instance)).unwrap_or_default(),
+            log: Vec::new(),
+        });
+        draft.failed_instances.push(instance.map(|instance| instance.id));
+    }
+    Some(draft)
+}
+
+/// The rollback of a failed deployment, unless it would also undo the change of another user.
+fn automatic_rollback(
+    state: &ClusterState,
+    deployment: &Deployment,
+    id_seed: u64,
+) -> Result<DeployStack, String> {
+    if !state.is_latest(deployment) {
+        return Err("a later deployment exists".to_owned());
+    }
+    let declared =
+        |id| deployment.services.iter().any(|one| one.id == id && one.change != ServiceChange::Omitted);
+    let mut services = state.services_of_stack(&deployment.stack);
+    if let Some(other) = services.find(|one| one.user_revision > deployment.revision && !declared(one.id)) {
+        return Err(format!("a user has changed {} in the meantime", other.spec.name));
+    }
+    let mut command = rollback::command(state, &deployment.stack, None, id_seed)
+        .map_err(|_| "no deployment has succeeded yet")?;
+    command.info.message = format!("deployment {} failed", deployment.number);
+    command.info.monitor = deployment.info.monitor;
+    Ok(command)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,226 @@
+//! Determines how far each service of a deployment is.
+//!
+//! Invariant: the progress is a pure function of the state and the time, so every master reports the same.
+
+use std::{sync::Arc, time::Duration};
+
+use skein_common::{
+    ServiceId, Timestamp,
+    instance::Instance,
+    service::{JobPhase, rollout::PAUSED_BY_USER},
+};
+use skein_master_state::{
+    ClusterState,
+    command_runs::RunPurpose,
+    deployments::{DeployedService, Deployment},
+    state::Service,
+};
+
+use crate::orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProgressState {
+    Done,
+    Converging,
+    /// It waits for another service, and gets no further if that one fails.
+    Waiting,
+    /// It waits for a user, without having failed.
+    NeedsUser,
+    /// It has failed, and is returning to its previous generation.
+    RollingBack,
+    Failed,
+    /// Another change has replaced the deployment's version.
+    Superseded,
+}
+
+/// One service of a deployment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceProgress {
+    pub id: ServiceId,
+    pub name: String,
+    pub state: ProgressState,
+    /// A stable, machine-readable name; empty if the service is done.
+    pub cause: &'static str,
+    pub message: String,
+    /// See [`summary::summary`].
+    pub summary: String,
+}
+
+/// The progress of the services that the deployment specifies, followed by those that it prunes.
+pub fn progress<'a>(
+    state: &'a ClusterState,
+    deployment: &'a Deployment,
+    now: Timestamp,
+) -> impl Iterator<Item = ServiceProgress> + 'a {
+    let declared = deployment.declared().map(move |one| of_declared(state, deployment, one, now));
+    declared.chain(deployment.pruned.iter().map(|(id, name)| of_pruned(state, *id, name)))
+}
+
+impl ServiceProgress {
+    fn done(id: ServiceId, name: &str, summary: String) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            state: ProgressState::Done,
+            cause: "",
+            message: String::new(),
+            summary,
+        }
+    }
+
+    fn because(self, state: ProgressState, cause: &'static str, message: String) -> Self {
+        Self { state, cause, message, ..self }
+    }
+}
+
+fn of_pruned(state: &ClusterState, id: ServiceId, name: &str) -> ServiceProgress {
+    let Some(service) = state.service(id).filter(|service| service.deleting) else {
+        return ServiceProgress::done(id, name, "removed".to_owned());
+    };
+    let summary = summary::summary(state, service, &readiness::readiness(state, service));
+    let is_held = state.is_held_for_handover(id) || state.recovery().is_some();
+    let waits = if is_held { ProgressState::Waiting } else { ProgressState::Converging };
+    ServiceProgress::done(id, name, summary.clone()).because(waits, ObstacleCause::Deleting.name(), summary)
+}
+
+fn of_declared(
+    state: &ClusterState,
+    deployment: &Deployment,
+    deployed: &DeployedService,
+    now: Timestamp,
+) -> ServiceProgress {
+    let (id, name) = (deployed.id, &deployed.spec.name);
+    let Some(service) = state.service(id).filter(|service| !service.deleting) else {
+        let gone = ServiceProgress::done(id, name, "removed".to_owned());
+        let has_expired = deployed.spec.job.ttl_after_finished.is_some()
+            && state
+                .service(id)
+                .and_then(|job| job.job.as_ref())
+                .is_none_or(|run| run.phase == JobPhase::Completed);
+        let message = format!("{name} has been removed");
+        return if has_expired {
+            gone
+        } else {
+            gone.because(ProgressState::Superseded, "Superseded", message)
+        };
+    };
+    let readiness = readiness::readiness(state, service);
+    let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
+    let rollout = service.rollout.as_ref();
+    if service.generation != deployed.generation {
+        let failure = rollout.and_then(|rollout| rollout.rolled_back_because.as_ref());
+        if let Some(failure) = failure.filter(|_| service.generation.0 == deployed.generation.0 + 1) {
+            let is_running = readiness.deployment_status() == readiness::DeploymentStatus::Converging;
+            let state = if is_running { ProgressState::RollingBack } else { ProgressState::Failed };
+            let message = format!("the rollout failed and was rolled back: {failure}");
+            return done.because(state, ObstacleCause::RolledBack.name(), message);
+        }
+        if !service.spec.is_restart_of(&deployed.spec) {
+            let message = format!("{name} has been changed to generation {}", service.generation);
+            return done.because(ProgressState::Superseded, "Superseded", message);
+        }
+    }
+    match readiness.obstacle {
+        Some(obstacle) => of_obstacle(state, deployment, service, now, done, obstacle),
+        None => of_ready(state, deployment, service, now, done),
+    }
+}
+
+fn of_obstacle(
+    state: &ClusterState,
+    deployment: &Deployment,
+    service: &Service,
+    now: Timestamp,
+    done: ServiceProgress,
+    ReadinessObstacle { cause, message }: ReadinessObstacle,
+) -> ServiceProgress {
+    use ObstacleCause as Cause;
+    let is_paused_by_user = service.rollout.as_ref().is_some_and(|rollout| rollout.reason == PAUSED_BY_USER);
+    let progress = match cause {
+        Cause::AwaitingPromotion | Cause::RecoveryOpen => ProgressState::NeedsUser,
+        Cause::RolloutPaused if is_paused_by_user => ProgressState::NeedsUser,
+        Cause::RolloutPaused
+        | Cause::RolledBack
+        | Cause::DependencyFailed
+        | Cause::PreStartFailed
+        | Cause::RestartsExhausted
+        | Cause::JobFailed => ProgressState::Failed,
+        Cause::WaitingForDependencies => ProgressState::Waiting,
+        _ if state.is_held_for_handover(service.id) => ProgressState::Waiting,
+        // Without a rollout, nothing else applies the deadline.
+        Cause::InstancesNotReady if has_missed_deadline(state, deployment, service, now) => {
+            let seconds = service.spec.update.progress_deadline.as_secs();
+            let message = format!("no instance became ready for {seconds} s; {message}");
+            return done.because(ProgressState::Failed, "InstancesFailed", message);
+        }
+        Cause::Deleting
+        | Cause::PreStartRunning
+        | Cause::RollingOut
+        | Cause::RollingBack
+        | Cause::InstancesNotReady
+        | Cause::JobRunning => ProgressState::Converging,
+    };
+    done.because(progress, cause.name(), message)
+}
+
+fn has_missed_deadline(
+    state: &ClusterState,
+    deployment: &Deployment,
+    service: &Service,
+    now: Timestamp,
+) -> bool {
+    let live = state.instances_of(service.id).filter(|one| one.is_live());
+    let advancing = live.filter(|one| one.failures == 0 && one.observed.failed_attempts() == 0);
+    let changes = advancing.flat_map(|one| one.history.iter().map(|transition| transition.at));
+    let deadline = service.spec.update.progress_deadline;
+    !deadline.is_zero() && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
+}
+
+fn of_ready(
+    state: &ClusterState,
+    deployment: &Deployment,
+    service: &Service,
+    now: Timestamp,
+    mut done: ServiceProgress,
+) -> ServiceProgress {
+    let period = monitor(deployment, service);
+    let (progress, cause) = if state.is_held_for_handover(service.id) {
+        (ProgressState::Waiting, "HandingOver")
+    } else if summary::stopping(state, service) > 0 {
+        (ProgressState::Converging, "InstancesStopping")
+    } else if readiness::ready_since(state, service).is_some_and(|since| now.since(since) < period) {
+        done.summary = format!("{} (monitoring for {period:?})", done.summary);
+        (ProgressState::Converging, "Monitoring")
+    } else if state.handovers_to(service.id).next().is_some() {
+        (ProgressState::Converging, "TakingOver")
+    } else {
+        return done;
+    };
+    let message = done.summary.clone();
+    done.because(progress, cause, message)
+}
+
+/// How long the instances of a service must have been ready.
+pub(super) fn monitor(deployment: &Deployment, service: &Service) -> Duration {
+    let own = service.spec.update.monitor;
+    match deployment.info.monitor {
+        Some(period) if service.rollout.is_none() => period,
+        period => period.map_or(own, |period| period.min(own)),
+    }
+}
+
+/// The instance that has failed last in the deployment's generation of a service, or in one of its `pre_start` steps.
+pub(super) fn failed_instance<'a>(
+    state: &'a ClusterState,
+    deployment: &Deployment,
+    id: ServiceId,
+) -> Option<&'a Arc<Instance>> {
+    let wanted = deployment.services.iter().find(|one| one.id == id)?.generation;
+    let is_step = |run: &&Arc<Service>| {
+        matches!(run.purpose, Some(RunPurpose::PreStart { generation, .. }) if generation == wanted)
+            && !run.deleting
+    };
+    let steps = state.runs_of(id).filter(is_step).flat_map(|run| state.instances_of(run.id));
+    let own = state.instances_of(id).filter(|one| one.generation == wanted);
+    own.chain(steps).filter(|one| one.failed_revision.0 > 0).max_by_key(|one| one.failed_revision)
+}

@@ -1,0 +1,32 @@
+//! Decides when a service is ready for the routes and published ports that a deployment has moved to it.
+//!
+//! Invariant: until then, the planner neither updates, scales down nor deletes the service that still serves them.
+
+use skein_common::{instance::DesiredState, node::Availability};
+use skein_master_state::{handovers::HandoverStep, state::Service};
+
+use super::{draft::PlanDraft, readiness};
+
+/// Completes the handovers to a service once all its instances have been ready for `monitor`. A container without a
+/// health check is ready before it listens, and a faulty one before it exits.
+pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
+    let state = draft.state;
+    if state.handovers_to(service.id).next().is_none()
+        || readiness::readiness(state, service).obstacle.is_some()
+    {
+        return;
+    }
+    match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitor) {
+        Some(until) if until > draft.now => draft.wake(until),
+        _ => draft.complete_handovers(HandoverStep { service: service.id, generation: service.generation }),
+    }
+}
+
+/// A pruned service gets no new instances, but it must not delay a drain.
+pub(super) fn leave_drained_nodes(draft: &mut PlanDraft<'_>, service: &Service) {
+    for instance in draft.state.instances_of(service.id) {
+        if draft.node_of(instance).is_some_and(|node| node.availability == Availability::Drained) {
+            draft.set_desired(instance, DesiredState::Remove, "the service was deleted");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Describes in one line how far a service is from its spec, for clients that display progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{
+    instance::{DesiredState, Instance, InstancePhase},
+    service::{
+        CronCalendar, JobPhase, JobRun, ServiceMode,
+        rollout::{Rollout, RolloutPhase},
+    },
+};
+use skein_master_state::state::{ClusterState, Service};
+
+use super::{ObstacleCause, ServiceReadiness};
+
+/// The number of instances that are stopping, or that exceed the number of replicas and are about to.
+#[must_use]
+pub fn stopping(state: &ClusterState, service: &Service) -> usize {
+    let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
+    let wanted = reachable().filter(|one| one.is_live() && one.beside.is_none()).count();
+    let surplus = service.spec.replicas().map_or(0, |replicas| wanted.saturating_sub(replicas as usize));
+    surplus + reachable().filter(|one| one.desired > DesiredState::Run && one.occupies().is_some()).count()
+}
+
+/// For example, `2/3 ready (1 pulling)`.
+#[must_use]
+pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadiness) -> String {
+    use ObstacleCause::{Deleting, DependencyFailed, PreStartFailed, PreStartRunning, RecoveryOpen};
+    match (&readiness.obstacle, &service.job) {
+        (Some(obstacle), _)
+            if matches!(obstacle.cause, PreStartRunning | PreStartFailed | DependencyFailed) =>
+        {
+            obstacle.message.clone()
+        }
+        (Some(obstacle), _) if obstacle.cause == RecoveryOpen => {
+            "is waiting for the recovery to finish".to_owned()
+        }
+        (Some(obstacle), _) if obstacle.cause == Deleting => match stopping(state, service) {
+            _ if state.is_held_for_handover(service.id) => "serves until its replacement is ready".to_owned(),
+            0 => "stopping".to_owned(),
+            left => format!("stopping ({left} left)"),
+        },
+        (_, Some(run)) => of_job(state, service, run),
+        _ => of_schedule(service).unwrap_or_else(|| of_instances(state, service)),
+    }
+}
+
+fn of_schedule(service: &Service) -> Option<String> {
+    let (known, schedule) = (service.schedule?, service.spec.schedule.as_ref()?);
+    let calendar = CronCalendar::of(schedule).ok().filter(|_| !schedule.suspend);
+    Some(match calendar.and_then(|calendar| calendar.after(known.decided())) {
+        Some(next) => format!("scheduled (next run at {})", next.to_string().replace(".000Z", "Z")),
+        None => "scheduled (suspended)".to_owned(),
+    })
+}
+
+fn of_job(state: &ClusterState, service: &Service, run: &JobRun) -> String {
+    let own = || state.instances_of(service.id).filter(|one| one.generation == run.generation && !one.lost);
+    let is_done = |one: &Instance| {
+        one.observed.progress.phase == InstancePhase::Stopped && one.observed.exit_code == Some(0)
+    };
+    let done = own().filter(|one| is_done(one)).count() + run.done.len();
+    let live: Vec<&Instance> = own().filter(|one| one.is_live()).map(AsRef::as_ref).collect();
+    let wanted = match service.spec.mode {
+        ServiceMode::Job { completions, .. } => completions as usize,
+        _ => done + live.len(),
+    };
+    match run.phase {
+        JobPhase::Running => format!("{done}/{wanted} completed{}", in_parentheses(&unready(&live))),
+        JobPhase::Completed => with_reason(format!("{done}/{wanted} completed"), &run.reason),
+        JobPhase::Failed => format!("failed: {}", run.reason),
+    }
+}
+
+fn of_instances(state: &ClusterState, service: &Service) -> String {
+    let wanted =
+        state.instances_of(service.id).map(AsRef::as_ref).filter(|one| one.desired == DesiredState::Run);
+    let (away, here): (Vec<&Instance>, Vec<_>) = wanted.partition(|one| state.is_out_of_reach(one));
+    let (new, old): (Vec<&Instance>, Vec<_>) = here.iter().partition(|one| state.is_current(one));
+    let ready = new.iter().filter(|one| one.is_ready()).count();
+    let desired = service.spec.replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    let mut parts = unready(&new);
+    let (stopping, missing) = (stopping(state, service), desired.saturating_sub(here.len()));
+    parts.extend((stopping > 0).then(|| format!("{stopping} stopping")));
+    let is_global = service.spec.mode.is_per_node();
+    parts.extend((missing > 0 && !is_global).then(|| format!("{missing} not created yet")));
+    parts.extend(rollout.map(of_rollout));
+    parts.extend(
+        state.is_held_for_handover(service.id).then(|| "serves until its replacement is ready".to_owned()),
+    );
+    let details = in_parentheses(&parts);
+    if rollout.is_some() {
+        let serving = here.iter().filter(|one| one.is_ready()).count();
+        return format!("{serving} serving, {ready} of {desired} updated{details}");
+    }
+    // The rollout of a global service does not wait for these nodes.
+    let later = away.iter().chain(&old).filter(|_| is_global).filter_map(|one| one.node);
+    let later = Vec::from_iter(later.map(|node| state.node_name(node)).collect::<BTreeSet<_>>());
+    let later =
+        if later.is_empty() { String::new() } else { format!("; {} will catch up later", later.join(", ")) };
+    format!("{ready}/{desired} ready{details}{later}")
+}
+
+fn of_rollout(rollout: &Rollout) -> String {
+    let what = if rollout.is_rollback { "rollback" } else { "rollout" };
+    let (phase, pull) = match rollout.phase {
+        RolloutPhase::AwaitingPromotion => ("waiting for promotion", ""),
+        RolloutPhase::Paused => ("paused", ""),
+        RolloutPhase::Running | RolloutPhase::Completed => ("in progress", rollout.pull.as_str()),
+    };
+    with_reason(with_reason(format!("{what} {phase}"), &rollout.reason), pull)
+}
+
+/// Groups the instances that are not ready by cause, in the order of the lifecycle.
+fn unready(instances: &[&Instance]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, usize>::new();
+    for instance in instances.iter().filter(|one| !one.is_ready()) {
+        let mut reasons = vec![instance.explanation.as_str(), &instance.observed.message];
+        reasons.retain(|reason| !reason.is_empty());
+        reasons.dedup();
+        *groups.entry((instance.observed.progress.phase, reasons.join("; "))).or_default() += 1;
+    }
+    let describe = |((phase, reason), count): ((InstancePhase, String), usize)| {
+        let word = if phase == InstancePhase::Ready {
+            "not ready".to_owned()
+        } else {
+            phase.to_string().to_lowercase()
+        };
+        with_reason(format!("{count} {word}"), &reason)
+    };
+    groups.into_iter().map(describe).collect()
+}
+
+fn with_reason(what: String, reason: &str) -> String {
+    if reason.is_empty() { what } else { format!("{what}: {reason}") }
+}
+
+fn in_parentheses(parts: &[String]) -> String {
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+}

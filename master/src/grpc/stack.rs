@@ -1,0 +1,195 @@
+//! The StackService handlers.
+
+mod request;
+mod view;
+
+use std::{sync::Arc, time::Duration};
+
+use skein_common::{Violations, service::ServiceSpec};
+use skein_master_planner::{deployments::rollback, orchestrator::dry_run::changes::predict_deployment};
+use skein_master_state::{
+    ClusterState, CommandKind, CommandOutcome, Rejection, command::ObjectKind, deployments::Deployment,
+};
+use skein_proto::{
+    convert::duration_from_wire,
+    v1::{self, stack_service_server::StackService},
+};
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::{Request, Response};
+
+use super::{
+    Api, CallerPresence, RpcResult,
+    request::{
+        read,
+        write::{RequestValidator, WriteResult},
+    },
+    response, run_for_caller,
+    service::{plan, warnings},
+};
+use crate::{blocking, status::CallError};
+
+const MAX_WAIT: Duration = Duration::from_hours(1);
+/// Minimum time between two checks of a deployment for which a caller waits.
+const WAIT_PAUSE: Duration = Duration::from_millis(20);
+
+#[tonic::async_trait]
+impl StackService for Api {
+    async fn deploy_stack(
+        &self,
+        request: Request<v1::DeployStackRequest>,
+    ) -> RpcResult<v1::DeployStackResponse> {
+        let mut request = request.into_inner();
+        let Some(upload) = request.compose.take() else {
+            return Ok(Response::new(self.deploy(request).await?));
+        };
+        let stack = Box::pin(self.read_upload(&mut request, upload)).await?;
+        let response = self.deploy(request).await.map_err(|error| request::locate_error(&stack, error))?;
+        let warnings = request::locate_warnings(&stack, &response.warnings);
+        Ok(Response::new(v1::DeployStackResponse { warnings, ..response }))
+    }
+
+    async fn roll_back_stack(
+        &self,
+        request: Request<v1::RollBackStackRequest>,
+    ) -> RpcResult<v1::RollBackStackResponse> {
+        let v1::RollBackStackRequest { stack, to, message, request_id, validate_only } = request.into_inner();
+        let mut checks = RequestValidator::default();
+        let stack = checks.reference("stack", stack);
+        let write = checks.write(request_id, validate_only, &("roll_back_stack", &stack, to, &message));
+        let write = write.map_err(CallError::from)?;
+        let state = self.linearizable_state().await?;
+        let written = if let Some(written) = write.original_result(state.clone()) {
+            written
+        } else {
+            let to = Some(to).filter(|to| *to > 0);
+            let mut deploy =
+                rollback::command(&state, &stack, to, rand::random()).map_err(CallError::from)?;
+            deploy.info.message = message;
+            write.run(&self.store, CommandKind::DeployStack(Arc::new(deploy))).await?
+        };
+        let deployment = view::deployment(committed(&written, &stack).map_err(CallError::from)?);
+        Ok(Response::new(v1::RollBackStackResponse { deployment: Some(deployment) }))
+    }
+
+    async fn get_deployment(
+        &self,
+        request: Request<v1::GetDeploymentRequest>,
+    ) -> RpcResult<v1::GetDeploymentResponse> {
+        let v1::GetDeploymentRequest { stack, mut number, wait, include_definition, consistency } =
+            request.into_inner();
+        let mut found = Violations::default();
+        let wait = wait
+            .map_or(Some(Duration::ZERO), |wait| duration_from_wire("wait", wait).ok())
+            .filter(|wait| *wait <= MAX_WAIT);
+        if wait.is_none() {
+            found.add("wait", "must be between 0 and 1 h");
+        }
+        let deadline =
+            Instant::now() + found.into_result(wait.unwrap_or_default()).map_err(CallError::from)?;
+        let mut changed = self.store.changed();
+        let mut state = read::state(&self.store, consistency).await?;
+        loop {
+            let deployment = find(&state, &stack, number).map_err(CallError::from)?.clone();
+            let (now, began) = (self.store.now(), Instant::now());
+            number = deployment.number;
+            let response =
+                blocking::run(move || view::details(&state, &deployment, now, include_definition)).await;
+            let is_open =
+                |one: &v1::Deployment| one.outcome() == v1::DeploymentOutcome::InProgress && !one.needs_user;
+            if !response.deployment.as_ref().is_some_and(is_open) || Instant::now() >= deadline {
+                return Ok(Response::new(response));
+            }
+            sleep(WAIT_PAUSE.max(began.elapsed() * 4)).await;
+            if let Ok(Err(_)) = timeout_at(deadline, changed.changed()).await {
+                return Err(CallError::Stopping.into());
+            }
+            state = self.store.snapshot();
+        }
+    }
+
+    async fn list_deployments(
+        &self,
+        request: Request<v1::ListDeploymentsRequest>,
+    ) -> RpcResult<v1::ListDeploymentsResponse> {
+        let v1::ListDeploymentsRequest { stack, consistency } = request.into_inner();
+        let state = read::state(&self.store, consistency).await?;
+        Ok(Response::new(v1::ListDeploymentsResponse {
+            deployments: state.deployments(&stack).iter().rev().map(|one| view::history_entry(one)).collect(),
+            rollback_target: state.stack_rollback_target(&stack).map_or(0, |target| target.number),
+        }))
+    }
+}
+
+impl Api {
+    async fn deploy(
+        &self,
+        mut request: v1::DeployStackRequest,
+    ) -> Result<v1::DeployStackResponse, CallError> {
+        let (include_services, predicts) = (request.include_services, request.predict_instances);
+        let expected_etag = std::mem::take(&mut request.plan_etag);
+        let before = self.linearizable_state().await?;
+        let (mut deploy, write, notes) = self.decode_deployment(&before, request)?;
+        let original = write.original_result(before.clone());
+        let mut plan_etag = String::new();
+        if original.is_none() && (write.validate_only || !expected_etag.is_empty()) {
+            let pruned: Vec<_> = before.pruned_by(&deploy).iter().map(|service| service.id).collect();
+            plan_etag = plan::checked_etag(&before, &deploy.services, &pruned, &expected_etag)?;
+            deploy.unchanged_since = (!expected_etag.is_empty()).then(|| before.revision());
+        }
+        let deploy = Arc::new(deploy);
+        let written = match original {
+            Some(written) => written,
+            None => {
+                let kind = CommandKind::DeployStack(deploy.clone());
+                self.check_certificates(&kind)?;
+                write.run(&self.store, kind).await?
+            }
+        };
+        let (store, now, predicts) = (self.store.clone(), self.store.now(), predicts && write.validate_only);
+        run_for_caller(move |caller: &CallerPresence| {
+            let (state, deployment) = (&written.state, committed(&written, &deploy.stack)?);
+            let ids =
+                deployment.declared().map(|one| one.id).chain(deployment.pruned.iter().map(|(id, _)| *id));
+            let services = ids.filter(|_| include_services).filter_map(|id| state.service(id));
+            let warn = |(position, spec): (usize, &Arc<ServiceSpec>)| {
+                let found = warnings(&store, state, spec).into_iter();
+                found.map(move |text| {
+                    format!("services[{position}]{}", text.strip_prefix("spec").unwrap_or(&text))
+                })
+            };
+            let predicted =
+                predicts.then(|| predict_deployment(&before, &deploy, now, &|| caller.is_waiting()));
+            Ok(v1::DeployStackResponse {
+                deployment: Some(view::deployment(deployment)),
+                services: services.map(|service| response::view::service(state, service)).collect(),
+                warnings: notes
+                    .into_iter()
+                    .chain(deploy.services.iter().enumerate().flat_map(warn))
+                    .collect(),
+                plan_etag,
+                instances: predicted
+                    .transpose()?
+                    .iter()
+                    .flatten()
+                    .map(|one| plan::instance(&before, one))
+                    .collect(),
+            })
+        })
+        .await
+    }
+}
+
+/// The deployment that a command has created.
+fn committed<'a>(written: &'a WriteResult, stack: &str) -> Result<&'a Arc<Deployment>, Rejection> {
+    let number = if let CommandOutcome::Deployment(number) = written.outcome { number } else { 0 };
+    find(&written.state, stack, number)
+}
+
+/// 0 = the latest.
+fn find<'a>(state: &'a ClusterState, stack: &str, number: u64) -> Result<&'a Arc<Deployment>, Rejection> {
+    let (found, id) = match number {
+        0 => (state.deployments(stack).last(), format!("of stack {stack}")),
+        number => (state.deployment(stack, number), format!("{number} of stack {stack}")),
+    };
+    found.ok_or(Rejection::NotFound { kind: ObjectKind::Deployment, id })
+}

@@ -1,0 +1,188 @@
+//! Decodes a deployment, from specs or from uploaded Compose files.
+//!
+//! Invariant: secrets are encrypted here. Their content enters neither the log nor the fingerprint of the request.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use skein_common::{ConfigId, FieldViolation, Violations, config::ConfigSpec, service::STACK_LABEL};
+use skein_compose::{Diagnostic, Severity, Stack, StackFile};
+use skein_master_consensus::store::ProposeError;
+use skein_master_state::{
+    ClusterState, Rejection,
+    access::AccessCommand,
+    deployments::{DeployStack, DeploymentInfo, add_under},
+};
+use skein_proto::{MAX_DEPLOYMENT_BYTES, convert::duration_from_wire, v1};
+use skein_security::sealing;
+use tonic::Status;
+
+use crate::{
+    grpc::{
+        Api,
+        access::secret,
+        console::compose,
+        request::write::{RequestValidator, WriteOptions, adapt_to_cluster},
+    },
+    status::CallError,
+};
+
+impl Api {
+    /// Also returns warnings.
+    pub(super) fn decode_deployment(
+        &self,
+        state: &ClusterState,
+        request: v1::DeployStackRequest,
+    ) -> Result<(DeployStack, WriteOptions, Vec<String>), CallError> {
+        let bytes = request.encoded_len();
+        if bytes > MAX_DEPLOYMENT_BYTES {
+            return Err(CallError::RequestTooLarge(format!(
+                "the deployment is {bytes} bytes; the limit is {MAX_DEPLOYMENT_BYTES}: create large configs first, and list them in keep"
+            )));
+        }
+        let (mut found, stack) = (Violations::default(), request.stack);
+        let mut services = Vec::new();
+        for (position, mut wire) in request.services.into_iter().enumerate() {
+            wire.labels.entry(STACK_LABEL.to_owned()).or_insert_with(|| stack.clone());
+            let mut own = RequestValidator::default();
+            services.extend(own.spec(Some(wire)));
+            add_under(&mut found, "services", position, own.into_violations());
+        }
+        let in_stack = |wire| {
+            let mut spec = ConfigSpec::from(wire);
+            spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
+            spec
+        };
+        let configs: Vec<_> = request.configs.into_iter().map(in_stack).map(Arc::new).collect();
+        let secrets: Vec<_> = request.secrets.into_iter().map(in_stack).collect();
+        for (position, spec) in secrets.iter().enumerate() {
+            for wrong in
+                secret::check(&spec.name, spec.content.len()).err().into_iter().flat_map(|found| found.0)
+            {
+                found.add(format!("secrets[{position}].{}", wrong.field), wrong.description);
+            }
+        }
+        let monitor = request.monitor.map(|wire| duration_from_wire("monitor", wire).ok());
+        if monitor == Some(None) {
+            found.add("monitor", "must not be negative");
+        }
+        let info = DeploymentInfo {
+            message: request.message,
+            compose_file: request.compose_file.into(),
+            rollback_on_failure: request.rollback_on_failure,
+            monitor: monitor.flatten(),
+            ..DeploymentInfo::default()
+        };
+        let keep = request.keep.into_iter().collect();
+        let mut deploy = DeployStack {
+            stack,
+            services,
+            configs,
+            prune: request.prune,
+            keep,
+            info,
+            ..DeployStack::default()
+        };
+        let mut checks = RequestValidator::default();
+        checks.extend(found);
+        let names: Vec<_> = secrets.iter().map(|secret| &secret.name).collect();
+        let write =
+            checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, names))?;
+        deploy.id_seed = rand::random();
+        deploy.services.iter_mut().for_each(|spec| adapt_to_cluster(state, spec));
+        let warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        Ok((deploy, write, warnings))
+    }
+
+    /// A cluster without a key cannot store secrets, but the stack works without those that no service uses.
+    fn seal_secrets(
+        &self,
+        state: &ClusterState,
+        deploy: &mut DeployStack,
+        secrets: Vec<ConfigSpec>,
+    ) -> Result<Vec<String>, CallError> {
+        let Some(key) = self.security.key_of(state.access()) else {
+            let skip = |(position, secret): (usize, &ConfigSpec)| {
+                let is_used = deploy.services.iter().any(|spec| spec.uses_secret(&secret.name));
+                let warning = format!(
+                    "secrets[{position}]: failed to create secret {}: {}",
+                    secret.name,
+                    CallError::NoClusterKey
+                );
+                if is_used { Err(CallError::NoClusterKey) } else { Ok(warning) }
+            };
+            return secrets.iter().enumerate().map(skip).collect();
+        };
+        let seal = |ConfigSpec { name, labels, content }| AccessCommand::SetSecret {
+            id: ConfigId::from_random(rand::random()),
+            sealed: sealing::seal(&key, &name, &content).into(),
+            fingerprint: sealing::fingerprint(&key, &name, &content),
+            name,
+            labels,
+            create_only: false,
+            defer_rollout: true,
+            cluster_key: state.access().cluster_key,
+        };
+        deploy.secrets = secrets.into_iter().map(seal).collect();
+        Ok(Vec::new())
+    }
+
+    /// Reads Compose files, and fills the request with what they define.
+    pub(super) async fn read_upload(
+        &self,
+        request: &mut v1::DeployStackRequest,
+        mut upload: v1::ReadComposeRequest,
+    ) -> Result<Stack, Status> {
+        if !(request.services.is_empty() && request.configs.is_empty() && request.secrets.is_empty()) {
+            let mut found = Violations::default();
+            found.add("compose", "cannot be combined with services, configs or secrets");
+            return Err(CallError::from(found).into());
+        }
+        if !request.stack.is_empty() {
+            upload.stack.clone_from(&request.stack);
+        }
+        let stack =
+            compose::read(self, upload).await?.map_err(|found| CallError::from(violations(&found)))?;
+        let files = |files: &[StackFile]| files.iter().map(|file| (&file.spec).into()).collect();
+        request.stack.clone_from(&stack.name);
+        request.services = stack.services.iter().map(|service| (&service.spec).into()).collect();
+        (request.configs, request.secrets) = (files(&stack.configs), files(&stack.secrets));
+        (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
+        Ok(stack)
+    }
+}
+
+/// `compose.yaml:3:5 services.web.image`.
+fn position(diagnostic: &Diagnostic) -> String {
+    let v1::ComposePosition { file, line, column, key } = compose::position(diagnostic);
+    let place = if line == 0 { file } else { format!("{file}:{line}:{column}") };
+    format!("{place} {key}").trim().to_owned()
+}
+
+fn violations(found: &[Diagnostic]) -> Violations {
+    let errors = found.iter().filter(|one| one.severity == Severity::Error);
+    Violations(
+        errors
+            .map(|one| FieldViolation { field: position(one), description: compose::finding(one).message })
+            .collect(),
+    )
+}
+
+/// Replaces the fields in an error with their positions in the files.
+pub(super) fn locate_error(stack: &Stack, error: CallError) -> CallError {
+    let found = match error {
+        CallError::Invalid(found) => found.0,
+        CallError::Rejected(Rejection::Invalid { violations })
+        | CallError::Propose(ProposeError::Invalid(Rejection::Invalid { violations })) => violations,
+        other => return other,
+    };
+    let located: Vec<_> = found.into_iter().map(|one| stack.locate(&one.field, one.description)).collect();
+    violations(&located).into()
+}
+
+/// The warnings of the files, followed by those of the cluster.
+pub(super) fn locate_warnings(stack: &Stack, warnings: &[String]) -> Vec<String> {
+    let all =
+        stack.warnings.iter().cloned().chain(warnings.iter().map(|warning| stack.locate_warning(warning)));
+    all.map(|one| format!("{}: {}", position(&one), compose::finding(&one).message)).collect()
+}

@@ -1,0 +1,172 @@
+//! Converts deployments to wire types, with the progress and the drift of their services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{ServiceId, Timestamp};
+use skein_compose::stack::image_pins::pinned_name;
+use skein_master_planner::deployments::{ProgressState, ServiceProgress, progress};
+use skein_master_state::{
+    ClusterState,
+    deployments::{
+        DeployedService, Deployment, DeploymentOutcome, ServiceChange, definition, is_same_definition,
+    },
+};
+use skein_proto::{convert::timestamp_to_wire, v1};
+
+/// What the state records.
+pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
+    let Deployment { info, result, .. } = deployment;
+    let outcome = match result.outcome {
+        _ if deployment.rolled_back_by.is_some() => v1::DeploymentOutcome::RolledBack,
+        DeploymentOutcome::InProgress => v1::DeploymentOutcome::InProgress,
+        DeploymentOutcome::Succeeded => v1::DeploymentOutcome::Succeeded,
+        DeploymentOutcome::Failed => v1::DeploymentOutcome::Failed,
+        DeploymentOutcome::Superseded => v1::DeploymentOutcome::Superseded,
+    };
+    let pruned = deployment.pruned.iter().map(|(_, name)| v1::DeployedService {
+        name: name.clone(),
+        change: v1::DeployedChange::Removed.into(),
+        ..Default::default()
+    });
+    let files = deployment.files.iter().map(|file| v1::DeployedFile {
+        name: file.name.clone(),
+        is_secret: file.is_secret,
+        version: file.version.unwrap_or_default(),
+    });
+    let failures = result.failures.iter().map(|failure| v1::DeploymentFailure {
+        service: failure.service.clone(),
+        reason: failure.cause.clone(),
+        message: failure.message.clone(),
+        instance: failure.log_source.clone(),
+        log: failure.log.clone(),
+    });
+    v1::Deployment {
+        stack: deployment.stack.clone(),
+        number: deployment.number,
+        created_at: Some(timestamp_to_wire(deployment.created_at)),
+        user: deployment.user.clone(),
+        message: info.message.clone(),
+        outcome: outcome.into(),
+        reason: result.reason.clone(),
+        finished_at: deployment.finished_at.map(timestamp_to_wire),
+        restores: info.restores.unwrap_or_default(),
+        rolled_back_by: deployment.rolled_back_by.unwrap_or_default(),
+        rollback_on_failure: info.rollback_on_failure,
+        services: deployment.services.iter().map(service).chain(pruned).collect(),
+        files: files.collect(),
+        failures: failures.collect(),
+        warnings: info.warnings.clone(),
+        needs_user: false,
+        compose_file: String::new(),
+    }
+}
+
+/// Without the services that the deployment did not change.
+pub(super) fn history_entry(recorded: &Deployment) -> v1::Deployment {
+    let mut entry = deployment(recorded);
+    let is_unchanged = |change| matches!(change, v1::DeployedChange::Unchanged | v1::DeployedChange::Omitted);
+    entry.services.retain(|service| recorded.user.is_empty() || !is_unchanged(service.change()));
+    entry
+}
+
+fn service(service: &DeployedService) -> v1::DeployedService {
+    let change = match service.change {
+        ServiceChange::Created => v1::DeployedChange::Created,
+        ServiceChange::Updated => v1::DeployedChange::Updated,
+        ServiceChange::Unchanged => v1::DeployedChange::Unchanged,
+        ServiceChange::Omitted => v1::DeployedChange::Omitted,
+    };
+    v1::DeployedService {
+        name: service.spec.name.clone(),
+        change: change.into(),
+        image: service.spec.container.image.clone(),
+        image_name: pinned_name(&service.spec).unwrap_or_default().to_owned(),
+        generation: service.generation.0,
+        ..Default::default()
+    }
+}
+
+pub(super) fn details(
+    state: &ClusterState,
+    recorded: &Deployment,
+    now: Timestamp,
+    include_definition: bool,
+) -> v1::GetDeploymentResponse {
+    let mut shown = deployment(recorded);
+    let is_current = recorded.is_in_progress() || state.is_latest(recorded);
+    let all = is_current.then(|| progress(state, recorded, now)).into_iter().flatten();
+    let by_name: BTreeMap<_, _> = all.map(|one| (one.name.clone(), one)).collect();
+    let any = |states: &[ProgressState]| by_name.values().any(|one| states.contains(&one.state));
+    shown.needs_user = recorded.is_in_progress()
+        && any(&[ProgressState::NeedsUser])
+        && !any(&[
+            ProgressState::Converging,
+            ProgressState::RollingBack,
+            ProgressState::Failed,
+            ProgressState::Superseded,
+        ]);
+    for service in &mut shown.services {
+        if let Some(progress) = by_name.get(&service.name) {
+            (service.readiness, service.warnings) =
+                (Some(readiness(progress)), node_warnings(state, progress.id));
+        }
+    }
+    let added_services =
+        if include_definition { add_definition(state, recorded, &mut shown) } else { Vec::new() };
+    v1::GetDeploymentResponse { deployment: Some(shown), added_services }
+}
+
+/// Returns the services that the deployment does not record.
+fn add_definition(
+    state: &ClusterState,
+    recorded: &Deployment,
+    shown: &mut v1::Deployment,
+) -> Vec<v1::ServiceSpec> {
+    shown.compose_file = recorded.info.compose_file.to_string();
+    for (DeployedService { spec, .. }, service) in recorded.services.iter().zip(&mut shown.services) {
+        let current = state.service_by_name(&spec.name).filter(|one| !one.deleting);
+        let current = current.map(|one| state.declared_spec(one, one.generation));
+        service.spec = Some((&definition(spec)).into());
+        service.has_drifted = current
+            .as_ref()
+            .map_or(spec.job.ttl_after_finished.is_none(), |one| !is_same_definition(one, spec));
+        service.current_spec = current.filter(|_| service.has_drifted).map(|one| (&definition(&one)).into());
+    }
+    let known: BTreeSet<_> = recorded.services.iter().map(|one| &one.spec.name).collect();
+    let added = state.services_of_stack(&recorded.stack).filter(|one| !known.contains(&one.spec.name));
+    added.map(|one| (&definition(&state.declared_spec(one, one.generation))).into()).collect()
+}
+
+fn readiness(progress: &ServiceProgress) -> v1::Readiness {
+    let state = match progress.state {
+        ProgressState::Done => v1::ReadinessState::Healthy,
+        ProgressState::Converging | ProgressState::Waiting | ProgressState::RollingBack => {
+            v1::ReadinessState::Converging
+        }
+        ProgressState::NeedsUser if progress.cause == "AwaitingPromotion" => {
+            v1::ReadinessState::AwaitingPromotion
+        }
+        ProgressState::NeedsUser | ProgressState::Failed | ProgressState::Superseded => {
+            v1::ReadinessState::Failed
+        }
+    };
+    v1::Readiness {
+        state: state.into(),
+        reason: progress.cause.to_owned(),
+        message: progress.message.clone(),
+        summary: progress.summary.clone(),
+    }
+}
+
+fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
+    let warned = state.instances_of(service).filter(|one| one.observed.warns && one.is_live());
+    let describe = |one: &std::sync::Arc<skein_common::instance::Instance>| {
+        Some(format!(
+            "{} on {}: {}",
+            state.instance_name(one),
+            state.node_name(one.node?),
+            one.observed.message
+        ))
+    };
+    warned.filter_map(describe).collect()
+}

@@ -1,0 +1,166 @@
+//! Applies the deployment of a stack.
+//!
+//! Invariant: a deployment is applied to a copy of the state, which replaces the state only if every part was accepted.
+//! Ports, routes and dependencies are checked against the final specs, so their order does not matter.
+
+mod files;
+pub(super) mod handover;
+pub(super) mod history;
+
+use std::sync::Arc;
+
+use skein_common::{
+    ServiceId, Violations,
+    random::SplitMix64,
+    service::{RESTARTED_LABEL, ServiceSpec, rollout::Rollout},
+};
+
+use super::{
+    ApplyCommandResult, ApplyContext, precondition,
+    service::{self, SpecOrigin},
+};
+use crate::{
+    command::{CommandOutcome, Precondition, Rejection, validation},
+    deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
+    state::{ClusterState, Service},
+};
+
+pub(super) fn deploy(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> ApplyCommandResult {
+    if deploy.unchanged_since.is_some_and(|since| step.state.has_stack_changed(deploy, since)) {
+        let message = format!("stack {} was changed concurrently: check it, then retry", deploy.stack);
+        return Err(precondition(Precondition::StalePlan, message));
+    }
+    let mut copy = step.state.clone();
+    let mut trial = ApplyContext { state: &mut copy, actor: step.actor, changes: Vec::new() };
+    let number = apply(&mut trial, step.state, deploy)?;
+    step.changes.append(&mut trial.changes);
+    *step.state = copy;
+    Ok(CommandOutcome::Deployment(number))
+}
+
+/// Records the leader's verdict, and starts the rollback that comes with it.
+pub(super) fn conclude(step: &mut ApplyContext<'_>, verdict: &DeploymentVerdict) -> ApplyCommandResult {
+    let mut known = step.state.deployments(&verdict.stack).iter();
+    let open = known.find(|one| one.revision == verdict.revision && step.state.is_open(one));
+    let Some(number) = open.filter(|one| one.result.outcome != verdict.result.outcome).map(|one| one.number)
+    else {
+        return Ok(CommandOutcome::Done);
+    };
+    let (state, changes) = (step.state.clone(), step.changes.len());
+    let mut result = verdict.result.clone();
+    history::finish(step, &verdict.stack, number, result.clone());
+    if let Some(Err(rejection)) = verdict.rollback.as_ref().map(|rollback| deploy(step, rollback)) {
+        *step.state = state;
+        step.changes.truncate(changes);
+        result.reason = format!("{}; the rollback was rejected: {rejection}", result.reason);
+        history::finish(step, &verdict.stack, number, result);
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStack) -> Result<u64, Rejection> {
+    let mut ids = SplitMix64::new(deploy.id_seed);
+    history::adopt(step, &deploy.stack);
+    let mut changed_files = files::store(step, deploy, &mut ids)?;
+    let pruned = before.pruned_by(deploy);
+    for service in &pruned {
+        step.put_service(Service { pruned: true, ..Service::clone(service) });
+        service::delete(step, service.id, None)?;
+    }
+    for service in deploy.services.iter().filter_map(|spec| before.service_by_name(&spec.name)) {
+        step.state.unindex_frontends(service);
+    }
+    let services = store_services(step, deploy, &mut ids)?;
+    files::roll_out_secrets(step, deploy, &changed_files);
+    handover::begin(step, before, &services);
+    let pruned = pruned.iter().map(|service| (service.id, service.spec.name.clone())).collect();
+    let mut deployment = history::begin(step, deploy, services, pruned);
+    changed_files.extend(files::prune(step, deploy));
+    deployment.files = changed_files;
+    let number = deployment.number;
+    history::store(step.state, deployment);
+    Ok(number)
+}
+
+/// Reports the invalid fields of all services together.
+fn store_services(
+    step: &mut ApplyContext<'_>,
+    deploy: &DeployStack,
+    ids: &mut SplitMix64,
+) -> Result<Vec<DeployedService>, Rejection> {
+    let (mut services, mut found) = (Vec::new(), Violations::default());
+    let mut note = |position, spec: &ServiceSpec, rejection| match rejection {
+        Rejection::Invalid { violations } => {
+            add_under(&mut found, "services", position, Violations(violations));
+            Ok(())
+        }
+        Rejection::FailedPrecondition { message, precondition: kind }
+            if kind != Precondition::BeingDeleted =>
+        {
+            Err(precondition(kind, format!("service {}: {message}", spec.name)))
+        }
+        other => Err(other),
+    };
+    let origin = if deploy.is_rollback() { SpecOrigin::Rollback } else { SpecOrigin::User };
+    for (position, spec) in deploy.services.iter().enumerate() {
+        match store_service(step, spec, ServiceId::from_random(ids.next_u64()), origin) {
+            Ok(service) => services.push(service),
+            Err(rejection) => note(position, spec, rejection)?,
+        }
+    }
+    for (position, spec) in deploy.services.iter().enumerate() {
+        service::check_no_cycle(step.state, spec).or_else(|rejection| note(position, spec, rejection))?;
+    }
+    validation::refuse(found).map(|()| services)
+}
+
+fn store_service(
+    step: &mut ApplyContext<'_>,
+    spec: &Arc<ServiceSpec>,
+    new_id: ServiceId,
+    origin: SpecOrigin,
+) -> Result<DeployedService, Rejection> {
+    let mut spec = service::resolve(step.state, spec)?;
+    // A service that is still stopping after it was pruned continues with the instances that it has left.
+    let known = step.state.service_by_name(&spec.name).filter(|one| !one.deleting || one.pruned).cloned();
+    let id = known.as_ref().map_or(new_id, |service| service.id);
+    let change = if let Some(known) = known {
+        service::check_no_run(step.state, &known)?;
+        service::check_same_identity(&known.spec, &spec)?;
+        service::check_published(step.state, id, &spec)?;
+        keep_restart(&mut spec, &known.spec);
+        let renewed = renewed(&known);
+        if renewed != *known {
+            step.put_service(renewed.clone());
+        }
+        let has_changed = service::replace(step, renewed, &spec, origin);
+        match (known.deleting, has_changed) {
+            (true, _) => ServiceChange::Created,
+            (false, true) => ServiceChange::Updated,
+            (false, false) => ServiceChange::Unchanged,
+        }
+    } else {
+        service::check_free(step.state, id, &spec.name)?;
+        service::check_published(step.state, id, &spec)?;
+        service::insert(step, id, &spec, origin);
+        ServiceChange::Created
+    };
+    let stored = step.state.service(id).cloned().ok_or_else(|| service::not_found(id))?;
+    step.state.index_frontends(&stored);
+    let spec = if stored.spec == spec { stored.spec.clone() } else { spec };
+    Ok(DeployedService { id, generation: stored.generation, spec, change })
+}
+
+/// The service without the marks of earlier deployments. An automatic rollback is no failure of the new one.
+fn renewed(service: &Service) -> Service {
+    let rollout = service.rollout.clone().map(|rollout| Rollout { rolled_back_because: None, ..rollout });
+    Service { deleting: false, pruned: false, rollout, ..service.clone() }
+}
+
+/// Removing the label of the last restart would restart the service again.
+fn keep_restart(spec: &mut Arc<ServiceSpec>, current: &ServiceSpec) {
+    if let Some(time) = current.container.labels.get(RESTARTED_LABEL) {
+        let labels = &mut Arc::make_mut(spec).container.labels;
+        labels.entry(RESTARTED_LABEL.to_owned()).or_insert_with(|| time.clone());
+    }
+}

@@ -1,0 +1,184 @@
+//! Writes the histories of stacks.
+//!
+//! Invariant: an entry records a service that it leaves alone only with a generation that has run, because a rollback
+//! skips `pre_start` steps.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use skein_common::{
+    ServiceId,
+    event::{EventSeverity, EventSubject},
+};
+
+use crate::{
+    apply::ApplyContext,
+    deployments::{
+        DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
+        KEPT_DEPLOYMENTS, ServiceChange,
+    },
+    state::{ClusterState, Service},
+};
+
+/// How long the history of a stack outlives its last service, if that was a job that expired.
+const EMPTY_STACK_KEPT_FOR: Duration = Duration::from_hours(24);
+
+/// Records the services from before a stack's first deployment, so that it can be rolled back.
+pub(super) fn adopt(step: &mut ApplyContext<'_>, stack: &str) {
+    if !step.state.deployments(stack).is_empty() {
+        return;
+    }
+    let services = omitted(step.state, stack, &BTreeSet::new());
+    if !services.is_empty() {
+        let message = "the services before the first recorded deployment".to_owned();
+        let adopted = Deployment {
+            user: String::new(),
+            result: DeploymentResult { outcome: DeploymentOutcome::Succeeded, ..DeploymentResult::default() },
+            finished_at: Some(step.state.time),
+            ..next(step, stack, DeploymentInfo { message, ..DeploymentInfo::default() }, services)
+        };
+        store(step.state, adopted);
+    }
+}
+
+/// Adds a deployment to the history, and marks the earlier ones that it supersedes or undoes.
+pub(super) fn begin(
+    step: &mut ApplyContext<'_>,
+    deploy: &DeployStack,
+    mut services: Vec<DeployedService>,
+    pruned: Vec<(ServiceId, String)>,
+) -> Deployment {
+    let stack = &deploy.stack;
+    let changed = services.iter().filter(|one| one.change != ServiceChange::Unchanged).map(|one| one.id);
+    let changed: BTreeSet<_> = changed.chain(pruned.iter().map(|(id, _)| *id)).collect();
+    services.extend(omitted(step.state, stack, &services.iter().map(|one| one.id).collect()));
+    let deployment = Deployment { pruned, ..next(step, stack, deploy.info.clone(), services) };
+    let (number, user) = (deployment.number, &deployment.user);
+    for earlier in step.state.deployments(stack).to_vec() {
+        let is_undone = deploy.info.restores.is_some_and(|target| earlier.number > target);
+        if earlier.is_in_progress() && (is_undone || earlier.declared().any(|one| changed.contains(&one.id)))
+        {
+            let reason = format!("deployment {number} by {user} has replaced it");
+            let result =
+                DeploymentResult { outcome: DeploymentOutcome::Superseded, reason, failures: Vec::new() };
+            finish(step, stack, earlier.number, result);
+        }
+        if is_undone {
+            change(step.state, stack, earlier.number, |one| _ = one.rolled_back_by.get_or_insert(number));
+        }
+    }
+    let (severity, reason, message) = match deploy.info.restores {
+        Some(target) => {
+            let message =
+                format!("stack {stack} is rolling back to deployment {target}, as deployment {number}");
+            (
+                EventSeverity::Warning,
+                "StackRolledBack",
+                [&[message], &deploy.info.warnings[..]].concat().join("; "),
+            )
+        }
+        None => (EventSeverity::Info, "DeploymentStarted", format!("{deployment} started")),
+    };
+    step.event(severity, reason, EventSubject::Cluster, message);
+    store(step.state, deployment.clone());
+    trim(step.state, stack);
+    forget_empty_stacks(step.state);
+    deployment
+}
+
+pub(super) fn finish(step: &mut ApplyContext<'_>, stack: &str, number: u64, result: DeploymentResult) {
+    let (severity, reason, what) = match result.outcome {
+        DeploymentOutcome::InProgress => return,
+        DeploymentOutcome::Succeeded => (EventSeverity::Info, "DeploymentSucceeded", "succeeded"),
+        DeploymentOutcome::Failed => (EventSeverity::Warning, "DeploymentFailed", "failed"),
+        DeploymentOutcome::Superseded => (EventSeverity::Info, "DeploymentSuperseded", "was superseded"),
+    };
+    let because = if result.reason.is_empty() { String::new() } else { format!(": {}", result.reason) };
+    let message = format!("deployment {number} of stack {stack} {what}{because}");
+    step.event(severity, reason, EventSubject::Cluster, message);
+    let now = step.state.time;
+    change(step.state, stack, number, |one| (one.result, one.finished_at) = (result, Some(now)));
+}
+
+/// Inserts or replaces an entry.
+pub(super) fn store(state: &mut ClusterState, deployment: Deployment) {
+    let history = state.deployments.entry(deployment.stack.clone()).or_default();
+    history.retain(|one| one.number != deployment.number);
+    history.push(Arc::new(deployment));
+}
+
+/// Deletes the history once a user has removed the last service of the stack.
+pub(in crate::apply) fn forget_removed_stack(state: &mut ClusterState, service: ServiceId) {
+    let Some(spec) = state.service(service).map(|service| service.spec.clone()) else { return };
+    if state.deployments.contains_key(spec.stack()) && state.services_of_stack(spec.stack()).next().is_none()
+    {
+        state.deployments.remove(spec.stack());
+    }
+}
+
+fn forget_empty_stacks(state: &mut ClusterState) {
+    let stacks: BTreeSet<_> = state.services().map(|service| service.spec.stack()).collect();
+    let is_old = |one: &Arc<Deployment>| state.time.since(one.created_at) > EMPTY_STACK_KEPT_FOR;
+    let empty = state.deployments.iter().filter(|(stack, _)| !stacks.contains(stack.as_str()));
+    let old: Vec<_> =
+        empty.filter(|(_, history)| history.iter().all(is_old)).map(|(stack, _)| stack.clone()).collect();
+    for stack in old {
+        state.deployments.remove(&stack);
+    }
+}
+
+/// Removes the oldest entries, except the targets of a rollback after the latest one has succeeded or failed.
+fn trim(state: &mut ClusterState, stack: &str) {
+    let good = state.last_good_deployment(stack);
+    let targets = [good, good.and_then(|good| state.good_deployment_before(good))];
+    let targets = targets.map(|target| target.map(|one| one.number));
+    let Some(history) = state.deployments.get_mut(stack) else { return };
+    while history.len() > KEPT_DEPLOYMENTS
+        && let Some(oldest) = history.iter().position(|one| !targets.contains(&Some(one.number)))
+    {
+        history.remove(oldest);
+    }
+}
+
+fn change(state: &mut ClusterState, stack: &str, number: u64, change: impl FnOnce(&mut Deployment)) {
+    let mut history = state.deployments.get_mut(stack).into_iter().flatten();
+    if let Some(deployment) = history.find(|one| one.number == number) {
+        change(Arc::make_mut(deployment));
+    }
+}
+
+fn next(
+    step: &ApplyContext<'_>,
+    stack: &str,
+    info: DeploymentInfo,
+    services: Vec<DeployedService>,
+) -> Deployment {
+    Deployment {
+        stack: stack.to_owned(),
+        number: step.state.deployments(stack).last().map_or(1, |latest| latest.number + 1),
+        revision: step.state.revision,
+        created_at: step.state.time,
+        user: step.actor_name(),
+        info,
+        services,
+        pruned: Vec::new(),
+        files: Vec::new(),
+        result: DeploymentResult::default(),
+        finished_at: None,
+        rolled_back_by: None,
+    }
+}
+
+/// The other services of the stack, each with its latest generation that has run.
+fn omitted(state: &ClusterState, stack: &str, listed: &BTreeSet<ServiceId>) -> Vec<DeployedService> {
+    let record = |service: &Arc<Service>| {
+        let has_failed = service.has_failed(state);
+        let generation = if has_failed { service.last_good_generation()? } else { service.generation };
+        let spec = state.declared_spec(service, generation);
+        Some(DeployedService { id: service.id, generation, spec, change: ServiceChange::Omitted })
+    };
+    state
+        .services_of_stack(stack)
+        .filter(|service| !listed.contains(&service.id))
+        .filter_map(record)
+        .collect()
+}

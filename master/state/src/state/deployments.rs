@@ -1,0 +1,132 @@
+//! Queries about stacks, their deployments, and handovers between their services.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use skein_common::{
+    Revision, ServiceId,
+    service::{Generation, ServiceMode, ServiceSpec},
+};
+
+use super::{ClusterState, Service};
+use crate::{
+    deployments::{DeployStack, Deployment, DeploymentOutcome},
+    handovers::{Frontend, Handover},
+};
+
+impl ClusterState {
+    /// The history of a stack, oldest first.
+    #[must_use]
+    pub fn deployments(&self, stack: &str) -> &[Arc<Deployment>] {
+        self.deployments.get(stack).map_or(&[], Vec::as_slice)
+    }
+
+    #[must_use]
+    pub fn deployment(&self, stack: &str, number: u64) -> Option<&Arc<Deployment>> {
+        self.deployments(stack).iter().find(|deployment| deployment.number == number)
+    }
+
+    /// The deployments whose outcome can still change: those in progress, and each stack's latest one if it has failed.
+    pub fn open_deployments(&self) -> impl Iterator<Item = &Arc<Deployment>> {
+        self.deployments.values().flatten().filter(|deployment| self.is_open(deployment))
+    }
+
+    pub(crate) fn is_open(&self, deployment: &Deployment) -> bool {
+        deployment.is_in_progress()
+            || (deployment.result.outcome == DeploymentOutcome::Failed && self.is_latest(deployment))
+    }
+
+    #[must_use]
+    pub fn is_latest(&self, deployment: &Deployment) -> bool {
+        self.deployments(&deployment.stack).last().is_some_and(|latest| latest.number == deployment.number)
+    }
+
+    /// The last deployment of the stack that has succeeded and was not rolled back.
+    #[must_use]
+    pub fn last_good_deployment(&self, stack: &str) -> Option<&Arc<Deployment>> {
+        self.deployments(stack).iter().rfind(|deployment| deployment.is_good())
+    }
+
+    /// The deployment to which a rollback of the stack returns by default.
+    #[must_use]
+    pub fn stack_rollback_target(&self, stack: &str) -> Option<&Arc<Deployment>> {
+        let good = self.last_good_deployment(stack)?;
+        if self.is_latest(good) { self.good_deployment_before(good) } else { Some(good) }
+    }
+
+    /// The last good deployment with other services. After a rollback, the search continues before its target.
+    pub(crate) fn good_deployment_before(&self, current: &Deployment) -> Option<&Arc<Deployment>> {
+        let origin = current.info.restores.unwrap_or(current.number);
+        let earlier = self.deployments(&current.stack).iter().filter(|one| one.number < origin);
+        earlier.rev().find(|one| one.is_good() && !one.has_same_services(current))
+    }
+
+    /// The specs to which stacks can be rolled back.
+    pub fn deployed_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.deployments.values().flatten().flat_map(|one| &one.services).map(|service| &*service.spec)
+    }
+
+    /// The services of a stack, without runs and without those that are being deleted.
+    pub fn services_of_stack<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.services().filter(move |one| one.owner.is_none() && !one.deleting && one.spec.stack() == stack)
+    }
+
+    /// The services that a deployment removes.
+    #[must_use]
+    pub fn pruned_by<'a>(&'a self, deploy: &'a DeployStack) -> Vec<&'a Arc<Service>> {
+        if !deploy.prune {
+            return Vec::new();
+        }
+        let listed: BTreeSet<_> = deploy.services.iter().map(|spec| &spec.name).chain(&deploy.keep).collect();
+        self.services_of_stack(&deploy.stack).filter(|one| !listed.contains(&one.spec.name)).collect()
+    }
+
+    /// The pruned services whose containers still use a volume of this spec. A renamed database must not run twice.
+    pub fn pruned_sharers<'a>(&'a self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a Arc<Service>> {
+        let all = spec.has_local_volumes().then(|| self.services()).into_iter().flatten();
+        all.filter(move |other| {
+            other.pruned
+                && other.spec.shares_volume_with(spec)
+                && self.instances_of(other.id).any(|one| one.occupies().is_some() && !one.lost)
+        })
+    }
+
+    /// Whether a user has changed the stack, or another service that this deployment lists, after the revision.
+    pub(crate) fn has_stack_changed(&self, deploy: &DeployStack, since: Revision) -> bool {
+        let listed = deploy.services.iter().filter_map(|spec| self.service_by_name(&spec.name));
+        self.deployments(&deploy.stack).last().is_some_and(|latest| latest.revision > since)
+            || self.services_of_stack(&deploy.stack).chain(listed).any(|one| one.user_revision > since)
+    }
+
+    /// The spec of a generation, with the number of replicas that the user declared instead of the autoscaler's.
+    #[must_use]
+    pub fn declared_spec(&self, service: &Service, generation: Generation) -> Arc<ServiceSpec> {
+        let spec = self.spec(service.id, generation).unwrap_or(&service.spec);
+        let given = service.autoscale.as_ref().map(|state| ServiceMode::Replicated { replicas: state.given });
+        match given.unwrap_or(service.spec.mode) {
+            mode if mode == spec.mode || mode.is_job() => spec.clone(),
+            mode => Arc::new(ServiceSpec { mode, ..ServiceSpec::clone(spec) }),
+        }
+    }
+
+    /// The frontends that this service still serves for others.
+    pub fn handovers_from(&self, service: ServiceId) -> impl Iterator<Item = (&Frontend, &Handover)> {
+        self.handovers.iter().filter(move |(_, handover)| handover.from == service)
+    }
+
+    /// The frontends of this service that others still serve.
+    pub fn handovers_to(&self, service: ServiceId) -> impl Iterator<Item = (&Frontend, &Handover)> {
+        self.handovers.iter().filter(move |(_, handover)| handover.to == service)
+    }
+
+    /// Whether the instances of the service must stay as they are, because they serve the frontend of another service.
+    #[must_use]
+    pub fn is_held_for_handover(&self, service: ServiceId) -> bool {
+        self.handovers_from(service).any(|(_, handover)| handover.holds)
+    }
+
+    /// Whether the service is being deleted, and no longer receives traffic.
+    #[must_use]
+    pub fn is_retired(&self, service: &Service) -> bool {
+        service.deleting && !self.is_held_for_handover(service.id)
+    }
+}
