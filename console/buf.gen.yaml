@@ -24,11 +24,9 @@ inputs:
       - skein.v1.ClusterService.GetClusterConfig
       - skein.v1.ClusterService.GetMemberStatus
       - skein.v1.ClusterService.GetStatus
-      - skein.v1.ConfigService.CreateConfig
       - skein.v1.ConfigService.GetConfig
       - skein.v1.ConfigService.ListConfigs
       - skein.v1.ConsoleService.EndSession
-      - skein.v1.ConsoleService.ReadCompose
       - skein.v1.ConsoleService.StartSession
       - skein.v1.ConsoleService.WatchCluster
       - skein.v1.EventService.ListEvents
@@ -50,11 +48,8 @@ inputs:
       - skein.v1.PoolService.ListPoolHistory
       - skein.v1.PoolService.ListPools
       - skein.v1.SecretService.ListSecrets
-      - skein.v1.SecretService.SetSecret
-      - skein.v1.ServiceService.ApplyService
       - skein.v1.ServiceService.ControlRollout
       - skein.v1.ServiceService.ControlSchedule
-      - skein.v1.ServiceService.DeleteService
       - skein.v1.ServiceService.GetService
       - skein.v1.ServiceService.ListServiceGenerations
       - skein.v1.ServiceService.ListServices
@@ -62,6 +57,7 @@ inputs:
       - skein.v1.ServiceService.RunJob
       - skein.v1.ServiceService.ScaleService
       - skein.v1.ServiceService.UpdateService
+      - skein.v1.StackService
       - skein.v1.UsageService.ListNodeUsage
       - skein.v1.UsageService.ListServiceUsage
       - skein.v1.VolumeService.CreateVolumeBackup

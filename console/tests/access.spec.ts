@@ -16,6 +16,8 @@ const cluster = useCluster({ nodes: 0 }, async (cluster) => {
     services: { web: { ...SAMPLE, ports: ['8181:8080'], deploy: { labels: { note: MARKUP } } } },
   });
   await cluster.deploy('other', { services: { web: SAMPLE } });
+  for (const stack of ['shop', 'other'])
+    await cluster.deploy(stack, { services: { idle: { ...SAMPLE, deploy: { replicas: 0 } } } });
 });
 
 const master = (): string => `https://${cluster.addresses[0]}`;
@@ -92,11 +94,14 @@ for (const [rank, role] of ['viewer', "deployer --stack 'sh*'", 'operator', 'adm
     for (const [path, title, required, controls] of [
       ['services/shop_web', 'shop_web', 1, [button(page, 'Scale shop_web'), link('Terminal'), link('Deploy')]],
       ['services/other_web', 'other_web', 2, [button(page, 'Restart other_web'), link('Terminal')]],
+      ['stacks/shop', 'shop', 1, [button(page, 'Roll back shop')]],
+      ['stacks/other', 'other', 2, [button(page, 'Roll back other')]],
       ['nodes', 'Nodes', 2, [button(page, 'Drain n1')]],
       ['masters', 'Masters', 3, [button(page, 'Back up the cluster state'), link('Users and tokens')]],
     ] as const) {
       await visit(page, path);
       await expect(heading(page)).toHaveText(title);
+      if (path.startsWith('stacks')) await expect(why(page, 'deployment 2')).toBeVisible();
       for (const control of controls) await expect(control).toBeVisible({ visible: rank >= required });
     }
   });

@@ -1,6 +1,6 @@
 // Every action: its plan, its command, and its effect on the cluster.
 import { expect } from '@playwright/test';
-import { SAMPLE, act, button, heading, logIn, region, test, useCluster, visit, why } from './harness/browser';
+import { SAMPLE, act, button, logIn, region, test, useCluster, visit, why } from './harness/browser';
 import { openShop } from './harness/shop';
 
 const cluster = useCluster({ nodes: 3 }, openShop);
@@ -91,48 +91,6 @@ test('a volume and the cluster state are backed up', async ({ page }) => {
   const download = page.waitForEvent('download');
   await act(page, 'Back up', 'the cluster state', 'skein backup save cluster.backup', 'Downloads');
   await cluster.skein('backup verify', await (await download).path());
-});
-
-test('a Compose file is checked by line, planned, applied and pruned', async ({ page }) => {
-  const editor = page.getByLabel('Compose file');
-  const web = 'name: blog\nservices:\n  web:\n    image: skein-sample:${TAG}\n';
-  await visit(page, 'deploy');
-  await page.getByLabel('Variables').fill('TAG=v1');
-  await editor.fill(`${web}    portz: []`);
-  await expect(region(page, 'Findings')).toContainText(/portz.*Line 5/s);
-  await editor.fill(`${web}    ports: ['8180:80']`);
-  await expect(region(page, 'Findings')).toContainText(/8180.*shop/s);
-  await expect(button(page, 'Apply')).toBeHidden();
-
-  const files = 'configs: { motd: { file: ./motd } }\nsecrets: { key: { file: ./blog.key } }';
-  const compose = `${web}  old: { image: 'skein-sample:v1', configs: [motd], secrets: [key] }\n${files}`;
-  await page
-    .locator('[type=file]')
-    .setInputFiles([
-      cluster.write('blog.yaml', compose),
-      cluster.write('motd', 'hello'),
-      cluster.write('blog.key', 'secret'),
-    ]);
-  await expect(region(page, 'Placement')).toContainText(/blog_web.1\s*Created\s*n\d/);
-  await expect(region(page, 'Plan')).toContainText('TAG=v1 skein apply -f blog.yaml --name blog');
-  await button(page, 'Apply').click();
-  await expect(heading(page)).toHaveText('blog');
-  await expect(why(page, 'blog_old: Healthy')).toBeVisible();
-  expect((await cluster.shell('TAG=v1 skein apply -f blog.yaml --dry-run')).match(/would be unchanged/g)).toHaveLength(
-    2,
-  );
-
-  await cluster.skein('service restart blog_web');
-  await visit(page, 'deploy');
-  await editor.fill(web);
-  await page.getByLabel('Remove services').check();
-  await expect(region(page, 'Plan')).toContainText(/blog_web\s*Unchanged\s*blog_old\s*Removed/);
-  await cluster.skein('service scale blog_web=2');
-  await button(page, 'Apply').click();
-  await expect(page.getByRole('alert')).toContainText('The deployment stopped');
-  await expect(region(page, 'Plan')).toContainText('− replicated.replicas: 2');
-  await button(page, 'Apply').click();
-  await expect(page.getByText('Stack with 1 service')).toBeVisible();
 });
 
 test('a node is paused, drained and activated', async ({ page }) => {

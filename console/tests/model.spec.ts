@@ -5,7 +5,9 @@ import { expect, test } from '@playwright/test';
 import { ChangeType } from '$proto/api_pb';
 import { AutoscaleDecisionSchema } from '$proto/autoscale_pb';
 import { ServiceSpecSchema } from '$proto/service_pb';
+import { DeploymentSchema } from '$proto/stack_pb';
 import { Mirror } from '../src/api/mirror';
+import { finding, imagesOf, warning } from '../src/model/deployment';
 import { difference } from '../src/model/difference';
 import { quote, sortedBy } from '../src/model/format';
 import { describeDecision } from '../src/model/scaling';
@@ -43,6 +45,25 @@ test('a difference lists changed, added and removed fields', () => {
     { path: 'container.image', before: 'a', after: 'b' },
     { path: 'resources.pids', after: '0' },
   ]);
+});
+
+test('a finding is located in its file', () => {
+  expect(warning('my app.yaml:3:5 services.web.image: not found: a:1:2')).toEqual({
+    isError: false,
+    file: 'my app.yaml',
+    line: 3,
+    key: 'services.web.image',
+    message: 'not found: a:1:2',
+  });
+  expect(finding(true, 'compose.yaml:7:1', '')).toMatchObject({ file: 'compose.yaml', line: 7, key: '' });
+  expect(finding(true, 'compose.yaml stack', '')).toMatchObject({ file: '', line: 0, key: 'compose.yaml stack' });
+  expect(warning('no position')).toMatchObject({ key: '', message: 'no position' });
+});
+
+test('a deployment lists each image once, with the start of its digest', () => {
+  const pinned = { imageName: 'web:1', image: `web:1@sha256:${'ab'.repeat(32)}` };
+  const services = [pinned, pinned, { image: 'db:2' }, { name: 'pruned' }];
+  expect(imagesOf(create(DeploymentSchema, { services }))).toEqual(['web:1@abababababab', 'db:2']);
 });
 
 test('names sort by their numbers', () => {

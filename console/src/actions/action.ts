@@ -11,6 +11,7 @@ export interface Plan {
   summary: string;
   command: string;
   details?: string[];
+  warnings?: string[];
   changes?: FieldChange[];
   instances?: PlannedInstance[];
   /** Retries pass the same `requestId`. */

@@ -1,23 +1,18 @@
-// Plans and applies Compose files, in the same order as `skein apply`.
-import { create } from '@bufbuild/protobuf';
-import { Code } from '@connectrpc/connect';
-import { SecretService } from '$proto/access_pb';
-import { ConfigService } from '$proto/config_pb';
-import {
-  type ComposeFinding,
-  ComposeFindingSchema,
-  type ComposeService,
-  ConsoleService,
-  type ReadComposeResponse,
-} from '$proto/console_pb';
-import { type PlannedInstance, type Service, ServiceService } from '$proto/service_pb';
+// Plans, deploys and rolls back stacks. The masters commit each deployment as a whole.
+import { Code, ConnectError } from '@connectrpc/connect';
+import type { PlannedInstance } from '$proto/service_pb';
+import { type Deployment, type ListDeploymentsResponse, StackService } from '$proto/stack_pb';
 import { cluster } from '../api/cluster.svelte';
+import { preconditionOf, violationsOf } from '../api/errors';
 import { call, codeOf, messageOf, newRequestId } from '../api/rpc.svelte';
-import { violationsOf } from '../api/violations';
+import { type Finding, type ObjectChange, changesOf, finding, hasSucceeded, warning } from '../model/deployment';
 import { type FieldChange, difference } from '../model/difference';
-import { serviceName, stackOf } from '../model/objects';
+import { skein } from '../model/format';
+import { serviceName } from '../model/objects';
+import { route } from '../shell/route.svelte';
+import { type Action, type Plan, offered } from './action';
 
-const rpc = ServiceService.method;
+const rpc = StackService.method;
 
 export interface Upload {
   files: Record<string, Uint8Array>;
@@ -26,91 +21,93 @@ export interface Upload {
   variables: Record<string, string>;
 }
 
-interface ObjectChange {
-  name: string;
-  result: 'Created' | 'Updated' | 'Unchanged' | 'Removed' | 'Set';
-  changes?: FieldChange[];
+export interface StackPlan {
+  stack: string;
+  objects: (ObjectChange & { changes: FieldChange[] })[];
+  instances: PlannedInstance[];
+  apply(options: { message: string; rollbackOnFailure: boolean }): Promise<Deployment>;
 }
 
-export interface Deployment {
-  findings: ComposeFinding[];
+export interface Review {
+  findings: Finding[];
   /** Unset if any finding is an error. */
-  plan?: { stack: string; objects: ObjectChange[]; instances: PlannedInstance[]; apply(): Promise<void> };
+  plan?: StackPlan;
 }
 
-/** Maps `FIELD: MESSAGE` lines to the file. Dependencies are skipped, because the same file may create them. */
-function locate({ origins }: ComposeService, lines: string[], isError: boolean): ComposeFinding[] {
-  const paths = Object.keys(origins).sort((a, b) => b.length - a.length);
-  return lines
-    .filter((line) => !line.startsWith('spec.depends_on'))
-    .map((message) =>
-      create(ComposeFindingSchema, {
-        isError,
-        message,
-        position: origins[paths.find((path) => message.startsWith(path)) ?? ''],
-      }),
-    );
+function required({ deployment }: { deployment?: Deployment }): Deployment {
+  if (!deployment) throw new Error('The response contains no deployment.');
+  return deployment;
 }
 
-async function validate(service: ComposeService, findings: ComposeFinding[]): Promise<ObjectChange> {
-  const { spec, planSpec } = service;
-  const name = spec?.name ?? '';
-  const before = cluster.service(name)?.spec;
-  let after = spec;
+export async function planDeployment(compose: Upload, prune: boolean): Promise<Review> {
   try {
-    const response = await call(rpc.applyService, { spec: planSpec, validateOnly: true });
-    findings.push(...locate(service, response.warnings, false));
-    if (difference(spec, planSpec).length === 0) after = response.service?.spec;
+    const request = { compose, prune, validateOnly: true, includeServices: true, predictInstances: true };
+    const response = await call(rpc.deployStack, request);
+    const { planEtag, instances } = response;
+    const planned = required(response);
+    const specs = new Map(response.services.map((service) => [serviceName(service), service.spec]));
+    const objects = changesOf(planned).map(({ name, result }) => ({
+      name,
+      result,
+      changes: result === 'Updated' ? difference(cluster.service(name)?.spec, specs.get(name)) : [],
+    }));
+    const apply: StackPlan['apply'] = async (options) =>
+      required(await call(rpc.deployStack, { compose, prune, planEtag, ...options, requestId: newRequestId() }));
+    return { findings: response.warnings.map(warning), plan: { stack: planned.stack, objects, instances, apply } };
   } catch (error) {
-    const violations = violationsOf(error);
-    findings.push(...locate(service, violations.length > 0 ? violations : [messageOf(error)], true));
+    const findings = violationsOf(error).map(([position, message]) => finding(true, position, message));
+    if (findings.length === 0) throw error;
+    return { findings };
   }
-  if (!before) return { name, result: 'Created' };
-  const changes = difference(before, after);
-  return { name, changes, result: changes.length > 0 ? 'Updated' : 'Unchanged' };
 }
 
-async function apply(stack: ReadComposeResponse, surplus: Service[], etags: Record<string, string>): Promise<void> {
-  const { setSecret } = SecretService.method;
-  for (const secret of stack.secrets) await call(setSecret, { ...secret, deferRollout: true });
-  for (const config of stack.configs) {
-    await call(ConfigService.method.createConfig, config).catch((error: unknown) => {
-      if (codeOf(error) !== Code.AlreadyExists) throw error;
-    });
-  }
-  for (const { spec } of stack.services)
-    await call(rpc.applyService, { spec, etag: etags[spec?.name ?? ''], requestId: newRequestId() });
-  for (const { id } of surplus) await call(rpc.deleteService, { service: id });
-  // Services outside the file may use the same secrets.
-  for (const secret of stack.secrets) await call(setSecret, { ...secret, deferRollout: false });
+export function describePlanError(error: unknown): string {
+  return preconditionOf(error) === 'UPGRADE_INCOMPLETE'
+    ? 'The upgrade of the masters has to finish before the console can deploy. In the meantime, use “skein stack deploy”.'
+    : messageOf(error);
 }
 
-export async function planDeployment(upload: Upload, prune: boolean): Promise<Deployment> {
-  const read = await call(ConsoleService.method.readCompose, upload);
-  const { findings, stack } = read;
-  const objects: ObjectChange[] = [];
-  for (const service of read.services) objects.push(await validate(service, findings));
-  if (findings.some((finding) => finding.isError)) return { findings };
+/** After these, a write may still have been committed. */
+const INCONCLUSIVE = [Code.Unknown, Code.Unavailable, Code.DeadlineExceeded, Code.Canceled, Code.Internal];
 
-  const surplus = cluster.services.filter(
-    (service) =>
-      prune &&
-      stackOf(service) === stack &&
-      !service.ownerId &&
-      !service.deleting &&
-      !read.inactiveServices.includes(serviceName(service)) &&
-      !objects.some(({ name }) => name === serviceName(service)),
-  );
-  for (const service of surplus) objects.push({ name: serviceName(service), result: 'Removed' });
-  for (const { spec } of read.configs) objects.push({ name: `config ${spec?.name}`, result: 'Created' });
-  for (const { name } of read.secrets) objects.push({ name: `secret ${name}`, result: 'Set' });
+export function describeApplyError(error: unknown): string {
+  if (preconditionOf(error) === 'STALE_PLAN')
+    return 'The stack changed after the plan was made, so nothing was applied. Review the new plan.';
+  return INCONCLUSIVE.includes(codeOf(error))
+    ? `The deployment may have been applied, so check the stack's history: ${messageOf(error)}`
+    : `Nothing was applied: ${describePlanError(error)}`;
+}
 
-  const request = {
-    specs: read.services.flatMap(({ planSpec }) => planSpec ?? []),
-    remove: surplus.map(({ id }) => id),
+async function planRollback(stack: string, to: bigint): Promise<Plan> {
+  const planned = required(await call(rpc.rollBackStack, { stack, to, validateOnly: true }));
+  const changes = changesOf(planned).filter(({ result }) => result !== 'Unchanged');
+  let isSent = false;
+  return {
+    summary: `Returns all services to deployment ${to}. ${changes.length > 0 ? 'Volumes are kept.' : 'None of them changes.'}`,
+    command: skein('stack', 'rollback', stack, '--to', String(to)),
+    details: changes.map(({ name, result }) => `${name} is ${result.toLowerCase()}`),
+    warnings: planned.warnings,
+    async apply(requestId) {
+      // RollBackStack has no etag. A retry skips this check, which would find its own deployment.
+      if (!isSent && required(await call(rpc.getDeployment, { stack })).number >= planned.number)
+        throw new ConnectError(`stack ${stack} was deployed in the meantime`, Code.Aborted);
+      isSent = true;
+      const { number } = required(await call(rpc.rollBackStack, { stack, to, requestId }));
+      if (route.screen === 'stacks' && route.id === stack) route.set({ deployment: String(number) });
+    },
   };
-  const { instances, planEtag } = await call(rpc.planServices, request);
-  const applyIfUnchanged = async (): Promise<void> =>
-    apply(read, surplus, (await call(rpc.planServices, { ...request, planEtag })).etags);
-  return { findings, plan: { stack, objects, instances, apply: applyIfUnchanged } };
+}
+
+export function stackActions(stack: string, { deployments, rollbackTarget }: ListDeploymentsResponse): Action[] {
+  const choices = deployments.filter(hasSucceeded).map(({ number }) => String(number));
+  return offered([
+    rollbackTarget > 0n && {
+      label: 'Roll back',
+      subject: stack,
+      stack,
+      method: rpc.rollBackStack,
+      fields: [{ name: 'to', label: 'To deployment', initial: String(rollbackTarget), choices }],
+      plan: ({ to = '' }) => planRollback(stack, BigInt(to)),
+    },
+  ]);
 }

@@ -37,6 +37,9 @@ export const pairs = (labels: Record<string, string> = {}): string[] =>
     .map(([name, value]) => `${name}=${value}`)
     .sort();
 
+export const firstOf = (names: string[], limit: number): string[] =>
+  names.length > limit ? [...names.slice(0, limit), `and ${names.length - limit} more`] : names;
+
 /** Turns `AWAITING_PROMOTION` and `AwaitingPromotion` into `Awaiting promotion`. */
 export function words(identifier = 'Unknown'): string {
   const text = identifier

@@ -1,10 +1,15 @@
 <!-- @component Edits or uploads a Compose file, shows its findings and its plan, and applies it. -->
 <script lang="ts">
-  import { type Deployment, planDeployment } from '../actions/deploy';
+  import {
+    type Review,
+    type StackPlan,
+    describeApplyError,
+    describePlanError,
+    planDeployment,
+  } from '../actions/deploy';
   import { cluster } from '../api/cluster.svelte';
   import { messageOf } from '../api/rpc.svelte';
   import { link } from '../shell/route.svelte';
-  import { notify } from '../shell/view.svelte';
   import Command from '../ui/Command.svelte';
   import Diff from '../ui/Diff.svelte';
   import Editor from '../ui/Editor.svelte';
@@ -15,15 +20,15 @@
   import Section from '../ui/Section.svelte';
   import { draft } from './draft.svelte';
 
-  let deployment = $state.raw<Deployment>();
+  let review = $state.raw<Review>();
   let planning = $state(false);
   let applying = $state(false);
   let error = $state('');
   let failure = $state.raw<{ message: string }>();
   let editor = $state<Editor>();
   let picker = $state<HTMLInputElement>();
-  const plan = $derived(deployment?.plan);
-  const findings = $derived(deployment?.findings ?? []);
+  const plan = $derived(review?.plan);
+  const findings = $derived(review?.findings ?? []);
 
   $effect(() => {
     const [upload, prune, isEmpty] = [draft.upload(), draft.prune, !draft.text.trim()];
@@ -34,9 +39,9 @@
       async () => {
         try {
           const next = isEmpty ? undefined : await planDeployment(upload, prune);
-          if (!superseded) [deployment, error, planning] = [next, '', false];
+          if (!superseded) [review, error, planning] = [next, '', false];
         } catch (cause) {
-          if (!superseded) [deployment, error, planning] = [undefined, messageOf(cause), false];
+          if (!superseded) [review, error, planning] = [undefined, describePlanError(cause), false];
         }
       },
       isEmpty ? 0 : 500,
@@ -47,14 +52,14 @@
     };
   });
 
-  async function apply({ stack, apply }: NonNullable<typeof plan>): Promise<void> {
+  async function apply({ stack, apply }: StackPlan): Promise<void> {
     applying = true;
     try {
-      await apply();
-      notify(`Applied: stack ${stack}`);
-      location.hash = link('stacks', stack);
+      const { number } = await apply({ message: draft.message, rollbackOnFailure: draft.rollbackOnFailure });
+      draft.message = '';
+      location.hash = link('stacks', stack, { deployment: String(number) });
     } catch (cause) {
-      failure = { message: messageOf(cause) };
+      failure = { message: describeApplyError(cause) };
     }
     applying = false;
   }
@@ -86,8 +91,8 @@
         placeholder="Paste a Compose file, or drop it here with its other files."
         marks={new Map(
           findings
-            .filter(({ position }) => position?.file === draft.name)
-            .map(({ position, isError }) => [position?.line ?? 0, isError ? 'bad' : 'warn']),
+            .filter(({ file }) => file === draft.name)
+            .map(({ line, isError }) => [line, isError ? 'bad' : 'warn']),
         )}
       />
     </Section>
@@ -119,33 +124,35 @@
           </button>
         </div>
       {/each}
+      <label class="field">
+        Message<input placeholder="Optional, for the stack's history" bind:value={draft.message} />
+      </label>
       <label class="row">
         <input type="checkbox" bind:checked={draft.prune} />Remove services that are no longer in the file
+      </label>
+      <label class="row">
+        <input type="checkbox" bind:checked={draft.rollbackOnFailure} />Roll back on failure
       </label>
     </div>
   </div>
   <div class="column">
     {#if failure}<p class="callout" data-tone="bad" role="alert">
-        The deployment stopped: {failure.message}<br />The plan below shows what is left to apply.
+        {failure.message}
       </p>{/if}
     {#if error}<p class="callout" data-tone="bad" role="alert">{error}</p>{/if}
     {#if findings.length > 0}
       <Section title="Findings" note={String(findings.length)}>
         <ul class="list" aria-live="polite">
-          {#each findings as { isError, position, message }}
+          {#each findings as { isError, file, line, key, message }}
             {const tone = $derived(isError ? 'bad' : 'warn')}
             <li class="row" data-tone={tone}>
               <Icon name={tone} />
               <p class="grow">
-                <strong>{isError ? 'Error' : 'Warning'}</strong> <code class="muted">{position?.key}</code><br
-                />{message}
+                <strong>{isError ? 'Error' : 'Warning'}</strong> <code class="muted">{key}</code><br />{message}
               </p>
-              {#if position?.line && position.file === draft.name}<button
-                  class="button small"
-                  onclick={() => editor?.select(position.line)}
-                >
-                  Line {position.line}
-                </button>{:else if position?.line}<small>{position.file}:{position.line}</small>{/if}
+              {#if file === draft.name}<button class="button small" onclick={() => editor?.select(line)}>
+                  Line {line}
+                </button>{:else if file}<small>{file}:{line}</small>{/if}
             </li>
           {/each}
         </ul>
@@ -162,14 +169,18 @@
       {#if plan}
         <ul class="list">
           <li class="row"><small class="grow">Nothing is applied yet</small><small>Would be</small></li>
-          {#each plan.objects as { name, result, changes = [] }}<li class="column">
+          {#each plan.objects as { name, result, changes }}<li class="column">
               <div class="row"><strong class="grow">{name}</strong><span class="tag">{result}</span></div>
               <Diff {changes} />
             </li>{/each}
           <li><Command command={draft.command(plan.stack)} /></li>
         </ul>
       {:else}<Empty
-          text={deployment || error ? 'Fix the errors to see the plan.' : 'The plan appears here as you type.'}
+          text={error
+            ? 'There is no plan.'
+            : review
+              ? 'Fix the errors to see the plan.'
+              : 'The plan appears here as you type.'}
         />{/if}
     </Section>
     {#if plan}<PlannedInstances instances={plan.instances} />{/if}

@@ -1,17 +1,26 @@
-<!-- @component A stack as a picture: routes lead to services, and services to their volumes. -->
+<!-- @component A stack's deployments, and a picture in which routes lead to services, and services to their volumes. -->
 <script lang="ts">
+  import { StackService } from '$proto/stack_pb';
+  import { stackActions } from '../actions/deploy';
   import { cluster } from '../api/cluster.svelte';
-  import { count, sortedBy } from '../model/format';
+  import { query } from '../api/query.svelte';
+  import { deploymentState, imagesOf, noteOf } from '../model/deployment';
+  import { count, firstOf, sortedBy } from '../model/format';
   import { entrancesOf, imageName, isWanted, readyCount, serviceName, stackOf, volumesOf } from '../model/objects';
   import { serviceState } from '../model/state';
-  import { link } from '../shell/route.svelte';
+  import { link, route } from '../shell/route.svelte';
+  import Actions from '../ui/Actions.svelte';
   import Dots from '../ui/Dots.svelte';
   import Heading from '../ui/Heading.svelte';
   import Icon from '../ui/Icon.svelte';
   import Status from '../ui/Status.svelte';
+  import Table from '../ui/Table.svelte';
+  import Outcome from '../why/Outcome.svelte';
 
   const { id }: { id: string } = $props();
   let shown = $state(20);
+  const history = query(StackService.method.listDeployments, () => ({ stack: id }), 2000);
+  const followed = $derived(route.get('deployment') || history.data?.deployments[0]?.number);
   const services = $derived(
     sortedBy(
       cluster.services.filter((service) => stackOf(service) === id && !service.ownerId),
@@ -35,7 +44,10 @@
   title={id}
   note="Stack with {count(services.length, 'service')}"
   trail={[{ text: 'Services', href: link('services') }]}
-/>
+>
+  {#if history.data}<Actions actions={stackActions(id, history.data)} />{/if}
+</Heading>
+{#if followed}<Outcome stack={id} number={String(followed)} />{/if}
 <ul class="card column">
   {#each services.slice(0, shown) as service (service.id)}
     <li>
@@ -61,6 +73,20 @@
   {/each}
 </ul>
 {#if services.length > shown}<button class="button" onclick={() => (shown += 20)}>Show more</button>{/if}
+<Table
+  title="History"
+  source={history}
+  rows={history.data?.deployments}
+  empty="The history starts with the next deployment."
+  columns={[
+    { title: 'Number', cell: (row) => Number(row.number) },
+    { title: 'Outcome', cell: deploymentState },
+    { title: 'Time', cell: (row) => row.createdAt },
+    { title: 'User', cell: (row) => row.user },
+    { title: 'Message', wide: true, cell: (row) => [noteOf(row), row.reason].filter(Boolean).join('; ') },
+    { title: 'Images', cell: (row) => firstOf(imagesOf(row), 3) },
+  ]}
+/>
 
 <style>
   ul {

@@ -8,6 +8,8 @@ class Draft {
   stack = $state('');
   variables = $state('');
   prune = $state(false);
+  message = $state('');
+  rollbackOnFailure = $state(false);
   attachments = $state<{ path: string; content: Uint8Array; overrides: boolean }[]>([]);
 
   /** Opens the Compose file with the shortest name in the editor, and attaches the other files. */
@@ -50,12 +52,15 @@ class Draft {
         '--name',
         stack,
         ...(this.prune ? ['--prune'] : []),
+        ...(this.rollbackOnFailure ? ['--rollback-on-failure'] : []),
+        ...(this.message ? [`--message=${this.message}`] : []),
       )
     );
   }
 
   clear(): void {
-    Object.assign(this, { name: 'compose.yaml', text: '', stack: '', variables: '', prune: false, attachments: [] });
+    Object.assign(this, { name: 'compose.yaml', text: '', stack: '', variables: '', attachments: [] });
+    Object.assign(this, { prune: false, message: '', rollbackOnFailure: false });
   }
 }
 

@@ -87,8 +87,9 @@
         {action.subject} changed after the plan was made, so nothing was applied. Review the new plan.
       </p>{/if}
     {#if plan}
-      {const { summary, changes = [], details = [], instances, command } = $derived(plan)}
+      {const { summary, changes = [], details = [], warnings = [], instances, command } = $derived(plan)}
       <p aria-live="polite">{summary}</p>
+      {#each warnings as warning}<p class="callout" data-tone="warn">{warning}</p>{/each}
       <Diff {changes} />
       {#if details.length > 0}<ul class="card list">
           {#each details.slice(0, SHOWN_DETAILS) as detail}<li>

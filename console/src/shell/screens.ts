@@ -2,7 +2,7 @@
 import type { DescMethod } from '@bufbuild/protobuf';
 import type { Component } from 'svelte';
 import { AccessService } from '$proto/access_pb';
-import { ConsoleService } from '$proto/console_pb';
+import { StackService } from '$proto/stack_pb';
 import { may } from '../api/session.svelte';
 import Alerts from '../screens/Alerts.svelte';
 import Configs from '../screens/Configs.svelte';
@@ -53,7 +53,7 @@ export const SCREENS: Screen[] = [
     key: 'd',
     component: Deploy,
     contents: 'Plan and apply a Compose file',
-    requires: ConsoleService.method.readCompose,
+    requires: StackService.method.deployStack,
   },
   {
     path: 'routes',

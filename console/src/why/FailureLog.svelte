@@ -5,6 +5,7 @@
   import { repeat } from '../api/rpc.svelte';
   import { link } from '../shell/route.svelte';
   import { view } from '../shell/view.svelte';
+  import Output from '../ui/Output.svelte';
   import Section from '../ui/Section.svelte';
 
   const { instance }: { instance: Instance } = $props();
@@ -29,14 +30,5 @@
       Open logs
     </a>{/snippet}
   {#if instance.observed?.message}<p class="muted">{instance.observed.message}</p>{/if}
-  <pre>{output?.id === id ? output.text : 'Loading…'}</pre>
+  <Output text={output?.id === id ? output.text : 'Loading…'} />
 </Section>
-
-<style>
-  pre {
-    padding: 10px 12px;
-    border-radius: 8px;
-    background: var(--inset);
-    white-space: pre-wrap;
-  }
-</style>

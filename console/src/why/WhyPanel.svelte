@@ -15,6 +15,7 @@
   import Attempts from './Attempts.svelte';
   import Conditions from './Conditions.svelte';
   import FailureLog from './FailureLog.svelte';
+  import Outcome from './Outcome.svelte';
   import Placement from './Placement.svelte';
   import ScalingReason from './ScalingReason.svelte';
   import ServiceReason from './ServiceReason.svelte';
@@ -22,6 +23,7 @@
 
   const [, kind, id = ''] = $derived(/^(\w+):(.*)/s.exec(route.get('why')) ?? []);
   const [scaled = '', at] = $derived(kind === 'scaling' ? id.split('@') : []);
+  const [stack = '', number = ''] = $derived(kind === 'deployment' ? id.split('@') : []);
   const service = $derived(kind === 'service' && cluster.service(id));
   const instance = $derived(kind === 'instance' && cluster.instance(id));
   const node = $derived(kind === 'node' && cluster.node(id));
@@ -40,7 +42,7 @@
 </script>
 
 {#if kind || state}
-  <Dialog kind="panel" title={scaled ? `Why did ${scaled} scale?` : `Why? ${state?.subject ?? ''}`} onclose={close}>
+  <Dialog kind="panel" title={scaled ? `Why did ${scaled} scale?` : `Why? ${state?.subject ?? stack}`} onclose={close}>
     {#if state}<Verdict {state} />{/if}
     {#if service}
       <div class="row wrap">
@@ -66,6 +68,7 @@
     {:else if alert}
       <div class="row wrap"><Actions actions={alertActions(alert)} /></div>
       <AlertReason {alert} />
+    {:else if stack}<Outcome {stack} {number} />
     {:else if scaled}<ScalingReason service={scaled} at={Number(at)} />
     {:else if !state}<Empty text={cluster.instancesLoaded ? `This ${kind} no longer exists.` : 'Loading…'} />{/if}
   </Dialog>

@@ -75,7 +75,7 @@ export async function act(
 }
 
 /** Checks accessibility and width in both themes and on a phone, and saves a screenshot of each. */
-export async function inspect(page: Page): Promise<void> {
+export async function inspect(page: Page, prefix = ''): Promise<void> {
   await page.evaluate(axe.source);
   for (const [name, colorScheme, width] of [
     ['light', 'light', 1440],
@@ -84,7 +84,7 @@ export async function inspect(page: Page): Promise<void> {
   ] as const) {
     await page.emulateMedia({ colorScheme, reducedMotion: 'reduce' });
     await page.setViewportSize({ width, height: 900 });
-    await page.screenshot({ path: test.info().outputPath(`${name}.png`) });
+    await page.screenshot({ path: test.info().outputPath(`${prefix}${name}.png`) });
     expect(await page.evaluate(() => document.documentElement.scrollWidth), name).toBeLessThanOrEqual(width);
     const options: axe.RunOptions = {
       resultTypes: ['violations'],

@@ -1,0 +1,87 @@
+// Describes the deployments of a stack. Outcomes come from the masters and are never derived here.
+import { ReadinessState } from '$proto/service_pb';
+import { DeployedChange, type DeployedService, type Deployment, DeploymentOutcome } from '$proto/stack_pb';
+import { words } from './format';
+import { type State, stateOf } from './state';
+
+/** An error or a warning about a Compose file. `line` is 0 if it is unknown. */
+export interface Finding {
+  isError: boolean;
+  file: string;
+  line: number;
+  key: string;
+  message: string;
+}
+
+/** Parses a position such as `compose.yaml:3:5 services.web.image`. One without a line becomes the key. */
+export function finding(isError: boolean, position: string, message: string): Finding {
+  const [, file = '', line = 0, key = position] = /^(.+?):(\d+):\d+ ?(.*)/s.exec(position) ?? [];
+  return { isError, file, line: Number(line), key, message };
+}
+
+export function warning(text: string): Finding {
+  const [, position = '', message = text] = /^(.*?): (.*)/s.exec(text) ?? [];
+  return finding(false, position, message);
+}
+
+export interface ObjectChange {
+  name: string;
+  result: string;
+}
+
+export function changesOf({ services, files }: Deployment): ObjectChange[] {
+  return [
+    ...services
+      .filter(({ change }) => change !== DeployedChange.OMITTED)
+      .map(({ name, change }) => ({ name, result: words(DeployedChange[change]) })),
+    ...files.map(({ name, isSecret, version }) => ({
+      name: `${isSecret ? 'secret' : 'config'} ${name}`,
+      result: ['Removed', 'Created'][Number(version)] ?? 'Updated',
+    })),
+  ];
+}
+
+/** A pinned image is shown by its name and the start of its digest or version. */
+export function imagesOf({ services }: Deployment): string[] {
+  const short = ({ image, imageName }: DeployedService): string =>
+    imageName ? `${imageName}@${image.replace(/.*:/, '').slice(0, 12)}` : image;
+  return [...new Set(services.map(short))].filter(Boolean);
+}
+
+/** Whether a rollback can return to it. */
+export const hasSucceeded = ({ outcome, reason }: Deployment): boolean =>
+  outcome === DeploymentOutcome.SUCCEEDED || (outcome === DeploymentOutcome.ROLLED_BACK && !reason);
+
+export function noteOf({ restores, message }: Deployment): string {
+  return [restores && `Rollback to ${restores}`, message].filter(Boolean).join(': ');
+}
+
+export function deploymentState(deployment: Deployment): State {
+  const { stack, number, reason } = deployment;
+  const state = stateOf(`deployment ${number}`, `deployment:${stack}@${number}`);
+  switch (deployment.outcome) {
+    case DeploymentOutcome.SUCCEEDED:
+      return state('good', 'Succeeded', '');
+    case DeploymentOutcome.FAILED:
+      return state('bad', 'Failed', reason);
+    case DeploymentOutcome.SUPERSEDED:
+      return state('idle', 'Superseded', reason);
+    case DeploymentOutcome.ROLLED_BACK:
+      return state(
+        deployment.failures.length > 0 ? 'bad' : 'idle',
+        'Rolled back',
+        `${reason}\nUndone by deployment ${deployment.rolledBackBy}.`.trim(),
+      );
+    default:
+      if (deployment.needsUser) return state('warn', 'Needs action', 'It continues once a user acts on its services.');
+      return state('busy', 'In progress', deployment.rollbackOnFailure ? 'The masters roll it back if it fails.' : '');
+  }
+}
+
+export function progressState({ name, readiness }: DeployedService): State {
+  const state = stateOf(name, `service:${name}`);
+  const { reason, message = '' } = readiness ?? {};
+  if (readiness?.state === ReadinessState.HEALTHY) return state('good', 'Done', readiness.summary);
+  if (readiness?.state === ReadinessState.CONVERGING) return state('busy', words(reason), message);
+  return state(readiness?.state === ReadinessState.FAILED ? 'bad' : 'warn', words(reason), message);
+}
