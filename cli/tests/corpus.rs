@@ -11,7 +11,7 @@ use std::{
 };
 
 use skein_common::service::{MountKind, PortPublishing, ServiceMode, ServiceSpec};
-use skein_compose::{ComposeInput, ComposeSource, Stack, StackService, read};
+use skein_compose::{ComposeInput, ComposeSource, Diagnostic, Stack, StackService, read};
 
 fn corpus() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus")
@@ -36,7 +36,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-fn render_result(path: &Path) -> String {
+fn read_path(path: &Path) -> Result<Stack, Vec<Diagnostic>> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     let source = ComposeSource {
         name: format!("{name}.yaml"),
@@ -50,8 +50,12 @@ fn render_result(path: &Path) -> String {
         environment: &environment,
         read_file: &read_file,
     };
+    read(&input)
+}
+
+fn render_result(path: &Path) -> String {
     let mut text = String::new();
-    let findings = match read(&input) {
+    let findings = match read_path(path) {
         Ok(stack) => {
             describe(&stack, &mut text);
             stack.warnings
@@ -177,6 +181,26 @@ fn corpus_matches_the_snapshots() {
         }
     }
     assert!(wrong.is_empty(), "changed on purpose? run with BLESS=1 and read the difference\n{wrong}");
+}
+
+#[test]
+fn an_exported_stack_has_the_same_services_on_any_computer() {
+    let specs = |stack: &Stack| -> BTreeMap<_, _> {
+        stack.services.iter().map(|service| (service.key.clone(), service.spec.clone())).collect()
+    };
+    for stack in files().iter().filter_map(|path| read_path(path).ok()) {
+        let source = ComposeSource { name: "exported.yaml".to_owned(), text: stack.export() };
+        assert!(!source.text.contains("change-me"), "{}", source.text);
+        let input = ComposeInput {
+            files: &[source],
+            folder: Path::new("/elsewhere"),
+            stack: None,
+            environment: &BTreeMap::new(),
+            read_file: &|_| Err(io::ErrorKind::NotFound.into()),
+        };
+        let exported = read(&input).expect("a valid file");
+        assert_eq!(specs(&exported), specs(&stack), "{}", stack.export());
+    }
 }
 
 /// The example files cause no errors or warnings.

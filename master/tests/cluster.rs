@@ -25,6 +25,7 @@ mod owners;
 mod pages;
 mod security;
 mod sessions;
+mod stacks;
 mod transition;
 mod upgrade;
 mod volumes;

@@ -70,6 +70,8 @@ pub struct FakeClusterState {
     pub read_time: Duration,
     /// Scripts for the next watches of instances. Without a script, a watch sends the instances and stays open.
     pub instance_watches: VecDeque<Vec<Result<v1::WatchInstancesResponse, Status>>>,
+    /// The instances as watches have last reported them, by ID.
+    pub reported: BTreeMap<String, v1::Instance>,
     pub logs: VecDeque<Vec<Result<v1::StreamLogsResponse, Status>>>,
     /// The generation in the response to a scale request, if it differs from the service's generation.
     pub scaled_generation: Option<u64>,
@@ -187,7 +189,18 @@ impl FakeClusterState {
     fn service(&self, wanted: &str) -> Result<v1::Service, Status> {
         let by_id = self.services.values().find(|service| service.id == wanted);
         let found = self.services.get(wanted).or(by_id).cloned();
-        found.ok_or_else(|| not_found("service", wanted))
+        let mut service = found.ok_or_else(|| not_found("service", wanted))?;
+        service.status = service.status.clone().or_else(|| self.counts(&service));
+        Ok(service)
+    }
+
+    /// The status as masters of 0.1 report it, without a readiness.
+    fn counts(&self, service: &v1::Service) -> Option<v1::ServiceStatus> {
+        let v1::service_spec::Mode::Replicated(mode) = service.spec.as_ref()?.mode? else { return None };
+        let own = self.reported.values().filter(|instance| instance.service_id == service.id);
+        let observed = own.filter_map(|instance| instance.observed.as_ref());
+        let ready = u32::try_from(observed.filter(|one| one.phase() == v1::Phase::Ready).count()).ok()?;
+        Some(v1::ServiceStatus { desired: mode.replicas?, ready, updated: ready, ..Default::default() })
     }
 }
 

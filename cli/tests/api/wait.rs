@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use skein_proto::v1::{self, Phase};
+use skein_proto::v1::{self, Phase, ReadinessState};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
@@ -11,6 +11,16 @@ use super::{
     fake::{changed, serve, snapshot, status, synced},
     instance, node, service, skein, skein_in, world,
 };
+
+fn with_readiness(service: v1::Service, readiness: v1::Readiness) -> v1::Service {
+    let status = v1::ServiceStatus { readiness: Some(readiness), ..Default::default() };
+    v1::Service { status: Some(status), ..service }
+}
+
+fn failed(reason: &str, message: &str) -> v1::Readiness {
+    let (state, reason, message) = (ReadinessState::Failed.into(), reason.to_owned(), message.to_owned());
+    v1::Readiness { state, reason, message, ..Default::default() }
+}
 
 #[tokio::test]
 async fn watch_resumes_after_the_last_revision() {
@@ -50,14 +60,14 @@ async fn slow_master_is_not_queried_for_every_change() {
         let mut script = vec![Ok(snapshot(instance("web", 1, Phase::Pulling))), Ok(synced(1))];
         script
             .extend((2..=CHANGES).map(|revision| Ok(changed(revision, instance("web", 1, Phase::Starting)))));
-        script.push(Ok(changed(CHANGES + 1, instance("web", 1, Phase::Ready))));
+        script.push(Err(status(Code::PermissionDenied, "DENIED", "the end of the script")));
         let mut world = world.lock().unwrap();
         world.instance_watches = VecDeque::from([script]);
         // Longer than the interval in which the command batches changes.
         world.read_time = Duration::from_millis(150);
     }
     let ended = skein(&[&a], "service scale web=1").await;
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    assert!(ended.err.contains("the end of the script"), "{}", ended.err);
     let reads = world.lock().unwrap().keys("get_service").len();
     assert!(reads < 10, "{reads} reads for {CHANGES} changes");
 }
@@ -108,11 +118,11 @@ async fn watch_restarts_after_compaction() {
 #[tokio::test]
 async fn convergence_timeout_exits_with_2() {
     let world = world();
-    add_service(&world, service("web", 3));
+    let summary =
+        "1/3 ready (1 pending: 3 nodes: 2 insufficient memory, 1 drained, 1 not created yet)".to_owned();
+    let readiness = v1::Readiness { state: ReadinessState::Converging.into(), summary, ..Default::default() };
+    add_service(&world, with_readiness(service("web", 3), readiness));
     let a = serve("a", &world).await;
-    let mut pending = instance("web", 2, Phase::Pending);
-    pending.explanation = "3 nodes: 2 insufficient memory, 1 drained".to_owned();
-    world.lock().unwrap().instances = vec![instance("web", 1, Phase::Ready), pending];
     let ended = skein(&[&a], "service scale web=3 --wait-timeout 2s").await;
     assert_eq!(ended.code, 2);
     assert!(
@@ -261,10 +271,8 @@ async fn rollout_commands_send_the_matching_control() {
 #[tokio::test]
 async fn a_paused_rollout_is_not_waited_for() {
     let world = world();
-    let mut known = service("shop_web", 1);
-    let (phase, reason) = (v1::RolloutPhase::Paused.into(), "1 of 1 failed".to_owned());
-    known.rollout = Some(v1::Rollout { phase, reason, ..Default::default() });
-    add_service(&world, known);
+    let paused = failed("RolloutPaused", "the rollout is paused: 1 of 1 failed");
+    add_service(&world, with_readiness(service("shop_web", 1), paused));
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "service scale shop_web=1").await;
     assert_eq!(ended.code, 2);
@@ -279,11 +287,8 @@ async fn a_paused_rollout_is_not_waited_for() {
 #[tokio::test]
 async fn last_json_value_explains_a_convergence_failure() {
     let world = world();
-    let mut known = service("shop_web", 1);
-    known.generation = 2;
-    let (phase, reason) = (v1::RolloutPhase::Completed.into(), "1 of 1 failed".to_owned());
-    known.rollout = Some(v1::Rollout { phase, reason, is_rollback: true, ..Default::default() });
-    add_service(&world, known.clone());
+    let rolled_back = failed("RolledBack", "the rollout failed and was rolled back: 1 of 1 failed");
+    add_service(&world, v1::Service { generation: 2, ..with_readiness(service("shop_web", 1), rolled_back) });
     add_service(&world, service("shop_db", 1));
     // The deployment created generation 1, and the rollback generation 2.
     world.lock().unwrap().scaled_generation = Some(1);

@@ -94,16 +94,20 @@ impl ClusterState {
         (ports, routes)
     }
 
-    /// Ports that the images expose and the spec does not declare. While no current instance has run yet, the ports of
-    /// earlier instances are used, so that requests during a restart wait instead of failing.
+    /// Ports that the spec does not declare, but the images expose or an earlier generation declares. While no current
+    /// instance has run yet, the ports of earlier instances are used, so that requests during a restart wait instead of
+    /// failing.
     pub(crate) fn exposed_by(&self, service: &Service) -> Vec<PortSpec> {
         if service.address.is_none() {
             return Vec::new();
         }
         let exposed = |is_asked: fn(&Instance) -> bool| -> BTreeSet<(u16, Protocol)> {
-            let instances = self.instances_of(service.id).filter(|instance| is_asked(instance));
-            let ports = instances.flat_map(|instance| &instance.observed.exposed);
-            ports.map(|port| (port.container_port, port.protocol)).collect()
+            let instances = || self.instances_of(service.id).filter(|instance| is_asked(instance));
+            let earlier = instances().filter(|one| one.is_live() && one.generation != service.generation);
+            let declared = earlier.filter_map(|one| self.spec_of(one)).flat_map(|spec| &spec.ports);
+            let declared = declared.map(|port| (port.container_port, port.protocol));
+            let ports = instances().flat_map(|instance| &instance.observed.exposed);
+            ports.map(|port| (port.container_port, port.protocol)).chain(declared).collect()
         };
         let runs = |instance: &std::sync::Arc<Instance>| {
             instance.is_live() && instance.observed.progress.phase.is_running()

@@ -6,7 +6,7 @@ use skein_master::server::{Master, MasterConfig, MasterHandle, joining::KeySourc
 use skein_master_consensus::store::{FatalHandler, MasterVersion};
 use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, cluster_service_client::ClusterServiceClient,
-    secret_service_client::SecretServiceClient,
+    secret_service_client::SecretServiceClient, stack_service_client::StackServiceClient,
 };
 use skein_security::ClusterKey;
 use tonic::{
@@ -99,6 +99,9 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
         cluster.get_status(v1::GetStatusRequest {}).await.unwrap().into_inner()
     };
     let mixed = status().await;
+    let deployment = v1::DeployStackRequest { stack: "shop".to_owned(), ..Default::default() };
+    let refused = StackServiceClient::new(root(folder, 1)).deploy_stack(deployment).await.unwrap_err();
+    assert!(is_final(&refused) && refused.message().contains("to run 0.4"), "{refused}");
     assert_eq!((mixed.level, mixed.supported_level), (1, 4));
     assert_eq!(mixed.upgrade_waits_for, "m3 runs an earlier version: upgrade it");
 

@@ -23,6 +23,7 @@ mod pool;
 mod raft;
 mod reload;
 mod rules;
+mod stacks;
 mod user;
 
 use std::{
@@ -47,6 +48,7 @@ use self::{
     network::{Direction, SimMessage, SimNetwork, StreamId},
     node::SimNode,
     raft::{SimMaster, SimRaft},
+    stacks::StackClient,
     user::{SimUser, UserCommand},
 };
 use crate::{
@@ -169,6 +171,8 @@ pub struct SimCluster {
     calm: bool,
     /// The services of the story, by name.
     apps: BTreeMap<&'static str, App>,
+    /// Everyone who has deployed or rolled back the story's stack. The index is the version.
+    stack_clients: Vec<StackClient>,
     /// Volume backups, oldest first.
     repository: Vec<(Snapshot, Rows)>,
     data: DataLedger,
@@ -176,6 +180,8 @@ pub struct SimCluster {
     symptoms: Symptoms,
     /// When the last outage of the story ends.
     disturbed_until: u64,
+    /// Whether the story has drained, interrupted or reclaimed a node.
+    has_disturbed_nodes: bool,
     story: Vec<String>,
     trace: VecDeque<String>,
     violations: BTreeMap<Promise, Violation>,
@@ -212,11 +218,13 @@ impl SimCluster {
             late_starts: BTreeSet::new(),
             calm: false,
             apps: BTreeMap::new(),
+            stack_clients: Vec::new(),
             repository: Vec::new(),
             data: DataLedger::default(),
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),
             disturbed_until: 0,
+            has_disturbed_nodes: false,
             story: Vec::new(),
             trace: VecDeque::new(),
             violations: BTreeMap::new(),
@@ -290,7 +298,7 @@ impl SimCluster {
                 self.ask(UserCommand::Forget { node, force: true });
             }
             // A rollout may have rolled back to a spec that cannot run.
-            let is_bad = self.repair_one();
+            let is_bad = self.repair_one() | self.repair_stack();
             self.resume_rollouts();
             match self.convergence_blocker() {
                 None if !is_bad => return,
@@ -397,4 +405,5 @@ pub enum ProposalOrigin {
     Volumes { call: Option<Arc<VolumeTask>> },
     Registration { stream: StreamId },
     User { sequence: u64 },
+    StackClient { version: usize },
 }

@@ -18,6 +18,6 @@ pub use self::{
     promise::{Promise, Violation},
     rng::SimRng,
     shrink::shrink,
-    story::Story,
+    story::{Action, Defect, Release, Step, Story},
     workload::{Survey, Workload},
 };

@@ -19,6 +19,12 @@ pub enum Promise {
     NoNeedlessRestart,
     /// A version starts only after its migration has succeeded.
     MigrationsRunFirst,
+    /// The specs of a stack belong to one deployment, and each request creates at most one.
+    DeploymentsAreAtomic,
+    /// A deployment succeeds only if it works, and fails only if it has a defect or meets an outage.
+    OutcomesAreTrue,
+    /// A route that moves to another service keeps a target.
+    TrafficMovesWithoutGap,
     /// Every balancer reaches a service that has a healthy instance.
     HealthyServicesAreReachable,
     /// Nothing that Skein chooses to do stops the last container of a service.
@@ -35,10 +41,6 @@ impl Promise {
     /// The promises that Skein is known to break. A test requires that seeds still find each of them, so a fix must
     /// remove its entry, which turns the check on.
     pub const KNOWN_FAULTS: &[Self] = &[
-        // A rollback can choose a version that never ran.
-        Self::MigrationsRunFirst,
-        // Balancers use the port of the latest version for all instances.
-        Self::HealthyServicesAreReachable,
         // Pools and rebalancing stop a single replica before its replacement runs.
         Self::NoChosenOutage,
         // When many nodes fail together, they and their instances keep their status, whatever the provider lists.

@@ -4,8 +4,19 @@
 //! nothing, so any subset of the steps is also a story. That allows `shrink` to remove steps.
 
 mod app;
+mod release;
 
-pub use self::app::{AUTOSCALED, App, FAILING_COMMAND, VOLUME_IMAGE};
+use std::fmt;
+
+use skein_common::service::ServiceSpec;
+
+pub use self::{
+    app::{
+        AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, PORT, VERSION, VOLUME_IMAGE, listen_on, migration,
+        set_version,
+    },
+    release::{Release, STACK, STACK_HOST},
+};
 use crate::rng::SimRng;
 
 const NAMES: [&str; 5] = ["web", "worker", "db", "wiki", AUTOSCALED];
@@ -40,6 +51,11 @@ pub enum Action {
     Demand(u64),
     Rebalance,
     CrashLeader,
+    /// The leader crashes right after it has proposed this many more commands.
+    CrashLeaderAfter(u64),
+    /// A client of its own deploys the stack, even while others wait for their responses.
+    DeployStack(Release),
+    RollBackStack,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,20 +103,54 @@ impl Story {
             steps.push(Step { action: Action::Pool(1 + rng.below(3)), pause: 40 });
         }
         steps.extend(apps.iter().map(|app| Step { action: Action::Deploy(*app), pause: 0 }));
+        let stack_percent = rng.pick(&[0, 20, 70]).unwrap_or_default();
         for _ in 0..rng.range(10..30) {
             let pause = if rng.percent(40) { rng.range(0..5) } else { rng.range(5..60) };
-            steps.push(Step { action: Action::drawn(apps[rng.index(apps.len())], &mut rng), pause });
+            let action = if rng.percent(stack_percent) {
+                Action::drawn_for_stack(&mut rng)
+            } else {
+                Action::drawn(apps[rng.index(apps.len())], &mut rng)
+            };
+            steps.push(Step { action, pause });
         }
         Self { seed, nodes: 1 + rng.index(4), steps }
     }
 }
 
+impl Defect {
+    fn drawn(rng: &mut SimRng) -> Option<Self> {
+        rng.weighted(&[(3, None), (1, Some(Self::Crashes)), (1, Some(Self::MigrationFails))]).flatten()
+    }
+
+    pub fn introduce(self, spec: &mut ServiceSpec) {
+        match self {
+            Self::Crashes => CRASHING_IMAGE.clone_into(&mut spec.container.image),
+            Self::MigrationFails => spec.pre_start = vec![migration(FAILING_COMMAND)],
+        }
+    }
+}
+
+impl fmt::Display for Defect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Crashes { "which crashes" } else { "whose migration fails" })
+    }
+}
+
 impl Action {
+    fn drawn_for_stack(rng: &mut SimRng) -> Self {
+        let (release, proposals) = (Release::drawn(rng), rng.range(1..30));
+        let actions = [
+            (6, Self::DeployStack(release)),
+            (1, Self::RollBackStack),
+            (2, Self::CrashLeaderAfter(proposals)),
+        ];
+        rng.weighted(&actions).unwrap_or(Self::RollBackStack)
+    }
+
     fn drawn(app: App, rng: &mut SimRng) -> Self {
         let (machine, longest) = (rng.index(60), if rng.percent(70) { 30 } else { 180 });
         let seconds = rng.range(1..longest);
-        let defects = [(3, None), (1, Some(Defect::Crashes)), (1, Some(Defect::MigrationFails))];
-        let (defect, changes_port) = (rng.weighted(&defects).flatten(), rng.percent(25));
+        let (defect, changes_port) = (Defect::drawn(rng), rng.percent(25));
         let (service, node) =
             (|action| Self::Service(app.name, action), |action| Self::Node(machine, action));
         let actions = [

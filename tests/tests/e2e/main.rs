@@ -14,6 +14,7 @@ mod commands;
 mod configs;
 mod console;
 mod data;
+mod deployments;
 mod examples;
 mod harness;
 mod images;
@@ -116,6 +117,7 @@ fn regular_tests() -> Vec<MachineTest> {
         security::standard_clients_need_only_the_certificate_and_a_token,
         security::killed_processes_rejoin_but_a_removed_node_needs_a_new_token,
         install::setup::three_installs_one_init_and_two_joins_form_a_cluster,
+        deployments::traffic_follows_deployments_and_their_rollbacks,
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         install::transition::tls_migration_and_key_rotation_work_under_traffic,
         install::up::up_starts_a_secured_cluster_and_down_stops_it,

@@ -187,6 +187,28 @@ async fn jobs(caller: &mut CoverageClient) -> Result<()> {
         .await
 }
 
+async fn stacks(caller: &mut CoverageClient) -> Result<()> {
+    let outcome =
+        |outcome: &str| json!({ "deployment": { "outcome": format!("DEPLOYMENT_OUTCOME_{outcome}") } });
+    let get = |number: u64| json!({ "stack": "shop", "number": number, "wait": "20s" });
+    for number in [1, 2] {
+        let container = json!({ "image": format!("skein-sample:v{number}") });
+        let service = json!({ "name": "shop_web", "replicated": { "replicas": 0 }, "container": container });
+        caller
+            .call("StackService/DeployStack", json!({ "stack": "shop", "services": [service] }), json!({}))
+            .await?;
+        caller.call("StackService/GetDeployment", get(number), outcome("SUCCEEDED")).await?;
+    }
+    let stack = json!({ "stack": "shop" });
+    caller
+        .all_answer(vec![
+            ("StackService/ListDeployments", stack.clone(), json!({ "rollback_target": "1" })),
+            ("StackService/RollBackStack", stack, json!({ "deployment": { "restores": "1" } })),
+            ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),
+        ])
+        .await
+}
+
 async fn instances(caller: &mut CoverageClient) -> Result<()> {
     let listed = caller.call_until_match(
         "InstanceService/ListInstances",
@@ -373,6 +395,7 @@ async fn every_method_can_be_called_with_json() -> Result<()> {
         .await?;
     services(&mut caller).await?;
     jobs(&mut caller).await?;
+    stacks(&mut caller).await?;
     instances(&mut caller).await?;
     nodes(&mut caller).await?;
     settings(&mut caller).await?;

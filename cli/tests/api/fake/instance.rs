@@ -1,6 +1,6 @@
 //! The instances of the fake masters, with their watches and logs.
 
-use skein_proto::v1::{self, instance_service_server::InstanceService};
+use skein_proto::v1::{self, instance_service_server::InstanceService, watch_instances_response::Message};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Streaming};
@@ -107,6 +107,16 @@ impl InstanceService for FakeMasterServer {
             let all = world.instances.iter().cloned().map(|instance| Ok(snapshot(instance)));
             all.chain([Ok(synced(1))]).collect()
         });
+        for message in script.iter().flatten().filter_map(|response| response.message.clone()) {
+            let instances = match message {
+                Message::Snapshot(instance) => vec![instance],
+                Message::Changes(all) => {
+                    all.changes.into_iter().filter_map(|change| change.instance).collect()
+                }
+                Message::Synced(_) | Message::Bookmark(_) => Vec::new(),
+            };
+            world.reported.extend(instances.into_iter().map(|instance| (instance.id.clone(), instance)));
+        }
         Ok(Response::new(scripted_stream(script)))
     }
 

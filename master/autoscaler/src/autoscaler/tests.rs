@@ -281,6 +281,21 @@ fn scales_to_zero_when_idle_and_wakes_on_waiting_requests() {
 }
 
 #[test]
+fn a_new_version_runs_until_its_rollout_has_finished() {
+    let mut world = AutoscalerFixture::new(policy(0, 9), 0);
+    let mut spec = ServiceSpec::clone(&world.cluster.state.service(world.service).unwrap().spec);
+    (spec.container.image, spec.update.monitor) = ("web:2".to_owned(), Duration::from_secs(200));
+    world.cluster.update(world.service, spec);
+    world.cluster.settle();
+    world.passes(190);
+    assert_eq!(world.numbers, [0, 1]);
+    world.passes(20);
+    world.cluster.settle();
+    world.passes(120);
+    assert_eq!(world.numbers, [0, 1, 0]);
+}
+
+#[test]
 fn waking_bypasses_the_window_and_cooldown() {
     let secs = Duration::from_secs;
     let mut slow = AutoscalePolicy { cooldown: secs(600), ..policy(0, 9) };

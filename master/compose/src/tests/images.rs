@@ -36,6 +36,20 @@ fn an_invalid_build_section_prevents_only_the_build() {
     assert_eq!(errors, &["services.web.build.contxt: unknown key; did you mean context?"]);
 }
 
+#[test]
+fn one_build_yields_one_image_for_all_that_name_it() {
+    let mut read = stack(
+        "services:\n  web: { image: app, build: . }\n  other: { image: 'app:2' }\n  \
+         worker: { image: 'app:latest', pre_start: [{ image: app, command: [migrate] }] }",
+    );
+    let built = format!("skein.invalid/app@sha256:{}", "a".repeat(64));
+    read.pin_built(&[("app:latest".to_owned(), built.clone())].into());
+    let specs = read.services.iter().map(|service| &service.spec);
+    let images: Vec<_> = specs.map(|spec| &spec.container.image).collect();
+    assert_eq!(images, [&built, "app:2", &built]);
+    assert_eq!(read.services[2].spec.pre_start[0].image, built);
+}
+
 fn spec(image: &str, pull: PullPolicy) -> ServiceSpec {
     ServiceSpec::new("web", ContainerSpec { pull, ..ContainerSpec::new(image) })
 }

@@ -229,6 +229,21 @@ fn declared_and_exposed_port_is_listed_once() {
 }
 
 #[test]
+fn each_version_receives_traffic_on_its_own_container_port() {
+    let on = |port| publishing(replicated("web", 1), port, PortPublishing::Ingress { port: Some(8080) });
+    let mut cluster = Cluster::new(1);
+    let web = cluster.create(on(80));
+    cluster.settle();
+    let before = first(&cluster, web);
+    cluster.update(web, on(81));
+    assert_eq!((first(&cluster, web), told(&cluster, web).ports[0].published), (before, Some(8080)));
+    let listed = |cluster: &Cluster| Vec::from_iter(ports(cluster, web).into_iter().map(|(port, _)| port));
+    assert_eq!(listed(&cluster), [81, 80], "other services still reach the old port");
+    roll(&mut cluster);
+    assert_eq!(listed(&cluster), [81]);
+}
+
+#[test]
 fn ports_stay_open_while_a_single_instance_is_replaced() {
     let mut cluster = Cluster::new(1);
     let db = cluster.create(replicated("db", 1));

@@ -249,7 +249,8 @@ impl SimCluster {
             service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused)
                 || self.raft.state.step_run(service).is_some_and(|run| !run.runs_now())
         };
-        let paused = self.raft.state.services().find(|service| is_paused(service));
+        let paused =
+            self.raft.state.services().find(|service| is_paused(service) && service.spec.stack().is_empty());
         let name = paused.map(|service| service.spec.name.clone());
         if let Some(name) = name.filter(|_| self.user.open.is_none()) {
             self.ask(UserCommand::Resume { name });

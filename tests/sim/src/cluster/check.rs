@@ -92,6 +92,7 @@ impl SimCluster {
         let extra = state.services().filter(|service| !service.deleting).find(|service| {
             let name = &service.spec.name;
             service.owner.is_none()
+                && service.spec.stack().is_empty()
                 && !self.user.expected.contains_key(name)
                 && !self.user.has_command_in_flight(name)
         });
@@ -218,6 +219,7 @@ impl SimCluster {
             .or_else(|| {
                 state.volume_tasks().active().next().map(|task| format!("a task is active: {task:?}"))
             })
+            .or_else(|| self.unconverged_stack())
             .or_else(scaling)
             .or_else(services)
             .or_else(missing)

@@ -20,20 +20,17 @@ use skein_common::{
     service::{ContainerSpec, MountKind, Protocol},
 };
 
-use crate::{rng::SimRng, story::VOLUME_IMAGE};
+use crate::{
+    rng::SimRng,
+    story::{CRASHING_IMAGE, PORT, VOLUME_IMAGE},
+};
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
 pub const REMOTE_IMAGE: &str = "remote:1";
 /// An image that does not exist in any registry.
 pub const ABSENT_IMAGE: &str = "absent:1";
-/// An image whose process fails soon after its start.
-pub const CRASHING_IMAGE: &str = "crashing:1";
 /// An image with a health check that takes a while to pass.
 pub const CHECKED_IMAGE: &str = "checked:1";
-
-/// The variables that tell a process its version, and the port to listen on.
-pub const VERSION: &str = "VERSION";
-pub const PORT: &str = "PORT";
 
 /// The content of a directory.
 pub type Rows = BTreeSet<usize>;

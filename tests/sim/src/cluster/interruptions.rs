@@ -10,8 +10,11 @@ use skein_common::{
 };
 use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
 
-use super::{SimCluster, engine, user::is_bad};
-use crate::{promise::Promise, story::FAILING_COMMAND};
+use super::{SimCluster, user::is_bad};
+use crate::{
+    promise::Promise,
+    story::{FAILING_COMMAND, VERSION},
+};
 
 #[derive(Debug, Default)]
 pub struct InterruptionLedger {
@@ -85,7 +88,7 @@ impl SimCluster {
         let mut steps =
             state.spec(process.service, process.generation).into_iter().flat_map(|spec| &spec.pre_start);
         if steps.any(|step| step.process.command == [FAILING_COMMAND]) {
-            let version = &process.container.environment[engine::VERSION];
+            let version = &process.container.environment[VERSION];
             self.violate(
                 Promise::MigrationsRunFirst,
                 format!("version {version} of {name} starts unmigrated"),

@@ -18,6 +18,7 @@ use skein_common::{
 };
 use skein_master_autoscaler::Autoscaler;
 use skein_master_planner::{
+    deployments::DeploymentJudge,
     liveness::{FailureDetector, LivenessConfig},
     node_pools::PoolController,
     orchestrator::{self, PlanScope},
@@ -65,6 +66,7 @@ pub struct SimLeader {
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
     liveness: FailureDetector,
     pub(super) autoscaler: Autoscaler,
+    pub(super) deployments: DeploymentJudge,
     pub(super) pools: PoolController,
     pub(super) is_scaling_pool: bool,
     pub(super) volumes: VolumeDriver,
@@ -141,6 +143,7 @@ impl SimCluster {
             hellos: BTreeMap::new(),
             liveness,
             autoscaler: Autoscaler::default(),
+            deployments: DeploymentJudge::default(),
             pools: PoolController::new(self.master_time(master), LivenessConfig::default().grace),
             is_scaling_pool: false,
             volumes: VolumeDriver::default(),
@@ -196,6 +199,7 @@ impl SimCluster {
                 self.registered(master, term, stream, applied.outcome.is_ok());
             }
             ProposalOrigin::User { sequence } => self.user_answered(sequence, applied.outcome),
+            ProposalOrigin::StackClient { version } => self.stack_client_answered(version, &applied),
         }
         self.close_removed_node_sessions(master, term);
         self.plan(master, term);
@@ -266,6 +270,7 @@ impl SimCluster {
         silent.into_iter().for_each(|stream| self.end_session(master, stream));
         self.hear_witnesses(master);
         self.evaluate_liveness(master, term);
+        self.judge_deployments(master, term);
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
     }
 

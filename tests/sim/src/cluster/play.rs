@@ -4,21 +4,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     node::Availability,
-    service::{
-        PortPublishing, PortSpec, PreStartStep, ProcessOverrides, Protocol, ServiceSpec,
-        rollout::RolloutControl,
-    },
+    service::{ServiceSpec, rollout::RolloutControl},
 };
 
-use super::{
-    SimCluster, SimEvent, SimOutcome, SimSettings, autoscale,
-    engine::{self, CRASHING_IMAGE},
-    pool,
-    user::UserCommand,
-};
+use super::{SimCluster, SimEvent, SimOutcome, SimSettings, autoscale, engine, pool, user::UserCommand};
 use crate::{
     promise::Promise,
-    story::{AUTOSCALED, Action, Defect, FAILING_COMMAND, NodeAction, ServiceAction, Story},
+    story::{
+        AUTOSCALED, Action, Defect, NodeAction, STACK, ServiceAction, Story, listen_on, migration,
+        set_version,
+    },
 };
 
 /// A cluster has settled when nothing has changed for this long. It exceeds every period of the pool and the autoscaler.
@@ -75,6 +70,7 @@ impl SimCluster {
 
     /// Returns the line of the story, or `None` if the action does not apply.
     fn perform(&mut self, action: Action) -> Option<String> {
+        self.has_disturbed_nodes |= matches!(action, Action::Node(..) | Action::Reclaim(_));
         Some(match action {
             Action::Deploy(app) if self.user.expected.contains_key(app.name) => return None,
             Action::Deploy(app) => {
@@ -108,9 +104,19 @@ impl SimCluster {
                 "rebalance".to_owned()
             }
             Action::CrashLeader => {
-                self.crash_master(self.raft.leader?);
-                self.disturb(10);
-                "the leader crashes".to_owned()
+                self.crash_leader();
+                return None;
+            }
+            Action::CrashLeaderAfter(proposals) => {
+                self.raft.crash_after(proposals);
+                return None;
+            }
+            Action::DeployStack(release) => {
+                format!("deploy version {} of {release}", self.start_stack_client(Some(release)))
+            }
+            Action::RollBackStack => {
+                self.start_stack_client(None);
+                format!("roll back {STACK}")
             }
         })
     }
@@ -162,28 +168,17 @@ impl SimCluster {
     ) -> (String, UserCommand) {
         let (mut spec, version) = (deployed.clone(), self.user.answered);
         let mut line = format!("deploy version {version} of {}", spec.name);
-        spec.container.environment.insert(engine::VERSION.to_owned(), version.to_string());
+        set_version(&mut spec, version);
         spec.container.image = self.apps[spec.name.as_str()].spec().container.image;
         if changes_port {
             let port = engine::port(&spec.container) + 1;
             listen_on(&mut spec, port);
             line += &format!(" on port {port}");
         }
-        let migration = |command: &str| PreStartStep {
-            image: String::new(),
-            process: ProcessOverrides { command: vec![command.to_owned()], ..ProcessOverrides::default() },
-        };
         spec.pre_start.fill(migration("migrate"));
-        match defect {
-            Some(Defect::Crashes) => {
-                CRASHING_IMAGE.clone_into(&mut spec.container.image);
-                line += ", which crashes";
-            }
-            Some(Defect::MigrationFails) => {
-                spec.pre_start = vec![migration(FAILING_COMMAND)];
-                line += ", whose migration fails";
-            }
-            None => {}
+        if let Some(defect) = defect {
+            defect.introduce(&mut spec);
+            line += &format!(", {defect}");
         }
         (line, UserCommand::Update(Arc::new(spec)))
     }
@@ -222,6 +217,14 @@ impl SimCluster {
         })
     }
 
+    pub(super) fn crash_leader(&mut self) {
+        let Some(leader) = self.raft.leader.filter(|_| !self.calm) else { return };
+        self.crash_master(leader);
+        self.disturb(10);
+        self.narrate("the leader crashes");
+        *self.happened.entry("LeaderCrashed".to_owned()).or_default() += 1;
+    }
+
     fn select_machine(&self, number: usize) -> usize {
         self.machines().nth(number % self.machines().count()).unwrap_or_default()
     }
@@ -232,14 +235,4 @@ impl SimCluster {
         self.disturbed_until = self.disturbed_until.max(end);
         end
     }
-}
-
-fn listen_on(spec: &mut ServiceSpec, port: u16) {
-    spec.container.environment.insert(engine::PORT.to_owned(), port.to_string());
-    spec.ports = vec![PortSpec {
-        container_port: port,
-        protocol: Protocol::Tcp,
-        publish: PortPublishing::Ingress { port: None },
-    }];
-    spec.routes.iter_mut().for_each(|route| route.port = port);
 }

@@ -30,6 +30,14 @@ pub struct SimRaft {
     in_flight: VecDeque<Proposal>,
     proposed: u64,
     commits_at: u64,
+    /// The leader crashes after the proposal with this ID.
+    last_proposal: u64,
+}
+
+impl SimRaft {
+    pub const fn crash_after(&mut self, proposals: u64) {
+        self.last_proposal = self.proposed + proposals;
+    }
 }
 
 /// One master process.
@@ -63,6 +71,9 @@ impl SimCluster {
         let (id, at) = (raft.proposed, raft.commits_at);
         raft.in_flight.push_back(Proposal { id, command, origin });
         self.at(at, SimEvent::Commit { id });
+        if id == self.raft.last_proposal {
+            self.at(self.now, SimEvent::LeaderCrashes);
+        }
         true
     }
 
@@ -86,6 +97,7 @@ impl SimCluster {
         if self.settings.story {
             self.record_interruptions(&before, &applied);
             self.record_unavailable_nodes(&before);
+            self.check_stack(&before, &command);
         }
         self.check_commit(&before, &command, &applied);
         self.raft.log.push(command);

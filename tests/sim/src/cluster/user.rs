@@ -25,9 +25,9 @@ use skein_master_state::{
 
 use super::{
     ProposalOrigin, SimCluster, SimEvent,
-    engine::{ABSENT_IMAGE, CHECKED_IMAGE, CRASHING_IMAGE, REMOTE_IMAGE},
+    engine::{ABSENT_IMAGE, CHECKED_IMAGE, REMOTE_IMAGE},
 };
-use crate::story::FAILING_COMMAND;
+use crate::story::{CRASHING_IMAGE, FAILING_COMMAND};
 
 /// The command of one-off runs.
 pub const LONG_COMMAND: &str = "import";
@@ -415,7 +415,9 @@ impl SimCluster {
             .raft
             .state
             .services()
-            .filter(|service| !service.deleting && service.purpose.is_none())
+            .filter(|service| {
+                !service.deleting && service.purpose.is_none() && service.spec.stack().is_empty()
+            })
             .map(|service| &service.spec);
         let Some(bad) = self.user.expected.values().chain(kept).find(is_bad).cloned() else { return false };
         if self.user.open.is_none() {

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use skein_common::service::{
-    BackupMethod, BackupPolicy, ContainerSpec, Mount, MountKind, MountOptions, Probe, ProbeTest, Route,
-    ServiceMode, ServiceSpec, UpdateOrder,
+    BackupMethod, BackupPolicy, ContainerSpec, Mount, MountKind, MountOptions, PortPublishing, PortSpec,
+    PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceMode, ServiceSpec, UpdateOrder,
 };
 
 use crate::rng::SimRng;
@@ -15,6 +15,11 @@ pub const AUTOSCALED: &str = "flex";
 pub const VOLUME_IMAGE: &str = "database:1";
 /// A command that exits with 1.
 pub const FAILING_COMMAND: &str = "false";
+/// An image whose process fails soon after its start.
+pub const CRASHING_IMAGE: &str = "crashing:1";
+/// The variables that tell a process its version, and the port to listen on.
+pub const VERSION: &str = "VERSION";
+pub const PORT: &str = "PORT";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct App {
@@ -74,8 +79,10 @@ impl App {
 
     #[must_use]
     pub fn spec(&self) -> ServiceSpec {
-        let image = if self.storage == Some(Storage::ImageVolume) { VOLUME_IMAGE } else { "plain:1" };
-        let mut spec = ServiceSpec::new(self.name, ContainerSpec::new(image));
+        let mut spec = plain(self.name);
+        if self.storage == Some(Storage::ImageVolume) {
+            VOLUME_IMAGE.clone_into(&mut spec.container.image);
+        }
         spec.mode = ServiceMode::Replicated { replicas: self.replicas };
         spec.container.mounts.extend(self.mount());
         spec.routes.extend(self.route.then(|| Route::new(format!("{}.example", self.name), "/", 80)));
@@ -130,4 +137,27 @@ impl fmt::Display for App {
             .filter(|(is_set, _)| *is_set)
             .try_for_each(|(_, setting)| write!(f, ", with {setting}"))
     }
+}
+
+pub(super) fn plain(name: &str) -> ServiceSpec {
+    ServiceSpec::new(name, ContainerSpec::new("plain:1"))
+}
+
+pub fn listen_on(spec: &mut ServiceSpec, port: u16) {
+    spec.container.environment.insert(PORT.to_owned(), port.to_string());
+    spec.ports = vec![PortSpec {
+        container_port: port,
+        protocol: Protocol::Tcp,
+        publish: PortPublishing::Ingress { port: None },
+    }];
+    spec.routes.iter_mut().for_each(|route| route.port = port);
+}
+
+pub fn set_version(spec: &mut ServiceSpec, version: u64) {
+    spec.container.environment.insert(VERSION.to_owned(), version.to_string());
+}
+
+pub fn migration(command: &str) -> PreStartStep {
+    let process = ProcessOverrides { command: vec![command.to_owned()], ..ProcessOverrides::default() };
+    PreStartStep { image: String::new(), process }
 }

@@ -6,7 +6,10 @@
 
 mod isolation;
 
-use skein_sim::{CONTROL_PLANE, Promise, SimCluster, SimOutcome, SimSettings, Survey, Workload};
+use skein_sim::{
+    Action, CONTROL_PLANE, Defect, Promise, Release, SimCluster, SimOutcome, SimSettings, Step, Story,
+    Survey, Workload,
+};
 
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
@@ -76,9 +79,40 @@ fn passed(outcome: SimOutcome) {
 #[test]
 fn stories_keep_the_promises() {
     let survey = run_all(Workload::Story, 0..SEEDS / 2);
-    for reason in ["NodeAdmitted", "NodeDown", "NodeDrained", "NodeRemoved", "RunStarted", "VolumesRestored"]
-    {
+    for reason in [
+        "NodeAdmitted",
+        "NodeDown",
+        "NodeDrained",
+        "NodeRemoved",
+        "RunStarted",
+        "VolumesRestored",
+        "TrafficMoved",
+    ] {
         assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
+    }
+}
+
+/// Two clients deploy at once, and the masters roll a third version back.
+#[test]
+fn deployments_survive_the_loss_of_the_leader_at_every_step() {
+    let renamed = Release { is_green: true, changes_port: true, ..Release::default() };
+    let faulty = Release { defect: Some(Defect::Crashes), rolls_back: true, ..Release::default() };
+    for proposals in 1.. {
+        let steps = [
+            (Action::DeployStack(Release::default()), 60),
+            (Action::CrashLeaderAfter(proposals), 0),
+            (Action::DeployStack(Release { standby: Some(1), ..renamed }), 0),
+            (Action::DeployStack(renamed), 90),
+            (Action::DeployStack(faulty), 90),
+        ];
+        let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
+        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 2, steps });
+        let happened = outcome.happened.clone();
+        passed(outcome);
+        assert_eq!(happened.get("StackRolledBack"), Some(&1), "{proposals}: {happened:?}");
+        if !happened.contains_key("LeaderCrashed") {
+            return assert!(proposals > 30, "the story has only {proposals} steps");
+        }
     }
 }
 

@@ -1,0 +1,128 @@
+//! Tests rollbacks of stacks, and of single services after a failed deployment.
+
+use skein_common::{ConfigId, access::Digest, network::cidr::Cidr, service::rollout::RolloutControl};
+use skein_master_state::access::AccessCommand;
+
+use super::*;
+
+impl Test {
+    fn roll_back(&mut self) -> DeploymentOutcome {
+        self.finish(rollback::command(&self.cluster.state, STACK, None, 0).unwrap())
+    }
+
+    fn roll_back_service(&mut self, name: &str) {
+        let (id, control) = (self.service(name).id, RolloutControl::Undo { to: None });
+        self.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
+        self.run(60);
+    }
+}
+
+fn with_rollback(mut deploy: DeployStack) -> DeployStack {
+    deploy.info.rollback_on_failure = true;
+    deploy
+}
+
+fn migrating(version: &str, migration: &str) -> DeployStack {
+    stack([with_migration(service("api", version), migration), after("api", service("web", version))])
+}
+
+#[test]
+fn a_rollback_restores_pruned_services_and_removes_added_ones() {
+    let mut test = Test::deployed(stack([service("web", "v1"), service("old", "v1")]));
+    test.finish(stack([service("web", "v2"), service("new", "v2")]));
+    test.finish(stack([service("web", BROKEN)]));
+    test.roll_back();
+    assert_eq!(test.running(), ["new=v2", "web=v2"]);
+    test.cluster.scale(test.service("web").id, 2);
+    assert_eq!(test.roll_back(), Succeeded);
+    assert_eq!(test.running(), ["old=v1", "web=v1", "web=v1"], "a second rollback goes further back");
+    assert!(rollback::command(&test.cluster.state, STACK, None, 0).is_err());
+    assert!(rollback::command(&test.cluster.state, STACK, Some(3), 0).is_err(), "3 has failed");
+}
+
+#[test]
+fn services_from_before_the_first_deployment_can_be_restored() {
+    let mut test = Test::new();
+    test.cluster.create(service("web", "v1"));
+    test.run(10);
+    assert_eq!(test.finish(with_rollback(stack([service("web", BROKEN)]))), Failed);
+    assert_eq!(test.outcomes(), [Succeeded, Failed, Succeeded]);
+    assert_eq!(test.running(), ["web=v1"]);
+}
+
+#[test]
+fn the_masters_do_not_undo_the_change_of_another_user() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    test.deploy(with_rollback(stack([service("web", BROKEN)]))).unwrap();
+    test.cluster.create(service("other", "v1"));
+    test.run(60);
+    assert!(test.latest().result.reason.contains("a user has changed other"), "{:?}", test.latest().result);
+}
+
+#[test]
+fn a_rollback_repeats_no_job_and_says_what_it_cannot_undo() {
+    let version = |version: &str, allowed: Option<&str>| {
+        let mut route = Route::new("shop.example", "/", 80);
+        route.rules.allow_from.extend(allowed.map(|range| range.parse::<Cidr>().unwrap()));
+        let web = publishing(service("web", version), 80, PortPublishing::Ingress { port: None });
+        let mode = ServiceMode::Job { completions: 1, parallelism: 1 };
+        stack([
+            ServiceSpec { routes: vec![route], ..with_migration(web, &format!("migrate-{version}")) },
+            ServiceSpec { mode, ..service("seed", &format!("seed-{version}")) },
+        ])
+    };
+    let mut test = Test::deployed(version("v1", None));
+    test.finish(version("v2", Some("10.0.0.0/8")));
+    test.runs.clear();
+    assert_eq!(test.roll_back(), Succeeded);
+    assert_eq!((test.running(), &test.runs), (vec!["web=v1".to_owned()], &Vec::new()));
+    let warnings = test.latest().info.warnings.join("\n");
+    for expected in ["pre_start steps of web", "runs of seed", "removes the allow_from rule"] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
+}
+
+#[test]
+fn a_rollback_restores_a_secret_unless_a_user_has_replaced_it() {
+    let set = |number: u8| AccessCommand::SetSecret {
+        id: ConfigId::from_random(u64::from(number) << 32),
+        name: "key".to_owned(),
+        labels: service("web", "").labels,
+        sealed: vec![number].into(),
+        fingerprint: Digest([number; 32]),
+        create_only: false,
+        defer_rollout: false,
+        cluster_key: None,
+    };
+    let version = |number| {
+        let mut web = mounting("key", service("web", &format!("v{number}")));
+        web.container.configs[0].secret = true;
+        DeployStack { secrets: vec![set(number)], ..stack([web]) }
+    };
+    for (rotation, expected) in [(None, 1), (Some(3), 3)] {
+        let mut test = Test::deployed(version(1));
+        test.finish(version(2));
+        rotation.into_iter().for_each(|number| drop(test.cluster.accept(CommandKind::Access(set(number)))));
+        assert_eq!(test.roll_back(), Succeeded);
+        assert!(test.service("web").spec.uses_config(ConfigId::from_random(expected << 32)), "{rotation:?}");
+    }
+}
+
+#[test]
+fn rolling_back_a_failed_migration_does_not_release_its_dependents() {
+    let mut test = Test::deployed(migrating("v1", "works"));
+    assert_eq!(test.finish(migrating("v2", BROKEN)), Failed);
+    test.roll_back_service("api");
+    assert_eq!(test.running(), ["api=v1", "web=v1"]);
+    assert_eq!(test.finish(migrating("v2", "works")), Succeeded);
+    assert_eq!(test.running(), ["api=v2", "web=v2"]);
+}
+
+#[test]
+fn a_service_rollback_skips_generations_that_failed() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    test.finish(stack([service("web", BROKEN)]));
+    test.finish(stack([service("web", "v3")]));
+    test.roll_back_service("web");
+    assert_eq!(test.running(), ["web=v1"]);
+}

@@ -1,0 +1,122 @@
+//! Deployments of whole stacks through the API: uploaded files, permissions, retries and limits.
+
+use skein_common::service::ServiceSpec;
+use skein_proto::{
+    MAX_DEPLOYMENT_BYTES,
+    v1::{self, DeploymentOutcome, stack_service_client::StackServiceClient},
+};
+use tonic::{Code, Status};
+
+use super::{
+    owners::{apply, in_shop, log_in},
+    security::{AuthenticatedChannel, SecuredCluster},
+};
+
+const PASSWORD: &str = "opensesame";
+
+fn upload(compose: &str) -> v1::DeployStackRequest {
+    let files = [("compose.yaml", compose), ("password.txt", PASSWORD)];
+    let compose = v1::ReadComposeRequest {
+        files: files.map(|(name, text)| (name.to_owned(), text.as_bytes().to_vec().into())).into(),
+        compose_files: vec!["compose.yaml".to_owned()],
+        ..Default::default()
+    };
+    v1::DeployStackRequest { stack: "shop".to_owned(), compose: Some(compose), ..Default::default() }
+}
+
+fn web(settings: &str) -> v1::DeployStackRequest {
+    upload(&format!(
+        "services:\n  web:\n    image: nginx\n    deploy: {{ replicas: 0 }}\n    secrets: [password]\n    {settings}\n\
+         secrets: {{ password: {{ file: password.txt }} }}"
+    ))
+}
+
+/// Returns the finished deployment, with its definition.
+async fn deploy(
+    channel: &AuthenticatedChannel,
+    request: v1::DeployStackRequest,
+) -> Result<v1::Deployment, Status> {
+    let started = StackServiceClient::new(channel.clone()).deploy_stack(request).await?;
+    Ok(get(channel, started.into_inner().deployment.unwrap().number).await)
+}
+
+async fn get(channel: &AuthenticatedChannel, number: u64) -> v1::Deployment {
+    let request = v1::GetDeploymentRequest {
+        stack: "shop".to_owned(),
+        number,
+        wait: Some(std::time::Duration::from_secs(20).try_into().unwrap()),
+        include_definition: true,
+        ..Default::default()
+    };
+    let response = StackServiceClient::new(channel.clone()).get_deployment(request).await.unwrap();
+    response.into_inner().deployment.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_uploaded_file_is_deployed_once_and_can_be_read_back() {
+    let cluster = SecuredCluster::start().await;
+    let deployer = log_in(&cluster, v1::Role::Deployer).await;
+    let request = v1::DeployStackRequest { request_id: "once".to_owned(), ..web("") };
+    let first = deploy(&deployer, request.clone()).await.unwrap();
+    assert_eq!((first.number, first.outcome()), (1, DeploymentOutcome::Succeeded));
+    assert_eq!(deploy(&deployer, request).await.unwrap(), first);
+    assert!(!format!("{first:?}").contains(PASSWORD));
+
+    let again = deploy(&deployer, upload(&first.compose_file)).await.unwrap();
+    assert_eq!((again.services[0].change(), again.files), (v1::DeployedChange::Unchanged, Vec::new()));
+    assert!(!again.services[0].has_drifted);
+    apply(&deployer, in_shop("shop_web")).await.unwrap();
+    assert!(get(&deployer, 0).await.services[0].has_drifted);
+
+    let invalid = deploy(&deployer, web("ports: ['7070:80']")).await.unwrap_err();
+    assert!(invalid.message().contains("compose.yaml:6:"), "{invalid}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deployments_and_rollbacks_need_the_permissions_of_all_their_parts() {
+    let cluster = SecuredCluster::start().await;
+    let (admin, deployer) =
+        (log_in(&cluster, v1::Role::Admin).await, log_in(&cluster, v1::Role::Deployer).await);
+    let (privileged, denied) = (web("volumes: ['/etc:/host']"), Err(Code::PermissionDenied));
+    let code =
+        async |channel, request| deploy(channel, request).await.map(drop).map_err(|status| status.code());
+    let viewer = log_in(&cluster, v1::Role::Viewer).await;
+    assert_eq!(code(&viewer, web("")).await, denied);
+    assert_eq!(code(&deployer, privileged.clone()).await, denied);
+    let emptying = v1::DeployStackRequest { stack: "bank".to_owned(), prune: true, ..Default::default() };
+    assert_eq!(code(&deployer, emptying).await, denied);
+
+    deploy(&admin, privileged).await.unwrap();
+    deploy(&admin, web("")).await.unwrap();
+    let rollback = v1::RollBackStackRequest { stack: "shop".to_owned(), ..Default::default() };
+    let refused = StackServiceClient::new(deployer).roll_back_stack(rollback.clone()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    StackServiceClient::new(admin.clone()).roll_back_stack(rollback).await.unwrap();
+    assert_eq!(get(&viewer, 2).await.outcome(), DeploymentOutcome::RolledBack);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_deployment_is_replicated_and_a_larger_one_is_rejected() {
+    const SERVICE_BYTES: usize = 32 * 1024;
+    let cluster = SecuredCluster::start().await;
+    let admin = log_in(&cluster, v1::Role::Admin).await;
+    let service = |number| {
+        let mut spec: ServiceSpec = in_shop(&format!("shop_{number}"));
+        spec.container.environment.insert("PADDING".to_owned(), "x".repeat(SERVICE_BYTES - 512));
+        v1::ServiceSpec::from(&spec)
+    };
+    let mut client = StackServiceClient::new(admin);
+    let mut deploy = async |count| {
+        let services = (0..count).map(service).collect();
+        client
+            .deploy_stack(v1::DeployStackRequest { stack: "shop".to_owned(), services, ..Default::default() })
+            .await
+    };
+    let most = MAX_DEPLOYMENT_BYTES / SERVICE_BYTES;
+    let rejected = deploy(most + 20).await.unwrap_err();
+    assert!(rejected.message().contains(&format!("the limit is {MAX_DEPLOYMENT_BYTES}")), "{rejected}");
+    assert_eq!(deploy(most).await.unwrap().into_inner().deployment.unwrap().services.len(), most);
+    cluster.stop().await;
+}

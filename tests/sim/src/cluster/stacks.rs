@@ -1,0 +1,163 @@
+//! Simulates clients that deploy and roll back one stack concurrently, and checks what becomes of their deployments.
+//!
+//! Invariant: each client retries with the same request ID until it has a response, and knows nothing of the others.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use skein_common::service::ServiceSpec;
+use skein_master_planner::deployments::rollback;
+use skein_master_state::{
+    AppliedCommand, ClusterState, Command, CommandKind,
+    command::{Actor, RequestKey},
+    deployments::{DeployStack, Deployment, DeploymentInfo, DeploymentOutcome},
+};
+
+use super::{ProposalOrigin, SimCluster, SimEvent};
+use crate::{
+    promise::Promise,
+    story::{Release, STACK, STACK_HOST, VERSION},
+};
+
+#[derive(Debug)]
+pub struct StackClient {
+    /// `None` = a rollback.
+    release: Option<Release>,
+    is_waiting: bool,
+}
+
+impl SimCluster {
+    /// Returns the version that the client deploys.
+    pub(super) fn start_stack_client(&mut self, release: Option<Release>) -> usize {
+        let version = self.stack_clients.len();
+        self.stack_clients.push(StackClient { release, is_waiting: true });
+        self.after(1, 20, SimEvent::StackClientTries { version });
+        version
+    }
+
+    pub(super) fn stack_client_tries(&mut self, version: usize) {
+        let StackClient { release, is_waiting: true } = self.stack_clients[version] else { return };
+        self.after(1_000, 3_000, SimEvent::StackClientTries { version });
+        let (Some(master), id_seed) = (self.raft.leader, self.dice.bits()) else { return };
+        let mut deploy = match release {
+            Some(release) => DeployStack {
+                stack: STACK.to_owned(),
+                services: release.specs(version as u64),
+                prune: true,
+                id_seed,
+                info: DeploymentInfo { rollback_on_failure: release.rolls_back, ..DeploymentInfo::default() },
+                ..DeployStack::default()
+            },
+            None => match rollback::command(&self.raft.state, STACK, None, id_seed) {
+                Ok(rollback) => rollback,
+                Err(_) => return self.stack_clients[version].is_waiting = false,
+            },
+        };
+        let id = format!("stack-{version}");
+        deploy.info.message.clone_from(&id);
+        let command = Command {
+            request: Some(RequestKey { id, fingerprint: 0 }),
+            at: self.master_time(master),
+            actor: Actor::Person("admin".to_owned()),
+            kind: CommandKind::DeployStack(Arc::new(deploy)),
+        };
+        self.propose(master, self.raft.term, command, ProposalOrigin::StackClient { version });
+    }
+
+    pub(super) fn stack_client_answered(&mut self, version: usize, applied: &AppliedCommand) {
+        // The response may be lost.
+        self.stack_clients[version].is_waiting &= !self.calm && self.dice.percent(8);
+        if let (Some(_), Err(rejection)) = (self.stack_clients[version].release, &applied.outcome) {
+            self.fail(format!("version {version} of {STACK} is rejected: {rejection}"));
+        }
+    }
+
+    pub(super) fn judge_deployments(&mut self, master: usize, term: u64) {
+        let (now, id_seed) = (self.master_time(master), self.raft.state.revision().0 << 32);
+        let Some(leader) = self.leader(master, term) else { return };
+        for draft in leader.deployments.pass(&leader.state, now, id_seed) {
+            let kind = CommandKind::ConcludeDeployment(Arc::new(draft.verdict));
+            self.propose_as("masters", master, term, kind, ProposalOrigin::Nobody);
+        }
+    }
+
+    /// Deploys a version that works, if the last one has failed. Returns whether it had.
+    pub(super) fn repair_stack(&mut self) -> bool {
+        let latest = self.raft.state.deployments(STACK).last();
+        let has_failed = latest.is_some_and(|latest| latest.result.outcome == DeploymentOutcome::Failed);
+        if has_failed && self.stack_clients.iter().all(|client| !client.is_waiting) {
+            self.start_stack_client(Some(Release::default()));
+        }
+        has_failed
+    }
+
+    pub(super) fn unconverged_stack(&self) -> Option<String> {
+        let waiting = self.stack_clients.iter().any(|client| client.is_waiting);
+        let open = self.raft.state.deployments(STACK).iter().find(|one| one.is_in_progress());
+        let open = open.map(|deployment| format!("{deployment} is in progress"));
+        open.or_else(|| waiting.then(|| format!("a client of {STACK} waits for a response")))
+    }
+
+    pub(super) fn check_stack(&mut self, before: &ClusterState, command: &Command) {
+        let moves_traffic = match &command.kind {
+            CommandKind::Plan(plan) => !plan.handovers.is_empty(),
+            kind => matches!(kind, CommandKind::DeployStack(_) | CommandKind::ConcludeDeployment(_)),
+        };
+        let after = &self.raft.state;
+        let has_gap = moves_traffic && has_target(before) && !has_target(after);
+        let gap = has_gap.then(|| format!("{STACK_HOST} has lost its last target"));
+        let is_new = |one: &&Arc<Deployment>| before.deployment(STACK, one.number) != Some(*one);
+        let outcome = after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(one));
+        for (promise, violation) in [
+            (Promise::DeploymentsAreAtomic, self.mixed_versions()),
+            (Promise::TrafficMovesWithoutGap, gap),
+            (Promise::OutcomesAreTrue, outcome),
+        ] {
+            violation.into_iter().for_each(|message| self.violate(promise, message));
+        }
+    }
+
+    fn release_of(&self, spec: &ServiceSpec) -> Option<(u64, Release)> {
+        let version: usize = spec.container.environment.get(VERSION)?.parse().ok()?;
+        Some((version as u64, self.stack_clients[version].release?))
+    }
+
+    fn mixed_versions(&self) -> Option<String> {
+        let state = &self.raft.state;
+        let mut requests = BTreeSet::new();
+        let mut messages = state.deployments(STACK).iter().map(|one| &one.info.message);
+        if let Some(repeated) = messages.find(|message| !requests.insert(*message)) {
+            return Some(format!("two deployments have the message {repeated:?}"));
+        }
+        let describe = |spec: &Arc<ServiceSpec>| {
+            (
+                spec.name.clone(),
+                spec.container.environment[VERSION].clone(),
+                spec.replicas(),
+                spec.routes.len(),
+            )
+        };
+        let stored: BTreeSet<_> = state.services_of_stack(STACK).map(|one| describe(&one.spec)).collect();
+        let (version, release) = self.release_of(&state.services_of_stack(STACK).next()?.spec)?;
+        let deployed: BTreeSet<_> = release.specs(version).iter().map(describe).collect();
+        (stored != deployed).then(|| format!("{STACK} has {stored:?} instead of {deployed:?}"))
+    }
+
+    fn false_outcome(&self, deployment: &Deployment) -> Option<String> {
+        let (_, release) = self.release_of(&deployment.services.first()?.spec)?;
+        let is_false = match deployment.result.outcome {
+            DeploymentOutcome::Succeeded => release.defect.is_some(),
+            DeploymentOutcome::Failed => release.defect.is_none() && !self.has_disturbed_nodes,
+            DeploymentOutcome::InProgress | DeploymentOutcome::Superseded => false,
+        };
+        is_false.then(|| format!("{deployment} of {release} has the result {:?}", deployment.result))
+    }
+}
+
+fn has_target(state: &ClusterState) -> bool {
+    state.services().filter_map(|service| state.endpoints_of(service.id)).any(|service| {
+        let route = service.routes.iter().find(|route| route.host == STACK_HOST);
+        let ports =
+            service.ports.iter().filter(|port| route.is_some_and(|to| to.port == port.container_port));
+        ports.flat_map(|port| &port.endpoints).next().is_some()
+    })
+}

@@ -1,0 +1,56 @@
+//! Tests deployments of a whole stack with real Docker, under traffic.
+//!
+//! Invariant tested throughout: no request fails.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use skein_tests::{
+    deployment::{Deployment, DeploymentSetup},
+    traffic::{Traffic, TrafficShape},
+};
+
+/// A stack whose only service publishes port 8080.
+fn stack(service: &str, port: u16, command: &str) -> String {
+    format!(
+        "services:
+  {service}:
+    image: skein-sample:v1
+    command: [{command}]
+    environment: {{ PORT: {port} }}
+    ports: ['8080:{port}']
+    healthcheck: {{ test: [CMD, /skein-sample, --healthcheck], interval: 1s }}
+    deploy: {{ update_config: {{ order: start-first, monitor: 1s }} }}"
+    )
+}
+
+pub async fn traffic_follows_deployments_and_their_rollbacks() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    let deploy = async |text: String| {
+        fs::write(cluster.directory().join("shop.yaml"), text)?;
+        let line = "stack deploy -c shop.yaml shop --prune --rollback-on-failure --wait-monitor 1s";
+        cluster.skein(&Vec::from_iter(line.split(' '))).await
+    };
+    deploy(stack("blue", 80, "")).await?;
+    let shape = TrafficShape { kept: 0, per_second: 0, fresh_per_second: 100 };
+    let traffic = Traffic::start(&cluster.published(8080).await?, shape);
+    deploy(stack("blue", 81, "")).await?;
+    deploy(stack("green", 82, "")).await?;
+    let failed = deploy(stack("red", 82, "--no-such-flag")).await.err().map(|error| format!("{error:#}"));
+    let failed = failed.unwrap_or_default();
+    ensure!(failed.contains("exit status: 2") && failed.contains("--no-such-flag"), "{failed}");
+    let services = async || cluster.skein(&["service", "ls", "-o", "name"]).await;
+    ensure!(services().await? == "shop_green\n");
+    cluster.skein(&["stack", "rollback", "shop"]).await?;
+    ensure!(services().await? == "shop_blue\n");
+    let requests = traffic.stop().await;
+    ensure!(requests.failed == 0, "of {} requests: {:#?}", requests.answered, requests.reasons);
+
+    let history = cluster.skein(&["stack", "history", "shop"]).await?;
+    ensure!(history.lines().count() == 7 && history.contains("rolled back"), "{history}");
+    let unchanged = deploy(cluster.skein(&["stack", "export", "shop"]).await?).await?;
+    ensure!(unchanged == "shop_blue unchanged\n", "{unchanged}");
+    cluster.skein(&["stack", "diff", "shop"]).await?;
+    cluster.skein(&["stack", "logs", "shop"]).await?;
+    cluster.finish(&[]).await
+}
