@@ -23,7 +23,7 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
   await editor.fill(`${web}    portz: []`);
   await expect(region(page, 'Findings')).toContainText(/portz.*Line 5/s);
   await editor.fill(`${web}    ports: ['8180:80']`);
-  await expect(region(page, 'Findings')).toContainText(/8180.*shop/s);
+  await expect(page.getByText(/8180.*shop/)).toBeVisible();
   await expect(button(page, 'Apply')).toBeHidden();
 
   await editor.fill(`${web}    container_name: blog`);

@@ -83,8 +83,8 @@
     { title: 'Outcome', cell: deploymentState },
     { title: 'Time', cell: (row) => row.createdAt },
     { title: 'User', cell: (row) => row.user },
-    { title: 'Message', wide: true, cell: (row) => [noteOf(row), row.reason].filter(Boolean).join('; ') },
-    { title: 'Images', cell: (row) => firstOf(imagesOf(row), 3) },
+    { title: 'Message', minor: true, wide: true, cell: (row) => [noteOf(row), row.reason].filter(Boolean).join('; ') },
+    { title: 'Images', minor: true, cell: (row) => firstOf(imagesOf(row), 3) },
   ]}
 />
 

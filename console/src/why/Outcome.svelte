@@ -42,7 +42,7 @@
         columns={[
           { title: 'Service', cell: (row) => linkTo('services', row.name) },
           { title: 'State', cell: progressState },
-          { title: 'Progress', wide: true, cell: (row) => row.readiness?.summary },
+          { title: 'Progress', minor: true, wide: true, cell: (row) => row.readiness?.summary },
         ]}
       />
     {/if}
