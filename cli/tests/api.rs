@@ -32,6 +32,10 @@ use skein_proto::v1;
 
 use self::fake::FakeClusterState;
 
+/// The fake masters are of version 0.3, so they cannot deploy a stack as a whole.
+const ONE_BY_ONE: &str = "the upgrade of the masters to 0.4 is not complete: updating the services one by one, \
+                          without history and without monitoring new ones\n";
+
 /// The output and the exit code of a command.
 #[derive(Debug, PartialEq, Eq)]
 struct CliOutput {
@@ -41,7 +45,8 @@ struct CliOutput {
 }
 
 fn world() -> Arc<Mutex<FakeClusterState>> {
-    Arc::default()
+    let status = v1::GetStatusResponse { level: 3, ..Default::default() };
+    Arc::new(Mutex::new(FakeClusterState { status, ..Default::default() }))
 }
 
 /// Runs `skein` with these arguments, which are separated by spaces.

@@ -40,7 +40,7 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
     ]);
   await expect(region(page, 'Placement')).toContainText(/blog_web.1\s*Created\s*n\d/);
   await expect(region(page, 'Plan')).toContainText('TAG=v1 skein apply -f blog.yaml --name blog');
-  await expect(region(page, 'Plan')).toContainText(/config blog_motd\s*Created.*secret blog_key\s*Created/s);
+  await expect(region(page, 'Plan')).toContainText(/config blog_motd-\w+\s*Created.*secret blog_key\s*Created/s);
   await button(page, 'Apply').click();
   await expect(heading(page)).toHaveText('blog');
   await expect(region(page, 'Deployment 1')).toContainText('Succeeded');

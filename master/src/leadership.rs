@@ -394,14 +394,7 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
         let images = images.clone();
         Box::pin(async move { (key, images.pull(key).await) })
     });
-    let (log_store, logs) = (store.clone(), services.logs.clone());
-    let read_log: deployments::ReadLog = Box::new(move |instance, lines| {
-        let (store, logs) = (log_store.clone(), logs.clone());
-        Box::pin(
-            async move { crate::grpc::instance::logs::failure_log(&store, &logs, instance, lines).await },
-        )
-    });
-    tasks.spawn_vital("deployments", |stop| deployments::run(store.clone(), read_log, stop));
+    tasks.spawn_vital("deployments", |stop| deployments::run(store.clone(), services.logs.clone(), stop));
     let planner = Planner::new(store.clone(), measurements.clone(), start_pull);
     tasks.spawn_vital("planner", |stop| planner.run(stop));
 }

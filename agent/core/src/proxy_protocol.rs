@@ -1,7 +1,7 @@
-//! The PROXY protocol, version 2: a header at the start of a connection that identifies the original client.
+//! The PROXY protocol: a header at the start of a connection that identifies the original client.
 //!
 //! Invariant: for any input, the parser needs at most [`MAX_HEADER`] bytes to reach a result, and nothing after the
-//! header is consumed. Extensions (TLVs) are skipped, and version 1 is rejected.
+//! header is consumed. Extensions (TLVs) are skipped. Version 1, which is a line of text, is only read.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -11,6 +11,10 @@ pub const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 pub const FIXED: usize = 16;
 /// Addresses and the extensions of real senders take a few hundred bytes.
 pub const MAX_HEADER: usize = FIXED + 2048;
+/// The first bytes of a header of version 1.
+pub const LINE_START: [u8; 6] = *b"PROXY ";
+/// The longest header of version 1.
+pub const MAX_LINE: usize = 107;
 const VERSION: u8 = 2;
 const LOCAL: u8 = 0;
 const PROXY: u8 = 1;
@@ -32,6 +36,8 @@ pub enum InvalidHeader {
     TooLong(usize),
     #[error("the header's address block is truncated")]
     Short,
+    #[error("the line is not a header of version 1")]
+    Line,
 }
 
 /// Returns how many bytes follow the first [`FIXED`].
@@ -73,6 +79,24 @@ pub fn source(fixed: &[u8; FIXED], rest: &[u8]) -> Result<Option<SocketAddr>, In
         }
         _ => Ok(None),
     }
+}
+
+/// Like [`source`], for what follows [`LINE_START`], including the line ending.
+///
+/// # Errors
+/// The line has another form.
+pub fn source_of_line(line: &[u8]) -> Result<Option<SocketAddr>, InvalidHeader> {
+    let parse = || {
+        let words: Vec<_> = str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect();
+        let (address, port) = match words[..] {
+            ["UNKNOWN", ..] => return Some(None),
+            ["TCP4", address, _, port, _] => (IpAddr::V4(address.parse().ok()?), port),
+            ["TCP6", address, _, port, _] => (IpAddr::V6(address.parse().ok()?), port),
+            _ => return None,
+        };
+        Some(Some(SocketAddr::new(address.to_canonical(), port.parse().ok()?)))
+    };
+    parse().ok_or(InvalidHeader::Line)
 }
 
 /// Returns the header for a connection from `source` to `destination`.
@@ -158,6 +182,21 @@ mod tests {
     }
 
     #[test]
+    fn lines_of_version_1_are_parsed() {
+        for (line, expected) in [
+            ("TCP4 192.0.2.1 10.0.0.1 4660 80\r\n", Ok(Some("192.0.2.1:4660"))),
+            ("TCP6 2001:db8::1 ::1 4660 80\r\n", Ok(Some("[2001:db8::1]:4660"))),
+            ("UNKNOWN\r\n", Ok(None)),
+            ("TCP4 2001:db8::1 ::1 4660 80\r\n", Err(InvalidHeader::Line)),
+            ("TCP4 192.0.2.1 10.0.0.1 65536 80\r\n", Err(InvalidHeader::Line)),
+            ("TCP4 192.0.2.1 10.0.0.1 4660 80\n", Err(InvalidHeader::Line)),
+        ] {
+            let expected = expected.map(|source| source.map(|text| text.parse().unwrap()));
+            assert_eq!(source_of_line(line.as_bytes()), expected, "{line}");
+        }
+    }
+
+    #[test]
     fn fuzzed_headers_do_not_panic() {
         let (v4, v6) = ([192, 0, 2, 1, 10, 0, 0, 1, 0x12, 0x34, 0, 80], [0xab; 36]);
         let corpus = [
@@ -173,6 +212,7 @@ mod tests {
         ];
         let corpus: Vec<&[u8]> = corpus.iter().map(Vec::as_slice).collect();
         crate::fuzz::run(&corpus, 100_000, |bytes| {
+            let _ = bytes.strip_prefix(&LINE_START).map(source_of_line);
             if let Ok(Some(source)) = read(bytes) {
                 assert!(bytes.starts_with(&SIGNATURE), "{source} out of nothing");
             }

@@ -68,7 +68,7 @@ async fn write_command_completes_after_stdout_closes() {
     std::fs::write(&file, "services: { web: { image: a }, db: { image: a }, cache: { image: a } }").unwrap();
     let line = format!("--master {a} apply -f {} --name shop --detach", file.display());
     let (code, _, said) = run(line, false, &[]).await;
-    assert_eq!((code, said.as_str()), (0, ""));
+    assert_eq!((code, said.as_str()), (0, super::ONE_BY_ONE));
     assert_eq!(world.lock().unwrap().services.len(), 3);
 }
 

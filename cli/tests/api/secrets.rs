@@ -205,3 +205,15 @@ async fn a_password_on_a_route_is_not_sent_to_masters_that_would_ignore_it() {
         assert_eq!(world.lock().unwrap().services.contains_key("shop_web"), is_deployed);
     }
 }
+
+#[tokio::test]
+async fn a_setting_that_an_earlier_master_would_ignore_is_rejected() {
+    let world = world();
+    world.lock().unwrap().status.level = 2;
+    let a = serve("a", &world).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    write(folder.path(), "services: { db: { image: postgres, shm_size: 1g } }", "");
+    let ended = run(folder.path(), &a, "apply -f compose.yaml --name shop").await;
+    assert!(ended.code == 1 && ended.err.contains("require version 0.3 on all masters"), "{ended:?}");
+    assert!(world.lock().unwrap().services.is_empty());
+}

@@ -84,9 +84,10 @@ async fn variables_from_dotenv_are_reported() {
     std::fs::write(folder.path().join(".env"), "TAG=1.27\nUNUSED=1\n").unwrap();
     std::fs::write(folder.path().join("compose.yaml"), "services: { web: { image: 'nginx:$TAG' } }").unwrap();
     let ended = run_in(folder.path(), &a, "stack deploy -c compose.yaml --detach shop").await;
-    assert!(ended.err.starts_with("using TAG from "), "{}", ended.err);
-    assert!(ended.err.ends_with(".env, which docker stack deploy does not read\n"), "{}", ended.err);
-    assert_eq!(ended.err.lines().count(), 1);
+    let notes = ended.err.replace(super::ONE_BY_ONE, "");
+    assert!(notes.starts_with("using TAG from "), "{notes}");
+    assert!(notes.ends_with(".env, which docker stack deploy does not read\n"), "{notes}");
+    assert_eq!(notes.lines().count(), 1);
 }
 
 #[tokio::test]

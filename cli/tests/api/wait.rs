@@ -206,7 +206,7 @@ async fn apply_prunes_only_with_the_flag() {
         ended.err
     );
     assert_eq!(
-        ended.err,
+        ended.err.replace(super::ONE_BY_ONE, ""),
         "shop_web: the file changes the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
     );
     let ended = run("stack deploy -c compose.yaml shop --prune -o name").await;

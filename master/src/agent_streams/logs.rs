@@ -1,11 +1,17 @@
 //! The output of one instance, as its agent sends it. `grpc/instance/logs.rs` merges such streams for the caller.
 
+use std::sync::Arc;
+
+use skein_common::instance::Instance;
 use skein_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Streaming;
 
-use super::AgentStreams;
-use crate::status::{CallError, end_of_stream};
+use super::{AgentStreams, AwaitedStream};
+use crate::{
+    sessions::registry::Mailbox,
+    status::{CallError, end_of_stream},
+};
 
 /// An agent's stream with the output of one instance.
 #[derive(Debug)]
@@ -20,6 +26,43 @@ pub struct AgentLogs {
 pub type LogStreams = AgentStreams<AgentLogs>;
 
 impl LogStreams {
+    /// Requests the instance's output from its agent. The error is a message for the caller.
+    pub fn request_output(
+        self: &Arc<Self>,
+        instance: &Instance,
+        request: &v1::StreamLogsRequest,
+    ) -> Result<AwaitedStream<AgentLogs>, String> {
+        let node = instance.node.ok_or("the instance has not been scheduled yet")?;
+        let ask = |session: &Mailbox, stream_id| {
+            session.ask_logs(v1::StartLogs {
+                stream_id,
+                instance_id: instance.id.to_string(),
+                follow: request.follow,
+                tail: request.tail,
+                since: request.since,
+                previous: request.previous,
+            })
+        };
+        self.request(Some(node), ask).map_err(|error| format!("its node {error}"))
+    }
+
+    /// The last lines of the instance's current or previous container. `None` if there are none, or on any error.
+    pub async fn tail(
+        self: &Arc<Self>,
+        instance: &Instance,
+        lines: u32,
+        previous: bool,
+    ) -> Option<Vec<String>> {
+        let request = v1::StreamLogsRequest { tail: Some(lines), previous, ..Default::default() };
+        let mut stream = self.request_output(instance, &request).ok()?.opened().await.ok()?;
+        let mut all = stream.first.lines;
+        while let Some(push) = next_message(&mut stream.rest).await.ok()? {
+            all.extend(push.lines);
+        }
+        let text = all.iter().map(|one| String::from_utf8_lossy(&one.line).into_owned());
+        Some(text.collect()).filter(|_| !all.is_empty())
+    }
+
     /// Hands an agent's stream to the waiting call, and returns when that call is done with it.
     pub async fn receive(&self, mut pushed: Streaming<v1::PushLogsRequest>) -> Result<(), CallError> {
         let Some(first) = next_message(&mut pushed).await? else { return Ok(()) };

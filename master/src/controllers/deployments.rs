@@ -6,15 +6,15 @@
 
 use std::{error::Error, mem, sync::Arc, time::Duration};
 
-use futures_util::future::{BoxFuture, join_all};
-use skein_common::InstanceId;
+use futures_util::future::join_all;
+use skein_common::{InstanceId, instance::Instance};
 use skein_master_consensus::store::Store;
 use skein_master_planner::deployments::{DeploymentJudge, DraftVerdict};
 use skein_master_state::{Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::blocking;
+use crate::{agent_streams::logs::LogStreams, blocking};
 
 /// Minimum time between two passes. It is longer if a pass takes more than a tenth of the time.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -27,15 +27,12 @@ const LOG_WITHIN: Duration = Duration::from_secs(3);
 const LOG_LINES: u32 = 100;
 const LOG_BYTES: usize = 16 * 1024;
 
-/// Reads up to this many lines from the end of the log that explains the failure of an instance.
-pub type ReadLog = Box<dyn Fn(InstanceId, u32) -> BoxFuture<'static, Vec<String>> + Send + Sync>;
-
 /// Runs until `stop`.
-pub async fn run(store: Store, read_log: ReadLog, stop: CancellationToken) {
-    stop.run_until_cancelled(Box::pin(follow(&store, &read_log))).await;
+pub async fn run(store: Store, logs: Arc<LogStreams>, stop: CancellationToken) {
+    stop.run_until_cancelled(Box::pin(follow(&store, &logs))).await;
 }
 
-async fn follow(store: &Store, read_log: &ReadLog) {
+async fn follow(store: &Store, logs: &Arc<LogStreams>) {
     let (mut judge, mut changed, mut last_pass) =
         (DeploymentJudge::default(), store.changed(), Instant::now());
     loop {
@@ -50,7 +47,7 @@ async fn follow(store: &Store, read_log: &ReadLog) {
             let verdicts;
             (verdicts, judge) = blocking::run(move || (moved.pass(&state, now, rand::random()), moved)).await;
             pause = pause.max(last_pass.elapsed() * 10);
-            join_all(verdicts.into_iter().map(|draft| commit(store, read_log, draft))).await;
+            join_all(verdicts.into_iter().map(|draft| commit(store, logs, draft))).await;
         } else {
             drop(state);
         }
@@ -63,18 +60,30 @@ async fn follow(store: &Store, read_log: &ReadLog) {
 
 async fn commit(
     store: &Store,
-    read_log: &ReadLog,
+    logs: &Arc<LogStreams>,
     DraftVerdict { mut verdict, failed_instances }: DraftVerdict,
 ) {
-    let logs =
-        failed_instances.into_iter().map(async |id| timeout(LOG_WITHIN, read_log(id?, LOG_LINES)).await.ok());
-    for (failure, lines) in verdict.result.failures.iter_mut().zip(join_all(logs).await) {
+    let read = async |id: Option<InstanceId>| {
+        let instance = store.snapshot().instance(id?)?.clone();
+        timeout(LOG_WITHIN, failure_log(logs, &instance)).await.ok()?
+    };
+    let tails = join_all(failed_instances.into_iter().map(read)).await;
+    for (failure, lines) in verdict.result.failures.iter_mut().zip(tails) {
         failure.log = last_bytes(lines.unwrap_or_default());
     }
     let kind = CommandKind::ConcludeDeployment(Arc::new(verdict));
     if let Err(error) = store.propose(Command::by(Actor::Controller("masters".to_owned()), kind)).await {
         tracing::warn!(error = &error as &dyn Error, "outcome of a deployment not committed; retrying");
     }
+}
+
+/// The output of the container that has exited, or else of the current one.
+async fn failure_log(logs: &Arc<LogStreams>, instance: &Instance) -> Option<Vec<String>> {
+    let was_restarted = instance.observed.failed_attempts() > 0 && !instance.has_failed();
+    if was_restarted && let Some(lines) = logs.tail(instance, LOG_LINES, true).await {
+        return Some(lines);
+    }
+    logs.tail(instance, LOG_LINES, false).await
 }
 
 /// The last lines that fit into [`LOG_BYTES`]. A long line is cut, so that it does not displace all others.

@@ -2,7 +2,7 @@
 
 pub(super) mod exec;
 mod explain;
-pub(crate) mod logs;
+pub(super) mod logs;
 
 use std::{collections::BTreeMap, sync::Arc};
 

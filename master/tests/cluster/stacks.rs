@@ -68,7 +68,7 @@ async fn an_uploaded_file_is_deployed_once_and_can_be_read_back() {
     apply(&deployer, in_shop("shop_web")).await.unwrap();
     assert!(get(&deployer, 0).await.services[0].has_drifted);
 
-    let invalid = deploy(&deployer, web("ports: ['7070:80']")).await.unwrap_err();
+    let invalid = deploy(&deployer, web("depends_on: [db]")).await.unwrap_err();
     assert!(invalid.message().contains("compose.yaml:6:"), "{invalid}");
     cluster.stop().await;
 }

@@ -64,7 +64,10 @@ async fn trusted_proxy_must_send_a_proxy_header_which_is_honored() {
     assert!(answer.contains("forwarded: for=203.0.113.7;proto=http\n"), "{answer}");
     assert_eq!(asked(request.to_vec()).await, "", "no introduction, no answer");
     assert_eq!(asked(introduced(b"")[..20].to_vec()).await.len(), 0);
-    assert_eq!(one.served(), 1);
+    let answer = asked([&b"PROXY TCP4 203.0.113.8 192.0.2.1 4711 80\r\n"[..], request].concat()).await;
+    assert!(answer.contains("x-forwarded-for: 203.0.113.8\n"), "{answer}");
+    assert_eq!(asked([&b"PROXY "[..], &[b'x'; 200], request].concat()).await, "");
+    assert_eq!(one.served(), 2);
     // Now no client is trusted: the header is invalid input.
     rig.policy.proxy_from = vec!["192.0.2.0/24".parse().unwrap()];
     rig.serve(&[&one]).await;

@@ -283,6 +283,8 @@ fn scales_to_zero_when_idle_and_wakes_on_waiting_requests() {
 #[test]
 fn a_new_version_runs_until_its_rollout_has_finished() {
     let mut world = AutoscalerFixture::new(policy(0, 9), 0);
+    let (id, level) = (skein_common::ClusterId::from_random(1), skein_master_state::FeatureLevel::NEWEST);
+    world.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
     let mut spec = ServiceSpec::clone(&world.cluster.state.service(world.service).unwrap().spec);
     (spec.container.image, spec.update.monitor) = ("web:2".to_owned(), Duration::from_secs(200));
     world.cluster.update(world.service, spec);

@@ -200,7 +200,9 @@ fn a_deployment_is_superseded_only_by_a_change_to_its_services() {
 #[test]
 fn a_new_service_that_keeps_exiting_fails_its_deployment() {
     let mut test = Test::new();
-    assert_eq!(test.finish(stack([service("a", "v1"), service("b", BROKEN)])), Failed);
+    test.deploy(stack([service("a", "v1"), service("b", BROKEN)])).unwrap();
+    test.run(200);
+    assert_eq!(test.outcomes(), [Failed]);
     assert!(test.latest().result.reason.starts_with("b: b.1 keeps exiting"), "{:?}", test.latest().result);
     assert_eq!(test.latest().result.failures[0].log_source, "b.1");
 }

@@ -36,7 +36,6 @@ use crate::{
         forward_to_leader::{Forwarder, ServedBy, forwarded_stream_error},
         read,
     },
-    sessions::registry::Mailbox,
     status::CallError,
     term_task_group::TermTaskGroup,
 };
@@ -168,31 +167,6 @@ impl LogCalls {
     }
 }
 
-/// The last lines of an instance's container that has exited, or else of its current one.
-pub(crate) async fn failure_log(
-    store: &Store,
-    agents: &Arc<LogStreams>,
-    id: InstanceId,
-    lines: u32,
-) -> Vec<String> {
-    let was_restarted = store
-        .snapshot()
-        .instance(id)
-        .is_some_and(|one| one.observed.failed_attempts() > 0 && !one.has_failed());
-    for previous in [true, false].into_iter().skip(usize::from(!was_restarted)) {
-        let source = Some(Source::Instance(id.to_string()));
-        let request = v1::StreamLogsRequest { source, tail: Some(lines), previous, ..Default::default() };
-        let Ok(stream) = start(store, agents, request) else { break };
-        let received =
-            stream.collect::<Vec<_>>().await.into_iter().flatten().filter(|one| one.error.is_empty());
-        let found: Vec<_> = received.map(|one| String::from_utf8_lossy(&one.line).into_owned()).collect();
-        if !found.is_empty() {
-            return found;
-        }
-    }
-    Vec::new()
-}
-
 /// Requests the output of all selected instances from their agents, and returns the merged stream.
 fn start(
     store: &Store,
@@ -220,7 +194,7 @@ fn start(
         }
         let sink = add(&sources, label(&state, &instance));
         let request = v1::StreamLogsRequest { previous, ..request.clone() };
-        match request_agent_logs(agents, &instance, &request) {
+        match agents.request_output(&instance, &request) {
             Ok(requested) => agents.tasks.spawn(forward(requested, sink, agents.tasks.clone())),
             // The queue is empty, so this cannot fail.
             Err(error) => {
@@ -297,26 +271,6 @@ fn label(state: &ClusterState, instance: &Instance) -> v1::StreamLogsResponse {
         node_name: instance.node.map(|node| state.node_name(node)).unwrap_or_default(),
         ..v1::StreamLogsResponse::default()
     }
-}
-
-/// Requests the instance's output from its agent. The error is a message for the caller.
-fn request_agent_logs(
-    agents: &Arc<LogStreams>,
-    instance: &Instance,
-    request: &v1::StreamLogsRequest,
-) -> Result<AwaitedStream<AgentLogs>, String> {
-    let node = instance.node.ok_or("the instance has not been scheduled yet")?;
-    let ask = |session: &Mailbox, stream_id| {
-        session.ask_logs(v1::StartLogs {
-            stream_id,
-            instance_id: instance.id.to_string(),
-            follow: request.follow,
-            tail: request.tail,
-            since: request.since,
-            previous: request.previous,
-        })
-    };
-    agents.request(Some(node), ask).map_err(|error| format!("its node {error}"))
 }
 
 #[derive(PartialEq)]
@@ -410,7 +364,7 @@ impl ServiceLogFollower {
         }
         let label = label(&self.store.snapshot(), instance);
         let request = v1::StreamLogsRequest { follow: true, ..Default::default() };
-        if let Ok(requested) = request_agent_logs(&self.agents, instance, &request) {
+        if let Ok(requested) = self.agents.request_output(instance, &request) {
             let (sink, tasks) = (add(&self.sources, label), &self.agents.tasks);
             tasks.spawn(forward(requested, sink, tasks.clone()));
             self.asked.insert(instance.id);

@@ -134,6 +134,10 @@ fn store_service(
             step.put_service(renewed.clone());
         }
         let has_changed = service::replace(step, renewed, &spec, origin);
+        // Only now, because the ports of its previous spec may belong to another service.
+        if let Some(service) = step.state.service(id).filter(|service| service.pruned).cloned() {
+            step.put_service(Service { pruned: false, ..Service::clone(&service) });
+        }
         match (known.deleting, has_changed) {
             (true, _) => ServiceChange::Created,
             (false, true) => ServiceChange::Updated,
@@ -154,7 +158,7 @@ fn store_service(
 /// The service without the marks of earlier deployments. An automatic rollback is no failure of the new one.
 fn renewed(service: &Service) -> Service {
     let rollout = service.rollout.clone().map(|rollout| Rollout { rolled_back_because: None, ..rollout });
-    Service { deleting: false, pruned: false, rollout, ..service.clone() }
+    Service { deleting: false, rollout, ..service.clone() }
 }
 
 /// Removing the label of the last restart would restart the service again.

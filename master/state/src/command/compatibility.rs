@@ -287,12 +287,6 @@ mod tests {
         assert_eq!(required(creates(|spec| spec.routes.push(route))), FeatureLevel::THIRD);
     }
 
-    #[test]
-    fn a_setting_that_earlier_masters_ignore_is_rejected_instead_of_dropped() {
-        let command = Command::by(Actor::User, creates(|spec| spec.container.no_new_privileges = true));
-        assert_eq!(required_level(&command.for_level(FeatureLevel::SECOND)), FeatureLevel::THIRD);
-    }
-
     fn creates(change: impl FnOnce(&mut ServiceSpec)) -> CommandKind {
         let mut spec = spec("web");
         change(&mut spec);

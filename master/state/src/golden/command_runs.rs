@@ -46,8 +46,8 @@ fn commands_load() {
 }
 
 #[test]
-fn only_keys_that_were_ignored_are_dropped_during_an_upgrade() {
+fn no_setting_is_dropped_during_an_upgrade() {
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
     let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
-    assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [1, 1, 3, 3, 3, 3]);
+    assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [3; 6]);
 }

@@ -1,6 +1,11 @@
 //! Tests rollbacks of stacks, and of single services after a failed deployment.
 
-use skein_common::{ConfigId, access::Digest, network::cidr::Cidr, service::rollout::RolloutControl};
+use skein_common::{
+    ConfigId,
+    access::Digest,
+    network::cidr::Cidr,
+    service::{RestartCondition, rollout::RolloutControl},
+};
 use skein_master_state::access::AccessCommand;
 
 use super::*;
@@ -65,10 +70,12 @@ fn a_rollback_repeats_no_job_and_says_what_it_cannot_undo() {
         let mut route = Route::new("shop.example", "/", 80);
         route.rules.allow_from.extend(allowed.map(|range| range.parse::<Cidr>().unwrap()));
         let web = publishing(service("web", version), 80, PortPublishing::Ingress { port: None });
-        let mode = ServiceMode::Job { completions: 1, parallelism: 1 };
+        let mut seed = service("seed", &format!("seed-{version}"));
+        seed.mode = ServiceMode::Job { completions: 1, parallelism: 1 };
+        seed.restart.condition = RestartCondition::None;
         stack([
             ServiceSpec { routes: vec![route], ..with_migration(web, &format!("migrate-{version}")) },
-            ServiceSpec { mode, ..service("seed", &format!("seed-{version}")) },
+            seed,
         ])
     };
     let mut test = Test::deployed(version("v1", None));

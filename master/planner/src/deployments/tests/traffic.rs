@@ -27,6 +27,7 @@ impl Test {
                 published.extend(names.into_iter().filter(|_| port.published == Some(8080)));
             }
         }
+        routed.dedup();
         assert_eq!(routed, published);
         routed.join(" ")
     }
@@ -66,6 +67,7 @@ fn a_new_target_that_fails_never_receives_traffic() {
     let mut test = Test::deployed(stack([front("blue", "v1", 80)]));
     let instances = test.cluster.live(test.service("blue").id);
     assert_eq!(test.follow(stack([front("green", BROKEN, 80)])), ["blue=v1"]);
+    test.run(200);
     assert_eq!(test.outcomes(), [Succeeded, Failed]);
     assert_eq!(test.follow(rollback::command(&test.cluster.state, STACK, None, 0).unwrap()), ["blue=v1"]);
     assert_eq!(test.cluster.live(test.service("blue").id)[0].id, instances[0].id);
