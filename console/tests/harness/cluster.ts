@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { mkdirSync, openSync, rmSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
-import { join, resolve } from 'node:path';
+import { basename, join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
 import { promisify } from 'node:util';
 import { expect } from '@playwright/test';
@@ -34,6 +34,8 @@ export class Cluster {
   readonly directory = join(tmpdir(), `skein-console-${randomInt(2 ** 32).toString(36)}`);
   /** The API address of each master. */
   readonly addresses: string[] = [];
+  /** Agents keep secrets only on tmpfs, which /run is not in a container. */
+  readonly #secrets = join('/dev/shm', basename(this.directory));
   readonly #subnet = `127.${randomInt(1, 250)}.${randomInt(250)}`;
   readonly #environment: NodeJS.ProcessEnv = {
     ...process.env,
@@ -96,6 +98,7 @@ export class Cluster {
       `--name=${name}`,
       `--data-dir=${this.path(name)}`,
       `--join=${token}@${this.addresses.join()}`,
+      `--secrets-dir=${join(this.#secrets, name)}`,
       '--proxy-threads=1',
       ...flags,
     ]);
@@ -192,6 +195,7 @@ export class Cluster {
       await this.shell(
         `docker ps --all ${own} | xargs -r docker rm --force --volumes; docker volume ls ${own} | xargs -r docker volume rm`,
       );
+    rmSync(this.#secrets, { recursive: true, force: true });
     rmSync(this.directory, { recursive: true });
   }
 }
