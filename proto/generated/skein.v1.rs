@@ -3099,7 +3099,7 @@ pub struct BalancePolicy {
     #[prost(bool, tag = "31")]
     pub send_proxy: bool,
     /// Up to 64 address ranges (10.0.0.0/8, fd00::/8, or a single address) of trusted proxies. Connections from these
-    /// ranges must start with a PROXY protocol version 2 header, which supplies the client address. Other connections are
+    /// ranges must start with a PROXY protocol header, which supplies the client address. Other connections are
     /// unaffected. The header precedes the first request, so services that share a port through routes must use the same
     /// ranges.
     #[prost(string, repeated, tag = "32")]
