@@ -23,6 +23,8 @@
 #   tests/setup.sh alertmanager  the Alertmanager that a test notifies, unpacked there too
 #   tests/setup.sh prometheus  the Prometheus that scrapes a cluster in a test, unpacked there too
 #   tests/setup.sh registry    the image registry that tests start on their machines, unpacked there too
+#   tests/setup.sh busybox     BusyBox, for the image of the test projects, unpacked there too
+#   tests/setup.sh compose     Docker Compose from conda-forge, which a test compares with skein compose
 #   tests/setup.sh faketime    the library that fakes the clock of a test's processes, unpacked there too
 #   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
 #                               packages, unpacked there too
@@ -572,6 +574,19 @@ ensure_etcd() {
 
 ensure_registry() { ensure_unpacked docker-registry docker-registry; }
 
+# The dynamic build of BusyBox would not run in an empty image.
+ensure_busybox() { [ -n "$(find "$(target_folder)"/tools/{,usr/}bin/busybox 2>/dev/null)" ] || unpack busybox-static; }
+
+# Debian 12 has only version 1.
+ensure_compose() {
+    local folder
+    folder="$(target_folder)/tools/compose"
+    [ ! -x "$folder/bin/docker-compose" ] || return 0
+    have micromamba || die "please install micromamba, or put Docker Compose 2.30 or later at $folder/bin/docker-compose"
+    say "installing Docker Compose into $folder"
+    micromamba create --quiet --yes --prefix "$folder" --channel conda-forge docker-compose >/dev/null
+}
+
 ensure_faketime() {
     local library
     library="usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1"
@@ -674,7 +689,7 @@ fi
 
 case "${1:-all}" in
     all)
-        ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry
+        ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry; ensure_busybox
         ensure_alertmanager; ensure_prometheus; ensure_faketime; ensure_node; ensure_chromium
         ensure_python_client; ensure_go_client; ensure_stand_ins; ensure_nextest; ensure_machines ;;
     docker) ensure_packages; ensure_daemon ;;
@@ -684,6 +699,8 @@ case "${1:-all}" in
     node) ensure_node ;;
     console) ensure_node; ensure_chromium ;;
     registry) ensure_registry ;;
+    busybox) ensure_busybox ;;
+    compose) ensure_compose ;;
     etcd) ensure_etcd ;;
     alertmanager) ensure_alertmanager ;;
     prometheus) ensure_prometheus ;;
@@ -696,5 +713,5 @@ case "${1:-all}" in
     guest) ensure_guest ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|current-docker|firewalls|guest|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|current-docker|firewalls|guest|fuzz|rivals]" >&2; exit 64 ;;
 esac

@@ -12,6 +12,7 @@ pub mod identity;
 mod images;
 pub mod metrics;
 pub mod network;
+mod project_files;
 pub mod runtime;
 mod session;
 pub mod usage;

@@ -41,6 +41,9 @@ use crate::host::kernel_stats::{Stalls, network::Traffic};
 /// rejects more cores than the node has. A limit above the node's core count has no effect.
 pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
+/// A container label: for the target of each mount of project files that can hold data, its conflicts, as JSON.
+pub(crate) const PROJECT_FILES_LABEL: &str = "io.skein.project-files";
+
 /// How an image reached the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageOrigin {
@@ -74,6 +77,7 @@ pub struct ContainerConfig {
     pub identity: ContainerIdentity,
     /// The engine's id of the previous attempt's image; empty = use the image that `container` specifies.
     pub image: String,
+    /// The source of project files is a path on this node, and `network_of` is the engine's id of a container.
     pub container: ContainerSpec,
     pub resources: ResourceRequirements,
     pub network: InstanceNetwork,

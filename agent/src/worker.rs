@@ -13,6 +13,7 @@ mod checkpoint_writes;
 mod engine_watch;
 mod executor;
 mod held_instances;
+mod hooks;
 mod instance_log;
 mod prober;
 
@@ -450,8 +451,9 @@ impl Worker {
     fn watch_engine(&mut self) {
         if let (None, Some(cluster)) = (&self.engine, self.identity.cluster) {
             let owner = Owner { cluster, node: self.identity.node };
-            self.engine =
-                Some(EngineDriver::new(&self.runtime, owner, self.files.clone(), self.puller.clone()));
+            let engine = EngineDriver::new(&self.runtime, owner, self.files.clone(), self.puller.clone());
+            engine.executor.remember(self.state.assignments());
+            self.engine = Some(engine);
         }
     }
 

@@ -3,7 +3,13 @@
 //! Invariant: when standard output is closed, a read-only command exits immediately and silently. A command that makes
 //! changes finishes its work, so `skein apply ... | head -1` applies every service.
 
-use std::{cell::RefCell, collections::BTreeMap, io, path::PathBuf, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    rc::Rc,
+};
 
 use skein_output::{self as output, OutputFormat, TableRow};
 
@@ -20,6 +26,7 @@ pub struct App {
     /// The context specified on the command line.
     pub context: Option<String>,
     interrupt_note: RefCell<String>,
+    reports_to_stderr: Cell<bool>,
 }
 
 impl App {
@@ -31,12 +38,26 @@ impl App {
         folder: PathBuf,
         context: Option<String>,
     ) -> Self {
-        Self { api, terminal, format, environment, folder, context, interrupt_note: RefCell::default() }
+        Self {
+            api,
+            terminal,
+            format,
+            environment,
+            folder,
+            context,
+            interrupt_note: RefCell::default(),
+            reports_to_stderr: Cell::new(false),
+        }
     }
 
     /// Sets the message to show on Ctrl-C. An empty string clears it.
     pub fn on_interrupt(&self, note: String) {
         self.interrupt_note.replace(note);
+    }
+
+    /// From now on, changes are reported on standard error.
+    pub fn report_to_stderr(&self) {
+        self.reports_to_stderr.set(true);
     }
 
     pub fn interrupt_note(&self) -> String {
@@ -95,6 +116,10 @@ impl App {
     /// # Errors
     /// As [`App::print_done`].
     pub fn report(&self, text: &str) -> Result<(), Failure> {
+        if self.reports_to_stderr.get() {
+            self.terminal.note(text.trim_end());
+            return Ok(());
+        }
         match self.terminal.print(text) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),

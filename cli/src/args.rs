@@ -19,6 +19,7 @@ Common commands:
   skein init                             create a cluster on this machine
   skein join TOKEN@HOST:PORT             add this machine to a cluster
   skein doctor                           check this machine and the cluster
+  skein compose up -d                    run a project of docker compose on the cluster
   skein apply -f compose.yaml            create or update services from a Compose file
   skein plan -f compose.yaml             preview the changes without applying them
   skein service ls                       list services and their ready instances

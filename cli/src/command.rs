@@ -11,6 +11,7 @@ pub mod balance;
 pub mod certificate;
 pub mod cluster;
 pub mod completions;
+pub mod compose;
 pub mod config;
 pub mod console;
 mod container_stream;
@@ -65,6 +66,7 @@ const SUGGEST_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
+    Compose(Box<compose::ComposeArgs>),
     Apply(apply::ApplyStackArgs),
     Plan(plan::PlanArgs),
     #[command(subcommand, visible_alias = "services")]
@@ -148,6 +150,7 @@ pub enum Command {
 pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
     match command {
         Command::Apply(args) => Box::pin(apply::run(app, args)).await,
+        Command::Compose(args) => Box::pin(compose::run(app, *args)).await,
         Command::Plan(args) => plan::run(app, args).await,
         Command::Service(command) => service::run(app, command).await,
         Command::Stack(command) => Box::pin(stack::run(app, command)).await,

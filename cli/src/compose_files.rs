@@ -29,13 +29,7 @@ pub fn read(
     for file in files {
         sources.push(source(app, file)?);
     }
-    let folder = match files.first() {
-        Some(file) if !is_standard_input(file) => app.folder.join(file).parent().map(Path::to_path_buf),
-        _ => None,
-    };
-    let folder = folder.unwrap_or_else(|| app.folder.clone());
-    // The directory name may become the stack name, so `.` must be resolved.
-    let folder = folder.canonicalize().unwrap_or(folder);
+    let folder = folder(app, files);
     let mut environment = app.environment.clone();
     if !profiles.profile.is_empty() {
         environment.insert(compose::PROFILES_VARIABLE.to_owned(), profiles.profile.join(","));
@@ -63,11 +57,24 @@ pub fn read(
     Ok(stack)
 }
 
+/// The directory of the first file.
+pub fn folder(app: &App, files: &[PathBuf]) -> PathBuf {
+    let folder = match files.first() {
+        Some(file) if !is_standard_input(file) => app.folder.join(file).parent().map(Path::to_path_buf),
+        _ => None,
+    };
+    let folder = folder.unwrap_or_else(|| app.folder.clone());
+    // The directory name may become the stack name, so `.` must be resolved.
+    folder.canonicalize().unwrap_or(folder)
+}
+
 fn is_standard_input(file: &Path) -> bool {
     file == Path::new("-")
 }
 
-fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
+/// # Errors
+/// When the file cannot be read as text.
+pub fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
     let name = if is_standard_input(file) { "standard input".to_owned() } else { file.display().to_string() };
     let bytes = files::read_argument(&app.folder, file, files::MAX_TEXT_BYTES);
     let text = bytes.map_err(|error| error.to_string());

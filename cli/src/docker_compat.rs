@@ -70,7 +70,7 @@ const SPELLINGS: &[DockerEquivalent] = &[
     same("stats", "skein top"),
     because("run -p _", NO_SINGLE, "skein apply -f compose.yaml"),
     because("run --name _", NO_SINGLE, "skein apply -f compose.yaml"),
-    same("compose run", "skein run *"),
+    because("compose pull", "nodes pull images when they need them", "skein compose up -d --pull always"),
     because("login -u _", REGISTRY, "docker login"),
     because("login --username _", REGISTRY, "docker login"),
     same("--no-trunc", "skein * -o wide"),

@@ -205,7 +205,6 @@ impl ApiRejection {
                  gone, retry the command with --force",
             ),
             (Code::NotFound, _) if is("secret") => Some("skein secret ls"),
-            (Code::NotFound, _) if is("deployment") => Some("skein stack history STACK"),
             (Code::NotFound, _) if is("user") => Some("skein user ls"),
             (Code::NotFound, _) if is("token") => Some("skein token ls"),
             (Code::NotFound, _) if about(&["node"]) => Some("skein node ls"),

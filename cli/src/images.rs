@@ -2,7 +2,7 @@
 //!
 //! See `image_pins` in `skein-compose` for which names are resolved.
 
-mod docker;
+pub mod docker;
 mod platform;
 pub mod push;
 
@@ -16,7 +16,8 @@ use skein_common::{
 use skein_compose::{
     Stack, StackService,
     stack::image_pins::{
-        self, CONCURRENT_QUERIES, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen, ResolvedImage,
+        self, CONCURRENT_QUERIES, DeployedSpecs, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen,
+        ResolvedImage,
     },
 };
 use skein_output::text::printable;
@@ -51,17 +52,19 @@ impl ResolveArgs {
     }
 }
 
-/// Builds and pushes the images of all services with `build`, or only those that require it on every deployment.
+/// Builds and pushes the images of the services that have `build` and are due.
 ///
 /// # Errors
 /// When a build or a push fails.
-pub async fn build(app: &App, stack: &mut Stack, all: bool, dry_run: bool) -> Result<(), Failure> {
-    if all && stack.services.iter().all(|service| service.build.is_none()) {
-        app.terminal.note("--build has no effect: no service has a build section");
-    }
+pub async fn build(
+    app: &App,
+    stack: &mut Stack,
+    is_due: impl Fn(&StackService) -> bool,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let mut built = BTreeMap::new();
-    for StackService { build, spec, .. } in &mut stack.services {
-        let Some(build) = build.as_ref().filter(|build| all || build.on_every_deployment) else { continue };
+    for StackService { build, spec, .. } in stack.services.iter_mut().filter(|service| is_due(service)) {
+        let Some(build) = build.as_ref() else { continue };
         if !build.errors.is_empty() {
             return Err(Failure::Usage(format!("cannot build {}: {}", spec.name, build.errors.join("; "))));
         }
@@ -98,12 +101,29 @@ pub async fn pin_stack(
     known: &[v1::Service],
     args: ResolveArgs,
 ) -> Result<(), Failure> {
-    let deployed = known.iter().filter_map(spec_of).map(|spec| (spec.name.clone(), spec)).collect();
-    let queries = stream::iter(stack.image_queries(&deployed, args.when()));
+    report(app, pin(app, stack, known, args.when()).await?.0);
+    Ok(())
+}
+
+pub fn deployed_specs(known: &[v1::Service]) -> DeployedSpecs {
+    known.iter().filter_map(spec_of).map(|spec| (spec.name.clone(), spec)).collect()
+}
+
+/// Like [`pin_stack`], but returns the notices and what the cluster has found.
+///
+/// # Errors
+/// As [`pin_stack`].
+pub async fn pin(
+    app: &App,
+    stack: &mut Stack,
+    known: &[v1::Service],
+    when: ResolveWhen,
+) -> Result<(Vec<PinNotice>, BTreeMap<ImageQuery, ResolvedImage>), Failure> {
+    let deployed = deployed_specs(known);
+    let queries = stream::iter(stack.image_queries(&deployed, when));
     let results =
         queries.map(|query| resolve(app, query)).buffer_unordered(CONCURRENT_QUERIES).try_collect().await?;
-    report(app, stack.pin_images(&deployed, args.when(), &results));
-    Ok(())
+    Ok((stack.pin_images(&deployed, when, &results), results))
 }
 
 /// Pins the image of `skein service update --image`. Otherwise this is a restart, which resolves a registry's `latest`
@@ -142,7 +162,7 @@ pub async fn pin_update(
     Ok(())
 }
 
-fn spec_of(service: &v1::Service) -> Option<ServiceSpec> {
+pub fn spec_of(service: &v1::Service) -> Option<ServiceSpec> {
     service.spec.clone()?.try_into().ok()
 }
 
@@ -153,7 +173,7 @@ async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
     Ok((query, ResolvedImage { reference, error, on_nodes }))
 }
 
-fn report(app: &App, notices: impl IntoIterator<Item = PinNotice>) {
+pub fn report(app: &App, notices: impl IntoIterator<Item = PinNotice>) {
     for PinNotice { service, message, is_warning } in notices {
         let line = printable(&format!("{service}: {message}"));
         if is_warning {

@@ -59,6 +59,12 @@ impl WaitGoal {
     }
 }
 
+impl Default for WaitArgs {
+    fn default() -> Self {
+        Self { detach: false, wait_timeout: Duration::from_mins(5) }
+    }
+}
+
 #[derive(Debug, Clone, clap::Args)]
 pub struct WaitArgs {
     /// Exit as soon as the cluster has accepted the request

@@ -9,10 +9,11 @@ use crate::{
     app::App,
     args::{Cli, GlobalOptions, OVERVIEW},
     command::{
-        self, Command, cluster, completions, context, doctor, init, join, leave, login, manual, simulate, up,
+        self, Command, cluster, completions, compose::ComposeCommand, context, doctor, init, join, leave,
+        login, manual, simulate, up,
     },
     contexts, docker_compat,
-    failure::{EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
+    failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
     formation,
     masters::{FailoverClient, NoticeCallback},
     target,
@@ -84,7 +85,10 @@ pub async fn run() -> u8 {
 
 async fn with_cluster(app: &App, command: Command) -> u8 {
     // `skein run` handles Ctrl-C itself, to remove its job.
-    let is_interruptible = !matches!(command, Command::Run(_));
+    let compose = if let Command::Compose(args) = &command { Some(&args.command) } else { None };
+    let is_interruptible =
+        !matches!(command, Command::Run(_)) && !matches!(compose, Some(ComposeCommand::Run(_)));
+    let is_compose = compose.is_some();
     tokio::select! {
         result = Box::pin(command::run(app, command)) => {
             let result = match result {
@@ -92,7 +96,12 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
                 done => done,
             };
             login::follow_cluster_key(app);
-            finish(result, &app.terminal)
+            let is_own = !matches!(result, Err(Failure::Command(_)));
+            match finish(result, &app.terminal) {
+                // As with docker compose.
+                EXIT_NOT_CONVERGED | EXIT_USAGE if is_compose && is_own => EXIT_FAILED,
+                code => code,
+            }
         }
         failure = formation::detect_unformed_cluster(&app.api.masters) => finish(Err(failure), &app.terminal),
         () = ctrl_c(), if is_interruptible => {
@@ -101,7 +110,7 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
                 return EXIT_INTERRUPTED;
             }
             app.terminal.print_stderr(&note);
-            EXIT_NOT_CONVERGED
+            if is_compose { EXIT_INTERRUPTED } else { EXIT_NOT_CONVERGED }
         }
     }
 }

@@ -107,7 +107,7 @@ fn lines(spec: &ServiceSpec) -> Vec<String> {
     add("root", if container.read_only { "read-only" } else { "" }.to_owned());
     for mount in &container.mounts {
         let kind = match mount.kind {
-            MountKind::Bind => "bind",
+            MountKind::Bind | MountKind::Files => "bind",
             MountKind::Volume => "volume",
             MountKind::Tmpfs => "tmpfs",
         };

@@ -15,7 +15,7 @@ use crate::{ConfigId, Revision, Timestamp, Violations};
 pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
 /// Maximum size of all configs together, because every snapshot contains them.
 pub const MAX_ALL_CONFIG_BYTES: usize = 64 * 1024 * 1024;
-const MAX_NAME: usize = 64;
+pub const MAX_NAME: usize = 64;
 /// All users in the container can read the file.
 pub const DEFAULT_CONFIG_MODE: u32 = 0o444;
 const MAX_MODE: u32 = 0o7777;

@@ -8,6 +8,8 @@ pub use self::manifest::{
 
 /// The registry in the references of pushed images. No such host exists: agents fetch these images from other nodes.
 pub const PUSHED_REGISTRY: &str = "skein.internal";
+/// The platform in the manifest of a project's files, which are pushed like an image.
+pub const FILES_PLATFORM: &str = "files";
 /// Docker Hub, as images name it.
 pub const HUB: &str = "docker.io";
 /// Another name of Docker Hub.
@@ -27,6 +29,14 @@ pub fn registry(image: &str) -> &str {
 #[must_use]
 pub fn is_pushed(image: &str) -> bool {
     registry(image) == PUSHED_REGISTRY
+}
+
+/// Whether this error of the engine means that the registry has no such image, so that a retry would not help.
+#[must_use]
+pub fn is_unknown_to_registry(error: &str) -> bool {
+    ["manifest unknown", ": not found", "pull access denied", "access to the resource is denied"]
+        .iter()
+        .any(|phrase| error.contains(phrase))
 }
 
 /// Returns the name as the engine spells it: without a tag or digest it means `latest`.

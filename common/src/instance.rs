@@ -145,6 +145,9 @@ pub struct ObservedVolume {
     /// `INSTANCE.ATTEMPT` of the container for which the engine created a named volume; empty if it was created in
     /// another way. It changes when the volume is deleted and created again.
     pub origin: String,
+    /// Some of the project's files that were not updated, because a container had changed them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<String>,
 }
 
 /// An agent's report on one of its instances.
@@ -350,6 +353,15 @@ impl ReportedStatus {
 }
 
 impl Instance {
+    /// Whether its process has exited successfully by itself, and is not restarted.
+    #[must_use]
+    pub fn has_completed(&self) -> bool {
+        let observed = &self.observed;
+        self.desired == DesiredState::Run
+            && observed.progress.phase == InstancePhase::Stopped
+            && observed.exit_code.unwrap_or(0) == 0
+    }
+
     /// Whether the instance may receive traffic.
     #[must_use]
     pub fn is_ready(&self) -> bool {

@@ -9,6 +9,7 @@ mod autoscale;
 mod backup;
 mod balance;
 mod command_run;
+mod container_options;
 mod data;
 mod depends_on;
 mod host_access;
@@ -45,6 +46,7 @@ pub use self::balance::{
     UpstreamProtocol,
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
+pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES};
 pub use self::data::{ANONYMOUS_RETENTION, DataPolicy};
 pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::host_access::{HostAccess, HostDevice};
@@ -280,6 +282,9 @@ pub struct ContainerSpec {
     /// `None` = the container is isolated from its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_access: Option<Box<HostAccess>>,
+    /// See [`ContainerSpec::options`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub options: Option<Box<ContainerOptions>>,
     /// The process starts when a client attaches to it, and is stopped when that client disconnects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attached: bool,
@@ -477,6 +482,7 @@ impl ContainerSpec {
             shm_bytes: None,
             no_new_privileges: false,
             host_access: None,
+            options: None,
             attached: false,
             configs: Vec::new(),
             logging: None,

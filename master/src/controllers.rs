@@ -8,7 +8,6 @@ pub mod alerts;
 pub mod autoscaler;
 pub mod backups;
 pub mod certificates;
-pub mod deployments;
 pub mod liveness;
 pub mod observer;
 pub mod planner;

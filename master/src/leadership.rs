@@ -6,6 +6,8 @@
 //!
 //! See `master/consensus` for elections.
 
+mod deployments;
+
 use std::{collections::BTreeSet, error::Error, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::ClusterId;
@@ -32,7 +34,7 @@ use crate::{
         autoscaler::{self, LeaderAutoscaling},
         backups,
         certificates::CertificateLoop,
-        deployments, liveness,
+        liveness,
         observer::Observer,
         planner::{Planner, StartPull},
         pools::{LeaderPools, PoolLoop},

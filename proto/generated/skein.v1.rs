@@ -3140,6 +3140,9 @@ pub struct BalancePolicy {
     /// through. For other clients, the load balancer overwrites these headers.
     #[prost(string, repeated, tag = "41")]
     pub forwarded_from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The published ports on which nodes listen only at 127.0.0.1, so that other machines cannot reach them.
+    #[prost(uint32, repeated, tag = "44")]
+    pub loopback_ports: ::prost::alloc::vec::Vec<u32>,
     /// Maximum client connections per node on the service's own ports (excluding ports shared through routes). Further
     /// connections are closed immediately. Default: 15000.
     #[prost(uint32, optional, tag = "42")]
@@ -5879,7 +5882,7 @@ pub struct ServiceStatus {
     /// Why instances are pending or failing. Empty if the service is healthy.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
-    /// Number of slots in the job's current run that exited with code 0.
+    /// Number of slots that exited with code 0 and are not restarted. For a job, those of its current run.
     #[prost(uint32, tag = "7")]
     pub completed: u32,
     /// Whether the service is running as specified. Not set by masters that predate this field.
@@ -6569,6 +6572,45 @@ pub struct ContainerSpec {
     /// Names of environment variables from the image to unset in the container.
     #[prost(string, repeated, tag = "31")]
     pub removed_environment: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Less common settings.
+    #[prost(message, optional, tag = "76")]
+    pub options: ::core::option::Option<ContainerOptions>,
+}
+/// Less common settings of a container. They require version 0.4 on all nodes.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ContainerOptions {
+    /// Multiplies the CPU weight that follows from the reservation. Default: 1,024, which changes nothing.
+    #[prost(uint32, tag = "1")]
+    pub cpu_shares: u32,
+    /// The cores that the container may use, such as 0-3,6. Default: all.
+    #[prost(string, tag = "2")]
+    pub cpuset: ::prost::alloc::string::String,
+    /// The limit of memory plus swap, or -1 for unlimited swap. Default: no swap.
+    #[prost(int64, tag = "3")]
+    pub memory_swap_bytes: i64,
+    /// The kernel's tendency to swap the container's memory, from 0 to 100.
+    #[prost(uint32, optional, tag = "4")]
+    pub swappiness: ::core::option::Option<u32>,
+    /// A runtime that is configured in the node's Docker. Default: Docker's default.
+    #[prost(string, tag = "5")]
+    pub runtime: ::prost::alloc::string::String,
+    /// Gives the container only a loopback interface.
+    #[prost(bool, tag = "6")]
+    pub no_network: bool,
+    /// A service of the same stack whose network namespace the container joins. Requires an affinity to that service.
+    #[prost(string, tag = "7")]
+    pub network_of: ::prost::alloc::string::String,
+    /// Generations with the same number share their anonymous volumes. Default: each generation has its own.
+    #[prost(uint64, optional, tag = "8")]
+    pub volume_epoch: ::core::option::Option<u64>,
+    /// Commands that run in each container after its start. If one fails, the container counts as failed.
+    #[prost(message, repeated, tag = "9")]
+    pub post_start: ::prost::alloc::vec::Vec<ProcessOverrides>,
+    /// Commands that run in each container before it is stopped, for at most stop_grace.
+    #[prost(message, repeated, tag = "10")]
+    pub pre_stop: ::prost::alloc::vec::Vec<ProcessOverrides>,
 }
 /// A Docker logging driver. Logs are read from the data that Docker keeps locally, so no logs are available with `none`.
 #[derive(Debug)]
@@ -6787,6 +6829,13 @@ pub struct MountOptions {
     /// For tmpfs: the permissions. Default: 1777 (octal).
     #[prost(uint32, tag = "8")]
     pub mode: u32,
+    /// For volumes and files: the project's files with which it is filled, as pushed by skein compose up. Empty if the
+    /// project has none. An update never overwrites what a container has written.
+    #[prost(string, optional, tag = "9")]
+    pub files: ::core::option::Option<::prost::alloc::string::String>,
+    /// For bind mounts: create a missing source as a directory.
+    #[prost(bool, tag = "10")]
+    pub create: bool,
 }
 /// Docker's built-in health check. An instance is Ready when it passes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7833,6 +7882,8 @@ pub enum MountKind {
     Volume = 2,
     /// An in-memory file system.
     Tmpfs = 3,
+    /// A copy of options.files, which is one file or directory of a project. The source names it within the stack.
+    Files = 4,
 }
 impl MountKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7845,6 +7896,7 @@ impl MountKind {
             Self::Bind => "MOUNT_KIND_BIND",
             Self::Volume => "MOUNT_KIND_VOLUME",
             Self::Tmpfs => "MOUNT_KIND_TMPFS",
+            Self::Files => "MOUNT_KIND_FILES",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -7854,6 +7906,7 @@ impl MountKind {
             "MOUNT_KIND_BIND" => Some(Self::Bind),
             "MOUNT_KIND_VOLUME" => Some(Self::Volume),
             "MOUNT_KIND_TMPFS" => Some(Self::Tmpfs),
+            "MOUNT_KIND_FILES" => Some(Self::Files),
             _ => None,
         }
     }
@@ -9753,6 +9806,9 @@ pub struct ObservedVolume {
     /// An opaque value that changes when a named volume is deleted and created again.
     #[prost(string, tag = "4")]
     pub origin: ::prost::alloc::string::String,
+    /// Some of the project's files that were not updated, because a container had changed them.
+    #[prost(string, repeated, tag = "5")]
+    pub conflicts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Restarts of one instance on its node.
 #[derive(Debug)]

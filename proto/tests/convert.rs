@@ -67,6 +67,11 @@ prop_compose! {
         ContainerSpec {
             image, command, environment, removed_environment, labels, healthcheck: healthcheck.map(Box::new), stop_grace, probes,
             entrypoint: vec!["/run".into()],
+            options: skein_common::service::ContainerOptions {
+                cpu_shares: 512, cpuset: "0-1".into(), memory_swap_bytes: -1, swappiness: Some(0), runtime: "runsc".into(),
+                no_network: true, network_of: "db".into(), volume_epoch: Some(0),
+                post_start: vec![Default::default()], pre_stop: vec![Default::default(); 2],
+            }.boxed(),
             user: "1000:1000".into(),
             working_dir: "/srv".into(),
             mounts: vec![Mount { kind: MountKind::Volume, source: "data".into(), target: "/data".into(), read_only, options: mount_options(read_only) }],
@@ -208,6 +213,7 @@ fn balance(dice: u16) -> BalancePolicy {
     let dice = usize::from(dice);
     BalancePolicy {
         mode: BalanceMode::Http,
+        loopback_ports: vec![5432],
         algorithm: algorithms.swap_remove(dice % 8),
         ejection: EjectionPolicy { failures: 3, time: Duration::from_secs(7) },
         slow_start: Duration::from_millis(1500),

@@ -188,6 +188,7 @@ pub struct Balancer {
 struct ServedPort {
     service_port: Arc<ServicePort>,
     listening: Option<OpenPort>,
+    address: Option<SocketAddr>,
     /// Stops the health checks when it is dropped.
     checking: Option<DropGuard>,
     /// Why the port could not be opened; logged once.
@@ -203,7 +204,29 @@ impl ServedPort {
         let (name, policy) = (service.name.clone(), service.policy.clone());
         let mut port = ServicePort::new(name, policy, signals.clone());
         port.filter = network.map(|network| ClientFilter { service: service.service, network });
-        Self { service_port: Arc::new(port), listening: None, checking: None, trouble: String::new() }
+        Self {
+            service_port: Arc::new(port),
+            listening: None,
+            address: None,
+            checking: None,
+            trouble: String::new(),
+        }
+    }
+
+    /// Where to listen, unless the port is already open there. Closes it if it is open elsewhere.
+    fn address_to_open(
+        &mut self,
+        ingress: IpAddr,
+        service: &ServiceEndpoints,
+        port: &BalancedPort,
+    ) -> Option<SocketAddr> {
+        let published = port.published?;
+        let is_local = service.policy.loopback_ports.contains(&published) && !ingress.is_loopback();
+        let address = SocketAddr::new(if is_local { Ipv4Addr::LOCALHOST.into() } else { ingress }, published);
+        if self.address.replace(address) != Some(address) {
+            self.listening = None;
+        }
+        self.listening.is_none().then_some(address)
     }
 
     /// Records whether its published port could be opened, and logs a change. Returns false if it must be retried.
@@ -477,7 +500,10 @@ impl Balancer {
             if matches!(self.shared.get(&port), Some(Ok(_))) {
                 continue;
             }
-            let listened = self.listen(port, &owner).await.map_err(|error| error.to_string());
+            let listened = self
+                .listen((self.config.ingress, port).into(), &owner)
+                .await
+                .map_err(|error| error.to_string());
             if let Err(error) = &listened {
                 self.retry_at = Some(Instant::now() + TRY_AGAIN);
                 if !matches!(self.shared.get(&port), Some(Err(known)) if known == error) {
@@ -526,17 +552,16 @@ impl Balancer {
             }
             (Some(_), Some(_)) | (None, None) => {}
         }
-        let (Some(published), None) = (port.published, &served.listening) else { return };
+        let Some(address) = served.address_to_open(self.config.ingress, service, port) else { return };
         let owner = PortOwner::Service(Arc::clone(&served.service_port));
-        let listened = self.listen(published, &owner).await;
+        let listened = self.listen(address, &owner).await;
         let Some(served) = self.served.get_mut(&key(service, port)) else { return };
-        if !served.record_listen_result(listened, &service.name, port, self.config.ingress) {
+        if !served.record_listen_result(listened, &service.name, port, address.ip()) {
             self.retry_at = Some(Instant::now() + TRY_AGAIN);
         }
     }
 
-    async fn listen(&mut self, port: u16, owner: &PortOwner) -> io::Result<OpenPort> {
-        let address = SocketAddr::new(self.config.ingress, port);
+    async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
         self.threads()?.listen(address, owner).await
     }
 

@@ -45,6 +45,8 @@ pub enum ContainerHealth {
     Unreachable {
         address: IpAddr,
     },
+    /// The container whose network it shares has exited.
+    Detached,
 }
 
 /// Why a step failed. The variant decides what the lifecycle does next.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::Timestamp;
+use skein_common::{Timestamp, image::is_unknown_to_registry};
 
 use crate::backoff::{self, BackoffState};
 
@@ -19,6 +19,8 @@ use crate::backoff::{self, BackoffState};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// After this many failures, which take about a minute, the instance should be tried on another node.
 const GIVE_UP_AFTER: u32 = 7;
+/// The same if the registry has responded that it has no such image.
+const GIVE_UP_UNKNOWN_AFTER: u32 = 2;
 
 /// The state of the images in use. An image that is not listed has not been tried.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -134,7 +136,8 @@ impl ImagePulls {
         (known.present, known.pull) = (false, None);
         known.retry.fail(backoff::PULL, now);
         known.reason = reason.to_owned();
-        known.retry.failures >= GIVE_UP_AFTER
+        known.retry.failures
+            >= if is_unknown_to_registry(reason) { GIVE_UP_UNKNOWN_AFTER } else { GIVE_UP_AFTER }
     }
 
     /// Forgets images that are no longer wanted, except those with a pull in flight.

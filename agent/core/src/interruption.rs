@@ -24,6 +24,8 @@ pub enum Interruption {
     Stopped,
     /// The node's address is no longer the one to which the container's ports are bound.
     Moved,
+    /// The container whose network it shares has exited.
+    Detached,
 }
 
 /// What the engine knows about a container's exit. Times are by the engine's clock.
@@ -55,6 +57,7 @@ impl fmt::Display for Interruption {
         f.write_str(match self {
             Self::Shutdown => "the machine or its container engine was restarted",
             Self::Stopped => "the container was stopped from outside Skein",
+            Self::Detached => "the container whose network it shares has exited",
             Self::Moved => "the node's address changed",
         })
     }

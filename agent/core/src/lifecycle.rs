@@ -422,7 +422,15 @@ fn reason_to_stop(
     health: &ContainerHealth,
     restart: RestartCondition,
 ) -> Option<AttemptTermination> {
+    let interrupted = |interruption: Interruption, detail: String| {
+        Some(AttemptTermination {
+            failure: false,
+            interruption: Some(interruption),
+            ..AttemptTermination::failed(format!("{interruption}{detail}"))
+        })
+    };
     match health {
+        ContainerHealth::Detached => return interrupted(Interruption::Detached, String::new()),
         ContainerHealth::Unhealthy { output } => {
             let cause = match output.trim() {
                 "" => "unhealthy".to_owned(),
@@ -432,13 +440,10 @@ fn reason_to_stop(
         }
         // An instance that may not run twice continues, although other nodes cannot reach it.
         ContainerHealth::Unreachable { address } if restart != RestartCondition::None => {
-            let interruption = Interruption::Moved;
-            let cause = format!("{interruption}: the container's ports are bound to {address}");
-            return Some(AttemptTermination {
-                failure: false,
-                interruption: Some(interruption),
-                ..AttemptTermination::failed(cause)
-            });
+            return interrupted(
+                Interruption::Moved,
+                format!(": the container's ports are bound to {address}"),
+            );
         }
         ContainerHealth::Unreachable { .. }
         | ContainerHealth::Unchecked

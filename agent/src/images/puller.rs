@@ -37,6 +37,7 @@ const LOAD_LIMIT: Duration = Duration::from_mins(40);
 #[derive(Debug, Clone)]
 pub(crate) struct ImagePuller {
     pub(crate) tracker: PulledImageTracker,
+    data_dir: Option<Arc<Path>>,
     store: Option<Arc<BlobStore>>,
     node: NodeId,
     leader: watch::Receiver<LeaderSessionStatus>,
@@ -52,7 +53,11 @@ impl ImagePuller {
         leader: watch::Receiver<LeaderSessionStatus>,
     ) -> Self {
         let store = data_dir.map(|directory| Arc::new(BlobStore::new(directory.join(DIRECTORY))));
-        Self { tracker, store, node, leader, fetching: Arc::default() }
+        Self { tracker, data_dir: data_dir.map(Arc::from), store, node, leader, fetching: Arc::default() }
+    }
+
+    pub(crate) fn data_dir(&self) -> io::Result<&Path> {
+        self.data_dir.as_deref().ok_or_else(|| io::Error::other("the agent has no data directory"))
     }
 
     /// Runs an operation of the blob store on a blocking thread.
@@ -101,7 +106,7 @@ impl ImagePuller {
     }
 
     /// Has the leader copy the missing blobs into this node's store.
-    async fn fetch(&self, image: &str) -> Result<ImageManifest, String> {
+    pub(crate) async fn fetch(&self, image: &str) -> Result<ImageManifest, String> {
         let LeaderSessionStatus { leader, trust, .. } = self.leader.borrow().clone();
         let address = leader.ok_or("the agent is not connected to a master")?;
         let channel = connect(&MasterTarget { address, trust }).await.map_err(|error| error.to_string())?;

@@ -25,6 +25,7 @@ mod pause;
 mod probe_exec;
 mod profile;
 mod requirements;
+mod sidecars;
 mod stats;
 mod view;
 mod volume_watch;
@@ -75,13 +76,14 @@ use self::{
     network::RoutedNetwork,
     pause::PausedContainerIds,
     profile::EngineProfileCache,
+    sidecars::Sidecars,
     volume_watch::VolumeWatch,
 };
 use super::{
-    ContainerConfig, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream, ContainerView,
-    EngineProfile, ExecCommand, ExecCompletion, ImageOrigin, ImageStore, LogLine, LogQuery, MainProcess,
-    Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize,
-    container_name,
+    ContainerConfig, ContainerHealth, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStatus,
+    ContainerStream, ContainerView, EngineProfile, ExecCommand, ExecCompletion, ImageOrigin, ImageStore,
+    LogLine, LogQuery, MainProcess, Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent,
+    StreamTarget, TerminalSize, container_name,
 };
 use crate::runtime::docker::{image::pull, network::resolv_conf};
 
@@ -110,6 +112,7 @@ pub struct DockerRuntime {
     pulls: LastPullProgress,
     paused: PausedContainerIds,
     routed: RoutedNetwork,
+    sidecars: Sidecars,
     resolver: watch::Sender<ContainerResolver>,
     resolver_files: Option<Arc<Path>>,
     volume_watch: Option<Arc<VolumeWatch>>,
@@ -143,6 +146,7 @@ impl DockerRuntime {
             pulls: LastPullProgress::default(),
             paused: PausedContainerIds::default(),
             routed: RoutedNetwork::default(),
+            sidecars: Sidecars::default(),
             resolver: watch::Sender::default(),
             resolver_files: None,
             volume_watch: None,
@@ -226,7 +230,12 @@ impl DockerRuntime {
     ) -> Result<ContainerCreateBody, RuntimeError> {
         let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
         let mut body;
+        let options = config.container.options();
         match config.network {
+            _ if options.no_network => {
+                body = body::body(owner, config, &self.devices, None);
+                body.host_config.get_or_insert_default().network_mode = Some("none".to_owned());
+            }
             InstanceNetwork::HostPorts => {
                 let name_server = self.name_server().await;
                 let addresses = BindAddresses::of(&self.address, has_services).await.beside(name_server);
@@ -254,8 +263,7 @@ impl DockerRuntime {
                             directory.display()
                         ))
                     })?;
-                    let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
-                    mounts.extend(file.iter().map(body::file));
+                    file.iter().for_each(|file| resolv_conf::replace_engine_file(&mut body, file));
                 }
             }
             InstanceNetwork::Host => {
@@ -263,7 +271,26 @@ impl DockerRuntime {
                 network::join_host(&mut body, config);
             }
         }
+        if !options.network_of.is_empty() {
+            sidecars::join(&mut body, &options.network_of);
+        }
         Ok(body)
+    }
+
+    /// Marks a sidecar whose network is gone.
+    async fn check_sidecar(
+        &self,
+        view: &mut ContainerView,
+        owner: Option<String>,
+    ) -> Result<(), RuntimeError> {
+        let owner = owner.filter(|_| view.status.is_running());
+        self.sidecars.record(&view.id, owner.clone().map(|owner| (view.identity.instance, owner)));
+        if let (Some(owner), ContainerStatus::Running { health, .. }) = (owner, &mut view.status)
+            && self.inspect_raw(&owner).await?.and_then(|found| found.state?.running) != Some(true)
+        {
+            *health = ContainerHealth::Detached;
+        }
+        Ok(())
     }
 
     async fn create_with_defaults(
@@ -383,13 +410,16 @@ impl ContainerRuntime for DockerRuntime {
     async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError> {
         let Some(container) = self.inspect_raw(id).await? else {
             self.volume_watch.iter().for_each(|watch| watch.forget(id));
+            self.sidecars.record(id, None);
             return Ok(None);
         };
-        let mounted = volume_watch::mounted(&container);
+        let (mounted, network_owner) =
+            (volume_watch::mounted(&container), sidecars::network_owner(&container));
         let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
+        self.check_sidecar(&mut view, network_owner).await?;
         self.ends
             .fill_in_interruption(&self.connection, &mut view, stop_grace.unwrap_or(DEFAULT_STOP_GRACE))
             .await?;
@@ -401,7 +431,10 @@ impl ContainerRuntime for DockerRuntime {
 
     fn events(&self, owner: Owner) -> BoxStream<'static, RuntimeEvent> {
         let writes = self.volume_watch.clone().map(|watch| watch.events(Arc::new(self.clone()), owner));
-        stream::select(events::events(self.connection.clone(), owner), stream::iter(writes).flatten()).boxed()
+        let sidecars = self.sidecars.clone();
+        let changes = events::events(self.connection.clone(), owner)
+            .flat_map(move |one| stream::iter(sidecars.extend(one)));
+        stream::select(changes, stream::iter(writes).flatten()).boxed()
     }
 
     async fn has_image(&self, image: &str) -> Result<bool, RuntimeError> {

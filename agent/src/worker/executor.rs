@@ -7,6 +7,7 @@
 //! See `agent/core` for the decisions, including retries.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     future::Future,
     sync::{
@@ -24,13 +25,15 @@ use skein_agent_core::{
 use skein_common::{
     InstanceId,
     instance::{DesiredState, assignment::Assignment},
+    service::ContainerOptions,
 };
 use tokio::{sync::Semaphore, time};
 
-use super::attach_gate::AttachGate;
+use super::{attach_gate::AttachGate, hooks};
 use crate::{
     configs_and_secrets::MountedFiles,
     images::puller::ImagePuller,
+    project_files::ProjectFiles,
     runtime::{ContainerConfig, ContainerIdentity, ContainerRuntime, ContainerView, Owner},
 };
 
@@ -54,6 +57,7 @@ pub(crate) struct Executor {
     runtime: Arc<dyn ContainerRuntime>,
     owner: Owner,
     files: MountedFiles,
+    project: ProjectFiles,
     puller: ImagePuller,
     shared: Arc<ExecutorShared>,
 }
@@ -62,6 +66,8 @@ struct ExecutorShared {
     sequence: AtomicU64,
     /// The instances that should run; `None` until a master has sent assignments.
     wanted: Mutex<Option<BTreeSet<InstanceId>>>,
+    /// Also those from the checkpoint.
+    assignments: Mutex<Vec<Arc<Assignment>>>,
     gate: AttachGate,
     heavy: Semaphore,
     pulls: Semaphore,
@@ -86,6 +92,7 @@ impl Executor {
         let shared = ExecutorShared {
             sequence: AtomicU64::new(1),
             wanted: Mutex::default(),
+            assignments: Mutex::default(),
             gate: AttachGate::default(),
             heavy: Semaphore::new(HEAVY_AT_ONCE),
             pulls: Semaphore::new(PULLS_AT_ONCE),
@@ -93,7 +100,8 @@ impl Executor {
             stops: Semaphore::new(STOPS_AT_ONCE),
             looks: Semaphore::new(LOOKS_AT_ONCE),
         };
-        Self { runtime, owner, files, puller, shared: Arc::new(shared) }
+        let project = ProjectFiles::new(Arc::clone(&runtime), owner, puller.clone());
+        Self { runtime, owner, files, project, puller, shared: Arc::new(shared) }
     }
 
     /// Drops the queued starts of instances that should no longer run.
@@ -101,6 +109,74 @@ impl Executor {
         let wanted = assignments.iter().filter(|one| one.desired == DesiredState::Run);
         let mut known = self.shared.wanted.lock();
         self.shared.gate.retain(known.insert(wanted.map(|one| one.instance).collect()));
+        drop(known);
+        let has_files = |all: &[Arc<Assignment>]| {
+            all.iter().flat_map(|one| &one.container.mounts).any(|mount| mount.options.files.is_some())
+        };
+        let had_files = has_files(&self.shared.assignments.lock());
+        self.remember(assignments);
+        if had_files {
+            let Self { project, shared, .. } = self.clone();
+            tokio::spawn(async move { project.follow(|| shared.assignments.lock().clone()).await });
+        }
+    }
+
+    pub(crate) fn remember(&self, assignments: &Assignments) {
+        *self.shared.assignments.lock() = assignments.iter().cloned().collect();
+    }
+
+    fn options_of(&self, instance: InstanceId) -> ContainerOptions {
+        let all = self.shared.assignments.lock();
+        all.iter()
+            .find(|one| one.instance == instance)
+            .map(|one| one.container.options().clone())
+            .unwrap_or_default()
+    }
+
+    /// The running container whose network a sidecar joins: that of the replica with its number, or else of the first.
+    async fn network_owner(&self, sidecar: &Assignment) -> Result<String, RuntimeError> {
+        let name = &sidecar.container.options().network_of;
+        let all = self.shared.assignments.lock().clone();
+        let owners = all.iter().filter(|one| {
+            (&one.service_name, &one.stack, one.desired) == (name, &sidecar.stack, DesiredState::Run)
+        });
+        // The masters then place the sidecar where that service is now.
+        let owner = owners.min_by_key(|one| (one.slot != sidecar.slot, one.slot, Reverse(one.generation)));
+        let owner = owner.ok_or_else(|| RuntimeError::Rejected(format!("{name} has left the node")))?;
+        let containers =
+            with_timeout(LOOK_LIMIT, self.runtime.list(self.owner, Some(owner.instance))).await?;
+        let running = containers.into_iter().find(|one| one.status.is_running()).map(|one| one.id);
+        running.ok_or_else(|| {
+            RuntimeError::NetworkPending(format!("waiting for {name}, whose network it shares"))
+        })
+    }
+
+    /// Replaces what the spec names with what this node has.
+    async fn localize(
+        &self,
+        assignment: &Assignment,
+        config: &mut ContainerConfig,
+    ) -> Result<(), RuntimeError> {
+        self.project.prepare(assignment, config.identity.attempt > 1, &mut config.container).await?;
+        if !assignment.container.options().network_of.is_empty() {
+            let owner = self.network_owner(assignment).await?;
+            config.container.change_options(|options| options.network_of = owner);
+        }
+        Ok(())
+    }
+
+    /// A container whose hook has failed does not keep running.
+    async fn run_post_start(&self, instance: InstanceId, container: &str) -> Result<(), RuntimeError> {
+        let hooks = self.options_of(instance).post_start;
+        let done =
+            time::timeout(STEP_LIMIT, hooks::run(&*self.runtime, container, "post_start", &hooks)).await;
+        let reason = match done {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("the post_start hooks did not finish within {STEP_LIMIT:?}"),
+        };
+        with_timeout(STEP_LIMIT, self.runtime.stop(container, Duration::ZERO)).await?;
+        Err(RuntimeError::Failed(reason))
     }
 
     pub(crate) fn gate(&self) -> &AttachGate {
@@ -143,7 +219,8 @@ impl Executor {
                     .await?;
                 let exposed = assignment.is_named.then(|| exposed.clone());
                 let image = image.clone();
-                let config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
+                let mut config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
+                Box::pin(self.localize(assignment, &mut config)).await?;
                 let _permit = heavy.acquire().await;
                 return with_timeout(STEP_LIMIT, self.runtime.create(self.owner, &config))
                     .await
@@ -151,15 +228,23 @@ impl Executor {
             }
             EngineAction::Start { instance, container } => {
                 self.shared.gate.wait(*instance).await?;
-                let _permit = heavy.acquire().await;
+                let permit = heavy.acquire().await;
                 if self.shared.wanted.lock().as_ref().is_some_and(|wanted| !wanted.contains(instance)) {
                     // The inspection shows a container that never started, and the core removes it.
                     return Ok(ActionOutput::Done);
                 }
-                with_timeout(STEP_LIMIT, self.runtime.start(container)).await
+                with_timeout(STEP_LIMIT, self.runtime.start(container)).await?;
+                drop(permit);
+                self.run_post_start(*instance, container).await
             }
-            EngineAction::Stop { container, grace, .. } => {
+            EngineAction::Stop { instance, container, grace } => {
                 let _permit = stops.acquire().await;
+                let hooks = self.options_of(*instance).pre_stop;
+                if let Err(error) =
+                    with_timeout(*grace, hooks::run(&*self.runtime, container, "pre_stop", &hooks)).await
+                {
+                    tracing::warn!(%instance, %error, "a pre_stop hook has failed; stopping the container");
+                }
                 with_timeout(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, *grace)).await
             }
             EngineAction::Remove { container, .. } => {

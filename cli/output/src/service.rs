@@ -88,9 +88,10 @@ fn ready_text(service: &Service, status: &ServiceStatus) -> String {
     if let Some(schedule) = &service.schedule {
         return format!("{} running", schedule.active);
     }
-    match service.job {
-        Some(_) => format!("{}/{} done", status.completed, status.desired),
-        None => format!("{}/{}", status.ready, status.desired),
+    if service.job.is_some() || (status.completed > 0 && status.ready == 0) {
+        format!("{}/{} done", status.completed, status.desired)
+    } else {
+        format!("{}/{}", status.ready, status.desired)
     }
 }
 
@@ -155,7 +156,7 @@ impl StackSummary {
             });
             let status = service.status.clone().unwrap_or_default();
             summary.services += 1;
-            summary.ready += if service.job.is_some() { status.completed } else { status.ready };
+            summary.ready += status.completed + if service.job.is_some() { 0 } else { status.ready };
             summary.desired += status.desired;
         }
         found.into_values().collect()

@@ -15,16 +15,16 @@ use std::{collections::HashMap, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::service::ServiceSpec;
-use skein_compose::Stack;
+use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, Deployment, Service},
 };
+use tonic::Code;
 
 pub use self::options::DeploymentOptions;
 use self::{reverted::report_reverted_changes, transaction::Submission};
-use super::service::update::keep_restarts;
 use crate::{app::App, completion, compose_files, deployment, failure::Failure, images};
 
 /// Create or update services from a Compose file
@@ -72,12 +72,40 @@ pub async fn deploy(
     options: &DeploymentOptions,
 ) -> Result<(), Failure> {
     let mut stack = compose_files::read(app, files, stack, &options.profiles)?;
-    compose_files::settle_roles(app, &mut stack).await?;
-    https::check_files(&stack)?;
-    let known = keep_restarts(app, &mut stack).await?;
+    let known = adapt(app, &mut stack).await?;
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
+    let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
+    wait(app, &stack, &started, options).await
+}
+
+/// Adapts a stack that was read from files to the cluster, and returns the services that it has there.
+pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, Failure> {
+    compose_files::settle_roles(app, stack).await?;
+    https::check_files(stack)?;
+    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let deployed = images::deployed_specs(&known);
+    stack.keep_restarts(&deployed);
+    if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
+        let has_history = match app.api.deployments(&stack.name).await {
+            Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => false,
+            history => !history?.deployments.is_empty(),
+        };
+        for warning in stack.keep_open_ports(&deployed, has_history) {
+            app.terminal.print_stderr(&warning.to_string());
+        }
+    }
+    Ok(known)
+}
+
+/// Returns the deployment, unless there is nothing left to wait for.
+pub(super) async fn start(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    options: &DeploymentOptions,
+) -> Result<Option<Deployment>, Failure> {
     if !options.dry_run {
-        https::agree_to_terms(app, &stack, options.acme_agree).await?;
+        https::agree_to_terms(app, stack, options.acme_agree).await?;
     }
     let request = v1::DeployStackRequest {
         prune: options.prune,
@@ -88,24 +116,33 @@ pub async fn deploy(
         validate_only: options.dry_run,
         ..Default::default()
     };
-    let response = match Box::pin(transaction::submit(app, &stack, request)).await? {
+    let response = match Box::pin(transaction::submit(app, stack, request)).await? {
         Submission::Accepted(response) => response,
         Submission::Unsupported(why) => {
-            return Box::pin(per_service::deploy(app, &stack, &known, options, &why)).await;
+            return Box::pin(per_service::deploy(app, stack, known, options, &why)).await.map(|()| None);
         }
     };
     let started = response.deployment.unwrap_or_default();
-    print_changes(app, &started, &response.services, &known, options.dry_run)?;
+    print_changes(app, &started, &response.services, known, options.dry_run)?;
     if options.dry_run {
-        return Ok(());
+        return Ok(None);
     }
     let is_new =
         |spec: &&ServiceSpec| spec.backup.is_some() && known.iter().all(|one| name(one) != spec.name);
     let backed_up: Vec<_> =
         stack.services.iter().map(|one| &one.spec).filter(is_new).map(|spec| spec.name.as_str()).collect();
     super::volume::warn_of_unrestored(app, &backed_up).await;
-    deployment::wait(app, &started, &options.wait).await?;
-    https::report(app, &stack, &options.wait).await
+    Ok(Some(started))
+}
+
+pub(super) async fn wait(
+    app: &App,
+    stack: &Stack,
+    started: &Deployment,
+    options: &DeploymentOptions,
+) -> Result<(), Failure> {
+    deployment::wait(app, started, &options.wait).await?;
+    https::report(app, stack, &options.wait).await
 }
 
 fn print_changes(
@@ -135,7 +172,13 @@ async fn prepare_images(
     known: &[Service],
     options: &DeploymentOptions,
 ) -> Result<(), Failure> {
-    images::build(app, stack, options.build, options.dry_run).await?;
+    if options.build && stack.services.iter().all(|service| service.build.is_none()) {
+        app.terminal.note("--build has no effect: no service has a build section");
+    }
+    let is_due = |one: &StackService| {
+        options.build || one.build.as_ref().is_some_and(|build| build.on_every_deployment)
+    };
+    images::build(app, stack, is_due, options.dry_run).await?;
     images::pin_stack(app, stack, known, options.resolve).await?;
     let unbuilt = stack.unbuilt_services();
     if options.build || unbuilt.is_empty() { Ok(()) } else { Err(Failure::File(unbuilt)) }

@@ -40,7 +40,7 @@ pub struct LogsArgs {
     pub options: LogOptions,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct LogOptions {
     /// Follow log output
     #[arg(long, short)]
@@ -55,7 +55,7 @@ pub struct LogOptions {
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     pub since: Option<SystemTime>,
     /// Omit the instance name and attempt number from each line
-    #[arg(long)]
+    #[arg(long, alias = "no-log-prefix")]
     pub no_prefix: bool,
     /// Show timestamps
     #[arg(long, short)]

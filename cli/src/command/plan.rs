@@ -16,9 +16,9 @@ use skein_output::{
 use skein_proto::v1::{DeployStackRequest, PlannedChange, PlannedInstance, Service};
 
 use self::changes::{PlanAction, ServicePlan, StackPlan, attach, note_omitted, spec};
-use super::{
-    apply::transaction::{self, Submission},
-    service::update::keep_restarts,
+use super::apply::{
+    self,
+    transaction::{self, Submission},
 };
 use crate::{
     app::App,
@@ -73,8 +73,7 @@ pub async fn run(app: &App, args: PlanArgs) -> Result<(), Failure> {
 
 async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     let mut stack = compose_files::read(app, &args.file, args.name.as_deref(), &args.profiles)?;
-    compose_files::settle_roles(app, &mut stack).await?;
-    let known = keep_restarts(app, &mut stack).await?;
+    let known = apply::adapt(app, &mut stack).await?;
     images::pin_stack(app, &mut stack, &known, args.resolve).await?;
     let request = DeployStackRequest {
         prune: args.prune,
@@ -95,11 +94,11 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
         }
     };
     let mut steps: Vec<_> = response.services.iter().map(compare).collect();
+    let kept = stack.kept_names();
     let is_omitted = |one: &&Service| {
-        let key = name(one).strip_prefix(&format!("{}_", stack.name)).unwrap_or_default();
         !one.deleting
             && !is_run(one)
-            && !stack.inactive.contains(key)
+            && !kept.iter().any(|kept| kept == name(one))
             && steps.iter().all(|step| step.name != name(one))
     };
     note_omitted(app, known.iter().filter(is_omitted));

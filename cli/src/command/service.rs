@@ -128,7 +128,7 @@ pub struct RmArgs {
     pub wait: WaitArgs,
 }
 
-fn parse_scale(text: &str) -> Result<(String, u32), String> {
+pub(super) fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let (name, replicas) = text.rsplit_once('=').ok_or("expected SERVICE=REPLICAS, such as web=5")?;
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a valid replica count"))?;
     if name.is_empty() {

@@ -3,7 +3,7 @@
 mod history;
 mod import;
 
-use std::path::PathBuf;
+use std::{collections::VecDeque, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::STACK_LABEL;
@@ -12,6 +12,7 @@ use skein_output::{
     service::{StackSummary, is_run, name},
 };
 use skein_proto::v1::{Instance, Service, stream_logs_request::Source};
+use tonic::Code;
 
 use super::{apply, logs};
 use crate::{
@@ -198,19 +199,34 @@ async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
 }
 
 async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
-    let mut goals = Vec::new();
     let mut found = Vec::new();
     for stack in &args.names {
         found.extend(services(app, stack).await?);
     }
-    for service in found {
-        let deleted = app.api.delete_service(&service.id).await?;
-        app.print_done(&deleted, &format!("{} being removed", name(&service)))?;
-        goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(&service).to_owned() });
-    }
-    progress::wait(app, goals, &args.wait).await?;
+    remove_services(app, &found, &args.wait).await?;
     for stack in &args.names {
         apply::files::prune(app, stack, &[], &[]).await?;
     }
     Ok(())
+}
+
+pub(super) async fn remove_services(app: &App, services: &[Service], wait: &WaitArgs) -> Result<(), Failure> {
+    if services.is_empty() {
+        return Ok(());
+    }
+    let (mut goals, mut queue) =
+        (Vec::new(), services.iter().map(|one| (one, true)).collect::<VecDeque<_>>());
+    while let Some((service, is_first_try)) = queue.pop_front() {
+        let deleted = match app.api.delete_service(&service.id).await {
+            // Another service may still serve its port, and must go first.
+            Err(Failure::Refused(why)) if why.code == Code::FailedPrecondition && is_first_try => {
+                queue.push_back((service, false));
+                continue;
+            }
+            result => result?,
+        };
+        app.print_done(&deleted, &format!("{} being removed", name(service)))?;
+        goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(service).to_owned() });
+    }
+    progress::wait(app, goals, wait).await
 }

@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsStr,
+    fs::File,
     io::{self, Seek as _, Write as _},
     os::unix::ffi::OsStrExt as _,
     process::Stdio,
@@ -60,11 +61,26 @@ pub(super) async fn build(
     built.await.map_err(|error| Failure::Failed(format!("cannot build {image}: {error}")))
 }
 
-/// Exports the image to an unnamed file, which disappears however this process exits.
+/// Whether the local Docker has the image. It has none if it is not installed.
+pub async fn has(image: &str) -> bool {
+    let mut command = Command::new("docker");
+    run(command.args(["image", "inspect", "--", image]).stdout(Stdio::null()).stderr(Stdio::null()))
+        .await
+        .is_ok()
+}
+
+/// Creates an unnamed file, which disappears however this process exits.
+///
+/// # Errors
+/// When no temporary directory is writable.
+pub fn large_file(app: &App) -> io::Result<File> {
+    let directory = app.environment.get("TMPDIR").map_or(LARGE_FILES, String::as_str);
+    tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())
+}
+
 pub(super) async fn save(app: &App, image: &str) -> Result<SavedImage, Failure> {
     let saved = async {
-        let directory = app.environment.get("TMPDIR").map_or(LARGE_FILES, String::as_str);
-        let file = tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())?;
+        let file = large_file(app)?;
         // Without a tag, Docker would export all tags.
         run(Command::new("docker").args(["save", "--", &with_tag(image)]).stdout(file.try_clone()?)).await?;
         task::spawn_blocking(|| SavedImage::open(file)).await?

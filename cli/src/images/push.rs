@@ -18,6 +18,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 struct ImagePush<'a> {
     app: &'a App,
+    label: &'a str,
     saved: SavedImage,
     request: v1::PushImageRequest,
     meter: ProgressMeter<'a>,
@@ -35,10 +36,29 @@ pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image, Failu
             "warning: {name} is built for {built_for:?}, which no node runs: build it with --platform {other}"
         ));
     }
+    let (image, sent) = send(app, stack, name, name, saved).await?;
+    let (sent, size) = (bytes(sent), bytes(image.size_bytes));
+    let only = if image.nodes.len() == 1 { "only " } else { "" };
+    app.terminal.note(&format!("{name}: sent {sent} of {size}; stored {only}on {}", image.nodes.join(", ")));
+    Ok(image)
+}
+
+/// Also returns the number of bytes that were sent. `label` is the name in messages.
+///
+/// # Errors
+/// When the cluster cannot store it.
+pub async fn send(
+    app: &App,
+    stack: &str,
+    name: &str,
+    label: &str,
+    saved: SavedImage,
+) -> Result<(v1::Image, u64), Failure> {
     let manifest = Some((&saved.manifest).into());
     let request = v1::PushImageRequest { stack: stack.to_owned(), name: name.to_owned(), manifest };
-    let mut push = ImagePush { app, saved, request, meter: ProgressMeter::new(&app.terminal), sent: 0 };
-    app.on_interrupt(format!("run the command again to resume the push of {name}"));
+    let mut push =
+        ImagePush { app, label, saved, request, meter: ProgressMeter::new(&app.terminal), sent: 0 };
+    app.on_interrupt(format!("run the command again to resume the push of {label}"));
     let mut retries = 0;
     let image = loop {
         let result = push.attempt().await;
@@ -54,10 +74,7 @@ pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image, Failu
         }
     };
     app.on_interrupt(String::new());
-    let (sent, size) = (bytes(push.sent), bytes(image.size_bytes));
-    let only = if image.nodes.len() == 1 { "only " } else { "" };
-    app.terminal.note(&format!("{name}: sent {sent} of {size}; stored {only}on {}", image.nodes.join(", ")));
-    Ok(image)
+    Ok((image, push.sent))
 }
 
 impl ImagePush<'_> {
@@ -80,7 +97,7 @@ impl ImagePush<'_> {
     }
 
     async fn upload(&mut self, step: v1::PushImageResponse) -> Result<(), Failure> {
-        let v1::PushImageRequest { stack, name, .. } = &self.request;
+        let (stack, name) = (&self.request.stack, self.label);
         let failed = |error: &dyn std::error::Error| Failure::Failed(format!("cannot push {name}: {error}"));
         let missing: Result<Vec<_>, _> = step.missing.into_iter().map(v1::BlobOffset::into_parts).collect();
         let missing = missing.map_err(|error| failed(&error))?;

@@ -1,14 +1,21 @@
-//! Images as files: the archives of `docker save` and `docker load`, and the blob store of a node.
+//! Images as files: the archives of `docker save` and `docker load`, a project's packed files, and the blob store of
+//! a node.
 //!
 //! Invariant: no layer is ever held in memory as a whole. All functions block.
 
 mod digest;
 mod load_archive;
+mod packed_files;
 mod saved_image;
 mod store;
 #[cfg(test)]
 mod tests;
+mod unpacked_files;
 
+pub use self::{
+    packed_files::{MAX_PROJECT_BYTES, PackedFiles, pack_files},
+    unpacked_files::{UnpackedFiles, has_written_files, unpack_files},
+};
 pub use load_archive::write_load_archive;
 pub use saved_image::SavedImage;
 pub use store::{BlobStatus, BlobStore};

@@ -16,9 +16,9 @@ use crate::digest::{digest_of, read_chunk};
 #[derive(Debug)]
 pub struct SavedImage {
     pub manifest: ImageManifest,
-    file: File,
+    pub(crate) file: File,
     /// Where each blob starts in the file.
-    starts: BTreeMap<ImageBlob, u64>,
+    pub(crate) starts: BTreeMap<ImageBlob, u64>,
 }
 
 #[derive(Deserialize)]

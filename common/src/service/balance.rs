@@ -76,6 +76,9 @@ pub struct BalancePolicy {
     /// Trusted HTTP proxies. `X-Forwarded-Proto` and `X-Forwarded-Host` are forwarded only from these ranges. At most
     /// [`MAX_TRUSTED`].
     pub forwarded_from: Vec<Cidr>,
+    /// The published ports on which nodes listen only at 127.0.0.1.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loopback_ports: Vec<u16>,
     /// Weights by the node of an instance. The first match applies, otherwise [`DEFAULT_WEIGHT`]. At most
     /// [`MAX_WEIGHTS`].
     pub weights: Vec<NodeWeight>,
@@ -228,6 +231,7 @@ impl Default for BalancePolicy {
             send_proxy: false,
             proxy_from: Vec::new(),
             forwarded_from: Vec::new(),
+            loopback_ports: Vec::new(),
             weights: Vec::new(),
             canary_permille: None,
             check: None,

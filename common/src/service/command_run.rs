@@ -68,7 +68,7 @@ impl ProcessOverrides {
         container.environment.extend(self.environment.clone());
     }
 
-    fn check(&self, field: &str, entrypoint: &[String], found: &mut Violations) {
+    pub(super) fn check(&self, field: &str, entrypoint: &[String], found: &mut Violations) {
         let Self { command, user, working_dir, environment } = self;
         if !working_dir.is_empty() && !working_dir.starts_with('/') {
             found.add(format!("{field}.working_dir"), format!("{working_dir:?} is not an absolute path"));
@@ -134,6 +134,9 @@ fn job_of(service: &ServiceSpec) -> ServiceSpec {
         start_interval: Duration::ZERO,
     };
     let mut service = service.clone();
+    service
+        .container
+        .change_options(|options| (options.post_start, options.pre_stop) = (Vec::new(), Vec::new()));
     service.networking.networks.iter_mut().for_each(|network| network.aliases.clear());
     ServiceSpec {
         mode: ServiceMode::Job { completions: 1, parallelism: 1 },

@@ -50,7 +50,7 @@ impl Mount {
     #[must_use]
     pub fn is_node_local(&self) -> bool {
         if self.kind != MountKind::Bind {
-            return self.is_local_volume();
+            return self.is_local_volume() || (self.kind == MountKind::Files && !self.read_only);
         }
         let source = Path::new(&self.source);
         let is_socket = |path: &String| path.ends_with(".sock") || path.ends_with(".socket");

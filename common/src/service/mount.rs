@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Violations;
+use super::image_reference_error;
+use crate::{Violations, image::is_pushed};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
 pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
@@ -29,6 +30,8 @@ pub enum MountKind {
     Bind,
     Volume,
     Tmpfs,
+    /// A copy of [`MountOptions::files`] that the agent stores. The source names it within the stack.
+    Files,
 }
 
 /// Options that apply to one kind of mount only.
@@ -51,6 +54,13 @@ pub struct MountOptions {
     pub size_bytes: u64,
     /// Tmpfs: permissions; 0 = 1777 (octal).
     pub mode: u32,
+    /// Volume or files: the reference of the project's files with which it is filled; empty = the project has none.
+    /// Such a mount holds data only after a container has written to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
+    /// Bind: a missing source is created as a directory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
 }
 
 impl Mount {
@@ -60,12 +70,12 @@ impl Mount {
         #[rustfmt::skip]
         let MountOptions {
             driver, driver_options,
-            propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _,
+            propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _, files: _, create: _,
         } = &self.options;
         match self.kind {
             MountKind::Bind => true,
             MountKind::Volume => !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local"),
-            MountKind::Tmpfs => false,
+            MountKind::Tmpfs | MountKind::Files => false,
         }
     }
 
@@ -102,12 +112,21 @@ impl MountOptions {
         let none = Self::default();
         let of_bind = self.propagation != none.propagation;
         let of_tmpfs = self.size_bytes != 0 || self.mode != 0;
-        let of_volume = Self { propagation: String::new(), size_bytes: 0, mode: 0, ..self.clone() } != none;
+        let of_volume =
+            Self { propagation: String::new(), size_bytes: 0, mode: 0, create: false, ..self.clone() }
+                != none;
+        let is_plain = self.driver.is_empty() && self.driver_options.is_empty() && self.subpath.is_empty();
         let misplaced = match kind {
             MountKind::Bind => of_volume || of_tmpfs,
-            MountKind::Volume => of_bind || of_tmpfs,
-            MountKind::Tmpfs => of_bind || of_volume,
+            MountKind::Volume => of_bind || of_tmpfs || self.create || (self.files.is_some() && !is_plain),
+            MountKind::Tmpfs => of_bind || of_volume || self.create,
+            MountKind::Files => Self { files: None, ..self.clone() } != none,
         };
+        if self.files.as_deref().map_or(kind == MountKind::Files, |files| {
+            !files.is_empty() && (!is_pushed(files) || image_reference_error(files).is_some())
+        }) {
+            found.add(format!("{field}.files"), "must be empty, or a reference that PushImage returned");
+        }
         if misplaced {
             found.add(field, "an option for a different mount type is set");
         }

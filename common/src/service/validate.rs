@@ -25,6 +25,8 @@ const MIN_MEMORY_LIMIT: u64 = 6 * 1024 * 1024;
 /// The limit of the kernel (`PID_MAX_LIMIT`).
 const MAX_PIDS: u32 = 1 << 22;
 /// Maximum number of aliases of a service.
+/// It is part of a file name.
+const MAX_FILES_NAME: usize = 200;
 const MAX_ALIASES: usize = 64;
 /// Maximum length of a name, and of its labels (RFC 1035, 2.3.4).
 const MAX_DOMAIN: usize = 253;
@@ -78,6 +80,7 @@ impl ServiceSpec {
         }
         backup::check(self, &mut found);
         super::data::check(self, &mut found);
+        super::container_options::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);
         if self.disruption == Some(DisruptionBudget::MaxUnavailable(0)) {
             found.add("spec.max_unavailable", "must be at least 1: 0 would block rollouts and drains");
@@ -429,7 +432,21 @@ fn check_mounts(mounts: &[Mount], found: &mut Violations) {
             MountKind::Tmpfs if !mount.source.is_empty() => {
                 found.add(field("source"), "a tmpfs mount cannot have a source");
             }
-            MountKind::Bind | MountKind::Volume | MountKind::Tmpfs => {}
+            MountKind::Bind
+                if mount.options.create
+                    && [&mount.source, &mount.target].iter().any(|path| path.contains(':')) =>
+            {
+                found.add(field("options.create"), "a path that is created must not contain a colon");
+            }
+            _ if mount.options.files.is_some()
+                && (!super::is_volume_name(&mount.source) || mount.source.len() > MAX_FILES_NAME) =>
+            {
+                found.add(
+                    field("source"),
+                    format!("{:?} is not a valid name for project files", mount.source),
+                );
+            }
+            MountKind::Bind | MountKind::Volume | MountKind::Tmpfs | MountKind::Files => {}
         }
     }
 }

@@ -190,7 +190,7 @@ fn substitute(
 ) {
     match &mut node.value {
         YamlValue::Scalar(scalar) if scalar.text.contains('$') => {
-            match substitute_variables::substitute(&scalar.text, &|name| {
+            match substitute_variables::substitute(&scalar.text, variables.is_project, &|name| {
                 variables.lookup_and_record(name).cloned()
             }) {
                 Ok(done) => {

@@ -6,7 +6,11 @@ pub(crate) mod paths;
 pub(crate) mod substitute_variables;
 pub(crate) mod variable_values;
 
-use std::{collections::BTreeMap, io, path::Path};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 /// One Compose file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,6 +21,7 @@ pub struct ComposeSource {
 }
 
 /// Compose files that are read together, and their environment.
+#[derive(Clone, Copy)]
 pub struct ComposeInput<'a> {
     /// At least one file; later files override earlier ones.
     pub files: &'a [ComposeSource],
@@ -27,4 +32,13 @@ pub struct ComposeInput<'a> {
     /// Environment variables of the process.
     pub environment: &'a BTreeMap<String, String>,
     pub read_file: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
+}
+
+/// What the command line of `skein compose` adds to the files.
+#[derive(Debug, Clone, Default)]
+pub struct ProjectOptions {
+    /// Absolute paths of the files that replace `.env`. The last one wins.
+    pub env_files: Vec<PathBuf>,
+    /// Services that are active whatever their profiles are.
+    pub services: Vec<String>,
 }

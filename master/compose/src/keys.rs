@@ -61,11 +61,11 @@ use ContainerField::{Flag, Integer, Pairs, Text, Texts, Words};
 use KeySupport::{Ignored, Read, Refused, Sets};
 
 const AS_STACK: &str = "ignored, as in docker stack deploy";
+/// The warning about a key that only projects support.
+pub const USE_COMPOSE: &str = "ignored, as in docker stack deploy: skein compose up supports it";
 const ONE_INTERFACE: &str = "ignored: a container has one interface for all its networks";
 const NO_FIXED_ADDRESS: &str =
     "ignored, as in docker stack deploy: other services reach this service by its name";
-const EVERY_ADDRESS: &str = "ignored, as in docker stack deploy: the port is open on all addresses of a node, \
-    or only on the agent's --ingress-address if set";
 const AS_SERVICE: &str =
     "not supported: run it as a service, and pass the service name to clients in an environment variable";
 const DEVICES: &str = "request node devices instead: x-skein: { devices: { gpu: 1 } }";
@@ -101,16 +101,16 @@ pub const SERVICE: KeyTable = &[
     ("cgroupns_mode", Ignored(AS_STACK)),
     ("command", Sets("command", Words(|spec| &mut spec.command))),
     ("configs", Read),
-    ("container_name", Ignored("ignored: a service can have many containers, and Skein names them")),
+    ("container_name", Read),
     ("cpu_count", Refused(LIMITS)),
     ("cpu_percent", Refused(LIMITS)),
-    ("cpu_period", Refused(LIMITS)),
-    ("cpu_quota", Refused(LIMITS)),
+    ("cpu_period", Read),
+    ("cpu_quota", Read),
     ("cpu_rt_period", Refused(LIMITS)),
     ("cpu_rt_runtime", Refused(LIMITS)),
-    ("cpu_shares", Refused(LIMITS)),
+    ("cpu_shares", Read),
     ("cpus", Read),
-    ("cpuset", Refused(LIMITS)),
+    ("cpuset", Read),
     ("credential_spec", Refused("not supported: it applies only to Windows, so remove it")),
     ("depends_on", Read),
     ("deploy", Read),
@@ -128,7 +128,7 @@ pub const SERVICE: KeyTable = &[
     ("extends", Read),
     ("external_links", Ignored(AS_STACK)),
     ("extra_hosts", Read),
-    ("gpus", Refused(DEVICES)),
+    ("gpus", Read),
     ("group_add", Sets("groups", Texts(|spec| &mut spec.groups))),
     ("healthcheck", Read),
     ("hostname", Sets("hostname", Text(|spec| &mut spec.hostname))),
@@ -138,39 +138,24 @@ pub const SERVICE: KeyTable = &[
     ("isolation", Ignored("ignored: it applies only to Windows")),
     ("label_file", Refused("not supported: list the labels under labels instead")),
     ("labels", Sets("labels", Pairs(|spec| &mut spec.labels))),
-    ("links", Ignored(AS_STACK)),
+    ("links", Read),
     ("logging", Read),
     ("mac_address", Ignored(AS_STACK)),
     ("mem_limit", Read),
     ("mem_reservation", Read),
-    (
-        "mem_swappiness",
-        Refused(
-            "not supported: set deploy.resources.limits.memory instead; a container with a memory limit does not swap",
-        ),
-    ),
-    ("memswap_limit", Refused(LIMITS)),
+    ("mem_swappiness", Read),
+    ("memswap_limit", Read),
     ("network_mode", Read),
     ("networks", Read),
     ("oom_kill_disable", Refused("not supported: set oom_score_adj: -1000 instead")),
     ("oom_score_adj", Sets("oom_score_adj", Integer(|spec| &mut spec.oom_score_adj))),
     ("pid", Read),
     ("pids_limit", Read),
-    ("platform", Ignored("ignored: add node.platform.arch == amd64 to deploy.placement.constraints instead")),
+    ("platform", Read),
     ("ports", Read),
-    (
-        "post_start",
-        Refused(
-            "not supported: do this in the container's command, or in a service with deploy.mode: replicated-job",
-        ),
-    ),
+    ("post_start", Read),
     ("pre_start", Read),
-    (
-        "pre_stop",
-        Refused(
-            "not supported: do this in the container when it receives its stop_signal, within stop_grace_period",
-        ),
-    ),
+    ("pre_stop", Read),
     ("privileged", Read),
     ("profiles", Read),
     ("models", Refused(AS_SERVICE)),
@@ -179,13 +164,7 @@ pub const SERVICE: KeyTable = &[
     ("pull_policy", Read),
     ("read_only", Sets("read_only", Flag(|spec| &mut spec.read_only))),
     ("restart", Read),
-    (
-        "runtime",
-        Refused(
-            "not supported: make it Docker's default-runtime on some nodes, label those nodes, and add \
-             node.labels.runtime == NAME to deploy.placement.constraints",
-        ),
-    ),
+    ("runtime", Read),
     ("scale", Read),
     ("secrets", Read),
     ("security_opt", Read),
@@ -207,10 +186,7 @@ pub const SERVICE: KeyTable = &[
     ("uts", Refused("not supported: set hostname instead")),
     ("volume_driver", Refused("not supported: set the volume's driver under the top-level volumes instead")),
     ("volumes", Read),
-    (
-        "volumes_from",
-        Refused("not supported: declare a volume under the top-level volumes and mount it in both services"),
-    ),
+    ("volumes_from", Read),
     ("working_dir", Sets("working_dir", Text(|spec| &mut spec.working_dir))),
     ("x-skein", Read),
 ];
@@ -226,6 +202,20 @@ pub const PRE_START: KeyTable = &[
     ("privileged", Refused("not supported: a step has the privileges of its service")),
     ("user", Read),
     ("working_dir", Read),
+];
+pub const HOOK: KeyTable = &[
+    ("command", Read),
+    ("environment", Read),
+    ("privileged", Refused("not supported: a hook has the privileges of its container")),
+    ("user", Read),
+    ("working_dir", Read),
+];
+pub const DEVICE_REQUEST: KeyTable = &[
+    ("capabilities", Read),
+    ("count", Read),
+    ("device_ids", Read),
+    ("driver", Read),
+    ("options", Ignored("ignored: the node's driver has its default options")),
 ];
 pub const DEPLOY: KeyTable = &[
     ("endpoint_mode", Read),
@@ -248,11 +238,7 @@ pub const UPDATE: KeyTable = &[
     ("order", Read),
     ("parallelism", Read),
 ];
-pub const ENV_FILE: KeyTable = &[
-    ("format", Ignored("ignored: every line is read literally, as in docker stack deploy")),
-    ("path", Read),
-    ("required", Read),
-];
+pub const ENV_FILE: KeyTable = &[("format", Read), ("path", Read), ("required", Read)];
 pub const DEPENDENCY: KeyTable = &[
     ("condition", Read),
     ("required", Read),
@@ -383,7 +369,7 @@ pub const CANARY: KeyTable = &[("instances", Read), ("promote", Read)];
 pub const RESOURCES: KeyTable = &[("limits", Read), ("reservations", Read)];
 pub const LIMIT: KeyTable = &[("cpus", Read), ("memory", Read), ("pids", Read)];
 pub const RESERVATION: KeyTable =
-    &[("cpus", Read), ("memory", Read), ("devices", Refused(DEVICES)), ("generic_resources", Read)];
+    &[("cpus", Read), ("memory", Read), ("devices", Read), ("generic_resources", Read)];
 pub const RESTART: KeyTable =
     &[("condition", Read), ("delay", Read), ("max_attempts", Read), ("window", Read)];
 pub const HEALTHCHECK: KeyTable = &[
@@ -413,7 +399,7 @@ pub const PROBE_HTTP: KeyTable = &[("headers", Read), ("path", Read), ("port", R
 pub const PROBE_GRPC: KeyTable = &[("port", Read), ("service", Read)];
 pub const PORT: KeyTable = &[
     ("app_protocol", Ignored(AS_STACK)),
-    ("host_ip", Ignored(EVERY_ADDRESS)),
+    ("host_ip", Read),
     ("mode", Read),
     ("name", Ignored(AS_STACK)),
     ("protocol", Read),
@@ -436,7 +422,7 @@ pub const MOUNT: KeyTable = &[
     ("volume", Read),
 ];
 pub const MOUNT_BIND: KeyTable = &[
-    ("create_host_path", Ignored("ignored, as in docker stack deploy: the path must exist on the node")),
+    ("create_host_path", Read),
     ("propagation", Read),
     ("recursive", Refused("not supported: remove it; submounts are always included")),
     ("selinux", Ignored("ignored: label the path on the node with chcon")),

@@ -1,4 +1,4 @@
-//! Reads Compose files the way `docker stack deploy` does.
+//! Reads Compose files the way `docker stack deploy` does, or with `project` the way `docker compose` does.
 //!
 //! Invariant: the code is pure. It takes text, variables and a callback that reads other files, and returns specs or
 //! diagnostics. Every diagnostic includes the file, line, column and key, and one run reports all errors in a file.
@@ -11,7 +11,9 @@ mod document;
 mod field;
 pub mod input;
 mod keys;
+mod names;
 mod pool;
+pub mod project;
 mod service;
 pub mod stack;
 mod yaml;
@@ -20,6 +22,7 @@ pub use diagnostic::origin::{FieldOrigin, FieldOrigins};
 pub use diagnostic::{Diagnostic, Severity, SourcePosition};
 pub use document::profiles::PROFILES_VARIABLE;
 pub use input::{ComposeInput, ComposeSource};
+pub use names::service_name;
 pub use pool::{DEFAULT_HOLD, pools};
 pub use service::build::ImageBuild;
 pub use service::configs_and_secrets::StackFile;
@@ -27,6 +30,7 @@ pub use service::extension::autoscale::policy;
 pub use service::stack_service::{StackDependency, StackService, StartCondition};
 pub use stack::deployed::{MissingFiles, RESTARTED, without_missing_files};
 pub use stack::print::put_unless_empty;
+pub use stack::project_paths::ProjectPath;
 pub use stack::roles::RoleCounts;
 pub use stack::{Stack, read};
 

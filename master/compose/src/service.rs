@@ -4,6 +4,7 @@
 
 pub(crate) mod build;
 pub(crate) mod configs_and_secrets;
+mod container_options;
 pub(crate) mod depends_on;
 mod deploy;
 pub(crate) mod environment;
@@ -25,8 +26,8 @@ use std::{collections::BTreeSet, time::Duration};
 use skein_common::{
     FieldViolation, placeholder,
     service::{
-        ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, RestartCondition, ServiceSpec,
-        image_reference_error,
+        ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, MountKind, MountOptions,
+        RestartCondition, ServiceSpec, image_reference_error,
     },
 };
 
@@ -37,7 +38,10 @@ use super::{
     field::{Field, Section},
     keys,
 };
-use crate::diagnostic::origin::FieldOrigins;
+use crate::{
+    diagnostic::origin::FieldOrigins,
+    names::{service_name, volume_name},
+};
 
 /// Stack-wide state needed to read each service.
 pub struct StackContext<'a> {
@@ -83,21 +87,25 @@ pub fn read(
         None if build.is_some() => container.image = build::default_image(around.stack, key),
         None => report.error(field.at, &field.path, "image is required"),
     }
+    let (ports, loopback_ports) =
+        ports::read(section.get("ports").as_ref(), section.get("expose").as_ref(), &mut origins, report);
     let mut spec = ServiceSpec {
         labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
-        ports: ports::read(
-            section.get("ports").as_ref(),
-            section.get("expose").as_ref(),
-            &mut origins,
-            report,
-        ),
-        ..ServiceSpec::new(format!("{}_{key}", around.stack), container)
+        ports,
+        ..ServiceSpec::new(service_name(around.stack, key), container)
     };
+    let is_project = around.files.variables.is_project;
+    if is_project {
+        spec.restart.condition = RestartCondition::OnFailure;
+    } else {
+        networks::warn_of_mode(&section, report);
+    }
     networks::read(key, &section, around.networks, &mut spec, &mut origins, report);
     let deploy = section.get("deploy");
     let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
-    restart(&section, &mut spec, report);
+    restart(&section, is_project, &mut spec, report);
     shorthands::read(&section, &mut spec, &mut origins, report);
+    container_options::read(&section, around.files, &mut spec, &mut origins, report);
     spec.pre_start = pre_start::read(&section, around.files, &mut origins, report);
     if let Some(field) = section.get("pids_limit") {
         origins.add("spec.resources.pids", &field.path, field.node.at);
@@ -112,6 +120,7 @@ pub fn read(
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
         }
     }
+    spec.balance.loopback_ports = ports::without_kept_open(&loopback_ports, &spec);
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }
@@ -145,6 +154,15 @@ fn check_image(
 
 /// Reports violations that the cluster would reject, at their source positions.
 fn report_violations(spec: &ServiceSpec, origins: &FieldOrigins, report: &mut DiagnosticReport) {
+    let mut spec = spec.clone();
+    // Mounts of the project's files are completed when all services are known.
+    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Files) {
+        (mount.kind, mount.source) = (
+            MountKind::Volume,
+            volume_name(spec.labels.get(STACK_LABEL).map_or("", String::as_str), &mount.source),
+        );
+        mount.options = MountOptions::default();
+    }
     for FieldViolation { field, description } in spec.violations().0 {
         match origins.find(&field) {
             Some(origin) => report.error(origin.at, &origin.path, description),
@@ -185,7 +203,7 @@ fn container(
 }
 
 /// Uses `restart` if `deploy.restart_policy` is absent, as `docker stack deploy` does.
-fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
+fn restart(section: &Section<'_>, is_project: bool, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let Some(field) = section.get("restart") else { return };
     let has_policy = section
         .get("deploy")
@@ -197,11 +215,13 @@ fn restart(section: &Section<'_>, spec: &mut ServiceSpec, report: &mut Diagnosti
         ("no" | "false" | "always" | "unless-stopped" | "on-failure", _) | (_, Some(Ok(_))) if has_policy => {
             field.warn(report, "ignored: deploy.restart_policy is set");
         }
+        ("no" | "false", _) if is_project => spec.restart.condition = RestartCondition::None,
         ("no" | "false", _) => field.warn(
             report,
             "ignored, as in docker stack deploy: set deploy.restart_policy.condition: none instead",
         ),
-        ("always" | "unless-stopped", _) => {}
+        ("always" | "unless-stopped", _) if spec.mode.is_job() => {}
+        ("always" | "unless-stopped", _) => spec.restart.condition = RestartCondition::Any,
         ("on-failure", _) => spec.restart.condition = RestartCondition::OnFailure,
         (_, Some(Ok(attempts))) => {
             spec.restart.condition = RestartCondition::OnFailure;

@@ -5,15 +5,18 @@ mod export;
 pub mod foreign_labels;
 pub mod image_pins;
 pub(crate) mod print;
+pub(crate) mod project_paths;
+mod relations;
 pub(crate) mod roles;
 
 use std::{cell::Cell, collections::BTreeSet, io, path::Path};
 
+use self::{project_paths::ProjectPath, relations::Relations};
 use super::{
     diagnostic::{Diagnostic, DiagnosticReport, Severity, SourcePosition},
     document,
     field::Field,
-    input::ComposeInput,
+    input::{ComposeInput, ProjectOptions},
     keys, service,
     yaml::YamlNode,
 };
@@ -45,10 +48,16 @@ pub struct Stack {
     pub inactive: BTreeSet<String>,
     /// The names in the cluster of the external configs and secrets.
     external: Vec<String>,
+    /// The project's files and directories that services mount.
+    pub paths: Vec<ProjectPath>,
+    /// The names on the nodes of the declared volumes that are not external.
+    pub volumes: Vec<String>,
+    /// Whether it was read as `docker compose` does.
+    pub is_project: bool,
     pub warnings: Vec<Diagnostic>,
     /// Variables whose values came from `.env`.
     pub from_dotenv: BTreeSet<String>,
-    document: YamlNode,
+    pub(crate) document: YamlNode,
     files: Vec<String>,
 }
 
@@ -90,6 +99,13 @@ impl Stack {
 /// # Errors
 /// All diagnostics, at least one of which is an error.
 pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
+    read_as(input, None)
+}
+
+pub(crate) fn read_as(
+    input: &ComposeInput<'_>,
+    project: Option<&ProjectOptions>,
+) -> Result<Stack, Vec<Diagnostic>> {
     let total = Cell::new(0);
     let read_file = |path: &Path| {
         if total.get() > MAX_READ_BYTES {
@@ -97,44 +113,30 @@ pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
         }
         (input.read_file)(path).inspect(|bytes| total.set(total.get() + bytes.len()))
     };
-    let input = &ComposeInput {
-        files: input.files,
-        folder: input.folder,
-        stack: input.stack,
-        environment: input.environment,
-        read_file: &read_file,
-    };
+    let input = &ComposeInput { read_file: &read_file, ..*input };
     let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
-    let variables = VariableResolver::read(input);
-    let document = document::load(input, &variables, &mut report);
-    let mut inactive = BTreeSet::new();
-    let stack = document.and_then(|mut document| {
-        inactive = profiles::select(&mut document, &variables, &mut report);
-        local_files::send(&mut document, &file_context(input, &variables), &mut report);
-        let (name, services, configs) = read_into(input, &document, &variables, &mut report)?;
-        Some((name, services, configs.external_names(), configs.into_defined(), document))
+    let mut variables = match project {
+        Some(options) => VariableResolver::of_project(input, &options.env_files, &mut report),
+        None => VariableResolver::read(input),
+    };
+    let stack = document::load(input, &variables, &mut report).and_then(|mut document| {
+        variables.is_project |= document.get(project_paths::EXPORTED).is_some();
+        let named = project.map(|options| options.services.as_slice()).unwrap_or_default();
+        let inactive = profiles::select(&mut document, named, &variables, &mut report);
+        if !variables.is_project {
+            local_files::send(&mut document, &file_context(input, &variables), &mut report);
+        }
+        Some(Stack { inactive, ..read_into(input, document, &variables, &mut report)? })
     });
     variables.report(&mut report);
     let failed = report.errors() > 0;
     let files = report.files().to_vec();
-    let found = report.into_diagnostics();
+    let warnings = report.into_diagnostics();
     match stack {
-        Some((name, services, external, (configs, secrets), document)) if !failed => {
-            let from_dotenv = variables.into_used_from_dotenv();
-            Ok(Stack {
-                name,
-                services,
-                configs,
-                secrets,
-                inactive,
-                external,
-                warnings: found,
-                from_dotenv,
-                document,
-                files,
-            })
+        Some(stack) if !failed => {
+            Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack })
         }
-        _ => Err(found),
+        _ => Err(warnings),
     }
 }
 
@@ -152,12 +154,11 @@ const fn file_context<'a>(
 
 fn read_into(
     input: &ComposeInput<'_>,
-    root: &YamlNode,
+    document: YamlNode,
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
-) -> Option<(String, Vec<StackService>, ConfigsAndSecrets)> {
-    let top = Field { path: String::new(), at: root.at, node: root };
-    let section = top.section(keys::TOP, report)?;
+) -> Option<Stack> {
+    let section = document.field("").section(keys::TOP, report)?;
     let name = stack_name(input, section.get("name"), report)?;
     let files = file_context(input, variables);
     let volumes =
@@ -172,6 +173,9 @@ fn read_into(
         return None;
     };
     let services = services.free_section(report)?;
+    let sections = services.all().filter(|(key, _)| !key.starts_with("x-"));
+    let sections = sections.filter_map(|(key, field)| Some((key, field.map()?))).collect();
+    let relations = Relations { stack: &name, sections, is_project: variables.is_project };
     let around = service::StackContext {
         stack: &name,
         services: &services.all().map(|(key, _)| key.to_owned()).collect(),
@@ -185,13 +189,33 @@ fn read_into(
         .filter(|(key, _)| !key.starts_with("x-"))
         .filter_map(|(key, field)| service::read(key, &field, &around, report))
         .collect();
+    relations.connect(&mut services, report);
+    relations.make_jobs(&mut services);
     depends_on::check(&services, report);
     crate::service::routes::access::resolve(&mut services, report);
     foreign_labels::check(&services, report);
-    Some((name, depends_on::sort(services, report), configs))
+    let mut services = depends_on::sort(services, report);
+    relations.share_volumes(&mut services, report);
+    let paths = project_paths::settle(&mut services, &document, &files, report);
+    let (external, (configs, secrets)) = (configs.external_names(), configs.into_defined());
+    Some(Stack {
+        name,
+        services,
+        configs,
+        secrets,
+        external,
+        paths,
+        volumes: volumes::own_names(volumes),
+        is_project: variables.is_project,
+        document,
+        inactive: BTreeSet::new(),
+        warnings: Vec::new(),
+        from_dotenv: BTreeSet::new(),
+        files: Vec::new(),
+    })
 }
 
-fn stack_name(
+pub(crate) fn stack_name(
     input: &ComposeInput<'_>,
     field: Option<Field<'_>>,
     report: &mut DiagnosticReport,

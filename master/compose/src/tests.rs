@@ -3,6 +3,7 @@
 mod accepted;
 mod arbitrary;
 mod autoscale;
+mod compose_dialect;
 mod document;
 mod errors;
 mod images;
@@ -222,9 +223,10 @@ fn parses_a_complete_file() {
 fn a_complete_file_has_only_the_expected_warnings() {
     assert_eq!(
         lines(&stack(FULL).warnings),
-        "compose.yaml:13:15: warning: services.web.env_file: the quotes around the value of B in web.env are kept as part of the value\n\
+        "compose.yaml:13:15: warning: services.web.env_file: the value of B keeps its quotes, comments and $, unlike with skein compose up\n\
          compose.yaml:31:9: warning: services.web.volumes[1]: a relative path refers to this computer, but is \
-         mounted from the node, where the same absolute path must exist: use a named volume for data, or set \
+         mounted from the node, where the same absolute path must exist: deploy with skein compose up, which sends \
+         the project's files, or set \
          x-skein.send_files: true to send read-only files as configs"
     );
 }

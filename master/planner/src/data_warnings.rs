@@ -52,8 +52,10 @@ fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
     let outdated = state.instances_of(service.id).filter(|one| one.is_live() && !state.is_current(one));
     let written =
         outdated.flat_map(|one| state.data_of(one)).filter(|data| data.kind == DataKind::AnonymousVolume);
-    let written =
-        written.filter(|data| service.spec.local_volumes().all(|mount| mount.source != data.source));
+    let generation = service.spec.container.volume_generation(service.generation);
+    let written = written.filter(|data| {
+        data.generation != generation && service.spec.local_volumes().all(|mount| mount.source != data.source)
+    });
     let by_path: BTreeMap<_, _> = written.map(|data| (data.target.clone(), data)).collect();
     let warnings = by_path.into_iter().map(|(path, data)| {
         format!(

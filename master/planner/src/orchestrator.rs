@@ -111,9 +111,6 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     if draft.state.is_retired(service) {
         return history::delete(draft, service);
     }
-    if service.deleting {
-        return handovers::leave_drained_nodes(draft, service);
-    }
     handovers::advance(draft, service);
     draft.assign_address(service);
     scheduled_jobs::advance(draft, service);

@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness};
+use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness, service::ServiceSpec};
 use skein_master_state::{
     ClusterState,
     images::{ImageCommand, PushedImage},
@@ -62,7 +62,7 @@ pub fn repair_targets(state: &ClusterState, image: &PushedImage) -> Vec<NodeId> 
 #[must_use]
 pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<ImageCommand> {
     let users = state.image_users();
-    let deployed: BTreeSet<_> = state.deployed_specs().map(|spec| spec.container.image.as_str()).collect();
+    let deployed: BTreeSet<_> = state.deployed_specs().flat_map(ServiceSpec::pushed_references).collect();
     let is_used = |reference| users.contains_key(reference) || deployed.contains(reference);
     let unused = state.images().filter(|image| !is_used(image.spec.reference.as_str()));
     let expired = unused.filter(|image| {

@@ -74,7 +74,7 @@ impl LeaderImages {
     pub fn may_fetch(&self, node: NodeId, reference: &str) -> bool {
         let state = self.store.snapshot();
         let mut specs = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
-        specs.any(|spec| spec.container.image == reference)
+        specs.any(|spec| spec.pushed_references().any(|own| own == reference))
             || self.pulling.lock().contains(&(node, reference.to_owned()))
     }
 

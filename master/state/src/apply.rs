@@ -100,6 +100,7 @@ impl ApplyContext<'_> {
                 service::scale(self, *id, *expected, *replicas, *stops)
             }
             CommandKind::DeleteService { id, expected } => {
+                deployment::handover::check_removal(self.state, *id)?;
                 service::delete(self, *id, *expected).inspect(|_| {
                     deployment::handover::cancel(self, *id);
                     deployment::history::forget_removed_stack(self.state, *id);

@@ -31,6 +31,14 @@ pub struct Handover {
     pub holds: bool,
 }
 
+/// What a service ran when a handover began to hold it. It continues to run that, also after a drain or a node failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldVersion {
+    pub generation: Generation,
+    /// 0 for a global service.
+    pub replicas: u32,
+}
+
 /// The service is ready for its frontends. Skipped when it has another generation by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandoverStep {

@@ -55,7 +55,7 @@ use crate::{
     command_runs::{PendingSteps, RunPurpose},
     deployments::Deployment,
     feature_level::FeatureLevel,
-    handovers::{Frontend, Handover},
+    handovers::{Frontend, Handover, HeldVersion},
     images::PushedImage,
     owners::OwnerTable,
     volume_backups::ReplicaBackups,
@@ -204,6 +204,9 @@ pub struct Service {
     /// A deployment is deleting the service, and has released its ports and routes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pruned: bool,
+    /// Set while a handover holds the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_as: Option<HeldVersion>,
     /// Earlier generations whose specs are kept for rollbacks, oldest first.
     #[serde(default)]
     pub kept: Vec<Generation>,

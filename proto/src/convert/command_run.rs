@@ -11,6 +11,12 @@ impl From<v1::ProcessOverrides> for ProcessOverrides {
     }
 }
 
+impl From<ProcessOverrides> for v1::ProcessOverrides {
+    fn from(ProcessOverrides { command, user, working_dir, environment }: ProcessOverrides) -> Self {
+        Self { command, user, working_dir, environment: environment.into_iter().collect() }
+    }
+}
+
 impl From<v1::PreStartStep> for PreStartStep {
     fn from(wire: v1::PreStartStep) -> Self {
         Self { image: wire.image, process: wire.process.unwrap_or_default().into() }
@@ -19,9 +25,6 @@ impl From<v1::PreStartStep> for PreStartStep {
 
 impl From<&PreStartStep> for v1::PreStartStep {
     fn from(step: &PreStartStep) -> Self {
-        let ProcessOverrides { command, user, working_dir, environment } = step.process.clone();
-        let environment = environment.into_iter().collect();
-        let process = Some(v1::ProcessOverrides { command, user, working_dir, environment });
-        Self { image: step.image.clone(), process }
+        Self { image: step.image.clone(), process: Some(step.process.clone().into()) }
     }
 }

@@ -118,14 +118,14 @@ impl TryFrom<v1::Observed> for ObservedState {
 }
 
 impl From<ObservedVolume> for v1::ObservedVolume {
-    fn from(ObservedVolume { name, target, anonymous, origin }: ObservedVolume) -> Self {
-        Self { name, target, anonymous, origin }
+    fn from(ObservedVolume { name, target, anonymous, origin, conflicts }: ObservedVolume) -> Self {
+        Self { name, target, anonymous, origin, conflicts }
     }
 }
 
 impl From<v1::ObservedVolume> for ObservedVolume {
-    fn from(v1::ObservedVolume { name, target, anonymous, origin }: v1::ObservedVolume) -> Self {
-        Self { name, target, anonymous, origin }
+    fn from(v1::ObservedVolume { name, target, anonymous, origin, conflicts }: v1::ObservedVolume) -> Self {
+        Self { name, target, anonymous, origin, conflicts }
     }
 }
 

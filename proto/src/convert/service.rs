@@ -3,6 +3,7 @@
 mod autoscale;
 mod backup;
 pub(super) mod balance;
+mod container_options;
 mod job;
 pub(super) mod placement;
 mod probe;
@@ -17,9 +18,9 @@ use skein_common::{
     FieldViolation, Resources, Violations,
     config::ConfigMount,
     service::{
-        ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget, HealthTest,
-        Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing, PortSpec,
-        Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
+        ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
+        HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing,
+        PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
         ServiceSpec, Ulimit,
     },
 };
@@ -161,6 +162,7 @@ fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSp
         shm_bytes: Some(wire.shm_bytes).filter(|bytes| *bytes > 0),
         no_new_privileges: wire.no_new_privileges,
         host_access: wire.host_access.and_then(|wire| HostAccess::from(wire).boxed()),
+        options: wire.options.and_then(|wire| ContainerOptions::from(wire).boxed()),
         attached: wire.attached,
         configs: wire.configs.into_iter().map(ConfigMount::from).collect(),
         logging: wire.logging.map(|wire| LoggingConfig::from(*wire)),
@@ -173,6 +175,7 @@ fn mount(door: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount 
     let kind = match door.known(&field, wire.kind, v1::MountKind::try_from(wire.kind)) {
         Some(v1::MountKind::Volume) => MountKind::Volume,
         Some(v1::MountKind::Tmpfs) => MountKind::Tmpfs,
+        Some(v1::MountKind::Files) => MountKind::Files,
         Some(v1::MountKind::Bind) | None => MountKind::Bind,
         Some(v1::MountKind::Unspecified) => {
             door.found.add(field, "is required: bind, volume or tmpfs");
@@ -405,6 +408,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             shm_bytes: container.shm_bytes.unwrap_or_default(),
             no_new_privileges: container.no_new_privileges,
             host_access: container.host_access.as_deref().map(Into::into),
+            options: container.options.as_deref().cloned().map(Into::into),
             attached: container.attached,
             configs: container.configs.iter().map(v1::ConfigMount::from).collect(),
             logging: container.logging.as_ref().map(|logging| Box::new(logging.into())),
@@ -419,6 +423,7 @@ impl From<&Mount> for v1::Mount {
             MountKind::Bind => v1::MountKind::Bind,
             MountKind::Volume => v1::MountKind::Volume,
             MountKind::Tmpfs => v1::MountKind::Tmpfs,
+            MountKind::Files => v1::MountKind::Files,
         };
         Self {
             kind: kind.into(),
@@ -441,6 +446,8 @@ impl From<v1::MountOptions> for MountOptions {
             labels: wire.labels.into_iter().collect(),
             size_bytes: wire.size_bytes,
             mode: wire.mode,
+            files: wire.files,
+            create: wire.create,
         }
     }
 }
@@ -456,6 +463,8 @@ impl From<&MountOptions> for v1::MountOptions {
             labels: options.labels.clone().into_iter().collect(),
             size_bytes: options.size_bytes,
             mode: options.mode,
+            files: options.files.clone(),
+            create: options.create,
         }
     }
 }

@@ -52,5 +52,6 @@ pub async fn traffic_follows_deployments_and_their_rollbacks() -> Result<()> {
     ensure!(unchanged == "shop_blue unchanged\n", "{unchanged}");
     cluster.skein(&["stack", "diff", "shop"]).await?;
     cluster.skein(&["stack", "logs", "shop"]).await?;
+    cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.finish(&[]).await
 }

@@ -26,6 +26,7 @@ mod node_surroundings;
 mod outages;
 mod pools;
 mod postgres;
+mod projects;
 #[path = "../../../agent/volumes/tests/process/s3_server.rs"]
 mod s3_server;
 mod security;
@@ -117,7 +118,6 @@ fn regular_tests() -> Vec<MachineTest> {
         security::standard_clients_need_only_the_certificate_and_a_token,
         security::killed_processes_rejoin_but_a_removed_node_needs_a_new_token,
         install::setup::three_installs_one_init_and_two_joins_form_a_cluster,
-        deployments::traffic_follows_deployments_and_their_rollbacks,
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         install::transition::tls_migration_and_key_rotation_work_under_traffic,
         install::up::up_starts_a_secured_cluster_and_down_stops_it,
@@ -127,6 +127,9 @@ fn regular_tests() -> Vec<MachineTest> {
 fn data_tests() -> Vec<MachineTest> {
     tests![
         data::crashes_scaling_and_updates_treat_mounts_as_documented,
+        deployments::traffic_follows_deployments_and_their_rollbacks,
+        projects::containers_see_what_they_see_with_docker_compose,
+        projects::project_files_move_and_never_replace_what_a_container_wrote,
         data::a_drain_treats_mounts_as_documented,
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
@@ -159,6 +162,7 @@ fn slow_tests() -> Vec<MachineTest> {
         network::https::a_new_leader_finishes_the_order_at_every_step,
         network::https::orders_outlast_an_outage_a_rate_limit_and_a_late_dns_record,
         images::a_400_mb_image_needs_no_more_memory_or_traffic,
+        projects::docker_compose_prints_the_recorded_session,
         install::packages::lintian_accepts_the_package,
         network::routed::without_masters_a_dead_node_is_avoided_and_returns_with_a_newer_docker,
         network::routed::ufw_and_firewalld_need_no_rules_for_instances_or_the_tunnel,

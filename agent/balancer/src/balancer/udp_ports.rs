@@ -2,7 +2,7 @@
 //!
 //! The same port number can be served for both TCP and UDP.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     endpoint::{BalancedPort, ServiceEndpoints},
@@ -41,19 +41,15 @@ impl Balancer {
     /// Opens the published port if it is not open yet.
     async fn open_udp_port(&mut self, service: &ServiceEndpoints, port: &BalancedPort) {
         let key = key(service, port);
-        let closed = self.datagrams.get(&key).filter(|served| served.listening.is_none());
-        let (Some(published), Some(service_port)) =
-            (port.published, closed.map(|served| Arc::clone(&served.service_port)))
-        else {
-            return;
-        };
-        let address = SocketAddr::new(self.config.ingress, published);
+        let Some(served) = self.datagrams.get_mut(&key) else { return };
+        let Some(address) = served.address_to_open(self.config.ingress, service, port) else { return };
+        let service_port = Arc::clone(&served.service_port);
         let opened = match self.threads() {
             Ok(threads) => threads.receive(address, &service_port).await,
             Err(error) => Err(error),
         };
         let Some(served) = self.datagrams.get_mut(&key) else { return };
-        if !served.record_listen_result(opened, &service.name, port, self.config.ingress) {
+        if !served.record_listen_result(opened, &service.name, port, address.ip()) {
             self.retry_at = Some(Instant::now() + TRY_AGAIN);
         }
     }

@@ -41,7 +41,9 @@ pub(super) async fn name(
         container_labels.insert(labels::ANONYMOUS_VOLUMES.to_owned(), labels::TEMPORARY.to_owned());
         return Ok(());
     }
-    for path in image_paths.iter().filter(|path| path.starts_with('/')) {
+    let is_bound =
+        |path: &String| config.container.mounts.iter().any(|one| Path::new(&one.target) == Path::new(path));
+    for path in image_paths.iter().filter(|path| path.starts_with('/') && !is_bound(path)) {
         if mounts.iter().all(|mount| mount.target.as_deref().map(Path::new) != Some(Path::new(path))) {
             mounts.push(Mount {
                 typ: Some(MountType::VOLUME),
@@ -61,7 +63,7 @@ pub(super) async fn name(
         service: identity.service,
         service_name: &identity.service_name,
         slot: identity.slot,
-        generation: identity.generation,
+        generation: config.container.volume_generation(identity.generation),
     };
     let mut names = Vec::new();
     for mount in unnamed {

@@ -20,7 +20,10 @@ use bollard::models::{
 };
 use skein_common::{
     Resources,
-    service::{ContainerSpec, DEFAULT_PIDS, HealthTest, Healthcheck, Mount, MountKind, MountOptions, Ulimit},
+    service::{
+        ContainerSpec, DEFAULT_CPU_SHARES, DEFAULT_PIDS, HealthTest, Healthcheck, Mount, MountKind,
+        MountOptions, Ulimit,
+    },
 };
 
 use self::devices::DevicePaths;
@@ -86,20 +89,29 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
     let access = spec.host_access.as_deref().cloned().unwrap_or_default();
     let mut security_options = access.security_options;
     security_options.extend(spec.no_new_privileges.then(|| "no-new-privileges".to_owned()));
+    let options = spec.options();
+    // Only the older syntax creates a missing directory in every version of the engine.
+    let (created, mounts): (Vec<_>, Vec<_>) = spec.mounts.iter().partition(|mount| mount.options.create);
+    let swap =
+        if options.memory_swap_bytes == 0 { signed(limit.memory_bytes) } else { options.memory_swap_bytes };
     HostConfig {
+        binds: non_empty_list(&Vec::from_iter(created.into_iter().map(bind))),
+        cpuset_cpus: non_empty_string(&options.cpuset),
+        memory_swappiness: options.swappiness.map(Into::into),
+        runtime: non_empty_string(&options.runtime),
         mounts: Some(
-            spec.mounts
-                .iter()
+            mounts
+                .into_iter()
                 .map(|one| mount(owner, &config.identity, one))
                 .chain(config.files.iter().map(file))
                 .collect(),
         ),
         cpu_period: (limit.cpu_millis > 0).then_some(signed(CPU_PERIOD_MICROS)),
         cpu_quota: (limit.cpu_millis > 0).then(|| cpu_quota(limit)),
-        cpu_shares: Some(cpu_shares(config.resources.reservation)),
+        cpu_shares: Some(cpu_shares(config.resources.reservation, options.cpu_shares)),
         memory: (limit.memory_bytes > 0).then(|| signed(limit.memory_bytes)),
-        // This limits memory plus swap, so the container cannot exceed its limit by swapping.
-        memory_swap: (limit.memory_bytes > 0).then(|| signed(limit.memory_bytes)),
+        // This limits memory plus swap, so by default the container cannot exceed its limit by swapping.
+        memory_swap: (limit.memory_bytes > 0).then_some(swap),
         pids_limit: Some(config.resources.pids.unwrap_or(DEFAULT_PIDS).into()),
         // If unset, the engine's default applies.
         init: spec.init.then_some(true),
@@ -212,7 +224,7 @@ fn mount(owner: Owner, identity: &ContainerIdentity, mount: &Mount) -> EngineMou
     let of_kind = |kind| Some(&mount.options).filter(|_| mount.kind == kind);
     EngineMount {
         typ: Some(match mount.kind {
-            MountKind::Bind => MountType::BIND,
+            MountKind::Bind | MountKind::Files => MountType::BIND,
             MountKind::Volume => MountType::VOLUME,
             MountKind::Tmpfs => MountType::TMPFS,
         }),
@@ -226,6 +238,11 @@ fn mount(owner: Owner, identity: &ContainerIdentity, mount: &Mount) -> EngineMou
         tmpfs_options: of_kind(MountKind::Tmpfs).and_then(tmpfs_options),
         ..EngineMount::default()
     }
+}
+
+fn bind(Mount { source, target, read_only, options, .. }: &Mount) -> String {
+    let words = [if *read_only { "ro" } else { "rw" }, &options.propagation].join(",");
+    format!("{source}:{target}:{}", words.trim_end_matches(','))
 }
 
 fn bind_options(options: &MountOptions) -> Option<MountBindOptions> {
@@ -279,9 +296,11 @@ fn cpu_quota(limit: Resources) -> i64 {
     signed(micros).max(CPU_QUOTA_MIN_MICROS)
 }
 
-fn cpu_shares(reservation: Resources) -> i64 {
-    let shares = reservation.cpu_millis.saturating_mul(CPU_SHARES_PER_CORE) / 1000;
-    signed(shares).clamp(*CPU_SHARES.start(), *CPU_SHARES.end())
+/// `relative` is in Docker's unit, in which other containers have [`DEFAULT_CPU_SHARES`].
+fn cpu_shares(reservation: Resources, relative: u32) -> i64 {
+    let bounded = |shares: i64| shares.clamp(*CPU_SHARES.start(), *CPU_SHARES.end());
+    let shares = bounded(signed(reservation.cpu_millis.saturating_mul(CPU_SHARES_PER_CORE) / 1000));
+    if relative == 0 { shares } else { bounded(shares * i64::from(relative) / i64::from(DEFAULT_CPU_SHARES)) }
 }
 
 fn signed(amount: u64) -> i64 {
@@ -377,7 +396,7 @@ mod tests {
     fn shares_follow_the_reservation_and_quota_the_limit() {
         let cpu = |cpu_millis| Resources { cpu_millis, memory_bytes: 0 };
         for (millis, shares) in [(0, 2), (1, 2), (250, 256), (1000, 1024), (u64::MAX, 262_144)] {
-            assert_eq!(cpu_shares(cpu(millis)), shares, "{millis}");
+            assert_eq!(cpu_shares(cpu(millis), 0), shares, "{millis}");
         }
         for (millis, quota) in [(1, 1000), (500, 50_000), (64_000, 6_400_000)] {
             assert_eq!(cpu_quota(cpu(millis)), quota, "{millis}");

@@ -2,19 +2,27 @@
 //!
 //! The engine has no event for a write, so an anonymous volume is scanned until it has data.
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use bollard::models::ContainerInspectResponse;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use skein_common::{InstanceId, instance::ObservedVolume};
+use skein_images::has_written_files;
 use tokio::{
     task,
     time::{self, Instant},
 };
 
 use super::{
-    super::{ContainerStatus, ContainerView, Owner, RuntimeError, RuntimeEvent, VolumeRuntime},
+    super::{
+        ContainerStatus, ContainerView, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent, VolumeRuntime,
+    },
     anonymous_volumes::{VolumeLedger, has_data},
     connection::EngineConnection,
     labels,
@@ -29,7 +37,7 @@ const SWEEP_EVERY: Duration = Duration::from_hours(1);
 #[derive(Debug, Clone)]
 pub(super) struct MountedVolume {
     observed: ObservedVolume,
-    /// The content of an anonymous volume in which no data has been found yet.
+    /// The content of an anonymous volume, or of project files, in which no data has been found yet.
     unwritten: Option<PathBuf>,
 }
 
@@ -54,12 +62,24 @@ pub(super) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume
         container.config.as_ref().and_then(|config| config.labels.as_ref()?.get(labels::ANONYMOUS_VOLUMES));
     let label = label.map_or("", String::as_str);
     let requested = || container.host_config.iter().flat_map(|host| host.mounts.iter().flatten());
+    let project =
+        container.config.as_ref().and_then(|config| config.labels.as_ref()?.get(PROJECT_FILES_LABEL));
+    let project: HashMap<PathBuf, Vec<String>> =
+        project.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let volumes = container.mounts.iter().flatten().filter_map(|mount| {
-        let (name, target) = (mount.name.clone()?, mount.destination.clone()?);
+        let target = mount.destination.clone()?;
+        if let Some(conflicts) = project.get(Path::new(&target)).cloned() {
+            let name = mount.name.clone().unwrap_or_default();
+            let observed =
+                ObservedVolume { name, target, anonymous: false, origin: String::new(), conflicts };
+            return Some(MountedVolume { observed, unwritten: mount.source.clone().map(Into::into) });
+        }
+        let name = mount.name.clone()?;
         let anonymous =
             label.split(',').any(|one| one == name) || requested().all(|one| one.source != mount.name);
         let unwritten = anonymous.then(|| mount.source.clone().unwrap_or_default().into());
-        let observed = ObservedVolume { name, target, anonymous, origin: String::new() };
+        let observed =
+            ObservedVolume { name, target, anonymous, origin: String::new(), conflicts: Vec::new() };
         let is_local = mount.driver.as_deref() == Some("local");
         (is_local && !(anonymous && label == labels::TEMPORARY))
             .then_some(MountedVolume { observed, unwritten })
@@ -87,7 +107,9 @@ impl VolumeWatch {
     ) -> Result<Vec<ObservedVolume>, RuntimeError> {
         let is_new = !volumes.is_empty() && !self.containers.lock().contains_key(&view.id);
         if is_new {
-            for MountedVolume { observed, .. } in &mut volumes {
+            for MountedVolume { observed, .. } in
+                volumes.iter_mut().filter(|one| !one.observed.name.is_empty())
+            {
                 self.register(connection, observed).await?;
             }
             let watched =
@@ -101,7 +123,7 @@ impl VolumeWatch {
         let containers = self.containers.lock();
         let volumes = containers.get(&view.id).into_iter().flat_map(|watched| &watched.volumes);
         Ok(volumes
-            .filter(|volume| volume.unwritten.is_none())
+            .filter(|volume| volume.unwritten.is_none() || !volume.observed.conflicts.is_empty())
             .map(|volume| volume.observed.clone())
             .collect())
     }
@@ -135,11 +157,11 @@ impl VolumeWatch {
         let watched = self.containers.lock().get(id).filter(|watched| watched.scan_at.is_some())?.clone();
         let scan = task::spawn_blocking(move || {
             let started = std::time::Instant::now();
-            let directories = watched.volumes.into_iter().filter_map(|volume| volume.unwritten);
-            (
-                directories.filter(|content| has_data(content).unwrap_or(false)).collect::<Vec<_>>(),
-                started.elapsed(),
-            )
+            let written = watched.volumes.into_iter().filter_map(|volume| {
+                let check = if volume.observed.anonymous { has_data } else { has_written_files };
+                volume.unwritten.filter(|content| check(content).unwrap_or(false))
+            });
+            (written.collect::<Vec<_>>(), started.elapsed())
         });
         let (written, took) = scan.await.ok()?;
         let mut containers = self.containers.lock();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{compose_files, images::ResolveArgs, progress::WaitArgs};
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct DeploymentOptions {
     /// Build the images of services that have a build section, and send them to the cluster
     #[arg(long)]

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::resources::amount::{parse_bytes, parse_cpu_millis, parse_duration, parse_permille};
-use skein_compose::{RESTARTED, STACK_LABEL, Stack};
+use skein_compose::RESTARTED;
 use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,
@@ -184,20 +184,6 @@ pub async fn restart(app: &App, args: &RestartArgs) -> Result<(), Failure> {
     })
     .await?;
     progress::wait(app, restarted, &args.wait).await
-}
-
-/// Copies the time of the last restart into a stack that was read from files, so that applying them does not restart
-/// the services again. Returns the services that the stack has in the cluster.
-///
-/// # Errors
-/// When the services cannot be listed.
-pub async fn keep_restarts(app: &App, stack: &mut Stack) -> Result<Vec<Service>, Failure> {
-    let services = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-    stack.keep_restarts(|service, label| {
-        let known = services.iter().find(|known| name(known) == service)?;
-        known.spec.as_ref()?.container.as_ref()?.labels.get(label).cloned()
-    });
-    Ok(services)
 }
 
 async fn change(

@@ -96,7 +96,19 @@ pub struct RollbackArgs {
 /// Tells a stack without a history from one that does not exist.
 async fn explain_missing(app: &App, stack: &str, failure: Failure) -> Failure {
     if !matches!(app.api.deployments(stack).await, Ok(history) if history.deployments.is_empty()) {
-        return failure;
+        return match failure {
+            Failure::Refused(refusal) if refusal.code == tonic::Code::NotFound => {
+                Failure::Failed(format!("{}\nnext: skein stack history {stack}", refusal.message))
+            }
+            Failure::Refused(refusal) if !refusal.fields.is_empty() => {
+                let causes: Vec<_> = refusal.fields.into_iter().map(|(_, cause)| cause).collect();
+                let causes = causes.join("; ");
+                Failure::Failed(format!(
+                    "cannot roll back stack {stack}: {causes}\nnext: create what is missing, and retry"
+                ))
+            }
+            other => other,
+        };
     }
     super::services(app, stack).await.err().unwrap_or_else(|| Failure::Failed(no_history(stack)))
 }

@@ -11,7 +11,8 @@ use crate::{
     diagnostic::DiagnosticReport,
     field::Field,
     input::paths,
-    service::{configs_and_secrets::version, environment::FileContext},
+    names::version,
+    service::environment::FileContext,
     yaml::{YamlEntry, YamlNode, YamlValue},
 };
 
@@ -101,8 +102,8 @@ pub fn send(root: &mut YamlNode, files: &FileContext<'_>, report: &mut Diagnosti
                 (Some(_), None) => field.warn(
                     report,
                     format!(
-                        "{NOT_SENT}: use a named volume for data, or set x-skein.send_files: true to send \
-                         read-only files as configs"
+                        "{NOT_SENT}: deploy with skein compose up, which sends the project's files, or set \
+                         x-skein.send_files: true to send read-only files as configs"
                     ),
                 ),
                 (Some(_), Some(false)) | (None, _) => {}

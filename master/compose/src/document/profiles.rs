@@ -13,9 +13,10 @@ use crate::{
 /// The variable that lists the active profiles, separated by commas. `*` activates all.
 pub const PROFILES_VARIABLE: &str = "COMPOSE_PROFILES";
 
-/// Returns the names of the removed services.
+/// Returns the names of the removed services. The `named` services and their dependencies always remain.
 pub fn select(
     root: &mut YamlNode,
+    named: &[String],
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
 ) -> BTreeSet<String> {
@@ -23,13 +24,23 @@ pub fn select(
         let active = variables.lookup_and_record(PROFILES_VARIABLE);
         active.is_some_and(|active| active.split(',').map(str::trim).any(|one| one == "*" || one == profile))
     };
+    let mut needed: BTreeSet<String> = BTreeSet::new();
+    let mut open = named.to_vec();
+    while let Some(key) = open.pop() {
+        let service = root.get("services").and_then(|services| services.get(&key));
+        if needed.insert(key) {
+            open.extend(service.into_iter().flat_map(required_services).map(str::to_owned));
+        }
+    }
     // The first profile of each.
     let mut inactive = BTreeMap::new();
     for service in root.objects_mut("services") {
         let Some(list) = service.value.take("profiles") else { continue };
         let profiles =
             list.field(format!("services.{}.profiles", service.key)).texts(report).unwrap_or_default();
-        if let Some(first) = profiles.first().filter(|_| !profiles.iter().any(is_active)) {
+        if let Some(first) =
+            profiles.first().filter(|_| !profiles.iter().any(is_active) && !needed.contains(&service.key))
+        {
             inactive.insert(service.key.clone(), first.clone());
         }
     }
@@ -49,6 +60,14 @@ pub fn select(
     inactive.into_keys().collect()
 }
 
+fn required_services(service: &YamlNode) -> impl Iterator<Item = &str> {
+    service.get("depends_on").into_iter().flat_map(|node| {
+        let required = node.entries().iter().filter(|entry| entry.value.flag("required") != Some(false));
+        let listed = node.field("").one_or_more().into_iter().filter_map(|item| item.node.as_str());
+        required.map(|entry| entry.key.as_str()).chain(listed)
+    })
+}
+
 fn check_dependencies(
     key: &str,
     service: &YamlNode,
@@ -57,9 +76,7 @@ fn check_dependencies(
 ) {
     let Some(node) = service.get("depends_on") else { return };
     let field = node.field(format!("services.{key}.depends_on"));
-    let required = node.entries().iter().filter(|entry| entry.value.flag("required") != Some(false));
-    let listed = field.one_or_more().into_iter().filter_map(|item| item.node.as_str());
-    for name in required.map(|entry| entry.key.as_str()).chain(listed) {
+    for name in required_services(service) {
         if let Some(profile) = inactive.get(name) {
             field.error(
                 report,

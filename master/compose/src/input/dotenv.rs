@@ -78,7 +78,7 @@ fn statement<'t>(
     let value = value.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
     let substitute = |template: &str| {
         let lookup = |name: &str| outer.get(name).or_else(|| known.get(name)).cloned();
-        substitute_variables::substitute(template, &lookup)
+        substitute_variables::substitute(template, true, &lookup)
             .map(|done| done.text)
             .map_err(|error| error.to_string())
     };

@@ -39,15 +39,19 @@ pub enum SubstituteError {
     Nesting,
 }
 
+/// With `is_project`, a stray `$` is kept and `$NAME` also works in a default, as in `docker compose`.
+///
 /// # Errors
 /// When a variable is malformed, or a required one is not set.
 pub fn substitute(
     template: &str,
+    is_project: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<SubstitutedText, SubstituteError> {
     let mut reader = SubstitutionParser {
         rest: template.chars().peekable(),
         lookup,
+        is_project,
         done: SubstitutedText::default(),
         ends_lost: false,
     };
@@ -59,6 +63,7 @@ pub fn substitute(
 struct SubstitutionParser<'a> {
     rest: Peekable<Chars<'a>>,
     lookup: &'a dyn Fn(&str) -> Option<String>,
+    is_project: bool,
     done: SubstitutedText,
     /// Whether no variable has followed the last stray `$` yet.
     ends_lost: bool,
@@ -100,16 +105,18 @@ impl SubstitutionParser<'_> {
                 text.push_str(&self.braced(depth, live)?);
                 self.ends_lost = false;
             }
-            _ if depth > 0 => text.push('$'),
+            _ if depth > 0 && !self.is_project => text.push('$'),
             Some(first) if first == '_' || first.is_ascii_alphabetic() => {
                 let name = self.name();
                 text.push_str(&self.value(&name, live));
                 self.ends_lost = false;
                 let next: String = self.rest.clone().take(2).collect();
-                if next.starts_with(['-', '?']) || [":-", ":?"].contains(&next.as_str()) {
+                if !self.is_project && (next.starts_with(['-', '?']) || [":-", ":?"].contains(&next.as_str()))
+                {
                     self.done.unclear.insert(name);
                 }
             }
+            _ if self.is_project => text.push('$'),
             _ => {
                 self.done.has_lost_dollar = true;
                 self.ends_lost = true;
@@ -207,7 +214,7 @@ mod tests {
             ("}", "}"),
         ] {
             assert_eq!(
-                substitute(template, &lookup).map(|done| done.text).as_deref(),
+                substitute(template, false, &lookup).map(|done| done.text).as_deref(),
                 Ok(text),
                 "{template}"
             );
@@ -228,16 +235,17 @@ mod tests {
             ("${NONE:?give me}", "NONE must be set: give me"),
             ("${EMPTY:?}", "EMPTY must be set: it has no value"),
         ] {
-            let found = substitute(template, &lookup).expect_err(template).to_string();
+            let found = substitute(template, false, &lookup).expect_err(template).to_string();
             assert!(found.contains(error), "{template}: {found}");
         }
         let deep = "${A:-".repeat(20) + &"}".repeat(20);
-        assert_eq!(substitute(&deep, &lookup), Err(SubstituteError::Nesting));
+        assert_eq!(substitute(&deep, false, &lookup), Err(SubstituteError::Nesting));
     }
 
     #[test]
     fn unset_variables_are_collected() {
-        let done = substitute("$NONE ${OTHER} ${NONE} ${SET:+${UNSEEN}} ${SET:-${HIDDEN}}", &lookup).unwrap();
+        let done =
+            substitute("$NONE ${OTHER} ${NONE} ${SET:+${UNSEEN}} ${SET:-${HIDDEN}}", false, &lookup).unwrap();
         let unset: Vec<&str> = done.unset.iter().map(String::as_str).collect();
         assert_eq!(unset, ["NONE", "OTHER", "UNSEEN"]);
     }
@@ -250,7 +258,7 @@ mod tests {
             ("${SET}-alpine $SET:80 $SET", None, false),
             ("$? $SET", None, true),
         ] {
-            let done = substitute(template, &lookup).unwrap();
+            let done = substitute(template, false, &lookup).unwrap();
             assert_eq!(done.unclear.first().map(String::as_str), unclear, "{template}");
             assert_eq!(done.has_lost_dollar, has_lost_dollar, "{template}");
         }

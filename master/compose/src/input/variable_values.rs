@@ -23,6 +23,8 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub struct VariableResolver {
+    /// The files have the meaning that `docker compose` gives them.
+    pub is_project: bool,
     process: BTreeMap<String, String>,
     dotenv: BTreeMap<String, String>,
     path: PathBuf,
@@ -40,6 +42,23 @@ impl VariableResolver {
         Self::of_file(input, input.folder.join(".env"), input.environment.clone())
     }
 
+    /// `env_files` replace `.env`.
+    pub fn of_project(
+        input: &ComposeInput<'_>,
+        env_files: &[PathBuf],
+        report: &mut DiagnosticReport,
+    ) -> Self {
+        if env_files.is_empty() {
+            return Self { is_project: true, ..Self::read(input) };
+        }
+        let process = input.environment.clone();
+        Self { is_project: true, process, ..Self::default() }.with_defaults(input, env_files, report)
+    }
+
+    pub fn all(&self) -> BTreeMap<String, String> {
+        self.dotenv.clone().into_iter().chain(self.process.clone()).collect()
+    }
+
     /// Returns the variables of an included project: these, and otherwise those in `files`, of which the last one wins.
     pub fn with_defaults(
         &self,
@@ -47,15 +66,14 @@ impl VariableResolver {
         files: &[PathBuf],
         report: &mut DiagnosticReport,
     ) -> Self {
-        let outer = || self.dotenv.clone().into_iter().chain(self.process.clone());
-        let mut process: BTreeMap<_, _> = outer().collect();
+        let mut process = self.all();
         for file in files {
             let read = Self::of_file(input, paths::normalize(&input.folder.join(file)), process);
             read.is_needed.set(true);
             read.report(report);
-            process = read.process.into_iter().chain(read.dotenv).chain(outer()).collect();
+            process = read.process.into_iter().chain(read.dotenv).chain(self.all()).collect();
         }
-        Self { process, ..Self::default() }
+        Self { is_project: self.is_project, process, ..Self::default() }
     }
 
     fn of_file(input: &ComposeInput<'_>, path: PathBuf, process: BTreeMap<String, String>) -> Self {

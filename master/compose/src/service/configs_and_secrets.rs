@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use skein_common::{
-    config::{ConfigMount, ConfigSpec, SECRETS},
+    config::{ConfigMount, ConfigSpec, MAX_NAME, SECRETS},
     placeholder,
 };
 use skein_master_state::access::MAX_SECRET_BYTES;
@@ -21,6 +21,7 @@ use crate::{
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
     field::{Field, Section},
     keys::{self, KeyTable},
+    names::{shorten, version},
     yaml::YamlValue,
 };
 
@@ -203,8 +204,11 @@ fn declaration(
     }
     let mut labels = section.get("labels").map(|field| field.labels(report)).unwrap_or_default();
     let name = given.unwrap_or_else(|| match kind {
-        ConfigOrSecret::Config => format!("{stack}_{key}-{}", version(&content, &labels)),
-        ConfigOrSecret::Secret => format!("{stack}_{key}"),
+        ConfigOrSecret::Config => {
+            let version = version(&content, &labels);
+            format!("{}-{version}", shorten(format!("{stack}_{key}"), MAX_NAME - 1 - version.len()))
+        }
+        ConfigOrSecret::Secret => shorten(format!("{stack}_{key}"), MAX_NAME),
     });
     labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
     if kind == ConfigOrSecret::Config {
@@ -301,18 +305,6 @@ fn content(
                 .ok()
         }
     }
-}
-
-/// Hashes content and labels. The cluster compares the content itself.
-pub fn version(content: &[u8], labels: &BTreeMap<String, String>) -> String {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    let parts = labels.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    for part in std::iter::once(content).chain(parts) {
-        for byte in part.iter().chain(&[0xff]) {
-            hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-    format!("{:012x}", hash >> 16)
 }
 
 /// Reads the configs and secrets that a service mounts.

@@ -100,7 +100,7 @@ pub fn check(services: &[StackService], report: &mut DiagnosticReport) {
                     origin.at,
                     &origin.path,
                     format!(
-                        "{name} never completes, because it is not a job: set its deploy.mode to replicated-job"
+                        "{name} never completes, because it is not a job: set its deploy.mode to replicated-job, or deploy with skein compose up"
                     ),
                 );
             }

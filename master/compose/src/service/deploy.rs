@@ -48,7 +48,8 @@ pub fn read(
     }
     if let Some(field) = section.get("restart_policy") {
         origins.add("spec.restart", &field.path, field.node.at);
-        spec.restart = restart(&field, spec.restart.condition, report);
+        let usual = if spec.mode.is_job() { RestartCondition::OnFailure } else { RestartCondition::Any };
+        spec.restart = restart(&field, usual, report);
     }
     if let Some(field) = section.get("placement") {
         origins.add("spec.placement", &field.path, field.node.at);

@@ -1,7 +1,7 @@
 //! Builds the environment of a container: `env_file`, overridden by `environment`, for each Compose file in turn.
 //!
-//! Invariant: as in `docker stack deploy`, a name without a value (or with an empty one) takes its value from the
-//! environment of the command. If it has none there, the variable is removed, even if the image sets it.
+//! Invariant: in a stack, as in `docker stack deploy`, a name without a value (or with an empty one) takes its value
+//! from the environment of the command. If it has none there, the variable is removed, even if the image sets it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,6 +59,9 @@ pub fn read(
 ) -> ContainerEnvironment {
     let env_files = section.get("env_file").map(|field| field.one_or_more()).unwrap_or_default();
     let pairs = section.get("environment").and_then(|field| field.pairs(report)).unwrap_or_default();
+    if files.variables.is_project {
+        return of_project(&env_files, &pairs, files, report);
+    }
     let places = env_files.iter().map(|field| field.node.at.file);
     let sources: BTreeSet<usize> = places.chain(pairs.iter().map(|(_, _, field)| field.at.file)).collect();
     // With `include` or `extends`, `environment` overrides every `env_file`, as in `docker compose`.
@@ -68,8 +71,8 @@ pub fn read(
     for source in sources.into_iter().map(layer_of).collect::<BTreeSet<_>>() {
         let mut layer = EnvironmentLayer::new();
         for field in env_files.iter().filter(|field| layer_of(field.node.at.file) == source) {
-            if let Some((path, required)) = path(field, report) {
-                read_file(field, &path, required, files, &mut layer, report);
+            if let Some(file) = EnvFile::read(field, files, report) {
+                file.add_literally(field, files, &mut layer, report);
             }
         }
         for (name, value, field) in pairs.iter().filter(|(_, _, field)| layer_of(field.at.file) == source) {
@@ -82,6 +85,40 @@ pub fn read(
             }
         }
     }
+    split(found)
+}
+
+/// As in `docker compose`: an `env_file` has the syntax of `.env`, and an empty value stays empty.
+fn of_project(
+    env_files: &[Field<'_>],
+    pairs: &[(String, Option<String>, Field<'_>)],
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> ContainerEnvironment {
+    let inherited = |name: &str| files.variables.lookup_and_record(name).cloned();
+    let own = pairs.iter().map(|(name, value, _)| (name.clone(), value.clone().or_else(|| inherited(name))));
+    let (own, mut found): (EnvironmentLayer, _) = (own.collect(), EnvironmentLayer::new());
+    for field in env_files {
+        let Some(file) = EnvFile::read(field, files, report) else { continue };
+        if file.is_raw {
+            file.add_literally(field, files, &mut found, report);
+            continue;
+        }
+        let known = found.iter().chain(&own).filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        let parsed = dotenv::parse_dotenv(&file.text, &known.chain(files.variables.all()).collect());
+        for bad in parsed.bad_lines {
+            report.add_in(Severity::Error, &file.path, Some(bad.line), bad.message);
+        }
+        found.extend(parsed.variables.into_iter().map(|(name, value)| (name, Some(value))));
+    }
+    for (name, value) in own {
+        let earlier = found.remove(&name).flatten();
+        found.insert(name, value.or(earlier));
+    }
+    split(found)
+}
+
+fn split(found: EnvironmentLayer) -> ContainerEnvironment {
     let mut environment = ContainerEnvironment::default();
     for (name, value) in found {
         match value {
@@ -125,64 +162,69 @@ fn value_or_inherited(
     outside.or_else(|| value.map(str::to_owned))
 }
 
-/// A path, or `{ path, required }`.
-fn path(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<(String, bool)> {
-    if !matches!(field.node.value, YamlValue::Map(_)) {
-        return Some((field.text(report)?, true));
-    }
-    let section = field.section(keys::ENV_FILE, report)?;
-    let Some(path) = section.get("path") else {
-        field.error(report, "path is required");
-        return None;
-    };
-    let required = section.get("required").map_or(Some(true), |field| field.boolean(report))?;
-    Some((path.text(report)?, required))
+struct EnvFile {
+    /// Absolute.
+    path: String,
+    text: String,
+    /// `format: raw`.
+    is_raw: bool,
 }
 
-fn read_file(
-    field: &Field<'_>,
-    path: &str,
-    required: bool,
-    files: &FileContext<'_>,
-    found: &mut EnvironmentLayer,
-    report: &mut DiagnosticReport,
-) {
-    let full = files.resolve(path);
-    let text = match (files.read)(&full) {
-        Ok(bytes) => encoding::decode(bytes).map_err(|error| error.to_string()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !required => return,
-        Err(error) => Err(error.to_string()),
-    };
-    let text = match text {
-        Ok(text) => text,
-        Err(reason) => return field.error(report, format!("failed to read {}: {reason}", full.display())),
-    };
-    let pairs = match dotenv::parse_env_file(&text) {
-        Ok(pairs) => pairs,
-        Err(bad) => {
-            let file = full.display().to_string();
-            return report.add_in(Severity::Error, &file, Some(bad.line), bad.message);
+impl EnvFile {
+    /// Reads the file of a path, or of `{ path, required, format }`.
+    fn read(field: &Field<'_>, files: &FileContext<'_>, report: &mut DiagnosticReport) -> Option<Self> {
+        let (mut path, mut required, mut is_raw) = (field.clone(), true, false);
+        if matches!(field.node.value, YamlValue::Map(_)) {
+            let section = field.section(keys::ENV_FILE, report)?;
+            path = section.get("path").or_else(|| {
+                field.error(report, "path is required");
+                None
+            })?;
+            required = section.get("required").map_or(Some(true), |field| field.boolean(report))?;
+            is_raw = section.get("format").is_some_and(|field| field.node.as_str() == Some("raw"));
         }
-    };
-    for (name, value) in pairs {
-        let value = match value {
-            Some(value) if !value.is_empty() => Some(value),
-            value => files.variables.lookup_and_record(&name).cloned().or(value),
+        let full = files.resolve(&path.text(report)?);
+        let text = match (files.read)(&full) {
+            Ok(bytes) => encoding::decode(bytes).map_err(|error| error.to_string()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !required => return None,
+            Err(error) => Err(error.to_string()),
         };
-        if value.as_ref().is_some_and(|value| is_quoted(value)) {
-            report.warn_in_group(
-                field.node.at,
-                &field.path,
-                (&name, "variables from env_file keep their quotes as part of the value"),
-                format!("the quotes around the value of {name} in {path} are kept as part of the value"),
-            );
+        let path = full.display().to_string();
+        let text =
+            text.map_err(|reason| field.error(report, format!("failed to read {path}: {reason}"))).ok()?;
+        Some(Self { path, text, is_raw })
+    }
+
+    /// Takes every line literally, and warns about the values that `docker compose` would read differently.
+    fn add_literally(
+        &self,
+        field: &Field<'_>,
+        files: &FileContext<'_>,
+        found: &mut EnvironmentLayer,
+        report: &mut DiagnosticReport,
+    ) {
+        let pairs = match dotenv::parse_env_file(&self.text) {
+            Ok(pairs) => pairs,
+            Err(bad) => return report.add_in(Severity::Error, &self.path, Some(bad.line), bad.message),
+        };
+        let of_compose = dotenv::parse_dotenv(&self.text, &BTreeMap::new()).variables;
+        let literal: BTreeMap<_, _> = pairs.iter().cloned().collect();
+        for (name, value) in literal.iter().filter(|_| !self.is_raw) {
+            if value.as_ref().zip(of_compose.get(name)).is_some_and(|(value, other)| value != other) {
+                let group =
+                    "variables from env_file keep their quotes, comments and $, unlike with skein compose up";
+                let message = format!(
+                    "the value of {name} keeps its quotes, comments and $, unlike with skein compose up"
+                );
+                report.warn_in_group(field.node.at, &field.path, (name, group), message);
+            }
         }
-        if let Some(value) = value {
-            found.insert(name, Some(value));
+        for (name, value) in pairs {
+            let value = match value {
+                Some(value) if !value.is_empty() || files.variables.is_project => Some(value),
+                value => files.variables.lookup_and_record(&name).cloned().or(value),
+            };
+            found.extend(value.map(|value| (name, Some(value))));
         }
     }
-}
-
-fn is_quoted(value: &str) -> bool {
-    value.len() > 1 && ['"', '\''].iter().any(|quote| value.starts_with(*quote) && value.ends_with(*quote))
 }

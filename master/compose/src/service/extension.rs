@@ -22,6 +22,7 @@ use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
     keys,
+    names::service_name,
     yaml::YamlValue,
 };
 
@@ -41,7 +42,7 @@ impl ServiceNameResolver<'_> {
     pub fn full(&self, name: &str) -> String {
         match name {
             SELF => self.own.to_owned(),
-            _ if self.services.contains(name) => format!("{}_{name}", self.stack),
+            _ if self.services.contains(name) => service_name(self.stack, name),
             _ => name.to_owned(),
         }
     }
@@ -88,7 +89,7 @@ pub fn read(
         spec.schedule = schedule::read(&field, origins, report);
     }
     if let Some(field) = section.get("backup") {
-        spec.backup = backup::read(&field, volumes, origins, report).map(Box::new);
+        spec.backup = backup::read(&field, names.stack, volumes, origins, report).map(Box::new);
     }
     spec.data = section.get("data").and_then(|field| data(&field, origins, report)).map(Box::new);
     if let Some(field) = section.get("restart") {

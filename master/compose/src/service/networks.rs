@@ -9,7 +9,7 @@ use skein_common::service::{NetworkAttachment, ServiceSpec};
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
-    keys,
+    keys::{self, USE_COMPOSE},
     yaml::YamlValue,
 };
 
@@ -110,13 +110,16 @@ pub fn read(
 
 fn has_host_mode(section: &Section<'_>, origins: &mut FieldOrigins, report: &mut DiagnosticReport) -> bool {
     let Some(field) = section.get("network_mode") else { return false };
-    let mode = field.text(report).unwrap_or_default();
-    match mode.as_str() {
-        "" => {}
-        "host" => origins.add("spec.networking.host", &field.path, field.node.at),
-        _ => field.warn(report, "ignored, as in docker stack deploy: only host is supported"),
+    origins.add("spec.networking.host", &field.path, field.node.at);
+    field.text(report).is_some_and(|mode| mode == "host")
+}
+
+/// Warns about a `network_mode` that only projects support.
+pub fn warn_of_mode(section: &Section<'_>, report: &mut DiagnosticReport) {
+    let Some(field) = section.get("network_mode") else { return };
+    if field.node.as_str().is_some_and(|mode| !["", "host"].contains(&mode)) {
+        field.warn(report, USE_COMPOSE);
     }
-    mode == "host"
 }
 
 /// Sorted by name. Keys that refer to the same network are merged.

@@ -1,11 +1,14 @@
 //! Reads `ports`: `[published:]target[/protocol]` with ranges, or the long form.
 //!
-//! Invariant: a bind address always causes a warning. As with `docker stack deploy`, a port that specifies 127.0.0.1 is
-//! still open to everyone, which the author may not expect.
+//! Invariant: a port on a loopback address is closed to other machines. Any other bind address causes a warning.
 
-use std::{collections::HashSet, net::IpAddr, ops::RangeInclusive};
+use std::{
+    collections::{BTreeSet, HashSet},
+    net::IpAddr,
+    ops::RangeInclusive,
+};
 
-use skein_common::service::{PortPublishing, PortSpec, Protocol};
+use skein_common::service::{PortPublishing, PortSpec, Protocol, ServiceSpec};
 
 use crate::{
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
@@ -19,22 +22,33 @@ const MAX_RANGE: u16 = 1024;
 const ADDRESS_IGNORED: &str = "is ignored, as in docker stack deploy: the port is open on all addresses of \
     every node. If only services in the cluster use it, remove it here: they reach it by the service name. To \
     open ports on only one address of each node, start the agents with --ingress-address";
+/// The service label that lists the loopback ports that stay open, because an earlier release had opened them.
+pub const OPEN_PORTS_LABEL: &str = "skein.open-ports";
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
-/// also in `ports` is read from there.
+/// also in `ports` is read from there. Also returns the published ports that are on a loopback address.
 pub fn read(
     ports: Option<&Field<'_>>,
     expose: Option<&Field<'_>>,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
-) -> Vec<PortSpec> {
+) -> (Vec<PortSpec>, BTreeSet<u16>) {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
+    let mut loopback = BTreeSet::new();
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
-        let ports = match &item.node.value {
-            YamlValue::Map(_) => long(&item, report).into_iter().collect(),
-            _ => short(&item, report).unwrap_or_default(),
-        };
+        let Some(AddressedPorts { address, mut ports }) = item_ports(&item, report) else { continue };
+        if address.is_some_and(|address| address.is_loopback()) {
+            // Only the balancer can listen at that address.
+            ports
+                .iter_mut()
+                .for_each(|port| port.publish = PortPublishing::Ingress { port: published(port) });
+            // The same port is often listed for 127.0.0.1 and for ::1.
+            ports.retain(|port| found.iter().all(|(known, ..)| known != port));
+            loopback.extend(ports.iter().filter_map(published));
+        } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
+            item.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
+        }
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
     }
     for item in expose.and_then(|field| field.items(report)).unwrap_or_default() {
@@ -47,17 +61,39 @@ pub fn read(
             }
         }
     }
-    let Some(field) = ports.or(expose) else { return Vec::new() };
+    let Some(field) = ports.or(expose) else { return Default::default() };
     // Sorted as in Docker, so that reordering the file does not change the spec.
     found.sort_by_key(|(port, _, _)| (port.container_port, port.protocol, published(port)));
     origins.add("spec.ports", &field.path, field.node.at);
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
-    found.into_iter().map(|(port, _, _)| port).collect()
+    (found.into_iter().map(|(port, _, _)| port).collect(), loopback)
 }
 
-fn published(port: &PortSpec) -> Option<u16> {
+/// Applies [`OPEN_PORTS_LABEL`].
+pub fn without_kept_open(loopback: &BTreeSet<u16>, spec: &ServiceSpec) -> Vec<u16> {
+    loopback.difference(&kept_open(spec)).copied().collect()
+}
+
+pub fn kept_open(spec: &ServiceSpec) -> BTreeSet<u16> {
+    let listed = spec.labels.get(OPEN_PORTS_LABEL).into_iter().flat_map(|list| list.split(','));
+    listed.filter_map(|port| port.parse().ok()).collect()
+}
+
+fn item_ports(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<AddressedPorts> {
+    if !matches!(item.node.value, YamlValue::Map(_)) {
+        return short(item, report);
+    }
+    let ports = vec![long(item, report)?];
+    let address = item.map()?.get("host_ip").filter(|field| field.node.as_str() != Some(""));
+    let address = address.and_then(|field| {
+        parse_address(&field.text(report)?).map_err(|message| field.error(report, message)).ok()
+    });
+    Some(AddressedPorts { address, ports })
+}
+
+pub fn published(port: &PortSpec) -> Option<u16> {
     match port.publish {
         PortPublishing::Ingress { port } => port,
         PortPublishing::Host { port } => Some(port),
@@ -66,39 +102,26 @@ fn published(port: &PortSpec) -> Option<u16> {
 
 /// `80`, `8000-8010`, `53/udp`.
 fn exposed(item: &Field<'_>, report: &mut DiagnosticReport) -> Vec<PortSpec> {
-    let ports = short(item, report).unwrap_or_default();
+    let ports = short(item, report).map(|short| short.ports).unwrap_or_default();
     if ports.iter().any(|port| published(port).is_some()) {
         item.error(report, "to publish a port, list it under ports");
     }
     ports
 }
 
-fn short(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Vec<PortSpec>> {
-    let text = item.text(report)?;
-    let ShortPortSyntax { address, ports } =
-        parse_short(&text).map_err(|message| item.error(report, message)).ok()?;
-    if let Some(address) = address {
-        check_address(item, address, report);
-    }
-    Some(ports)
+fn short(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<AddressedPorts> {
+    parse_short(&item.text(report)?).map_err(|message| item.error(report, message)).ok()
 }
 
-/// Warns about a bind address, because every port is open on all addresses.
-fn check_address(field: &Field<'_>, address: IpAddr, report: &mut DiagnosticReport) {
-    if !address.is_unspecified() {
-        field.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
-    }
-}
-
-/// A port in the short form.
+/// An item of `ports`.
 #[derive(Debug, PartialEq, Eq)]
-struct ShortPortSyntax {
+struct AddressedPorts {
     address: Option<IpAddr>,
     ports: Vec<PortSpec>,
 }
 
 /// `80`, `8080:80`, `8000-8010:80-90/udp`, `8000-8010:80`, `127.0.0.1:8080:80`.
-fn parse_short(text: &str) -> Result<ShortPortSyntax, String> {
+fn parse_short(text: &str) -> Result<AddressedPorts, String> {
     let (ports, protocol) = match text.split_once('/') {
         Some((ports, name)) => {
             let known = PROTOCOLS.iter().find(|(known, _)| *known == name.to_lowercase());
@@ -127,7 +150,7 @@ fn parse_short(text: &str) -> Result<ShortPortSyntax, String> {
         protocol,
         publish: PortPublishing::Ingress { port },
     };
-    Ok(ShortPortSyntax { address, ports: pairs.into_iter().map(port).collect() })
+    Ok(AddressedPorts { address, ports: pairs.into_iter().map(port).collect() })
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
@@ -202,10 +225,7 @@ impl From<&PortSpec> for PortIdentity {
 pub fn port_identities(item: &YamlNode) -> Vec<PortIdentity> {
     let ignored = &mut DiagnosticReport::default();
     let field = Field { path: String::new(), at: item.at, node: item };
-    match &item.value {
-        YamlValue::Map(_) => long(&field, ignored).iter().map(PortIdentity::from).collect(),
-        _ => short(&field, ignored).unwrap_or_default().iter().map(PortIdentity::from).collect(),
-    }
+    item_ports(&field, ignored).iter().flat_map(|item| &item.ports).map(PortIdentity::from).collect()
 }
 
 /// Removes the `taken` ports from an item of `ports`. The rest of a range is split into individual ports.
@@ -219,7 +239,9 @@ pub fn without(item: YamlNode, taken: &HashSet<PortIdentity>) -> Vec<YamlNode> {
     let Ok(short) = parse_short(text) else { return vec![item] };
     let single = |port: &PortSpec| {
         let outside = published(port).map(|port| format!("{port}:")).unwrap_or_default();
-        let text = format!("{outside}{}/{}", port.container_port, port.protocol);
+        let address = short.address.filter(|_| !outside.is_empty());
+        let address = address.map(|address| format!("{address}:")).unwrap_or_default();
+        let text = format!("{address}{outside}{}/{}", port.container_port, port.protocol);
         YamlNode { at: item.at, value: YamlValue::Scalar(Scalar { text, plain: false }), tag: None }
     };
     short.ports.iter().filter(|port| is_free(&PortIdentity::from(*port))).map(single).collect()

@@ -1,8 +1,8 @@
 //! Reads `pre_start`: the commands that run before a new version of a service starts.
 
-use skein_common::service::{PreStartStep, ProcessOverrides};
+use skein_common::service::PreStartStep;
 
-use super::environment::{self, FileContext};
+use super::{container_options::process, environment::FileContext};
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::Section,
@@ -21,14 +21,8 @@ pub fn read(
     for item in field.items(report).unwrap_or_default() {
         let Some(section) = item.section(keys::PRE_START, report) else { continue };
         origins.add(format!("spec.pre_start[{}]", steps.len()), &item.path, item.node.at);
-        let [image, user, working_dir] = ["image", "user", "working_dir"]
-            .map(|key| section.get(key).and_then(|field| field.text(report)).unwrap_or_default());
-        let command = section.get("command").and_then(|field| field.words(report)).unwrap_or_default();
-        let environment = environment::read(&section, files, report).values;
-        steps.push(PreStartStep {
-            image,
-            process: ProcessOverrides { command, user, working_dir, environment },
-        });
+        let image = section.get("image").and_then(|field| field.text(report)).unwrap_or_default();
+        steps.push(PreStartStep { image, process: process(&section, files, report) });
     }
     steps
 }

@@ -14,7 +14,7 @@ use super::environment::FileContext;
 use crate::{
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
     field::{Field, Section},
-    keys,
+    keys, names,
     yaml::YamlValue,
 };
 
@@ -28,6 +28,7 @@ pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeclaredVolume {
     name: String,
+    is_external: bool,
     driver: String,
     driver_options: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
@@ -37,6 +38,11 @@ pub struct DeclaredVolume {
 pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolumes {
     let Some(section) = field.free_section(report) else { return DeclaredVolumes::new() };
     section.all().map(|(name, field)| (name.to_owned(), declaration(name, &field, stack, report))).collect()
+}
+
+/// The names on the nodes of the volumes that belong to the stack.
+pub fn own_names(volumes: DeclaredVolumes) -> Vec<String> {
+    volumes.into_values().filter(|volume| !volume.is_external).map(|volume| volume.name).collect()
 }
 
 fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolume {
@@ -67,6 +73,7 @@ fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut Diagnost
         section.get(key).map(|field| field.labels(report)).unwrap_or_default()
     };
     DeclaredVolume {
+        is_external: external.is_some(),
         name: given.or(external).unwrap_or(own),
         // `local` is the default driver of the engine, so it need not be set.
         driver: section
@@ -88,11 +95,13 @@ pub fn mounts(
     report: &mut DiagnosticReport,
 ) -> Vec<Mount> {
     let mut found: Vec<(Mount, String, SourcePosition)> = Vec::new();
+    let sends = section.get("x-skein").is_none_or(|field| field.node.flag("send_files") != Some(false));
     for item in section.get("volumes").and_then(|field| field.items(report)).unwrap_or_default() {
         let mount = match &item.node.value {
             YamlValue::Map(_) => long(&item, volumes, files, report),
             _ => short(&item, volumes, files, report),
         };
+        let mount = mount.map(|mount| resolve_source(mount, sends, files));
         found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
     }
     for item in section.get("tmpfs").map(|field| field.one_or_more()).unwrap_or_default() {
@@ -150,7 +159,7 @@ fn short(
         return None;
     }
     let mut mount = if source.starts_with(['.', '/', '~']) {
-        bind(source, target, files)
+        bind(source, target, files.variables.is_project)
     } else {
         volume(item, source, target, volumes, report)?
     };
@@ -160,6 +169,7 @@ fn short(
             "rw" => mount.read_only = false,
             "nocopy" => mount.options.no_copy = true,
             kind if PROPAGATIONS.contains(&kind) => mount.options.propagation = kind.to_owned(),
+            "z" | "Z" | "cached" | "delegated" if files.variables.is_project && !source.starts_with('/') => {}
             "z" | "Z" => item.warn(
                 report,
                 format!("the option {word} is ignored: on nodes with SELinux, label a bind mount's source with chcon -R -t container_file_t"),
@@ -176,14 +186,31 @@ fn short(
     Some(mount)
 }
 
-fn bind(source: &str, target: &str, files: &FileContext<'_>) -> Mount {
+fn bind(source: &str, target: &str, create: bool) -> Mount {
+    let options = MountOptions { create, ..MountOptions::default() };
     Mount {
         kind: MountKind::Bind,
-        source: files.resolve(source).to_string_lossy().into_owned(),
+        source: source.to_owned(),
         target: target.to_owned(),
         read_only: false,
-        options: MountOptions::default(),
+        options,
     }
+}
+
+/// Makes the source of a bind mount absolute, or marks it as a part of the project.
+fn resolve_source(mut mount: Mount, sends: bool, files: &FileContext<'_>) -> Mount {
+    if mount.kind != MountKind::Bind {
+        return mount;
+    }
+    if let Some(key) =
+        names::path_key(&mount.source, files.folder).filter(|_| sends && files.variables.is_project)
+    {
+        return Mount { kind: MountKind::Files, source: key, ..mount };
+    }
+    // A directory in place of a missing file or socket would damage the node.
+    mount.options.create &=
+        !mount.read_only && !mount.source.ends_with(".sock") && !mount.source.starts_with("/etc/");
+    Mount { source: files.resolve(&mount.source).to_string_lossy().into_owned(), ..mount }
 }
 
 /// Reads a declared volume, or an anonymous one if it has no name.
@@ -205,9 +232,18 @@ fn volume(
     Some(Mount { kind: MountKind::Volume, source: known.name, target, read_only: false, options })
 }
 
-/// Returns the name on the node of a declared volume.
-pub fn name_of(item: &Field<'_>, volumes: &DeclaredVolumes, report: &mut DiagnosticReport) -> Option<String> {
-    find(item, &item.text(report)?, volumes, report).map(|declared| declared.name)
+/// Returns the name on the node of a declared volume, or of a directory of the project.
+pub fn name_of(
+    item: &Field<'_>,
+    stack: &str,
+    volumes: &DeclaredVolumes,
+    report: &mut DiagnosticReport,
+) -> Option<String> {
+    let text = item.text(report)?;
+    if text.starts_with('.') {
+        return Some(names::volume_name(stack, &crate::input::paths::join("".as_ref(), &text)));
+    }
+    find(item, &text, volumes, report).map(|declared| declared.name)
 }
 
 fn find(
@@ -244,11 +280,11 @@ fn long(
     let target = target.text(report)?;
     let mut mount = match kind? {
         MountKind::Volume => volume(item, &source, &target, volumes, report)?,
-        MountKind::Bind if source.is_empty() => {
+        MountKind::Bind | MountKind::Files if source.is_empty() => {
             item.error(report, "source is required with type: bind");
             return None;
         }
-        MountKind::Bind => bind(&source, &target, files),
+        MountKind::Bind | MountKind::Files => bind(&source, &target, false),
         MountKind::Tmpfs => Mount {
             kind: MountKind::Tmpfs,
             source,
@@ -259,6 +295,14 @@ fn long(
     };
     mount.read_only = section.get("read_only").and_then(|field| field.boolean(report)).unwrap_or(false);
     options(&section, &mut mount, report);
+    if let Some(field) = section.get("bind").and_then(|field| field.map()?.get("create_host_path"))
+        && field.boolean(report) == Some(true)
+    {
+        mount.options.create = files.variables.is_project;
+        if !mount.options.create {
+            field.warn(report, "ignored, as in docker stack deploy: the path must exist on the node");
+        }
+    }
     Some(mount)
 }
 

@@ -7,10 +7,11 @@ use skein_common::{
     service::ServiceSpec,
 };
 
-use super::Stack;
+use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
     diagnostic::{Diagnostic, Severity, SourcePosition},
-    service::configs_and_secrets::StackFile,
+    names::service_name,
+    service::{configs_and_secrets::StackFile, ports},
 };
 
 pub use skein_common::service::RESTARTED_LABEL as RESTARTED;
@@ -48,7 +49,7 @@ impl Stack {
     pub fn kept_names(&self) -> Vec<String> {
         self.inactive
             .iter()
-            .map(|key| format!("{}_{key}", self.name))
+            .map(|key| service_name(&self.name, key))
             .chain(self.external.iter().cloned())
             .collect()
     }
@@ -79,13 +80,49 @@ impl Stack {
         Diagnostic { severity: Severity::Warning, ..self.locate(field, message.to_owned()) }
     }
 
-    /// Copies the time of each service's last restart, so that applying the files does not restart it again.
-    /// `deployed_label` returns a container label, given the names of a deployed service and of the label.
-    pub fn keep_restarts(&mut self, deployed_label: impl Fn(&str, &str) -> Option<String>) {
+    /// Copies each service's last restart and its anonymous volumes, so that applying the files renews neither.
+    pub fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
         for service in &mut self.services {
-            if let Some(time) = deployed_label(&service.spec.name, RESTARTED) {
-                service.spec.container.labels.entry(RESTARTED.to_owned()).or_insert(time);
+            let Some(before) = deployed.get(&service.spec.name).map(|spec| &spec.container) else { continue };
+            let container = &mut service.spec.container;
+            if let Some(time) = before.labels.get(RESTARTED) {
+                container.labels.entry(RESTARTED.to_owned()).or_insert_with(|| time.clone());
+            }
+            if let Some(epoch) = container.options().volume_epoch.and(before.options().volume_epoch) {
+                container.change_options(|options| options.volume_epoch = Some(epoch));
             }
         }
+    }
+
+    /// Leaves open the loopback ports that a release before 0.4 has opened to other machines, because clients may rely on
+    /// them, and returns a warning for each service. Such a release recorded no deployments.
+    pub fn keep_open_ports(&mut self, deployed: &DeployedSpecs, has_history: bool) -> Vec<Diagnostic> {
+        let mut kept = Vec::new();
+        for (position, service) in self.services.iter_mut().enumerate() {
+            let (Some(before), spec) = (deployed.get(&service.spec.name), &mut service.spec) else {
+                continue;
+            };
+            let unchanged = spec.ports.iter().filter(|port| before.ports.contains(port));
+            let open: BTreeSet<_> = (unchanged.filter_map(ports::published))
+                .filter(|port| !before.balance.loopback_ports.contains(port))
+                .filter(|port| !has_history || ports::kept_open(before).contains(port))
+                .filter(|port| spec.balance.loopback_ports.contains(port))
+                .collect();
+            spec.balance.loopback_ports.retain(|port| !open.contains(port));
+            let list = open.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
+            if !list.is_empty() {
+                spec.labels.insert(ports::OPEN_PORTS_LABEL.to_owned(), list.clone());
+                kept.push((position, list));
+            }
+        }
+        let warning = |(position, list): (usize, String)| {
+            let message = format!(
+                "port {list} stays open to other machines, as it was deployed: to close it, change the port, or \
+                 deploy once without it"
+            );
+            let error = self.diagnostic_for_field(self.services.get(position)?, "spec.ports", message);
+            Some(Diagnostic { severity: Severity::Warning, ..error })
+        };
+        kept.into_iter().filter_map(warning).collect()
     }
 }

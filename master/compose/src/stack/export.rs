@@ -9,7 +9,11 @@ use serde_json::{Map, Value as Json, json};
 use skein_common::service::{MountKind, ServiceSpec};
 
 use super::{Stack, print::text};
-use crate::{STACK_LABEL, input::paths};
+use crate::{
+    STACK_LABEL,
+    input::paths,
+    stack::project_paths::{EXPORTED, ProjectPath},
+};
 
 impl Stack {
     /// Returns the file as JSON, which is also YAML. Call it after the images were pinned.
@@ -34,15 +38,16 @@ impl Stack {
         for service in &self.services {
             let written = top.get_mut("services").and_then(|services| services.get_mut(&service.key));
             if let Some(written) = written.and_then(Json::as_object_mut) {
-                resolve(written, &service.spec);
+                resolve(written, &service.spec, &self.paths);
             }
         }
+        top.extend(self.is_project.then(|| (EXPORTED.to_owned(), self.exported_paths())));
         document.to_string()
     }
 }
 
 /// Replaces what depends on the user's computer with its result.
-fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec) {
+fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec, paths: &[ProjectPath]) {
     service.retain(|key, value| {
         let is_build = key == "build" || (key == "pull_policy" && value == "build");
         !is_build && (key == "x-skein" || !key.starts_with("x-"))
@@ -66,17 +71,17 @@ fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec) {
         written.extend((!step.image.is_empty()).then(|| ("image".to_owned(), text(&step.image))));
     }
     for mount in service.get_mut("volumes").and_then(Json::as_array_mut).into_iter().flatten() {
-        resolve_bind_mount(mount, spec);
+        resolve_bind_mount(mount, spec, paths);
     }
 }
 
-fn resolve_bind_mount(written: &mut Json, spec: &ServiceSpec) {
+fn resolve_bind_mount(written: &mut Json, spec: &ServiceSpec, own: &[ProjectPath]) {
     let source = |target: &str| {
-        let mut binds = spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Bind);
         let target = paths::normalize(target.as_ref());
-        binds
-            .find(|mount| paths::normalize(mount.target.as_ref()) == target)
-            .map(|mount| mount.source.replace('$', "$$"))
+        let mount =
+            spec.container.mounts.iter().find(|mount| paths::normalize(mount.target.as_ref()) == target)?;
+        let key = own.iter().find(|path| path.name == mount.source).map(|path| &path.key);
+        Some(key.or((mount.kind == MountKind::Bind).then_some(&mount.source))?.replace('$', "$$"))
     };
     match written {
         Json::String(short) => {

@@ -107,14 +107,14 @@ fn of_service(path: &[&str]) -> SchemaType {
         ["privileged"]
         | ["healthcheck", "disable"]
         | ["build", "no_cache" | "pull" | "privileged"]
-        | ["pre_start", "[]", "per_replica" | "privileged"]
+        | ["pre_start" | "post_start" | "pre_stop", "[]", "per_replica" | "privileged"]
         | ["volumes", "[]", "read_only"]
         | ["volumes", "[]", "volume", "nocopy"]
         | ["volumes", "[]", "bind", "create_host_path"]
         | ["depends_on", _, "required" | "restart"]
         | ["env_file", "[]", "required"] => SchemaType::Flag,
         ["configs" | "secrets", "[]", "mode"] | ["volumes", "[]", "tmpfs", "mode"] => SchemaType::Mode,
-        ["pids_limit" | "cpus" | "scale"]
+        ["pids_limit" | "cpus" | "scale" | "cpu_shares" | "cpu_quota" | "cpu_period" | "mem_swappiness"]
         | ["healthcheck", "retries"]
         | ["ports", "[]", "target" | "published"]
         | ["ulimits", _]

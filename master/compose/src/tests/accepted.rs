@@ -69,13 +69,13 @@ fn questionable_values_are_accepted_with_a_warning() {
         stack(&web(body));
     }
     let found = findings(&web(
-        "ports: ['127.0.0.1:80:80', { target: 81, host_ip: '::1' }, { target: 82, host_ip: 0.0.0.0 }]",
+        "ports: ['10.0.0.1:80:80', { target: 81, host_ip: '2001:db8::1' }, { target: 82, host_ip: 0.0.0.0 }]",
     ));
     assert!(
-        found.starts_with("4:13: warning: services.web.ports[0]: the address 127.0.0.1 is ignored"),
+        found.starts_with("4:13: warning: services.web.ports[0]: the address 10.0.0.1 is ignored"),
         "{found}"
     );
-    assert!(found.contains("services.web.ports[1].host_ip: ignored"), "{found}");
+    assert!(found.contains("services.web.ports[1]: the address 2001:db8::1 is ignored"), "{found}");
     assert!(!found.contains("ports[2]"), "{found}");
     let two = format!("{}---\n[ what follows is not even read", web(""));
     assert!(

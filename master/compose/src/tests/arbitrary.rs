@@ -132,7 +132,7 @@ proptest! {
         let _ = encoding::decode(bytes);
         let _ = dotenv::parse_dotenv(&text, &BTreeMap::new());
         let _ = dotenv::parse_env_file(&text);
-        let _ = substitute_variables::substitute(&text, &|name| (name == "A").then(|| "a".to_owned()));
+        let _ = substitute_variables::substitute(&text, text.len() % 2 == 0, &|name| (name == "A").then(|| "a".to_owned()));
     }
 
     #[test]

@@ -16,7 +16,7 @@ const FROM_SWARM: &str = include_str!("../../../../docs/start/swarm.md");
 const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose.md");
 
 /// The sections of a Compose file: the prefix of their keys, and the keys.
-const PARTS: [(&str, KeyTable); 31] = [
+const PARTS: [(&str, KeyTable); 34] = [
     ("", keys::TOP),
     ("services.NAME.", keys::SERVICE),
     ("build.", crate::service::build::KEYS),
@@ -34,6 +34,9 @@ const PARTS: [(&str, KeyTable); 31] = [
     ("extends.", keys::EXTENDS),
     ("devices[].", keys::HOST_DEVICE),
     ("pre_start[].", keys::PRE_START),
+    ("post_start[].", keys::HOOK),
+    ("pre_stop[].", keys::HOOK),
+    ("gpus[].", keys::DEVICE_REQUEST),
     ("healthcheck.", keys::HEALTHCHECK),
     ("logging.", keys::LOGGING),
     ("ports[].", keys::PORT),

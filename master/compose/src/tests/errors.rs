@@ -159,7 +159,7 @@ const ERRORS_OF_A_SERVICE: &[(&str, &str)] = &[
     (
         "depends_on: { web: { condition: service_completed_successfully } }",
         "4:17: services.web.depends_on: web never completes, because it is not a job: set its deploy.mode to \
-             replicated-job\n4:17: warning: services.web.depends_on: dependency cycle: web -> web; the dependency on web \
+             replicated-job, or deploy with skein compose up\n4:17: warning: services.web.depends_on: dependency cycle: web -> web; the dependency on web \
              is ignored",
     ),
 ];

@@ -87,7 +87,7 @@ fn count(state: &ClusterState, service: &Service) -> ServiceInstanceCounts {
         counts.ready += u64::from(wanted && instance.is_ready());
         counts.updated += u64::from(runs && state.is_current(instance));
         counts.pending += u64::from(instance.is_live() && instance.node.is_none());
-        let done = service.spec.mode.is_job()
+        let done = (service.spec.mode.is_job() || instance.has_completed())
             && phase == InstancePhase::Stopped
             && instance.observed.exit_code == Some(0)
             && !instance.lost
@@ -129,7 +129,11 @@ fn write_service_status(
         let failed = service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Failed);
         samples.put_bool("skein_job_failed", labels, failed);
     } else {
-        samples.count("skein_service_missing", labels, counts.desired.saturating_sub(counts.ready));
+        samples.count(
+            "skein_service_missing",
+            labels,
+            counts.desired.saturating_sub(counts.ready + counts.completed),
+        );
     }
     let happened = facts.tally.of(service.id);
     samples.count("skein_service_restarts_total", labels, happened.restarts);

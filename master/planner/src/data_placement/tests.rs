@@ -63,7 +63,7 @@ fn node_of(cluster: &mut Cluster, service: ServiceId) -> Option<NodeId> {
 fn report_volume(cluster: &mut Cluster, service: ServiceId, anonymous: bool, origin: &str) {
     let instance = cluster.live(service).remove(0);
     let (name, target, origin) = ("data".to_owned(), "/mnt/data".to_owned(), origin.to_owned());
-    let volumes = vec![ObservedVolume { name, target, anonymous, origin }];
+    let volumes = vec![ObservedVolume { name, target, anonymous, origin, conflicts: Vec::new() }];
     let news = ReportedStatus::Observed(ObservedState { volumes, ..instance.observed.clone() });
     let report = AgentInstanceReport { node: instance.node.unwrap(), instance: instance.id, news };
     cluster.accept(CommandKind::Observe { reports: vec![report] });

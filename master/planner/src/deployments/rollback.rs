@@ -22,7 +22,7 @@ pub fn command(
     id_seed: u64,
 ) -> Result<DeployStack, Rejection> {
     let target = target(state, stack, to)?;
-    let specs = target.services.iter().map(|service| &service.spec);
+    let specs = state.origin_of(target).services.iter().map(|service| &service.spec);
     let has_expired = |spec: &ServiceSpec| {
         spec.job.ttl_after_finished.is_some() && state.service_by_name(&spec.name).is_none()
     };
@@ -51,7 +51,8 @@ fn target<'a>(state: &'a ClusterState, stack: &str, to: Option<u64>) -> Result<&
         precondition: Precondition::NoEarlierGeneration,
     };
     let Some(number) = to else {
-        let missing = || refused(format!("stack {stack} has no earlier deployment that succeeded"));
+        let missing =
+            || refused(format!("stack {stack} has no earlier deployment that succeeded with other services"));
         return state.stack_rollback_target(stack).map(AsRef::as_ref).ok_or_else(missing);
     };
     let id = format!("{number} of stack {stack}");
@@ -66,9 +67,13 @@ fn target<'a>(state: &'a ClusterState, stack: &str, to: Option<u64>) -> Result<&
 /// Keeps a number of replicas that a user has set by hand, unless the deployments themselves differ in it.
 fn restored(state: &ClusterState, recorded: &ServiceSpec) -> Arc<ServiceSpec> {
     let mut spec = definition(recorded);
-    let latest = state.deployments(spec.stack()).last().into_iter().flat_map(|latest| &latest.services);
-    let same = latest.filter(|one| one.spec.name == spec.name && one.spec.mode == spec.mode);
-    if let Some(service) = same.filter_map(|one| state.service(one.id)).next() {
+    let latest = state
+        .deployments(spec.stack())
+        .last()
+        .into_iter()
+        .flat_map(|latest| &state.origin_of(latest).services);
+    let mut same = latest.filter(|one| one.spec.name == spec.name && one.spec.mode == spec.mode);
+    if let Some(service) = same.find_map(|one| state.service_by_name(&one.spec.name)) {
         spec.mode = state.declared_spec(service, service.generation).mode;
     }
     Arc::new(spec)
@@ -96,5 +101,22 @@ fn warnings(state: &ClusterState, target: &Deployment, restored: &[Arc<ServiceSp
         .map(|names| format!("the volumes of {names} keep their current data"));
     let before = state.services_of_stack(&target.stack).flat_map(|service| &service.spec.routes);
     let rules = lost_access_rules(before, restored.iter().flat_map(|spec| &spec.routes));
-    [steps, jobs, volumes].into_iter().flatten().chain(rules).collect()
+    let by_hand = state.changed_by_hand(&target.stack).into_iter();
+    let by_hand = by_hand.map(|name| format!("what was changed in {name} with other commands is reverted"));
+    let mounts = target.services.iter().flat_map(|service| &service.spec.container.configs);
+    let secrets: BTreeSet<_> = (mounts.filter(|mount| mount.secret))
+        .filter(|mount| {
+            let versions = state
+                .access()
+                .secrets
+                .get(&mount.config)
+                .into_iter()
+                .flat_map(|one| one.versions.iter().rev());
+            versions.take_while(|version| Some(version.id) != mount.id).any(|version| !version.deployed)
+        })
+        .map(|mount| {
+            format!("secret {} gets the value that was last set by hand, not the earlier one", mount.config)
+        })
+        .collect();
+    [steps, jobs, volumes].into_iter().flatten().chain(rules).chain(by_hand).chain(secrets).collect()
 }

@@ -68,12 +68,7 @@ fn is_healthy(state: &ClusterState, service: &Service) -> bool {
     if service.job.is_some() || service.spec.schedule.is_some() {
         return incomplete(state, service).is_none();
     }
-    let is_ready = |instance: &&Instance| {
-        let observed = &instance.observed;
-        let done = observed.progress.phase == InstancePhase::Stopped && observed.exit_code.unwrap_or(0) == 0;
-        instance.is_ready() || done
-    };
-    let ready = current(state, service).filter(is_ready).count();
+    let ready = current(state, service).filter(|one| one.is_ready() || one.has_completed()).count();
     let wanted = match service.spec.mode {
         ServiceMode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
         // The planner keeps one instance on every eligible node.

@@ -201,7 +201,10 @@ impl<'a> PlanDraft<'a> {
             self.lost.insert(instance.id);
             let may_return = self.state.tracks_data()
                 && instance.is_live()
-                && self.state.service(instance.service).is_some_and(|service| !service.deleting);
+                && self
+                    .state
+                    .service(instance.service)
+                    .is_some_and(|service| !self.state.is_retired(service));
             let desired = if may_return { DesiredState::Run } else { DesiredState::Remove };
             let instance = instance.id;
             self.plan.desire.push(DesiredChange { instance, desired, lost: true, only_live: false, reason });

@@ -2,7 +2,6 @@
 //!
 //! Invariant: until then, the planner neither updates, scales down nor deletes the service that still serves them.
 
-use skein_common::{instance::DesiredState, node::Availability};
 use skein_master_state::{handovers::HandoverStep, state::Service};
 
 use super::{draft::PlanDraft, readiness};
@@ -19,14 +18,5 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
     match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitor) {
         Some(until) if until > draft.now => draft.wake(until),
         _ => draft.complete_handovers(HandoverStep { service: service.id, generation: service.generation }),
-    }
-}
-
-/// A pruned service gets no new instances, but it must not delay a drain.
-pub(super) fn leave_drained_nodes(draft: &mut PlanDraft<'_>, service: &Service) {
-    for instance in draft.state.instances_of(service.id) {
-        if draft.node_of(instance).is_some_and(|node| node.availability == Availability::Drained) {
-            draft.set_desired(instance, DesiredState::Remove, "the service was deleted");
-        }
     }
 }

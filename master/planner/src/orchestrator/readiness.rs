@@ -11,7 +11,7 @@ pub mod summary;
 
 use skein_common::{
     Timestamp,
-    instance::{DesiredState, Instance, InstancePhase, Slot},
+    instance::{DesiredState, Instance, Slot},
     node::{Availability, Liveness},
     service::{
         JobPhase, JobRun, ServiceMode,
@@ -257,9 +257,7 @@ fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (
 
 /// Whether the instance is Ready, or was meant to run once and exited successfully.
 fn serves(instance: &Instance) -> bool {
-    let observed = &instance.observed;
-    let is_done = observed.progress.phase == InstancePhase::Stopped && observed.exit_code.unwrap_or(0) == 0;
-    instance.is_ready() || is_done
+    instance.is_ready() || instance.has_completed()
 }
 
 fn because(instance: &Instance) -> String {

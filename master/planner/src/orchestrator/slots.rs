@@ -145,15 +145,13 @@ impl<'a> ServiceSlots<'a> {
     }
 
     fn fit_count(&mut self, draft: &mut PlanDraft<'a>, replicas: u32) {
+        let replicas = self.service.held_as.map_or(replicas, |held| held.replicas);
         let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {
             let free = (1..=u32::MAX).map(Slot::Number).filter(|slot| !self.is_held(*slot));
             let free: Vec<_> = free.take(missing).collect();
             free.into_iter().for_each(|slot| self.create(draft, slot, SlotRetry::default()));
-            return;
-        }
-        if draft.state.is_held_for_handover(self.service.id) {
             return;
         }
         let mut order = held;

@@ -85,7 +85,6 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
     let roles =
         state.nodes().map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)));
     let warnings = stack.drop_unmatched_roles(RoleCounts::count(roles.map(|role| role.map(String::as_str))));
-    stack.keep_restarts(|name, label| state.service_by_name(name)?.spec.container.labels.get(label).cloned());
     stack.warnings.extend(warnings);
     let deployed: DeployedSpecs = stack
         .services
@@ -93,6 +92,9 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
         .filter_map(|one| state.service_by_name(&one.spec.name))
         .map(|one| (one.spec.name.clone(), one.spec.as_ref().clone()))
         .collect();
+    stack.keep_restarts(&deployed);
+    let warnings = stack.keep_open_ports(&deployed, !state.deployments(&stack.name).is_empty());
+    stack.warnings.extend(warnings);
     let queries = stream::iter(stack.image_queries(&deployed, ResolveWhen::Always));
     let results =
         queries.map(|query| resolve(api, query)).buffer_unordered(CONCURRENT_QUERIES).try_collect().await?;
@@ -145,7 +147,11 @@ pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadCompose
             .map(|spec| v1::CreateConfigRequest { spec: Some(spec.into()), ..Default::default() })
             .collect(),
         secrets: secrets.collect(),
-        inactive_services: stack.inactive.iter().map(|key| format!("{}_{key}", stack.name)).collect(),
+        inactive_services: stack
+            .inactive
+            .iter()
+            .map(|key| skein_compose::service_name(&stack.name, key))
+            .collect(),
         findings: stack.warnings.iter().map(finding).collect(),
     })
 }

@@ -8,7 +8,7 @@ use skein_common::{
     event::{Event, EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstancePhase, InstanceTransition, Slot, TransitionAuthor},
     node::Node,
-    service::{CronCalendar, ServiceMode},
+    service::{CronCalendar, JobPhase, ServiceMode},
 };
 use skein_master_consensus::store::{Member, Role};
 use skein_master_planner::orchestrator::{
@@ -136,7 +136,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
         status.running += u32::from(runs);
         status.ready += u32::from(state.is_serving(instance));
         status.updated += u32::from(runs && state.is_current(instance));
-        let done = service.spec.mode.is_job()
+        let done = (service.spec.mode.is_job() || instance.has_completed())
             && state.is_current(instance)
             && instance.observed.exit_code == Some(0);
         status.completed += u32::from(done && phase == InstancePhase::Stopped && !instance.lost);
@@ -150,6 +150,7 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
     let done = service.job.as_ref().map_or(0, |run| run.done.len());
     status.completed += u32::try_from(done).unwrap_or(u32::MAX);
     status.desired = match service.spec.mode {
+        ServiceMode::Replicated { .. } if let Some(held) = service.held_as => held.replicas,
         _ if service.deleting || service.schedule.is_some() => 0,
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Job { completions, .. } => completions,
@@ -157,6 +158,10 @@ pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
         // Only the planner knows how many nodes pass the filters. It keeps one instance for each of them.
         ServiceMode::Global => live,
     };
+    // A job that a rollback has restored does not run again.
+    if service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Completed) {
+        status.completed = status.completed.max(status.desired);
+    }
     if status.ready < status.desired {
         status.message = complaint.map(|(_, name, text)| format!("{name}: {text}")).unwrap_or_default();
     }

@@ -90,7 +90,16 @@ impl Api {
             checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, names))?;
         deploy.id_seed = rand::random();
         deploy.services.iter_mut().for_each(|spec| adapt_to_cluster(state, spec));
-        let warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        let changed = state.changed_by_hand(&deploy.stack);
+        for (position, spec) in
+            deploy.services.iter().enumerate().filter(|(_, spec)| changed.contains(spec.name.as_str()))
+        {
+            warnings.push(format!(
+                "services[{position}]: this replaces what was changed in {} with other commands",
+                spec.name
+            ));
+        }
         Ok((deploy, write, warnings))
     }
 

@@ -168,5 +168,17 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
             one.observed.message
         ))
     };
-    warned.filter_map(describe).collect()
+    let live = state.instances_of(service).filter(|one| one.is_live());
+    let volumes = live.flat_map(|one| one.observed.volumes.iter().map(move |volume| (one, volume)));
+    let conflicts = volumes.filter(|(_, volume)| !volume.conflicts.is_empty()).map(|(one, volume)| {
+        let paths = volume.conflicts.iter().map(|path| format!("{}/{path}", volume.target.trim_end_matches('/')));
+        let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
+        format!(
+            "{} keeps its own version of {}, which a container has changed; to get the project's, delete or empty \
+             the file there, and restart the service",
+            state.instance_name(one),
+            paths.join(", ")
+        )
+    });
+    warned.filter_map(describe).chain(conflicts).collect()
 }

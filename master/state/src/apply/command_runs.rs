@@ -90,7 +90,9 @@ fn create(
     // the node of the first replica, so it needs a node that suits the replica.
     if home.is_some() || !has_volumes {
         let PlacementPolicy { constraints, tolerations, .. } = spec.placement;
-        spec.placement = PlacementPolicy { constraints, tolerations, ..PlacementPolicy::default() };
+        let affinities = Vec::from_iter(spec.container.options().required_affinity());
+        spec.placement =
+            PlacementPolicy { constraints, tolerations, affinities, ..PlacementPolicy::default() };
         spec.resources.reservation = Resources::default();
     }
     step.state.homes.extend(home.map(|node| ((id, FIRST), node)));
@@ -109,7 +111,9 @@ pub(super) fn completed(step: &mut ApplyContext<'_>, run: &Service) {
     let Some(owner) = owner.cloned() else { return };
     if uses_first_replica(&owner) && step.state.data_node(owner.id, FIRST).is_none() {
         let last = step.state.instances_of(run.id).max_by_key(|instance| instance.created_revision);
-        let node = last.and_then(|instance| instance.node);
+        let node = last
+            .filter(|instance| step.state.has_volume_data(instance) || owner.spec.backup.is_some())
+            .and_then(|instance| instance.node);
         step.state.homes.extend(node.map(|node| ((owner.id, FIRST), node)));
     }
     let Some(steps) = owner.pending_steps.filter(|_| owner.next_step() == run.purpose) else { return };

@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_common::{NodeId, Revision, event::EventSeverity};
+use skein_common::{
+    NodeId, Revision, Violations, event::EventSeverity, image::FILES_PLATFORM, service::ServiceSpec,
+};
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
 use crate::{
-    command::{CommandOutcome, ObjectKind, Precondition, Rejection},
+    command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     images::{ImageCommand, ImageSpec, MAX_IMAGES_PER_STACK, PushedImage},
     state::{ClusterState, Service},
 };
@@ -28,6 +30,26 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &ImageCommand) -> Appl
         }
     }
     Ok(CommandOutcome::Done)
+}
+
+/// Project files can hold keys, so only their own stack mounts them.
+pub(super) fn check_files(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let mut found = Violations::default();
+    for (position, mount) in spec.container.mounts.iter().enumerate() {
+        let is_own = |image: &Arc<PushedImage>| {
+            image.spec.stack == spec.stack() && image.spec.manifest.platform == FILES_PLATFORM
+        };
+        if mount
+            .options
+            .files
+            .as_ref()
+            .is_some_and(|files| !files.is_empty() && !state.image(files).is_some_and(is_own))
+        {
+            let field = format!("spec.container.mounts[{position}].options.files");
+            found.add(field, "the stack has no such files: send them with skein compose up");
+        }
+    }
+    validation::refuse(found)
 }
 
 fn register(

@@ -44,15 +44,20 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
 fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
     let key = (instance.service, instance.slot);
+    let has_written_files =
+        step.state.spec_of(instance).into_iter().flat_map(|spec| spec.local_volumes()).any(|mount| {
+            mount.options.files.is_some()
+                && instance.observed.volumes.iter().any(|one| one.name == mount.source)
+        });
     // A short job can finish before it is reported as running.
     let has_completed = step.state.tracks_data()
-        && instance.observed.exit_code == Some(0)
+        && (instance.observed.exit_code == Some(0) || has_written_files)
         && !step.state.homes.contains_key(&key);
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
     if !runs || step.state.homes.get(&key) == Some(&node) || step.state.service(instance.service).is_none() {
         return;
     }
-    if step.state.spec_of(instance).is_some_and(|spec| spec.has_local_volumes()) {
+    if step.state.has_volume_data(instance) {
         // A recovery can adopt an instance that was restored on another node after the state was saved.
         let former = step.state.homes.insert(key, node).filter(|_| step.state.tracks_volumes());
         if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
@@ -140,8 +145,9 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
         let DataRecord { kind, source, target, .. } = record;
         let moves = Some(record.node) != instance.node;
         let is_adopted = service.spec.local_volumes().any(|mount| mount.source == *source);
-        let is_renewed =
-            record.generation != instance.generation || record.instance < service.created_revision;
+        let generation =
+            step.state.spec_of(instance).map(|spec| spec.container.volume_generation(instance.generation));
+        let is_renewed = Some(record.generation) != generation || record.instance < service.created_revision;
         let duration = match kind {
             DataKind::BindMount if moves && service.spec.data_mounts().any(|one| one.target == *target) => {
                 String::new()

@@ -118,6 +118,7 @@ pub(super) fn new_run(
         generation: Generation(1),
         deleting: false,
         pruned: false,
+        held_as: None,
         kept: Vec::new(),
         failed: Vec::new(),
         blocked_by: None,

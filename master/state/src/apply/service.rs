@@ -47,6 +47,7 @@ pub(super) fn create(
 
 /// The spec with the configs, secrets and networks that its names refer to now.
 pub(super) fn resolve(state: &ClusterState, spec: &Arc<ServiceSpec>) -> Result<Arc<ServiceSpec>, Rejection> {
+    super::images::check_files(state, spec)?;
     networks::resolve(state, &config::resolve(state, spec)?)
 }
 
@@ -70,6 +71,7 @@ pub(super) fn insert(
         generation: Generation(1),
         deleting: false,
         pruned: false,
+        held_as: None,
         kept: Vec::new(),
         failed: Vec::new(),
         rollout: None,
@@ -330,8 +332,14 @@ pub(super) fn check_published(
             return Err(precondition(
                 Precondition::PortTaken,
                 format!(
-                    "spec.ports[{position}].published_port: {number}/{} is published by service {}",
-                    port.protocol, owner.spec.name
+                    "spec.ports[{position}].published_port: {number}/{} is published by service {}{}",
+                    port.protocol,
+                    owner.spec.name,
+                    if owner.spec.stack() == spec.stack() && !spec.stack().is_empty() {
+                        "; if that was renamed, add --prune or --remove-orphans"
+                    } else {
+                        ""
+                    }
                 ),
             ));
         }

@@ -10,9 +10,10 @@ use skein_common::{
     placeholder,
     placement::{Affinity, DEFAULT_PRIORITY, PlacementPolicy},
     service::{
-        AutoscalePolicy, BackupPolicy, BalancePolicy, ContainerSpec, DEFAULT_PIDS, JobPolicy, LoggingConfig,
-        MetricSource, Mount, PortPublishing, PortSpec, Probe, ProbeTest, Probes, ResourceRequirements, Route,
-        RouteTls, ServiceMode, ServiceNetworking, ServiceSpec, Ulimit,
+        AutoscalePolicy, BackupPolicy, BalancePolicy, ContainerOptions, ContainerSpec, DEFAULT_CPU_SHARES,
+        DEFAULT_PIDS, JobPolicy, LoggingConfig, MetricSource, Mount, PortPublishing, PortSpec, Probe,
+        ProbeTest, Probes, ResourceRequirements, Route, RouteTls, ServiceMode, ServiceNetworking,
+        ServiceSpec, Ulimit,
     },
 };
 
@@ -76,6 +77,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
     harmless_parts(spec);
     let mut found = Classifier(Vec::new());
     found.container(spec);
+    found.options(spec.container.options());
     found.placement(placement);
     // See `names` for `networks`.
     let ServiceNetworking { host, networks: _, dnsrr: _, path: _, routed: _ } = networking;
@@ -120,6 +122,8 @@ impl<'a> Classifier<'a> {
         #[rustfmt::skip]
         let ContainerSpec {
             mounts, cap_add, sysctls, ulimits, logging, oom_score_adj, host_access,
+            // See `Classifier::options`.
+            options: _,
             // Shared memory counts toward the container's memory.
             shm_bytes: _, no_new_privileges: _, attached: _,
             // See `harmless_parts`.
@@ -168,6 +172,27 @@ impl<'a> Classifier<'a> {
             {
                 self.add(Privilege::LogDrivers, format!("log option {option}"), Extent::Logging(config));
             }
+        }
+    }
+
+    fn options(&mut self, options: &'a ContainerOptions) {
+        #[rustfmt::skip]
+        let ContainerOptions {
+            cpu_shares, memory_swap_bytes, runtime,
+            // These restrict the container, or take effect inside it.
+            cpuset: _, swappiness: _, no_network: _, volume_epoch: _, post_start: _, pre_stop: _,
+            // Agents accept only a service of the same stack.
+            network_of: _,
+        } = options;
+        if *cpu_shares > DEFAULT_CPU_SHARES {
+            let extent = Extent::UpTo("CPU weight", (*cpu_shares).into());
+            self.add(Privilege::ResourceLimits, format!("cpu_shares {cpu_shares}"), extent);
+        }
+        if *memory_swap_bytes != 0 {
+            self.add(Privilege::ResourceLimits, "swap".to_owned(), Extent::Described);
+        }
+        if !runtime.is_empty() {
+            self.add(Privilege::HostAccess, format!("runtime {runtime}"), Extent::Described);
         }
     }
 
@@ -230,7 +255,7 @@ fn harmless_parts(spec: &ServiceSpec) {
     let BalancePolicy {
         mode: _, algorithm: _, ejection: _, slow_start: _, limits: _, retries: _, timeouts: _, upstream: _,
         send_proxy: _, proxy_from: _, forwarded_from: _, weights: _, canary_permille: _, check: _, affinity: _,
-        prefer: _, access_log: _,
+        prefer: _, access_log: _, loopback_ports: _,
     } = spec.balance;
     let JobPolicy { backoff_limit: _, active_deadline: _, ttl_after_finished: _, gang: _ } = spec.job;
     if let Some(policy) = spec.backup.as_deref() {

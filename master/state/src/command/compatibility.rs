@@ -219,7 +219,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
-    if data.is_some() {
+    if data.is_some() || spec.has_project_settings() {
         return FeatureLevel::FOURTH;
     }
     if !networking.is_default() || spec.acme_hosts().next().is_some() {
@@ -233,7 +233,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         image: _, entrypoint: _, command: _, environment: _, labels: _, user: _, working_dir: _, mounts: _,
         probes: _, stop_signal: _, stop_grace: _, hostname: _, init: _, read_only: _, tty: _,
         stdin_open: _, cap_add: _, cap_drop: _, groups: _, extra_hosts: _, dns: _, dns_search: _, dns_options: _,
-        sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _,
+        sysctls: _, ulimits: _, logging: _, oom_score_adj: _, pull: _, options: _,
     } = container;
     if backup.as_ref().is_some_and(|policy| !policy.exclude.is_empty() || policy.timeout.is_some()) {
         return FeatureLevel::THIRD;

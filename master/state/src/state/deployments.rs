@@ -9,7 +9,7 @@ use skein_common::{
 
 use super::{ClusterState, Service};
 use crate::{
-    deployments::{DeployStack, Deployment, DeploymentOutcome},
+    deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
     handovers::{Frontend, Handover},
 };
 
@@ -55,9 +55,31 @@ impl ClusterState {
 
     /// The last good deployment with other services. After a rollback, the search continues before its target.
     pub(crate) fn good_deployment_before(&self, current: &Deployment) -> Option<&Arc<Deployment>> {
-        let origin = current.info.restores.unwrap_or(current.number);
+        let (origin, current) = (current.info.restores.unwrap_or(current.number), self.origin_of(current));
         let earlier = self.deployments(&current.stack).iter().filter(|one| one.number < origin);
-        earlier.rev().find(|one| one.is_good() && !one.has_same_services(current))
+        earlier.rev().find(|one| one.is_good() && !self.origin_of(one).has_same_services(current))
+    }
+
+    /// The deployment that declared these services. A rollback has its own record of what users have scaled by hand.
+    #[must_use]
+    pub fn origin_of<'a>(&'a self, deployment: &'a Deployment) -> &'a Deployment {
+        let target = deployment.info.restores.and_then(|number| self.deployment(&deployment.stack, number));
+        target.map_or(deployment, |target| self.origin_of(target))
+    }
+
+    /// The services that a user has changed since the latest deployment, other than by scaling them.
+    #[must_use]
+    pub fn changed_by_hand(&self, stack: &str) -> BTreeSet<&str> {
+        let Some(latest) = self.deployments(stack).last() else { return BTreeSet::new() };
+        let is_changed = |recorded: &&DeployedService| {
+            self.service(recorded.id).is_some_and(|now| {
+                let unscaled = || ServiceSpec { mode: recorded.spec.mode, ..ServiceSpec::clone(&now.spec) };
+                now.user_revision > latest.revision
+                    && !now.deleting
+                    && !is_same_definition(&unscaled(), &recorded.spec)
+            })
+        };
+        latest.services.iter().filter(is_changed).map(|recorded| recorded.spec.name.as_str()).collect()
     }
 
     /// The specs to which stacks can be rolled back.

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::image::{is_pushed, with_tag};
+use skein_common::image::with_tag;
 
 use super::ClusterState;
 use crate::images::PushedImage;
@@ -33,9 +33,8 @@ impl ClusterState {
     pub fn image_users(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut users = BTreeMap::<_, BTreeSet<_>>::new();
         for spec in self.specs.values() {
-            let images = spec.pre_start.iter().map(|step| &step.image).chain([&spec.container.image]);
-            for image in images.filter(|image| is_pushed(image)) {
-                users.entry(image.as_str()).or_default().insert(spec.name.as_str());
+            for reference in spec.pushed_references() {
+                users.entry(reference).or_default().insert(spec.name.as_str());
             }
         }
         users

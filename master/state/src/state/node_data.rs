@@ -5,13 +5,13 @@
 //!
 //! See `apply/node_data.rs` for how records are written, and `docs/design/data.md` for the rationale.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, path::Path};
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId, Revision, Timestamp,
     instance::{Instance, Slot},
-    service::{ANONYMOUS_RETENTION, Generation, MountKind, ServiceSpec},
+    service::{ANONYMOUS_RETENTION, Generation, Mount, MountKind, ServiceSpec},
 };
 
 use super::{ClusterState, Service};
@@ -69,6 +69,13 @@ pub struct NodeData {
     /// The replica, or the stack of an image.
     pub owner: String,
     pub need: DataNeed,
+}
+
+/// Agents report a mount of project files once a container has written to it.
+fn holds_data(instance: &Instance, mount: &Mount) -> bool {
+    let is_written =
+        || instance.observed.volumes.iter().any(|one| Path::new(&one.target) == Path::new(&mount.target));
+    mount.is_node_local() && (mount.options.files.is_none() || is_written())
 }
 
 impl ClusterState {
@@ -143,10 +150,12 @@ impl ClusterState {
             return Vec::new();
         };
         let reported = &instance.observed.volumes;
-        let mounts = names.spec.container.mounts.iter().filter(|mount| mount.is_node_local()).map(|mount| {
-            let kind = if mount.kind == MountKind::Bind { DataKind::BindMount } else { DataKind::Volume };
-            (kind, names.fill(&mount.source), &mount.target)
-        });
+        let mounts =
+            names.spec.container.mounts.iter().filter(|mount| holds_data(instance, mount)).map(|mount| {
+                let kind =
+                    if mount.kind == MountKind::Volume { DataKind::Volume } else { DataKind::BindMount };
+                (kind, names.fill(&mount.source), &mount.target)
+            });
         let anonymous = reported.iter().filter(|volume| volume.anonymous);
         let anonymous =
             anonymous.map(|volume| (DataKind::AnonymousVolume, volume.name.clone(), &volume.target));
@@ -156,13 +165,20 @@ impl ClusterState {
             origin: reported.iter().find(|volume| volume.name == source).map(|volume| volume.origin.clone()),
             source,
             target: target.clone(),
-            generation: instance.generation,
+            generation: names.spec.container.volume_generation(instance.generation),
             // A command borrows its owner's data, so it does not decide which copy is the latest.
             instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
             used_at: self.time,
             recreated_at: None,
         };
         mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
+    }
+
+    /// Whether the instance binds its replica to the node's volumes.
+    pub(crate) fn has_volume_data(&self, instance: &Instance) -> bool {
+        self.spec_of(instance).is_some_and(|spec| {
+            spec.local_volumes().any(|mount| spec.backup.is_some() || holds_data(instance, mount))
+        })
     }
 
     /// Every place where the replica has stored data.
@@ -249,7 +265,8 @@ impl ClusterState {
 impl DataRecord {
     fn is_mounted_by(&self, service: &Service, generation: Generation, spec: &ServiceSpec) -> bool {
         if self.kind == DataKind::AnonymousVolume {
-            return self.generation == generation && self.instance > service.created_revision;
+            return self.generation == spec.container.volume_generation(generation)
+                && self.instance > service.created_revision;
         }
         // The target identifies a source with placeholders, and a directory that the user has moved.
         spec.data_mounts().any(|mount| mount.source == self.source || mount.target == self.target)

@@ -506,10 +506,13 @@ impl Service {
         self.held_generation().filter(|_| !is_new).unwrap_or(self.generation)
     }
 
-    /// The last generation whose rollout was complete, while the current rollout is paused, is blocked or waits for a
-    /// step.
+    /// The last generation whose rollout was complete, while the current rollout is paused, is blocked, or waits for a
+    /// step or a handover.
     #[must_use]
     pub fn held_generation(&self) -> Option<Generation> {
+        if let Some(held) = self.held_as.filter(|held| self.kept.contains(&held.generation)) {
+            return Some(held.generation);
+        }
         if let Some(steps) = self.pending_steps {
             return steps.fallback.filter(|fallback| self.kept.contains(fallback));
         }

@@ -55,6 +55,11 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         send_proxy: wire.send_proxy,
         proxy_from: trusted(door, "proxy_from", &wire.proxy_from),
         forwarded_from: trusted(door, "forwarded_from", &wire.forwarded_from),
+        loopback_ports: wire
+            .loopback_ports
+            .iter()
+            .map(|port| door.port("spec.balance.loopback_ports", *port))
+            .collect(),
         weights: wire.weights.into_iter().map(node_weight).collect(),
         // A value that is too large is rejected when the spec is validated.
         canary_permille: wire.canary_permille.map(|permille| u16::try_from(permille).unwrap_or(u16::MAX)),
@@ -194,6 +199,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             send_proxy: policy.send_proxy,
             proxy_from: policy.proxy_from.iter().map(Cidr::to_string).collect(),
             forwarded_from: policy.forwarded_from.iter().map(Cidr::to_string).collect(),
+            loopback_ports: policy.loopback_ports.iter().copied().map(Into::into).collect(),
             max_connections: Some(policy.limits.connections),
             max_body_bytes: policy.limits.body_bytes,
         }

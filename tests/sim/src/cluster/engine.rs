@@ -267,7 +267,13 @@ fn anonymous_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
     // Each simulated node has its own engine, so the names need not differ.
     let name =
         VolumeScope { node: NodeId::from_random(1), service, service_name, slot, generation }.name("/data");
-    vec![ObservedVolume { name, target: "/data".to_owned(), anonymous: true, origin: String::new() }]
+    vec![ObservedVolume {
+        name,
+        target: "/data".to_owned(),
+        anonymous: true,
+        origin: String::new(),
+        conflicts: Vec::new(),
+    }]
 }
 
 fn refusal(action: &EngineAction, dice: &mut SimRng) -> RuntimeError {

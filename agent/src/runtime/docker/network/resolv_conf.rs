@@ -44,6 +44,14 @@ pub(crate) async fn mount(
     Ok(Some(FileMount { source, target: RESOLV_CONF.to_owned() }))
 }
 
+/// Mounts our file. Docker's resolver still listens on 127.0.0.11, which many nginx files name. It forwards names without
+/// a dot only if it has not been given `ndots`, and takes that from the node's file unless it has other options.
+pub(crate) fn replace_engine_file(body: &mut ContainerCreateBody, file: &FileMount) {
+    let host = body.host_config.get_or_insert_default();
+    host.mounts.get_or_insert_default().push(crate::runtime::docker::body::file(file));
+    host.dns_options = Some(vec!["timeout:5".to_owned()]);
+}
+
 /// For a container on the bridge, Docker writes the file. Our `ndots` would replace all of its `dns-opts`.
 pub(crate) async fn keep_engine_options(body: &mut ContainerCreateBody) {
     if let Some(options) = body.host_config.as_mut().and_then(|host| host.dns_options.as_mut()) {

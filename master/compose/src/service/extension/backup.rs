@@ -19,13 +19,14 @@ use crate::{
 /// `"0 3 * * *"`, or a section.
 pub fn read(
     field: &Field<'_>,
+    stack: &str,
     declared: &DeclaredVolumes,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) -> Option<BackupPolicy> {
     origins.add("spec.backup", &field.path, field.node.at);
     let policy = if matches!(field.node.value, YamlValue::Map(_)) {
-        read_section(field, declared, origins, report)?
+        read_section(field, stack, declared, origins, report)?
     } else {
         origins.add("spec.backup.cron", &field.path, field.node.at);
         BackupPolicy { cron: field.text(report)?, ..BackupPolicy::default() }
@@ -42,6 +43,7 @@ pub fn read(
 
 fn read_section(
     field: &Field<'_>,
+    stack: &str,
     declared: &DeclaredVolumes,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
@@ -59,7 +61,7 @@ fn read_section(
     let mut names = Vec::new();
     for item in section.get("volumes").map(|field| field.one_or_more()).unwrap_or_default() {
         origins.add(format!("spec.backup.volumes[{}]", names.len()), &item.path, item.node.at);
-        names.extend(volumes::name_of(&item, declared, report));
+        names.extend(volumes::name_of(&item, stack, declared, report));
     }
     let patterns = section.get("exclude").map(|field| field.one_or_more()).unwrap_or_default();
     Some(BackupPolicy {

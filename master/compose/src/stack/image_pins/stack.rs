@@ -7,7 +7,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 
-use super::{ImageQuery, PinNotice, ResolveWhen, ResolvedImage, apply, is_fixed, pin, query};
+use super::{ImageQuery, PinNotice, ResolveWhen, ResolvedImage, apply, is_fixed, pin, pinned_name, query};
 use crate::{diagnostic::Diagnostic, service::stack_service::StackService, stack::Stack};
 
 /// The current specs by service name.
@@ -72,8 +72,12 @@ impl Stack {
     /// Gives every service and step that names one of these images the result of this deployment's build, even if
     /// another one is pushed under that name in the meantime. The keys are names with their tags.
     pub fn pin_built(&mut self, references: &BTreeMap<String, String>) {
-        for StackService { spec, .. } in &mut self.services {
-            if let Some(reference) = references.get(&with_tag(&spec.container.image)) {
+        for StackService { spec, build, .. } in &mut self.services {
+            // A service that builds the name itself keeps its own result.
+            let name =
+                pinned_name(spec).filter(|_| build.is_none()).unwrap_or(&spec.container.image).to_owned();
+            if let Some(reference) = references.get(&with_tag(&name)) {
+                spec.container.image = name;
                 pin(spec, reference);
             }
             for step in &mut spec.pre_start {

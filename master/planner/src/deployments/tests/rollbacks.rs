@@ -46,6 +46,16 @@ fn a_rollback_restores_pruned_services_and_removes_added_ones() {
 }
 
 #[test]
+fn a_number_of_replicas_that_was_set_by_hand_survives_every_rollback() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    test.finish(stack([service("web", "v2")]));
+    test.finish(stack([service("web", "v3")]));
+    test.cluster.scale(test.service("web").id, 2);
+    assert_eq!([test.roll_back(), test.roll_back()], [Succeeded; 2]);
+    assert_eq!(test.running(), ["web=v1", "web=v1"]);
+}
+
+#[test]
 fn services_from_before_the_first_deployment_can_be_restored() {
     let mut test = Test::new();
     test.cluster.create(service("web", "v1"));

@@ -75,6 +75,23 @@ fn a_new_target_that_fails_never_receives_traffic() {
 }
 
 #[test]
+fn the_old_target_is_replaced_after_a_failed_move() {
+    let stopped = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..service("blue", "v2") };
+    for deploy in [stack([front("green", BROKEN, 80)]), stack([front("green", BROKEN, 80), stopped])] {
+        let mut test = Test::deployed(stack([front("blue", "v1", 80)]));
+        test.follow(deploy);
+        let before = test.cluster.live(test.service("blue").id);
+        test.cluster.drain(before[0].node.unwrap(), Duration::from_mins(5));
+        test.run(60);
+        assert_eq!(test.targets(), "blue=v1");
+        assert_ne!(test.cluster.live(test.service("blue").id)[0].node, before[0].node);
+        let remove = CommandKind::DeleteService { id: test.service("green").id, expected: None };
+        let refused = test.cluster.apply(remove).outcome.unwrap_err().to_string();
+        assert!(refused.contains("blue still serves"), "{refused}");
+    }
+}
+
+#[test]
 fn a_renamed_service_never_shares_its_volume_with_the_old_one() {
     let database = |name| {
         let (mut spec, options) = (front(name, "v1", 80), MountOptions::default());

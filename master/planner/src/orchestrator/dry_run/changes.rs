@@ -103,7 +103,11 @@ pub fn predict_deployment(
         ..deploy.clone()
     })))?;
     let planned: Vec<_> = deploy.services.iter().filter_map(|spec| id(&dry_run.state, spec)).collect();
-    Ok(follow(state, dry_run, &planned, is_awaited))
+    let mut changes = follow(state, dry_run, &planned, is_awaited);
+    // Other stacks may be rolling out by themselves.
+    let is_own = |id| state.service(id).is_none_or(|service| service.spec.stack() == deploy.stack);
+    changes.retain(|one| is_own(one.service) || one.what == SlotChangeKind::Preempted);
+    Ok(changes)
 }
 
 fn follow(

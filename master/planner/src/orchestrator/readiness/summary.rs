@@ -77,10 +77,15 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
         state.instances_of(service.id).map(AsRef::as_ref).filter(|one| one.desired == DesiredState::Run);
     let (away, here): (Vec<&Instance>, Vec<_>) = wanted.partition(|one| state.is_out_of_reach(one));
     let (new, old): (Vec<&Instance>, Vec<_>) = here.iter().partition(|one| state.is_current(one));
+    let (completed, new): (Vec<&Instance>, Vec<_>) = new.into_iter().partition(|one| one.has_completed());
     let ready = new.iter().filter(|one| one.is_ready()).count();
     let desired = service.spec.replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    if rollout.is_none() && desired > 0 && completed.len() == desired {
+        return format!("{desired}/{desired} completed");
+    }
     let mut parts = unready(&new);
+    parts.extend((!completed.is_empty()).then(|| format!("{} completed", completed.len())));
     let (stopping, missing) = (stopping(state, service), desired.saturating_sub(here.len()));
     parts.extend((stopping > 0).then(|| format!("{stopping} stopping")));
     let is_global = service.spec.mode.is_per_node();

@@ -1,20 +1,21 @@
 //! Starts and ends the handovers of routes and published ports between the services of a stack.
 //!
-//! Invariant: after every command, each handover leads from a service with a live instance to the owner of the
-//! frontend.
+//! Invariant: after every command, each handover leads to the owner of the frontend, and its old service is held or has
+//! a live instance.
 
 use std::collections::BTreeSet;
 
 use skein_common::{
     ServiceId,
     event::EventSeverity,
-    service::{PortPublishing, ServiceSpec, rollout::Rollout},
+    service::{PortPublishing, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
 use crate::{
-    apply::{ApplyContext, service},
+    apply::{ApplyContext, precondition, service},
+    command::{Precondition, Rejection},
     deployments::DeployedService,
-    handovers::{self, Frontend, Handover, HandoverStep},
+    handovers::{self, Frontend, Handover, HandoverStep, HeldVersion},
     state::{ClusterState, Service},
 };
 
@@ -68,9 +69,13 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
             step.state
                 .handovers
                 .insert(frontend, Handover { from: old.id, to: new.id, port, holds: !waits_for_old });
+            let held = before.service(old.id).map(|old| HeldVersion {
+                generation: old.generation_after(None),
+                replicas: if let ServiceMode::Replicated { replicas } = old.spec.mode { replicas } else { 0 },
+            });
             // An unchanged service has new endpoints too.
-            touch(step, old.id);
-            touch(step, new.id);
+            touch(step, old.id, held);
+            touch(step, new.id, None);
         }
     }
 }
@@ -82,6 +87,21 @@ pub(in crate::apply) fn complete(step: &mut ApplyContext<'_>, ready: HandoverSte
     }
 }
 
+/// Rejects the removal of a service if that would also stop the service that still serves its clients.
+pub(in crate::apply) fn check_removal(state: &ClusterState, id: ServiceId) -> Result<(), Rejection> {
+    let mut held = state.handovers_to(id).filter(|(_, handover)| handover.holds);
+    let Some((frontend, old)) =
+        held.find_map(|(frontend, one)| Some((frontend, &state.service(one.from)?.spec)))
+    else {
+        return Ok(());
+    };
+    let (name, stack) = (&old.name, old.stack());
+    let message = format!(
+        "{name} still serves its {frontend}, and would stop too: run skein stack rollback {stack}, or remove {name} first"
+    );
+    Err(precondition(Precondition::InUse, message))
+}
+
 /// Ends the handovers from a service that a user removes.
 pub(in crate::apply) fn cancel(step: &mut ApplyContext<'_>, from: ServiceId) {
     end(step, |_, _, handover| handover.from == from);
@@ -91,8 +111,17 @@ pub(in crate::apply) fn cancel(step: &mut ApplyContext<'_>, from: ServiceId) {
 pub(in crate::apply) fn end_stale(step: &mut ApplyContext<'_>) {
     end(step, |state, frontend, handover| {
         let receiver = state.service(handover.to).filter(|service| !service.deleting);
-        receiver.is_none_or(|service| handovers::container_port(&service.spec, frontend).is_none())
-            || !state.instances_of(handover.from).any(|one| one.is_live() && !state.is_out_of_reach(one))
+        let Some(receiver) = receiver.filter(|one| handovers::container_port(&one.spec, frontend).is_some())
+        else {
+            return true;
+        };
+        // A held service gets new instances. Until then, a new service that has not failed is the better target.
+        let is_better = || {
+            state.instances_of(receiver.id).any(|one| state.is_serving(one))
+                && state.deployments(receiver.spec.stack()).last().is_some_and(|one| one.is_in_progress())
+        };
+        !state.instances_of(handover.from).any(|one| one.is_live() && !state.is_out_of_reach(one))
+            && (!handover.holds || is_better())
     });
 }
 
@@ -105,8 +134,8 @@ fn end(step: &mut ApplyContext<'_>, is_over: impl Fn(&ClusterState, &Frontend, &
             continue;
         }
         step.state.handovers.remove(&frontend);
-        touch(step, handover.from);
-        touch(step, handover.to);
+        touch(step, handover.from, None);
+        touch(step, handover.to, None);
         let served_by = owner(step.state, &frontend).and_then(|id| step.state.service(id)).cloned();
         if let Some(service) = served_by.filter(|service| service.id == handover.to && !service.deleting) {
             let message = format!("service {} has taken over {frontend}", service.spec.name);
@@ -117,10 +146,15 @@ fn end(step: &mut ApplyContext<'_>, is_over: impl Fn(&ClusterState, &Frontend, &
 
 /// Stores the service again, which updates its endpoints and wakes the planner. The time for which its rollout was held
 /// does not count toward the progress deadline.
-fn touch(step: &mut ApplyContext<'_>, id: ServiceId) {
+fn touch(step: &mut ApplyContext<'_>, id: ServiceId, held: Option<HeldVersion>) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let changed_at = step.state.time;
     let renew =
         |rollout: Rollout| if rollout.is_in_progress() { Rollout { changed_at, ..rollout } } else { rollout };
-    step.put_service(Service { rollout: service.rollout.clone().map(renew), ..Service::clone(&service) });
+    let held_as = service.held_as.or(held).filter(|_| step.state.is_held_for_handover(id));
+    step.put_service(Service {
+        rollout: service.rollout.clone().map(renew),
+        held_as,
+        ..Service::clone(&service)
+    });
 }

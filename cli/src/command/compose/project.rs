@@ -1,0 +1,174 @@
+//! Finds the files and the name of a project, as `docker compose` does.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
+
+use skein_compose::{
+    ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
+    diagnostic::suggest,
+    project::{self, ProjectOptions},
+    service_name,
+};
+use skein_output::service::{is_run, name};
+use skein_proto::v1::Service;
+
+use crate::{
+    app::App,
+    compose_files::{self, ProfileArgs},
+    failure::Failure,
+    files,
+};
+
+/// In order of preference.
+const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
+
+#[derive(Debug, clap::Args)]
+pub struct ProjectArgs {
+    /// Compose file; can be repeated [default: $COMPOSE_FILE, or compose.yaml and its override file]
+    #[arg(long, short, value_name = "FILE")]
+    file: Vec<PathBuf>,
+    /// Project name [default: $COMPOSE_PROJECT_NAME, name: in the file, or the directory's name]
+    #[arg(long, short, value_name = "NAME")]
+    project_name: Option<String>,
+    /// Directory that relative paths start at [default: that of the first file]
+    #[arg(long, value_name = "DIR")]
+    project_directory: Option<PathBuf>,
+    /// Read variables from this file instead of .env; can be repeated [default: $COMPOSE_ENV_FILES]
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<PathBuf>,
+    #[command(flatten)]
+    profiles: ProfileArgs,
+}
+
+pub struct Project {
+    /// The name in the cluster.
+    pub stack: String,
+    name: String,
+    /// Empty if only the name is known.
+    sources: Vec<ComposeSource>,
+    folder: PathBuf,
+    environment: BTreeMap<String, String>,
+    env_files: Vec<PathBuf>,
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    files::read(path, files::MAX_TEXT_BYTES)
+}
+
+fn no_file() -> Failure {
+    Failure::Usage(
+        "no compose.yaml in this directory or above it: change the directory, or add -f FILE".to_owned(),
+    )
+}
+
+/// The nearest Compose file, and its override file.
+fn discover(start: &Path) -> Vec<PathBuf> {
+    let first = |folder: &Path, names: [&str; 4]| {
+        names.iter().map(|name| folder.join(name)).find(|path| path.is_file())
+    };
+    let found =
+        start.ancestors().find_map(|folder| Some([Some(first(folder, FILES)?), first(folder, OVERRIDES)]));
+    found.into_iter().flatten().flatten().collect()
+}
+
+impl Project {
+    pub fn find(app: &App, args: &ProjectArgs) -> Result<Self, Failure> {
+        let mut environment = app.environment.clone();
+        if !args.profiles.profile.is_empty() {
+            environment.insert(PROFILES_VARIABLE.to_owned(), args.profiles.profile.join(","));
+        }
+        let or_listed = |given: &[PathBuf], list: Option<&String>, separator: char| match list {
+            Some(list) if given.is_empty() && !list.is_empty() => {
+                list.split(separator).map(PathBuf::from).collect()
+            }
+            _ => given.to_vec(),
+        };
+        let env_files = or_listed(&args.env_file, environment.get("COMPOSE_ENV_FILES"), ',');
+        let env_files: Vec<_> = env_files.iter().map(|file| app.folder.join(file)).collect();
+        if let Some(missing) = env_files.iter().find(|file| !file.exists()) {
+            return Err(Failure::Usage(format!("{} does not exist", missing.display())));
+        }
+        let folder = app.folder.join(args.project_directory.as_deref().unwrap_or("".as_ref()));
+        let (stack, name, sources) = (String::new(), String::new(), Vec::new());
+        let mut project = Self { stack, name, sources, folder, environment, env_files };
+        let variables = project::variables(&project.input(None), &project.options(&[]));
+        let mut files = or_listed(&args.file, variables.get("COMPOSE_FILE"), ':');
+        if files.is_empty() {
+            files = discover(&project.folder);
+        }
+        for file in &files {
+            project.sources.push(compose_files::source(app, file.strip_prefix(&app.folder).unwrap_or(file))?);
+        }
+        if args.project_directory.is_none() {
+            project.folder = compose_files::folder(app, &files);
+        }
+        project.folder = project.folder.canonicalize().unwrap_or(project.folder);
+        let given = args.project_name.as_deref();
+        if files.is_empty() && given.is_none() && !variables.contains_key("COMPOSE_PROJECT_NAME") {
+            return Err(no_file());
+        }
+        (project.name, project.stack) =
+            project::name(&project.input(given), &project.options(&[])).map_err(Failure::File)?;
+        Ok(project)
+    }
+
+    fn input<'a>(&'a self, stack: Option<&'a str>) -> ComposeInput<'a> {
+        let Self { sources: files, folder, environment, .. } = self;
+        ComposeInput { files, folder, stack, environment, read_file: &read_file }
+    }
+
+    fn options(&self, services: &[String]) -> ProjectOptions {
+        ProjectOptions { env_files: self.env_files.clone(), services: services.to_vec() }
+    }
+
+    /// Reads these services, or all active ones if there are none, and prints the warnings.
+    pub fn read(&self, app: &App, keys: &[String], with_dependencies: bool) -> Result<Stack, Failure> {
+        if self.sources.is_empty() {
+            return Err(no_file());
+        }
+        let mut stack =
+            project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)?;
+        stack.warnings.iter().for_each(|warning| app.terminal.note(&warning.to_string()));
+        let known: Vec<_> = stack.services.iter().map(|service| service.key.as_str()).collect();
+        check_known(keys, &known, "has no service", "skein compose config --services")?;
+        if !keys.is_empty() {
+            stack.select(keys, with_dependencies);
+        }
+        Ok(stack)
+    }
+
+    pub fn service_name(&self, key: &str) -> String {
+        service_name(&self.stack, key)
+    }
+
+    pub fn key<'a>(&self, service: &'a str) -> &'a str {
+        service.strip_prefix(&self.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(service)
+    }
+
+    /// Returns these services from the cluster, or all if there are none.
+    pub async fn deployed(&self, app: &App, keys: &[String]) -> Result<Vec<Service>, Failure> {
+        let mut found = app.api.services(&[(STACK_LABEL, &self.stack)]).await?;
+        found.retain(|service| !is_run(service));
+        let wanted: Vec<_> = keys.iter().map(|key| self.key(&self.service_name(key)).to_owned()).collect();
+        let known: Vec<_> = found.iter().map(|service| self.key(name(service))).collect();
+        check_known(&wanted, &known, "has not deployed", "skein compose up -d")?;
+        found.retain(|service| keys.is_empty() || wanted.iter().any(|key| key == self.key(name(service))));
+        Ok(found)
+    }
+}
+
+fn check_known(keys: &[String], known: &[&str], problem: &str, next: &str) -> Result<(), Failure> {
+    let Some(key) = keys.iter().find(|key| !known.contains(&key.as_str())) else { return Ok(()) };
+    let hint = suggest::closest(key, known.iter().copied())
+        .map_or_else(|| format!("next: {next}"), |meant| format!("did you mean {meant}?"));
+    Err(Failure::Failed(format!("the project {problem} {key}\n{hint}")))
+}

@@ -1,0 +1,165 @@
+//! Packs a file or directory of a project, so that it can be pushed like an image.
+//!
+//! Invariant: the result depends only on names, content, modes and owners, so a new checkout is no change. Each layer
+//! is a tar archive of a part of the files, and an edit changes one layer.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, Metadata},
+    io::{self, BufWriter, Read as _, Seek as _, Write as _},
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use ring::digest::{SHA256, digest};
+use skein_common::image::{FILES_PLATFORM, ImageBlob, ImageManifest};
+use tar::{EntryType, Header};
+
+use crate::{digest::digest_of, saved_image::SavedImage};
+
+pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
+pub const MAX_PROJECT_FILES: usize = 200_000;
+/// The name of the file or directory itself in the archives.
+pub(crate) const ROOT: &str = "content";
+/// Files above this size get a layer of their own. The others share layers of about this size.
+const LAYER_BYTES: u64 = 512 << 10;
+/// Of each kind.
+const MAX_LAYERS: usize = 64;
+
+#[derive(Debug)]
+pub struct PackedFiles {
+    pub image: SavedImage,
+    /// The number of regular files, and their size.
+    pub files: usize,
+    pub bytes: u64,
+}
+
+/// Relative paths; `None` = a mount point that does not exist.
+type Entries = BTreeMap<PathBuf, Option<Metadata>>;
+
+fn join(base: &Path, relative: &Path) -> PathBuf {
+    base.components().chain(relative.components()).collect()
+}
+
+fn size(metadata: Option<&Metadata>) -> u64 {
+    metadata.filter(|one| one.is_file()).map_or(0, Metadata::len)
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Writes the layers to `out`. The directories in `mount_points` are packed without their content. Sockets, pipes and
+/// devices are skipped.
+///
+/// # Errors
+/// When a file cannot be read, or a limit is exceeded.
+pub fn pack_files(root: &Path, mount_points: &[PathBuf], mut out: File) -> io::Result<PackedFiles> {
+    let entries = list(root, mount_points)?;
+    let (mut layers, mut starts) = (Vec::new(), BTreeMap::new());
+    let mut finish = |mut out: &File, start| {
+        let end = out.stream_position()?;
+        let blob = ImageBlob { digest: digest_of(out, start..end)?, size: end - start };
+        starts.insert(blob.clone(), start);
+        io::Result::Ok(blob)
+    };
+    for paths in distribute(&entries) {
+        let start = out.stream_position()?;
+        let mut archive = tar::Builder::new(BufWriter::new(&out));
+        for path in paths {
+            let source = join(root, path);
+            append(&mut archive, &source, &join(ROOT.as_ref(), path), entries[path].as_ref())
+                .map_err(at(&source))?;
+        }
+        archive.into_inner()?.flush()?;
+        layers.push(finish(&out, start)?);
+    }
+    // Viewers see the digest of the configuration, so it must not lead to the layers.
+    let start = out.stream_position()?;
+    let digests: String = layers.iter().map(|layer| layer.digest.hex()).collect();
+    out.write_all(digest(&SHA256, digests.as_bytes()).as_ref())?;
+    let manifest =
+        ImageManifest { config: finish(&out, start)?, layers, platform: FILES_PLATFORM.to_owned() };
+    Ok(PackedFiles {
+        image: SavedImage { manifest, file: out, starts },
+        files: entries.values().flatten().filter(|one| one.is_file()).count(),
+        bytes: entries.values().map(|one| size(one.as_ref())).sum(),
+    })
+}
+
+fn list(root: &Path, mount_points: &[PathBuf]) -> io::Result<Entries> {
+    let mut entries: Entries =
+        mount_points.iter().flat_map(|path| path.ancestors()).map(|path| (path.to_owned(), None)).collect();
+    let (mut open, mut bytes) = (Vec::new(), 0);
+    match fs::metadata(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => drop(entries.insert(PathBuf::new(), None)),
+        Ok(found) if !found.is_file() && !found.is_dir() => {
+            return Err(io::Error::other("it is neither a file nor a directory"));
+        }
+        found => open.push((PathBuf::new(), found?)),
+    }
+    while let Some((path, metadata)) = open.pop() {
+        if metadata.is_dir() && !mount_points.contains(&path) {
+            let directory = join(root, &path);
+            for child in fs::read_dir(&directory).map_err(at(&directory))? {
+                let child = child?;
+                open.push((path.join(child.file_name()), child.metadata().map_err(at(&child.path()))?));
+            }
+        }
+        bytes += size(Some(&metadata));
+        if bytes > MAX_PROJECT_BYTES || entries.len() + open.len() > MAX_PROJECT_FILES {
+            let limits = format!("{} GiB or {MAX_PROJECT_FILES} files", MAX_PROJECT_BYTES >> 30);
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                format!("it exceeds the limit of {limits}"),
+            ));
+        }
+        if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() {
+            entries.insert(path, Some(metadata));
+        }
+    }
+    Ok(entries)
+}
+
+/// A small file's layer follows from its name, so it does not depend on the other files until their size doubles.
+fn distribute(entries: &Entries) -> Vec<Vec<&PathBuf>> {
+    let size = |path: &PathBuf| size(entries[path].as_ref());
+    let mut large: Vec<_> = entries.keys().filter(|path| size(path) > LAYER_BYTES).collect();
+    large.sort_by_key(|path| std::cmp::Reverse(size(path)));
+    large.truncate(MAX_LAYERS);
+    let small = || entries.keys().filter(|path| !large.contains(path));
+    let wanted = small().map(|path| size(path) + 512).sum::<u64>() / LAYER_BYTES;
+    let count = usize::try_from(wanted).unwrap_or(MAX_LAYERS).next_power_of_two().min(MAX_LAYERS);
+    let mut layers = vec![Vec::new(); count];
+    for path in small() {
+        layers[usize::from(digest(&SHA256, path.as_os_str().as_bytes()).as_ref()[0]) % count].push(path);
+    }
+    layers.extend(large.iter().map(|path| vec![*path]));
+    layers
+}
+
+fn append(
+    archive: &mut tar::Builder<impl io::Write>,
+    source: &Path,
+    name: &Path,
+    metadata: Option<&Metadata>,
+) -> io::Result<()> {
+    let (mut header, size) = (Header::new_gnu(), size(metadata));
+    header.set_size(size);
+    header.set_mode(metadata.map_or(0o755, |one| one.mode() & 0o7777));
+    header.set_uid(metadata.map_or(0, |one| one.uid().into()));
+    header.set_gid(metadata.map_or(0, |one| one.gid().into()));
+    if metadata.is_some_and(Metadata::is_file) {
+        // The header is already written if the file shrinks in the meantime.
+        archive.append_data(&mut header, name, File::open(source)?.chain(io::repeat(0)).take(size))
+    } else if metadata.is_some_and(Metadata::is_symlink) {
+        header.set_entry_type(EntryType::Symlink);
+        // As content, because the link field of an archive is normalized.
+        let target = fs::read_link(source)?;
+        header.set_size(target.as_os_str().len() as u64);
+        archive.append_data(&mut header, name, target.as_os_str().as_bytes())
+    } else {
+        header.set_entry_type(EntryType::Directory);
+        archive.append_data(&mut header, name, io::empty())
+    }
+}

@@ -1,0 +1,94 @@
+//! Reads a stack the way `docker compose` does, where that differs from `docker stack deploy`.
+//!
+//! Invariant: the result is an ordinary stack. The cluster does not know which of the two meanings a file had.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::service::{MountKind, ServiceMode};
+
+pub use crate::input::ProjectOptions;
+use crate::{
+    ComposeInput, Diagnostic, Stack, StackService,
+    diagnostic::DiagnosticReport,
+    document,
+    input::variable_values::VariableResolver,
+    names,
+    stack::{self, stack_name},
+    yaml::YamlValue,
+};
+
+const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+/// Leaves room for the names of services.
+const MAX_STACK_NAME: usize = 40;
+
+/// The variables of the process, and those of `.env` or its replacements.
+pub fn variables(input: &ComposeInput<'_>, options: &ProjectOptions) -> BTreeMap<String, String> {
+    VariableResolver::of_project(input, &options.env_files, &mut DiagnosticReport::default()).all()
+}
+
+/// Returns the project's name, and the name of its stack. Errors elsewhere in the files are ignored, so that a project
+/// can always be inspected and removed.
+///
+/// # Errors
+/// When the name is invalid or cannot be determined.
+pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(String, String), Vec<Diagnostic>> {
+    let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
+    let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
+    let of_variable = variables.lookup_and_record(NAME_VARIABLE).filter(|name| !name.is_empty());
+    let stack = input.stack.or(of_variable.map(String::as_str));
+    let root = stack.is_none().then(|| document::load(input, &variables, &mut report)).flatten();
+    // Without the files, the name could be that of another project.
+    let is_known = stack.is_some() || root.is_some();
+    let field = root.as_ref().and_then(|root| Some(root.get("name")?.field("name")));
+    let field = field.filter(|field| field.node.as_str().is_some_and(|name| !name.is_empty()));
+    let name = is_known.then(|| stack_name(&ComposeInput { stack, ..*input }, field, &mut report)).flatten();
+    let name = name.ok_or_else(|| report.into_diagnostics())?;
+    Ok((name.clone(), names::shorten(name, MAX_STACK_NAME)))
+}
+
+/// # Errors
+/// All diagnostics, at least one of which is an error.
+pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack, Vec<Diagnostic>> {
+    let (project, stack) = name(input, options)?;
+    let mut environment = input.environment.clone();
+    environment.insert(NAME_VARIABLE.to_owned(), project);
+    stack::read_as(&ComposeInput { stack: Some(&stack), environment: &environment, ..*input }, Some(options))
+}
+
+impl Stack {
+    /// Leaves only these services, and their dependencies if `with_dependencies`. The others count as inactive.
+    pub fn select(&mut self, keys: &[String], with_dependencies: bool) {
+        let mut wanted: BTreeSet<_> = keys.iter().cloned().collect();
+        // A service comes after its dependencies.
+        for service in self.services.iter().rev().filter(|_| with_dependencies) {
+            if wanted.contains(&service.key) {
+                wanted.extend(service.depends_on.iter().map(|dependency| dependency.service.clone()));
+            }
+        }
+        let others = self.services.extract_if(.., |service| !wanted.contains(&service.key));
+        self.inactive.extend(others.map(|service| service.key));
+        if let Some(YamlValue::Map(written)) = self.document.get_mut("services").map(|node| &mut node.value) {
+            written.retain(|entry| wanted.contains(&entry.key));
+        }
+        let mounts = || self.services.iter().flat_map(|service| &service.spec.container.mounts);
+        self.paths.retain(|path| mounts().any(|mount| mount.source == path.name));
+    }
+
+    /// Errors for what works on one computer, but not on a cluster.
+    pub fn obstacles(&self) -> Vec<Diagnostic> {
+        let message = "the Docker socket of a node shows only that node's containers, so this service would miss the \
+            others. Replace a proxy with x-skein.routes; to use the socket anyway, set deploy.mode: global or a \
+            placement constraint";
+        let of_service = |service: &StackService| {
+            let spec = &service.spec;
+            let is_placed = spec.mode == ServiceMode::Global
+                || service.origins.iter().any(|(field, _)| field == "spec.placement");
+            let mut mounts = spec.container.mounts.iter();
+            let at =
+                mounts.position(|one| one.kind == MountKind::Bind && one.source.ends_with("/docker.sock"));
+            let field = format!("spec.container.mounts[{}]", at.filter(|_| !is_placed)?);
+            Some(self.diagnostic_for_field(service, &field, message.to_owned()))
+        };
+        self.services.iter().filter_map(of_service).collect()
+    }
+}

@@ -1,0 +1,176 @@
+//! Turns bind mounts of the project's own files and directories into mounts that travel with the deployment.
+//!
+//! A directory that any service can write to is a volume. Everything else is a copy that the agent stores.
+//!
+//! Invariant: services that mount the same directory, or a directory around it, see the same data.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use serde_json::{Value as Json, json};
+use skein_common::{
+    image::name_component,
+    service::{Mount, MountKind, MountOptions},
+};
+
+use crate::{
+    Stack, StackService,
+    diagnostic::DiagnosticReport,
+    names::{MAX_PATH_NAME, shorten, volume_name},
+    service::environment::FileContext,
+    yaml::YamlNode,
+};
+
+/// The top-level key with which an exported file lists the files that the cluster already has.
+pub const EXPORTED: &str = "x-skein-project";
+
+/// A file or directory of the project that services mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProjectPath {
+    /// As a Compose file writes it: `./site`, `../shared` or `~/data`.
+    pub key: String,
+    /// The source of its mounts.
+    pub name: String,
+    pub local: PathBuf,
+    pub is_directory: bool,
+    /// A service can write to it, so it is a volume.
+    pub holds_data: bool,
+    /// The directories inside it that are volumes of their own.
+    pub mount_points: Vec<PathBuf>,
+    /// `None` until it is sent; empty if the project does not have it.
+    pub reference: Option<String>,
+}
+
+impl ProjectPath {
+    /// The name under which it is pushed.
+    pub fn image_name(&self) -> String {
+        format!("project-files/{}", shorten(name_component(&self.name), MAX_PATH_NAME))
+    }
+}
+
+/// Completes the mounts whose source is still a key. `root` is the merged document.
+pub fn settle(
+    services: &mut [StackService],
+    root: &YamlNode,
+    files: &FileContext<'_>,
+    report: &mut DiagnosticReport,
+) -> Vec<ProjectPath> {
+    let mut found = BTreeMap::new();
+    for service in services.iter() {
+        let mounts = service.spec.container.mounts.iter().enumerate();
+        for (position, mount) in mounts.filter(|(_, mount)| mount.kind == MountKind::Files) {
+            let (path, exists) = found
+                .entry(mount.source.clone())
+                .or_insert_with(|| inspect(service.spec.stack(), &mount.source, root, files));
+            path.holds_data |= path.is_directory && !mount.read_only;
+            let origin = service.origins.find(&format!("spec.container.mounts[{position}]"));
+            if let Some(origin) = origin.filter(|origin| !*exists && origin.path.ends_with(']')) {
+                let (at, local) = (origin.at, path.local.display());
+                if !mount.options.create {
+                    report.error(at, &origin.path, format!("{local} does not exist"));
+                } else if mount.read_only || path.local.extension().is_some() {
+                    report.warn(
+                        at,
+                        &origin.path,
+                        format!("{local} does not exist: mounting an empty directory"),
+                    );
+                }
+            }
+        }
+    }
+    let mut found: BTreeMap<_, _> = found.into_iter().map(|(key, (path, _))| (key, path)).collect();
+    let volumes: Vec<_> = found.values().filter(|path| path.holds_data).cloned().collect();
+    for path in found.values_mut() {
+        path.mount_points = inside(path, &volumes).map(|(_, relative)| relative.to_owned()).collect();
+    }
+    for service in services {
+        let mounts = &mut service.spec.container.mounts;
+        let mut targets: BTreeSet<_> = mounts.iter().map(|mount| PathBuf::from(&mount.target)).collect();
+        let (written, mut nested) = (targets.clone(), Vec::new());
+        for mount in mounts.iter_mut().filter(|mount| mount.kind == MountKind::Files) {
+            let Some(path) = found.get(&mount.source) else { continue };
+            *mount = mount_of(path, &mount.target, mount.read_only);
+            for (volume, relative) in inside(path, &volumes) {
+                let target = Path::new(&mount.target).join(relative);
+                let nearest = target.ancestors().find(|ancestor| written.contains(*ancestor));
+                if nearest == Some(mount.target.as_ref()) && targets.insert(target.clone()) {
+                    nested.push(mount_of(volume, &target.to_string_lossy(), mount.read_only));
+                }
+            }
+        }
+        mounts.extend(nested);
+    }
+    found.into_values().collect()
+}
+
+/// Also returns whether the path exists.
+fn inspect(stack: &str, key: &str, root: &YamlNode, files: &FileContext<'_>) -> (ProjectPath, bool) {
+    let local = files.resolve(key);
+    let exported = root.get(EXPORTED).and_then(|known| known.get(key));
+    let (is_directory, exists) = match exported {
+        Some(known) => (known.flag("directory") == Some(true), true),
+        // With the dot, the read fails at once, and the error tells the type.
+        None => match (files.read)(&local.join(".")).map_err(|error| error.kind()) {
+            Ok(_) | Err(io::ErrorKind::NotADirectory) => (false, true),
+            Err(kind) => (true, kind != io::ErrorKind::NotFound),
+        },
+    };
+    let reference = exported.and_then(|known| known.get("reference")?.as_str()).map(str::to_owned);
+    let (key, name) = (key.to_owned(), volume_name(stack, key));
+    (
+        ProjectPath {
+            key,
+            name,
+            local,
+            is_directory,
+            holds_data: false,
+            mount_points: Vec::new(),
+            reference,
+        },
+        exists,
+    )
+}
+
+fn inside<'a>(
+    path: &ProjectPath,
+    volumes: &'a [ProjectPath],
+) -> impl Iterator<Item = (&'a ProjectPath, &'a Path)> {
+    let others = volumes.iter().filter(|volume| volume.local != path.local);
+    others.filter_map(|volume| Some((volume, volume.local.strip_prefix(&path.local).ok()?)))
+}
+
+fn mount_of(path: &ProjectPath, target: &str, read_only: bool) -> Mount {
+    let files = Some(path.reference.clone().unwrap_or_default());
+    Mount {
+        kind: if path.holds_data { MountKind::Volume } else { MountKind::Files },
+        source: path.name.clone(),
+        target: target.to_owned(),
+        read_only,
+        options: MountOptions { files, no_copy: path.holds_data, ..MountOptions::default() },
+    }
+}
+
+impl Stack {
+    /// Records what was sent for the path with this name.
+    pub fn set_files(&mut self, name: &str, reference: &str) {
+        for path in self.paths.iter_mut().filter(|path| path.name == name) {
+            path.reference = Some(reference.to_owned());
+        }
+        let mounts = self.services.iter_mut().flat_map(|service| &mut service.spec.container.mounts);
+        for files in
+            mounts.filter(|mount| mount.source == name).filter_map(|mount| mount.options.files.as_mut())
+        {
+            reference.clone_into(files);
+        }
+    }
+
+    /// The value of [`EXPORTED`].
+    pub(crate) fn exported_paths(&self) -> Json {
+        let entry =
+            |path: &ProjectPath| json!({ "directory": path.is_directory, "reference": path.reference });
+        Json::Object(self.paths.iter().map(|path| (path.key.clone(), entry(path))).collect())
+    }
+}

@@ -1,0 +1,220 @@
+//! Reads the keys that tie a service to another one, and applies them once all services are known.
+//!
+//! Invariant: a service is on the node of, and starts after, every service whose network or volumes it uses.
+
+use std::collections::BTreeMap;
+
+use skein_common::{
+    image::name_component,
+    placement::{Affinity, AffinityKind, TopologyKey},
+    service::{MountKind, RestartCondition, ServiceMode, ServiceSpec},
+};
+
+use crate::{
+    StackDependency, StackService, StartCondition,
+    diagnostic::DiagnosticReport,
+    field::{Field, Section},
+    keys::USE_COMPOSE,
+    names::{self, service_name},
+    service::{depends_on, extension::ServiceNameResolver},
+};
+
+const MAX_ALIAS: usize = 63;
+
+/// The services of a stack, and their sections in the files.
+pub struct Relations<'a> {
+    pub stack: &'a str,
+    pub sections: BTreeMap<&'a str, Section<'a>>,
+    pub is_project: bool,
+}
+
+impl<'a> Relations<'a> {
+    fn field(&self, service: &str, key: &str) -> Option<Field<'a>> {
+        self.sections.get(service)?.get(key).filter(|field| field.node.as_str() != Some(""))
+    }
+
+    fn text(&self, service: &str, key: &str) -> Option<&'a str> {
+        self.field(service, key)?.node.as_str()
+    }
+
+    fn items(&self, service: &str, key: &str) -> Vec<Field<'a>> {
+        self.field(service, key).map(|field| field.one_or_more()).unwrap_or_default()
+    }
+
+    /// Resolves `NAME`, `service:NAME` or `container:NAME`, and returns what follows the next colon.
+    fn target(&self, field: &Field<'a>, report: &mut DiagnosticReport) -> Option<(&'a str, Option<String>)> {
+        let text = field.text(report)?;
+        let bare = text.strip_prefix("service:").or_else(|| text.strip_prefix("container:")).unwrap_or(&text);
+        let (name, rest) =
+            bare.split_once(':').map_or((bare, None), |(name, rest)| (name, Some(rest.to_owned())));
+        let keys = || self.sections.keys().copied();
+        let found = keys().find(|key| *key == name);
+        let found = found.or_else(|| keys().find(|key| self.text(key, "container_name") == Some(name)));
+        if found.is_none() {
+            let hint = report.suggest(name, keys());
+            field.error(report, format!("{name} is not an active service of this project{hint}"));
+        }
+        Some((found?, rest))
+    }
+
+    /// Adds dependencies, placement and names. Call it before the services are sorted.
+    pub fn connect(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
+        let mut aliases: BTreeMap<String, &str> =
+            self.sections.keys().map(|key| ((*key).to_owned(), *key)).collect();
+        for service in services.iter_mut() {
+            let Some((&key, _)) = self.sections.get_key_value(service.key.as_str()) else { continue };
+            for item in self.items(key, "volumes_from") {
+                if let Some((other, _)) = self.target(&item, report) {
+                    self.follow(service, other, true);
+                }
+            }
+            if !self.is_project {
+                let fields = ["container_name", "links"].iter().filter_map(|name| self.field(key, name));
+                fields
+                    .filter(|field| !field.one_or_more().is_empty())
+                    .for_each(|field| field.warn(report, USE_COMPOSE));
+                continue;
+            }
+            self.network_mode(service, report);
+            let mut named: Vec<_> = (self.field(key, "container_name").into_iter())
+                .filter_map(|field| Some((field.text(report)?, key, field)))
+                .collect();
+            for item in self.items(key, "links") {
+                let Some((other, alias)) = self.target(&item, report) else { continue };
+                self.follow(service, other, false);
+                named.extend(alias.map(|alias| (alias, other, item)));
+            }
+            for (alias, owner, field) in named {
+                let first = *aliases.entry(alias.clone()).or_insert(owner);
+                if first != owner {
+                    field.error(
+                        report,
+                        format!("{alias} is also a name of {first}: a name applies to the whole project"),
+                    );
+                }
+            }
+        }
+        for key in self.sections.keys().copied().filter(|_| self.is_project) {
+            let container =
+                self.field(key, "container_name").is_none().then(|| format!("{}-{key}-1", self.stack));
+            let hostname = self.text(key, "hostname").filter(|name| *name != "localhost").map(str::to_owned);
+            let is_plain =
+                |name: &String| name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+            for name in
+                container.into_iter().chain(hostname).filter(|name| is_plain(name) && name.len() <= MAX_ALIAS)
+            {
+                aliases.entry(name).or_insert(key);
+            }
+        }
+        for StackService { key, spec, .. } in services {
+            let is_known = |alias: &str| {
+                spec.name.strip_prefix(self.stack).and_then(|rest| rest.get(1..)) == Some(alias)
+            };
+            let own = aliases.iter().filter(|(alias, owner)| *owner == key && !is_known(alias));
+            add_aliases(spec, &own.map(|(alias, _)| alias.clone()).collect::<Vec<_>>());
+        }
+    }
+
+    fn network_mode(&self, service: &mut StackService, report: &mut DiagnosticReport) {
+        let Some(field) = self.field(&service.key, "network_mode") else { return };
+        let other = match field.node.as_str().unwrap_or_default() {
+            "host" | "bridge" | "default" => return,
+            "none" => None,
+            mode if mode.contains(':') => self.target(&field, report).map(|(other, _)| other),
+            mode => {
+                return field
+                    .error(report, format!("{mode} is not supported: list the network under networks"));
+            }
+        };
+        service.origins.add("spec.container.options", &field.path, field.node.at);
+        service.spec.ports.clear();
+        if let Some(ports) = self.items(&service.key, "ports").first() {
+            ports.error(report, "a container without a network of its own cannot publish ports");
+        }
+        service.spec.container.change_options(|options| match other {
+            Some(other) => options.network_of = service_name(self.stack, other),
+            None => options.no_network = true,
+        });
+        other.into_iter().for_each(|other| self.follow(service, other, true));
+    }
+
+    fn follow(&self, service: &mut StackService, other: &str, on_its_node: bool) {
+        let name = service_name(self.stack, other);
+        let rule =
+            Affinity { service: name, key: TopologyKey::Node, direction: AffinityKind::Near, weight: None };
+        let rules = &mut service.spec.placement.affinities;
+        if on_its_node && !rules.contains(&rule) {
+            rules.push(rule);
+        }
+        if service.depends_on.iter().all(|known| known.service != other) {
+            let dependency =
+                StackDependency { service: other.to_owned(), condition: StartCondition::Started };
+            let names =
+                ServiceNameResolver { stack: self.stack, services: &[other.to_owned()].into(), own: "" };
+            service.spec.depends_on.push(depends_on::in_cluster(&dependency, &names));
+            service.depends_on.push(dependency);
+        }
+    }
+
+    /// Makes a job of each service whose completion another one waits for.
+    pub fn make_jobs(&self, services: &mut [StackService]) {
+        let awaited = services.iter().flat_map(|service| service.depends_on.clone());
+        let awaited: Vec<_> = awaited.filter(|one| one.condition == StartCondition::Completed).collect();
+        for StackService { key, spec, .. } in services.iter_mut().filter(|_| self.is_project) {
+            let ServiceMode::Replicated { replicas } = spec.mode else { continue };
+            if awaited.iter().any(|one| one.service == *key) {
+                spec.mode = ServiceMode::Job { completions: replicas.max(1), parallelism: 0 };
+                if self.text(key, "restart").is_none_or(|_| spec.restart.condition == RestartCondition::None)
+                {
+                    (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
+                } else {
+                    spec.restart.condition = RestartCondition::OnFailure;
+                }
+            }
+        }
+    }
+
+    /// Applies `volumes_from`. Call it after the services are sorted.
+    pub fn share_volumes(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
+        for position in 0..services.len() {
+            let (earlier, [service, ..]) = services.split_at_mut(position) else { continue };
+            for item in self.items(&service.key, "volumes_from") {
+                let Some((key, mode)) = self.target(&item, &mut DiagnosticReport::default()) else {
+                    continue;
+                };
+                let Some(other) = earlier.iter_mut().find(|other| other.key == key) else { continue };
+                let ServiceSpec { name, container, .. } = &mut other.spec;
+                if container.mounts.is_empty() {
+                    item.error(
+                        report,
+                        format!("{key} has no volumes in this file: list its paths under volumes"),
+                    );
+                }
+                for mount in container.mounts.iter_mut().filter(|mount| mount.kind != MountKind::Tmpfs) {
+                    if mount.source.is_empty() {
+                        let path = name_component(&mount.target);
+                        mount.source = format!("{name}.{path:.64}-{}", names::hash(&mount.target));
+                    }
+                    let own = &mut service.spec.container.mounts;
+                    if own.iter().all(|own| own.target != mount.target) {
+                        let read_only = mount.read_only || mode.as_deref() == Some("ro");
+                        own.push(skein_common::service::Mount { read_only, ..mount.clone() });
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn add_aliases(spec: &mut ServiceSpec, names: &[String]) {
+    let options = spec.container.options();
+    if names.is_empty() || options.no_network || !options.network_of.is_empty() {
+        return;
+    }
+    let lists = spec.networking.networks.iter_mut().map(|network| &mut network.aliases);
+    for aliases in lists.chain([&mut spec.aliases]) {
+        aliases.extend_from_slice(names);
+        aliases.sort_unstable();
+        aliases.dedup();
+    }
+}

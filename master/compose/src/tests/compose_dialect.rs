@@ -1,0 +1,173 @@
+//! Tests what `skein compose` reads differently from `skein stack deploy`.
+
+use super::*;
+use crate::{project::ProjectOptions, stack::image_pins::DeployedSpecs};
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    match path.to_str() {
+        Some("/srv/shop/app.conf/.") => Err(io::ErrorKind::NotADirectory.into()),
+        Some("/srv/shop/." | "/srv/shop/site/.") => Err(io::ErrorKind::IsADirectory.into()),
+        Some("/srv/shop/app.env") => Ok(b"export A=tulip # note\nB=\"$A $TAG\"\nC=file\n".to_vec()),
+        _ => Err(io::ErrorKind::NotFound.into()),
+    }
+}
+
+fn with_input<T>(text: &str, read: impl FnOnce(&ComposeInput<'_>) -> T) -> T {
+    let text = format!("x-a: &a {{ image: nginx }}\n{text}");
+    let files = &[ComposeSource { name: "compose.yaml".to_owned(), text }];
+    let (folder, environment) = (Path::new("/srv/shop"), &environment());
+    read(&ComposeInput { files, folder, stack: None, environment, read_file: &read_file })
+}
+
+fn try_project(text: &str) -> Result<Stack, String> {
+    with_input(text, |input| project::read(input, &ProjectOptions::default())).map_err(|found| lines(&found))
+}
+
+fn project(text: &str) -> Stack {
+    try_project(text).unwrap()
+}
+
+fn spec<'a>(stack: &'a Stack, key: &str) -> &'a ServiceSpec {
+    &stack.services.iter().find(|service| service.key == key).unwrap().spec
+}
+
+fn mounts(stack: &Stack, key: &str) -> Vec<String> {
+    let spec = spec(stack, key);
+    assert_eq!(spec.violations().0, []);
+    spec.container.mounts.iter().map(|one| format!("{:?} {} {}", one.kind, one.source, one.target)).collect()
+}
+
+const MOUNTS: &str = "services:
+  web: { <<: *a, volumes: ['.:/app', './app.conf:/a.conf', '/srv/shop/site:/site:ro', '/var/log:/log'] }
+  db: { <<: *a, volumes: ['./db/../db/data/:/data'], x-skein: { backup: { volumes: ./db/data } } }
+  node: { <<: *a, volumes: ['./site:/site'], x-skein: { send_files: false } }";
+
+#[test]
+fn a_directory_is_a_volume_if_any_service_can_write_to_it() {
+    let stack = project(MOUNTS);
+    let web = [
+        "Volume shop_project /app",
+        "Files shop_project.app-conf-HASH /a.conf",
+        "Files shop_project.site /site",
+        "Bind /var/log /log",
+        "Volume shop_project.db.data /app/db/data",
+    ];
+    let hashed = format!("-app-conf-{}", names::hash("./app.conf"));
+    assert_eq!(mounts(&stack, "web"), web.map(|line| line.replace(".app-conf-HASH", &hashed)));
+    assert_eq!(mounts(&stack, "db"), ["Volume shop_project.db.data /data"]);
+    assert_eq!(spec(&stack, "db").backup.as_ref().unwrap().volumes, ["shop_project.db.data"]);
+    assert_eq!(mounts(&stack, "node"), ["Bind /srv/shop/site /site"]);
+    assert_eq!(stack.paths[0].mount_points, [Path::new("db/data")]);
+}
+
+#[test]
+fn an_export_needs_none_of_the_files() {
+    let mut stack = project(MOUNTS);
+    for name in stack.paths.clone().into_iter().map(|path| path.name) {
+        stack.set_files(&name, &format!("skein.internal/shop/files:{}", name.len()));
+    }
+    let specs = |stack: &Stack| ["web", "db", "node"].map(|key| spec(stack, key).clone());
+    assert_eq!(specs(&super::stack(&stack.export())), specs(&stack));
+}
+
+#[test]
+fn variables_follow_docker_compose() {
+    let text = "services: { web: { <<: *a, env_file: app.env, environment: \
+        { C: own, OUTSIDE: '', D: '$COMPOSE_PROJECT_NAME ${NONE:-$TAG} 5$' } } }";
+    let stack = project(text);
+    let values: Vec<_> = spec(&stack, "web").container.environment.values().collect();
+    assert_eq!(values, ["tulip", "tulip 1.27", "own", "shop 1.27 5$", ""]);
+    assert_eq!(stack.warnings, []);
+}
+
+#[test]
+fn related_services_start_in_order_on_one_node() {
+    let stack = project(
+        "services:
+  web: { <<: *a, links: ['db:mysql'], depends_on: { setup: { condition: service_completed_successfully } } }
+  side: { <<: *a, network_mode: 'container:main', volumes_from: ['db:ro'], restart: always }
+  db: { <<: *a, container_name: main, volumes: [/data], restart: 'no' }
+  setup: *a",
+    );
+    assert_eq!(stack.services.iter().map(|one| &one.key).collect::<Vec<_>>(), ["db", "side", "setup", "web"]);
+    let [web, side, db, setup] = ["web", "side", "db", "setup"].map(|key| spec(&stack, key));
+    assert_eq!(
+        (&db.aliases, &web.aliases),
+        (&vec!["main".to_owned(), "mysql".to_owned()], &vec!["shop-web-1".to_owned()])
+    );
+    assert_eq!(
+        (side.container.options().network_of.as_str(), side.placement.affinities.len()),
+        ("shop_db", 1)
+    );
+    assert_eq!(mounts(&stack, "side"), mounts(&stack, "db"));
+    assert!(side.container.mounts[0].read_only && setup.mode.is_job() && setup.violations().0.is_empty());
+    let conditions = [web, side, db].map(|spec| spec.restart.condition);
+    assert_eq!(conditions, [RestartCondition::OnFailure, RestartCondition::Any, RestartCondition::None]);
+}
+
+#[test]
+fn known_failures_are_found_before_anything_is_deployed() {
+    for (services, error) in [
+        (
+            "a: { <<: *a, volumes: [{ type: bind, source: ./gone, target: /x }] }",
+            "/srv/shop/gone does not exist",
+        ),
+        ("a: { <<: *a, network_mode: 'service:b' }", "b is not an active service"),
+        ("a: { <<: *a, links: ['b:c'] }, b: *a, c: *a", "c is also a name of c"),
+        ("a: { <<: *a, network_mode: none, ports: ['80:80'] }", "cannot publish ports"),
+        ("a: { <<: *a, volumes_from: [b] }, b: *a", "b has no volumes"),
+        ("a: { <<: *a, memswap_limit: 1g }", "memswap_limit: includes the memory"),
+    ] {
+        let found = try_project(&format!("services: {{ {services} }}")).unwrap_err();
+        assert!(found.contains(error), "{found}");
+    }
+    let socket = |deploy: &str| {
+        let volumes = "volumes: ['/var/run/docker.sock:/s']";
+        project(&format!("services: {{ a: {{ <<: *a, {volumes}, deploy: {{ {deploy} }} }} }}"))
+            .obstacles()
+            .len()
+    };
+    assert_eq!([socket(""), socket("mode: global")], [1, 0]);
+}
+
+#[test]
+fn long_names_are_shortened_and_still_resolve() {
+    let (name, key) = ("p".repeat(70), "s".repeat(40));
+    let stack = project(&format!("name: {name}\nservices: {{ {key}: *a }}"));
+    assert_eq!((stack.name.len(), spec(&stack, &key).name.len()), (40, 63));
+    assert_eq!(spec(&stack, &key).aliases, [key.as_str()]);
+}
+
+#[test]
+fn less_common_keys_reach_the_spec() {
+    let stack = project(
+        "services: { a: { <<: *a, cpu_shares: 512, cpu_quota: 50000, mem_limit: 8m, memswap_limit: 9m, \
+         platform: linux/arm64, gpus: [{ count: 2 }], pre_stop: [{ command: nginx -s quit, user: root }] } }",
+    );
+    let (spec, options) = (spec(&stack, "a"), spec(&stack, "a").container.options());
+    assert_eq!(
+        (options.cpu_shares, options.memory_swap_bytes, options.pre_stop[0].command.len()),
+        (512, 9 << 20, 3)
+    );
+    assert_eq!((spec.resources.limit.cpu_millis, spec.placement.generic[0].count), (500, 2));
+    assert_eq!(spec.placement.constraints[0].to_string(), "node.platform.arch == arm64");
+}
+
+#[test]
+fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
+    let read = |ports: &str| stack(&format!("services: {{ db: {{ image: pg, ports: [{ports}] }} }}"));
+    let deploy = |ports: &str, before: &Stack, has_history| {
+        let deployed = DeployedSpecs::from([("shop_db".to_owned(), before.services[0].spec.clone())]);
+        let mut stack = read(ports);
+        let warnings = stack.keep_open_ports(&deployed, has_history);
+        assert_eq!(warnings.len(), usize::from(stack.services[0].spec.balance.loopback_ports.is_empty()));
+        stack
+    };
+    let closed = |stack: &Stack| stack.services[0].spec.balance.loopback_ports.clone();
+    let (open, local) = (read("'1:1'"), "'127.0.0.1:1:1', '[::1]:1:1'");
+    assert_eq!(closed(&deploy(local, &open, true)), [1], "the user has added the address");
+    let kept = deploy(local, &open, false);
+    assert!(closed(&kept).is_empty() && closed(&deploy(local, &kept, true)).is_empty());
+    assert!(closed(&stack(&kept.export())).is_empty());
+    assert_eq!(closed(&deploy("{ host_ip: 127.0.0.1, published: 2, target: 1 }", &kept, true)), [2]);
+}
