@@ -67,13 +67,21 @@ impl ClusterState {
         target.map_or(deployment, |target| self.origin_of(target))
     }
 
-    /// The services that a user has changed since the latest deployment, other than by scaling them.
+    /// The services that a user has changed since the latest deployment, other than by scaling them or by sending their files.
     #[must_use]
     pub fn changed_by_hand(&self, stack: &str) -> BTreeSet<&str> {
         let Some(latest) = self.deployments(stack).last() else { return BTreeSet::new() };
         let is_changed = |recorded: &&DeployedService| {
             self.service(recorded.id).is_some_and(|now| {
-                let unscaled = || ServiceSpec { mode: recorded.spec.mode, ..ServiceSpec::clone(&now.spec) };
+                let unscaled = || {
+                    let mut spec = ServiceSpec { mode: recorded.spec.mode, ..ServiceSpec::clone(&now.spec) };
+                    for (mount, before) in
+                        spec.container.mounts.iter_mut().zip(&recorded.spec.container.mounts)
+                    {
+                        mount.options.files.clone_from(&before.options.files);
+                    }
+                    spec
+                };
                 now.user_revision > latest.revision
                     && !now.deleting
                     && !is_same_definition(&unscaled(), &recorded.spec)

@@ -1,8 +1,10 @@
 //! Checks what clients and operators see: whether services respond, and whether their status is true.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use skein_common::{ServiceId, instance::assignment::Assignment, routed::InstanceNetwork};
+use skein_common::{
+    ServiceId, instance::assignment::Assignment, routed::InstanceNetwork, service::ServiceSpec,
+};
 use skein_master_planner::orchestrator::readiness::readiness;
 use skein_master_state::state::Service;
 
@@ -67,8 +69,12 @@ impl SimCluster {
 
     fn failed_request(&self, service: &Service) -> Option<String> {
         let is_healthy = |process: &&Assignment| {
+            let live = self.raft.state.instance(process.instance).filter(|instance| instance.is_live());
+            // A new route must not lead to a private port of an earlier version.
+            let is_public =
+                |spec: &Arc<ServiceSpec>| service.spec.routes.is_empty() || !spec.routes.is_empty();
             !is_bad(&process.container.image)
-                && self.raft.state.instance(process.instance).is_some_and(|instance| instance.is_live())
+                && live.and_then(|one| self.raft.state.spec_of(one)).is_some_and(is_public)
         };
         let healthy = self.processes_of(service.id).find(is_healthy).filter(|_| self.is_undisturbed())?;
         let mut entries = self.nodes.iter().filter(|node| node.description.balances && node.is_connected());

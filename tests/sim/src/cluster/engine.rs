@@ -17,7 +17,7 @@ use skein_agent_core::{
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     instance::{ObservedVolume, PortBinding, assignment::Assignment},
-    service::{ContainerSpec, MountKind, Protocol},
+    service::{ContainerSpec, Mount, MountKind, Protocol},
 };
 
 use crate::{
@@ -148,7 +148,7 @@ impl SimEngine {
             status: ContainerStatus::Created,
             address: None,
             ports,
-            volumes: anonymous_volumes(assignment),
+            volumes: [anonymous_volumes(assignment), project_volumes(assignment)].concat(),
         };
         self.containers.insert(id.clone(), container);
         Ok(ActionOutput::Created(id))
@@ -256,6 +256,19 @@ impl SimEngine {
             *known = health;
         }
     }
+}
+
+/// A container writes to a directory of its project as soon as it starts.
+fn project_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
+    let mounts = assignment.container.mounts.iter().filter(|mount| mount.options.files.is_some());
+    let observe = |mount: &Mount| ObservedVolume {
+        name: mount.source.clone(),
+        target: mount.target.clone(),
+        anonymous: false,
+        origin: String::new(),
+        conflicts: Vec::new(),
+    };
+    mounts.map(observe).collect()
 }
 
 /// Like a database, the image with a volume writes to it as soon as it starts.

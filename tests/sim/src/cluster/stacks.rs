@@ -103,7 +103,7 @@ impl SimCluster {
             kind => matches!(kind, CommandKind::DeployStack(_) | CommandKind::ConcludeDeployment(_)),
         };
         let after = &self.raft.state;
-        let has_gap = moves_traffic && has_target(before) && !has_target(after);
+        let has_gap = moves_traffic && has_target(before, true) && !has_target(after, false);
         let gap = has_gap.then(|| format!("{STACK_HOST} has lost its last target"));
         let is_new = |one: &&Arc<Deployment>| before.deployment(STACK, one.number) != Some(*one);
         let outcome = after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(one));
@@ -153,11 +153,15 @@ impl SimCluster {
     }
 }
 
-fn has_target(state: &ClusterState) -> bool {
+/// An instance of a version without the route is a target only by chance, if its port has the right number.
+fn has_target(state: &ClusterState, needs_route: bool) -> bool {
     state.services().filter_map(|service| state.endpoints_of(service.id)).any(|service| {
         let route = service.routes.iter().find(|route| route.host == STACK_HOST);
         let ports =
             service.ports.iter().filter(|port| route.is_some_and(|to| to.port == port.container_port));
-        ports.flat_map(|port| &port.endpoints).next().is_some()
+        let mut specs = ports
+            .flat_map(|port| &port.endpoints)
+            .filter_map(|one| state.spec_of(state.instance(one.instance)?));
+        specs.any(|spec| !needs_route || !spec.routes.is_empty())
     })
 }

@@ -40,6 +40,8 @@ enum Storage {
     OwnVolume,
     SharedVolume,
     BindMount,
+    /// A directory of a Compose project, which holds data only once it is written to.
+    ProjectDirectory,
     ImageVolume,
 }
 
@@ -50,6 +52,7 @@ impl App {
             (4, Storage::SharedVolume),
             (2, Storage::BindMount),
             (2, Storage::ImageVolume),
+            (2, Storage::ProjectDirectory),
         ];
         let storage = rng.weighted(&kinds).filter(|_| rng.percent(65));
         let has_volume = matches!(storage, Some(Storage::OwnVolume | Storage::SharedVolume));
@@ -103,6 +106,7 @@ impl App {
             Storage::OwnVolume => (MountKind::Volume, format!("{}-data", self.name)),
             Storage::SharedVolume => (MountKind::Volume, "media".to_owned()),
             Storage::BindMount => (MountKind::Bind, format!("/srv/{}", self.name)),
+            Storage::ProjectDirectory => (MountKind::Volume, format!("{}_project.data", self.name)),
             Storage::ImageVolume => return None,
         };
         Some(Mount {
@@ -110,7 +114,10 @@ impl App {
             source,
             target: "/data".to_owned(),
             read_only: false,
-            options: MountOptions::default(),
+            options: MountOptions {
+                files: (self.storage == Some(Storage::ProjectDirectory)).then(String::new),
+                ..MountOptions::default()
+            },
         })
     }
 }
