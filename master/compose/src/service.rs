@@ -82,7 +82,7 @@ pub fn read(
     }
     let build = build::read(&section, around.files, report);
     let mut container = container(&section, around, &mut origins, report);
-    match section.get("image") {
+    match section.get("image").filter(|_| build.as_ref().is_none_or(|build| !build.is_unnamed)) {
         Some(image) => check_image(&container.image, &image, around.files, report),
         None if build.is_some() => container.image = build::default_image(around.stack, key),
         None => report.error(field.at, &field.path, "image is required"),

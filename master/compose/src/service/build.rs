@@ -105,7 +105,9 @@ pub fn read(
     if let Some(platform) = text(service, "platform", &mut own) {
         build.platforms = vec![platform];
     }
-    build.is_unnamed = service.get("image").is_none();
+    build.is_unnamed = service
+        .get("image")
+        .is_none_or(|field| files.variables.is_project && field.node.as_str() == Some(""));
     build.on_every_deployment =
         text(service, "pull_policy", &mut own).is_some_and(|policy| policy == "build");
     for found in own.into_diagnostics() {

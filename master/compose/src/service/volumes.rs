@@ -21,6 +21,9 @@ use crate::{
 /// Options of the short form that make no difference for a container in Skein.
 const HARMLESS_OPTIONS: [&str; 4] = ["cached", "delegated", "consistent", "default"];
 
+/// The ends of paths on a node that are not directories.
+const NODE_FILES: [&str; 5] = [".sock", ".conf", "/localtime", "/timezone", "/machine-id"];
+
 /// Declared volumes by their name in the file.
 pub type DeclaredVolumes = BTreeMap<String, DeclaredVolume>;
 
@@ -208,8 +211,7 @@ fn resolve_source(mut mount: Mount, sends: bool, files: &FileContext<'_>) -> Mou
         return Mount { kind: MountKind::Files, source: key, ..mount };
     }
     // A directory in place of a missing file or socket would damage the node.
-    mount.options.create &=
-        !mount.read_only && !mount.source.ends_with(".sock") && !mount.source.starts_with("/etc/");
+    mount.options.create &= !mount.read_only && !NODE_FILES.iter().any(|end| mount.source.ends_with(end));
     Mount { source: files.resolve(&mount.source).to_string_lossy().into_owned(), ..mount }
 }
 

@@ -131,6 +131,12 @@ fn known_failures_are_found_before_anything_is_deployed() {
 }
 
 #[test]
+fn an_empty_image_is_built_and_a_periodic_pull_is_ignored() {
+    let stack = project("services: { a: { image: '${EMPTY}', build: ., pull_policy: daily } }");
+    assert_eq!((spec(&stack, "a").container.image.as_str(), stack.warnings.len()), ("shop-a", 1));
+}
+
+#[test]
 fn long_names_are_shortened_and_still_resolve() {
     let (name, key) = ("p".repeat(70), "s".repeat(40));
     let stack = project(&format!("name: {name}\nservices: {{ {key}: *a }}"));

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
+    image::is_unknown_to_registry,
     instance::Instance,
     service::{JobPhase, rollout::PAUSED_BY_USER},
 };
@@ -17,6 +18,9 @@ use skein_master_state::{
 };
 
 use crate::orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary};
+
+/// On how many nodes a path or an image must be missing before a deployment fails.
+const MOST_NODES_TRIED: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressState {
@@ -147,6 +151,9 @@ fn of_obstacle(
         | Cause::JobFailed => ProgressState::Failed,
         Cause::WaitingForDependencies => ProgressState::Waiting,
         _ if state.is_held_for_handover(service.id) => ProgressState::Waiting,
+        Cause::InstancesNotReady if let Some(message) = known_failure(state, service) => {
+            return done.because(ProgressState::Failed, "InstancesFailed", message);
+        }
         // Without a rollout, nothing else applies the deadline.
         Cause::InstancesNotReady if has_missed_deadline(state, deployment, service, now) => {
             let seconds = service.spec.update.progress_deadline.as_secs();
@@ -161,6 +168,20 @@ fn of_obstacle(
         | Cause::JobRunning => ProgressState::Converging,
     };
     done.because(progress, cause.name(), message)
+}
+
+/// A missing path or image that enough nodes have reported. Further attempts would not find it.
+fn known_failure(state: &ClusterState, service: &Service) -> Option<String> {
+    let current = || state.instances_of(service.id).filter(|one| state.is_current(one));
+    let enough = u32::try_from(state.nodes().take(MOST_NODES_TRIED).count()).ok()?;
+    let retry = current().find(|one| one.is_live() && one.node.is_none() && one.failures >= enough.max(1))?;
+    let last = current()
+        .filter(|one| one.slot == retry.slot && one.has_failed())
+        .max_by_key(|one| one.failed_revision)?;
+    let cause = &last.observed.message;
+    let is_known = cause.contains("bind source path does not exist") || is_unknown_to_registry(cause);
+    (is_known && last.observed.exit_code.is_none())
+        .then(|| format!("{} cannot start: {cause}", state.instance_name(last)))
 }
 
 fn has_missed_deadline(

@@ -247,3 +247,23 @@ fn the_history_is_bounded_and_keeps_what_a_rollback_needs() {
     test.cluster.accept(CommandKind::DeleteService { id: test.service("web").id, expected: None });
     assert_eq!(test.outcomes(), []);
 }
+
+#[test]
+fn a_path_that_no_node_has_ends_the_wait() {
+    let mut test = Test::new();
+    test.deploy(stack([service("web", "v1")])).unwrap();
+    let cause = "bind source path does not exist: /srv/typo";
+    for expected in [InProgress, Failed] {
+        test.cluster.pass(Duration::from_secs(10));
+        test.cluster.plan_out();
+        let instance = test.cluster.live(test.service("web").id).remove(0);
+        test.cluster.report_exit(instance.id, InstancePhase::Rejected, None, cause);
+        test.cluster.plan_out();
+        let verdicts = test.judge.pass(&test.cluster.state, test.cluster.now, 0);
+        let result = verdicts.first().map(|draft| draft.verdict.result.clone()).unwrap_or_default();
+        assert_eq!(
+            (result.outcome, result.failures.iter().any(|one| one.message.ends_with(cause))),
+            (expected, expected == Failed)
+        );
+    }
+}
