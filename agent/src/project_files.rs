@@ -10,6 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -45,6 +46,8 @@ struct Record {
     reference: String,
     files: UnpackedFiles,
     conflicts: Vec<String>,
+    /// The inode of the content. A restore replaces it.
+    inode: u64,
 }
 
 /// Cheap to clone.
@@ -144,7 +147,7 @@ impl ProjectFiles {
             }
             let (files, mut conflicts) = unpack_files(store, manifest.as_ref(), &root, before)?;
             conflicts.truncate(MAX_CONFLICTS);
-            let record = Record { reference, files, conflicts };
+            let record = Record { reference, files, conflicts, inode: fs::metadata(&root)?.ino() };
             let bytes = rmp_serde::to_vec(&record).map_err(io::Error::other)?;
             durable_file::replace(&directory, RECORD, &FORMAT.encode(&bytes))?;
             Ok((root, record))
@@ -180,12 +183,13 @@ impl ProjectFiles {
     }
 }
 
-/// `None` also if the content is gone, as after the removal of a volume.
+/// `None` also if the content is gone, as after the removal or the restore of a volume.
 fn read_record(directory: &Path, root: &Path) -> Option<Record> {
     let bytes = fs::read(directory.join(RECORD)).ok()?;
     let record: Record = rmp_serde::from_slice(FORMAT.decode(&bytes).ok()?).ok()?;
     let has_content = root.is_file() || fs::read_dir(root).ok()?.next().is_some();
-    (has_content || record.files.is_empty()).then_some(record)
+    ((has_content || record.files.is_empty()) && fs::metadata(root).ok()?.ino() == record.inode)
+        .then_some(record)
 }
 
 fn remove_versions(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a project is a stack, so every other command works on it too.
 
+mod hidden_data;
 mod lifecycle;
 mod project;
 mod transfer;

@@ -6,7 +6,7 @@
 mod printer;
 mod reader;
 
-use std::time::SystemTime;
+use std::{num::ParseIntError, time::SystemTime};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::InstanceId;
@@ -49,7 +49,7 @@ pub struct LogOptions {
     #[arg(long, short, conflicts_with = "follow")]
     pub previous: bool,
     /// Number of lines to show from the end of each instance's log
-    #[arg(long, short = 'n', value_name = "LINES")]
+    #[arg(long, short = 'n', value_name = "LINES", value_parser = parse_tail)]
     pub tail: Option<u32>,
     /// Show only logs since a relative time (10m) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
@@ -60,6 +60,10 @@ pub struct LogOptions {
     /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
+}
+
+fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
+    if text == "all" { Ok(u32::MAX) } else { text.parse() }
 }
 
 pub fn parse_since(text: &str) -> Result<SystemTime, String> {

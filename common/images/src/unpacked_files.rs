@@ -3,14 +3,15 @@
 //! Invariant: what a container wrote is neither overwritten nor deleted, and a link is never followed, because running
 //! containers can change the directory. Every step can be repeated after a crash.
 //!
-//! Unpacked files are recognized by the nanoseconds of their modification time, which any write changes. Unlike a list
-//! of files, that mark survives a backup and a restore on another node.
+//! Unpacked files are recognized by the nanoseconds of their modification time, which any write changes, and which
+//! end in a checksum of the content. Unlike a list of files, that mark survives a backup and a restore.
 
 use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
+    ops::Range,
     os::{
         fd::OwnedFd,
         unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
@@ -32,7 +33,7 @@ use crate::{
     store::BlobStore,
 };
 
-const MARK_NANOS: i64 = 736_531_001;
+const MARK_NANOS: Range<i64> = 736_530_000..736_540_000;
 /// The name of a file while it is being written.
 const PARTIAL: &str = ".skein-partial";
 
@@ -92,7 +93,7 @@ pub fn has_written_files(root: &Path) -> io::Result<bool> {
         };
         if found.is_dir() {
             open.extend(fs::read_dir(path)?.flatten().map(|child| child.path()));
-        } else if found.len() > 0 && found.mtime_nsec() != MARK_NANOS && !path.ends_with(PARTIAL) {
+        } else if found.len() > 0 && !MARK_NANOS.contains(&found.mtime_nsec()) && !path.ends_with(PARTIAL) {
             return Ok(true);
         }
     }
@@ -111,22 +112,38 @@ pub fn unpack_files(
     before: Option<UnpackedFiles>,
 ) -> io::Result<(UnpackedFiles, Vec<String>)> {
     // After a restore on another node, a missing file may be one that the container has deleted.
-    let is_unknown = before.is_none() && has_written_files(root)?;
+    let is_written = has_written_files(root)?;
+    let is_unknown = before.is_none() && is_written;
     let (wanted, mut known) = (read_entries(store, manifest)?, before.unwrap_or_default().0);
     let is_gone =
         |path: &OsString, old: &mut Entry| wanted.get(path).is_none_or(|(new, _)| new.kind != old.kind);
-    for (path, old) in known.extract_if(.., is_gone).collect::<Vec<_>>().into_iter().rev() {
+    let is_file = |entry: &Entry| entry.kind != EntryKind::Directory;
+    let mut gone: Vec<_> = known.extract_if(.., is_gone).collect();
+    let mut conflicts = Vec::new();
+    // Such as a database whose local copy was removed after it was sent. Its unchanged files are a part of its data.
+    if is_written
+        && gone.iter().filter(|(_, old)| is_file(old)).count()
+            > known.values().filter(|one| is_file(one)).count()
+    {
+        gone.clear();
+        conflicts.push(String::new());
+    }
+    for (path, old) in gone.into_iter().rev() {
         if let Some(place) = Place::find(root, path.as_ref())?.filter(|_| path != ROOT) {
             place.remove(old.kind)?;
         }
     }
-    let mut conflicts = Vec::new();
     for (path, (new, content)) in wanted {
         let old = known.get(&path);
-        if old == Some(&new) {
+        let place = Place::find(root, path.as_ref())?;
+        // A restore may have brought back another version.
+        let nanos = place.as_ref().and_then(Place::nanos);
+        if old == Some(&new)
+            && nanos.is_none_or(|nanos| !MARK_NANOS.contains(&nanos) || nanos == mark(&new.digest))
+        {
             continue;
         }
-        let is_applied = match Place::find(root, path.as_ref())? {
+        let is_applied = match place {
             Some(place) if is_unknown && !place.is_unpacked() => place.found.is_some(),
             Some(place) => place.update(&new, old, store, &content)?,
             None => false,
@@ -181,6 +198,12 @@ fn read_entries<'a>(
     Ok(entries)
 }
 
+fn mark(digest: &BlobDigest) -> i64 {
+    let checksum =
+        digest.hex().get(..8).and_then(|start| i64::from_str_radix(start, 16).ok()).unwrap_or_default();
+    MARK_NANOS.start + checksum % (MARK_NANOS.end - MARK_NANOS.start)
+}
+
 fn open_in(directory: &OwnedFd, name: &OsStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     at::openat(directory, name, flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::RUSR)
 }
@@ -210,9 +233,24 @@ impl<'a> Place<'a> {
 
     /// Whether it is a file or link that holds nothing of a container.
     fn is_unpacked(&self) -> bool {
-        let is_marked =
-            |found: Stat| found.st_size == 0 || i64::try_from(found.st_mtime_nsec) == Ok(MARK_NANOS);
-        (self.is(FileType::RegularFile) || self.is(FileType::Symlink)) && self.found.is_some_and(is_marked)
+        let Some((found, nanos)) = self.found.zip(self.nanos()) else { return false };
+        if self.is(FileType::Symlink) {
+            return MARK_NANOS.contains(&nanos);
+        }
+        // Some programs restore the time of a file that they have changed.
+        let digest = || {
+            let file = File::from(open_in(&self.directory, self.name, OFlags::RDONLY).ok()?);
+            digest_of(&file, 0..found.st_size.cast_unsigned()).ok()
+        };
+        self.is(FileType::RegularFile)
+            && (found.st_size == 0
+                || (MARK_NANOS.contains(&nanos) && digest().is_some_and(|own| mark(&own) == nanos)))
+    }
+
+    fn nanos(&self) -> Option<i64> {
+        self.found
+            .filter(|_| !self.is(FileType::Directory))
+            .and_then(|found| found.st_mtime_nsec.try_into().ok())
     }
 
     fn remove(&self, kind: EntryKind) -> io::Result<()> {
@@ -275,7 +313,7 @@ impl<'a> Place<'a> {
         }
         // A second ago, so that the file is not from the future.
         let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - 1;
-        let time = Timespec { tv_sec: seconds, tv_nsec: MARK_NANOS };
+        let time = Timespec { tv_sec: seconds, tv_nsec: mark(&entry.digest) };
         let times = Timestamps { last_access: time, last_modification: time };
         at::utimensat(directory, PARTIAL, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(at::renameat(directory, PARTIAL, directory, self.name)?)

@@ -28,6 +28,9 @@ pub struct ServicesArgs {
     /// Services [default: all]
     #[arg(value_name = "SERVICE")]
     pub names: Vec<String>,
+    /// Accepted for compatibility: stop_grace_period applies
+    #[arg(short = 't', hide = true)]
+    grace_seconds: Option<u32>,
 }
 
 /// Remove the project's services
@@ -135,6 +138,8 @@ pub async fn start(app: &App, project: &Project, args: &ServicesArgs, restarts: 
             _ => continue,
         }
         use_current_files(&mut spec, &stack);
+        // `up --exit-code-from` has turned restarts off.
+        spec.restart.condition = written.spec.restart.condition;
         let updated = Box::pin(app.api.update(&service.id, (&spec).into(), &service.etag)).await?;
         app.print_done(&updated, &format!("{} {}starting", spec.name, if restarts { "re" } else { "" }))?;
         goals.push(WaitGoal::running(&updated));

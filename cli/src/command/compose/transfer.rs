@@ -96,11 +96,12 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
             (path.local.clone(), path.mount_points.clone(), docker::large_file(app));
         let packed = async { task::spawn_blocking(move || pack_files(&local, &mount_points, out?)).await? };
         let packed = packed.await.map_err(|error| {
-            Failure::Failed(format!(
-                "cannot send {}: {error}\nnext: mount a named volume instead, or set x-skein.send_files: false to \
-                 mount the path of the node",
-                path.key
-            ))
+            let next = if error.kind() == std::io::ErrorKind::PermissionDenied {
+                "run this once as a user who can read it, such as with sudo -E; then move your copy out of the project"
+            } else {
+                "mount a named volume instead, or set x-skein.send_files: false to mount the path of the node"
+            };
+            Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
         })?;
         let (image, sent) =
             Box::pin(push::send(app, &stack.name, &path.image_name(), &path.key, packed.image)).await?;

@@ -18,6 +18,7 @@ use skein_proto::v1::{Deployment, Instance, Service};
 use tokio::time::sleep;
 
 use super::{
+    hidden_data,
     lifecycle::{self, has_exited, now},
     project::Project,
     transfer::{self, BuildWhen},
@@ -74,6 +75,9 @@ pub struct UpArgs {
     /// Replace the containers even if nothing has changed
     #[arg(long)]
     force_recreate: bool,
+    /// Leave the services alone that are running
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
+    no_recreate: bool,
     /// Replace the containers, and give them empty anonymous volumes
     #[arg(long, short = 'V')]
     renew_anon_volumes: bool,
@@ -131,6 +135,15 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs) -> Result<(), Fail
             }
         }
     }
+    if args.no_recreate {
+        let deployed = project.deployed(app, &[]).await?;
+        let others = stack.services.iter().filter(|one| !is_running(&deployed, &one.spec.name));
+        let others: Vec<_> = others.map(|service| service.key.clone()).collect();
+        if others.is_empty() {
+            return Ok(());
+        }
+        stack.select(&others, false);
+    }
     let is_attached = !args.detach && !args.wait;
     let earlier =
         if is_attached { exited(app, &project.deployed(app, &[]).await?).await? } else { Vec::new() };
@@ -155,6 +168,12 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs) -> Result<(), Fail
     }
 }
 
+fn is_running(deployed: &[Service], wanted: &str) -> bool {
+    deployed
+        .iter()
+        .any(|one| name(one) == wanted && one.status.as_ref().is_some_and(|status| status.running > 0))
+}
+
 /// Starts what `skein compose run` needs. A service that is not running is deployed without replicas.
 pub async fn prepare_run(
     app: &App,
@@ -165,10 +184,8 @@ pub async fn prepare_run(
 ) -> Result<(), Failure> {
     let mut stack = project.read(app, &[key.to_owned()], with_dependencies)?;
     let deployed = project.deployed(app, &[]).await?;
+    let is_running = |name: &str| is_running(&deployed, name);
     let deployed = |wanted: &str| deployed.iter().find(|known| name(known) == wanted);
-    let is_running = |name: &str| {
-        deployed(name).and_then(|known| known.status.as_ref()).is_some_and(|status| status.running > 0)
-    };
     let is_needed = |one: &&skein_compose::StackService| match deployed(&one.spec.name) {
         Some(known) if known.job.is_some() => false,
         _ => !is_running(&one.spec.name) || build,
@@ -210,6 +227,7 @@ async fn deploy(
         return Err(Failure::File(obstacles));
     }
     let mut known = apply::adapt(app, stack).await?;
+    hidden_data::check(app, stack, &known, args.force_recreate).await?;
     let build = match args {
         UpArgs { build: true, .. } => BuildWhen::Always,
         UpArgs { no_build: true, .. } => BuildWhen::Never,
@@ -254,7 +272,8 @@ fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs) -> Vec<Service> {
         spec.depends_on.retain(|one| {
             started.contains(&one.service) || known.iter().any(|known| name(known) == one.service)
         });
-        if args.aborts() && spec.restart.condition == RestartCondition::OnFailure && !spec.mode.is_job() {
+        let is_started = !is_running(known, &spec.name) && !spec.mode.is_job();
+        if args.aborts() && is_started && spec.restart.condition == RestartCondition::OnFailure {
             spec.restart.condition = RestartCondition::None;
         }
         let Some(deployed) = known.iter().find(|known| name(known) == spec.name) else { continue };

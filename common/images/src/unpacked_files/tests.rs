@@ -122,6 +122,39 @@ fn what_a_container_wrote_is_kept_and_reported() {
 }
 
 #[test]
+fn a_written_directory_survives_the_removal_of_its_local_copy() {
+    let mut test = Test::new();
+    ["version", "table"].iter().for_each(|name| test.write(&format!("project/{name}"), "1"));
+    test.deploy();
+    test.write("node/table", "2");
+    fs::remove_dir_all(test.path("project")).unwrap();
+    test.write("project/.gitkeep", "");
+    assert_eq!((test.deploy(), test.deploy()), (vec![String::new()], Vec::new()));
+    assert_eq!(test.read("node/version").as_deref(), Some("1"));
+}
+
+#[test]
+fn the_content_decides_if_a_time_was_restored() {
+    let mut test = Test::new();
+    ["changed", "restored"].iter().for_each(|name| test.write(&format!("project/{name}"), "1"));
+    test.deploy();
+    let time = fs::metadata(test.path("node/changed")).unwrap().modified().unwrap();
+    let write = |test: &Test, path, content| {
+        test.write(path, content);
+        File::open(test.path(path)).unwrap().set_modified(time).unwrap();
+    };
+    write(&test, "node/changed", "3");
+    ["changed", "restored"].iter().for_each(|name| test.write(&format!("project/{name}"), "2"));
+    assert_eq!(
+        (test.deploy(), test.read("node/changed").unwrap()),
+        (vec!["changed".to_owned()], "3".to_owned())
+    );
+    write(&test, "node/restored", "1");
+    test.deploy();
+    assert_eq!(test.read("node/restored").unwrap(), "2");
+}
+
+#[test]
 fn a_link_that_a_container_has_planted_is_not_followed() {
     let mut test = Test::new();
     test.write("project/sub/file", "1");

@@ -88,6 +88,9 @@ fn cpu_quota(
 /// `linux/amd64`, `linux/arm/v7` or `amd64`. Nodes do not emulate other processors.
 fn platform(field: &Field<'_>, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let text = field.text(report).unwrap_or_default();
+    if ["wasi", "windows", "darwin"].iter().any(|system| text.starts_with(system)) {
+        return field.error(report, format!("{text} is not supported: nodes run Linux containers"));
+    }
     let Some(arch) = text.split('/').find(|part| *part != "linux") else { return };
     match format!("node.platform.arch == {arch}").parse() {
         Ok(constraint) => spec.placement.constraints.push(constraint),

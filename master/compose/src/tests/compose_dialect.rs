@@ -116,6 +116,7 @@ fn known_failures_are_found_before_anything_is_deployed() {
         ("a: { <<: *a, links: ['b:c'] }, b: *a, c: *a", "c is also a name of c"),
         ("a: { <<: *a, network_mode: none, ports: ['80:80'] }", "cannot publish ports"),
         ("a: { <<: *a, volumes_from: [b] }, b: *a", "b has no volumes"),
+        ("a: { <<: *a, platform: wasi/wasm }", "nodes run Linux containers"),
         ("a: { <<: *a, memswap_limit: 1g }", "memswap_limit: includes the memory"),
     ] {
         let found = try_project(&format!("services: {{ {services} }}")).unwrap_err();

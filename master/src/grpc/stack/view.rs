@@ -174,8 +174,8 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths = volume.conflicts.iter().map(|path| format!("{}/{path}", volume.target.trim_end_matches('/')));
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
-            "{} keeps its own version of {}, which a container has changed; to get the project's, delete or empty \
-             the file there, and restart the service",
+            "{} keeps its own version of {}, which a container has changed; to get a file of the project, delete or \
+             empty it there, and restart the service",
             state.instance_name(one),
             paths.join(", ")
         )

@@ -28,6 +28,9 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
         if is_news && new.kind == DataKind::Volume {
             detect_deletion(step, instance, &mut new);
         }
+        if old.is_none() {
+            warn_of_late_data(step, instance, &new);
+        }
         if let Some(old) = old {
             new.origin = new.origin.or(old.origin);
             new.recreated_at = new.recreated_at.or(old.recreated_at);
@@ -65,6 +68,25 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
             copies.insert(former);
             copies.remove(&node);
         }
+    }
+}
+
+/// A node that was cut off reports data of a replica that has meanwhile started elsewhere.
+fn warn_of_late_data(step: &mut ApplyContext<'_>, instance: &Instance, new: &DataRecord) {
+    let is_successor = |other: &Arc<Instance>| {
+        other.is_live()
+            && other.created_revision > instance.created_revision
+            && other.node.is_some_and(|node| node != new.node)
+    };
+    if new.kind != DataKind::BindMount
+        && step.state.instances_in(instance.service, instance.slot).any(is_successor)
+    {
+        let (name, node) = (step.state.instance_name(instance), step.state.node_name(new.node));
+        let DataRecord { kind, source, target, .. } = new;
+        let message = format!(
+            "{name} has moved without what it wrote to {target} last, which remains in {kind} {source} on {node}"
+        );
+        step.instance_event(EventSeverity::Warning, "DataLeftBehind", instance, message);
     }
 }
 
