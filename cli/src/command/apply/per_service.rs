@@ -30,36 +30,6 @@ use crate::{
 const MOUNTS: &str = "spec.container.mounts";
 const DEPENDENCIES: &str = "spec.depends_on";
 
-/// Masters before 0.4 would silently drop these settings.
-async fn require_project_settings(app: &App, stack: &Stack, why: &str) -> Result<(), Failure> {
-    let mut specs = stack
-        .services
-        .iter()
-        .map(|service| &service.spec)
-        .filter(|spec| spec.has_project_settings())
-        .peekable();
-    if specs.peek().is_none() {
-        return Ok(());
-    }
-    if !matches!(app.api.deployments(&stack.name).await, Err(Failure::Refused(why)) if why.code == tonic::Code::Unimplemented)
-    {
-        return Ok(());
-    }
-    for spec in specs {
-        if spec.container.options.is_some() {
-            return Err(Failure::Failed(format!(
-                "cannot deploy {}, because {why}\nnext: skein cluster status",
-                spec.name
-            )));
-        }
-        app.terminal.print_stderr(&format!(
-            "warning: the ports of {} are open to other machines, because {why}",
-            spec.name
-        ));
-    }
-    Ok(())
-}
-
 /// `why`: the reason why the stack cannot be deployed as a whole.
 pub(super) async fn deploy(
     app: &App,
@@ -74,7 +44,6 @@ pub(super) async fn deploy(
         )));
     }
     require_level(app, stack).await?;
-    require_project_settings(app, stack, why).await?;
     let missing = files::missing(app, stack).await?;
     let warned = validate(app, stack, known, &missing, options).await?;
     if options.dry_run {
