@@ -69,8 +69,9 @@ prop_compose! {
             entrypoint: vec!["/run".into()],
             options: skein_common::service::ContainerOptions {
                 cpu_shares: 512, cpuset: "0-1".into(), memory_swap_bytes: -1, swappiness: Some(0), runtime: "runsc".into(),
-                no_network: true, network_of: "db".into(), volume_epoch: Some(0),
-                post_start: vec![Default::default()], pre_stop: vec![Default::default(); 2],
+                volume_epoch: Some(0),
+                post_start: vec![skein_common::service::ProcessOverrides { command: vec!["true".into()], ..Default::default() }],
+                ..Default::default()
             }.boxed(),
             user: "1000:1000".into(),
             working_dir: "/srv".into(),

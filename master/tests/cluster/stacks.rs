@@ -68,7 +68,8 @@ async fn an_uploaded_file_is_deployed_once_and_can_be_read_back() {
     apply(&deployer, in_shop("shop_web")).await.unwrap();
     assert!(get(&deployer, 0).await.services[0].has_drifted);
 
-    let invalid = deploy(&deployer, web("depends_on: [db]")).await.unwrap_err();
+    let missing = web("configs: [site]\nconfigs: { site: { external: true } }");
+    let invalid = deploy(&deployer, missing).await.unwrap_err();
     assert!(invalid.message().contains("compose.yaml:6:"), "{invalid}");
     cluster.stop().await;
 }
