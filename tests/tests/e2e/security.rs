@@ -153,7 +153,7 @@ pub async fn a_secret_is_only_in_the_memory_of_its_nodes() -> Result<()> {
 
     let told = all_inspect_output(&cluster).await?;
     ensure!(!told.contains(&marked), "it is told: {told}");
-    let audited = files_with(&cluster, DISKS, "SecretService/SetSecret").await?;
+    let audited = files_with(&cluster, DISKS, "StackService/DeployStack").await?;
     ensure!(audited.contains(AUDIT_LOG), "{audited:?}");
     ensure!(!files_with(&cluster, "/run/skein", &marked).await?.is_empty(), "the nodes have it");
     let found = files_with(&cluster, DISKS, &marked).await?;
@@ -187,7 +187,7 @@ pub async fn roles_are_enforced_and_calls_are_audited() -> Result<()> {
     let with_folder = write(cluster.directory(), "with-folder.yaml", WITH_FOLDER)?;
     for (user, file, stack, reason) in [
         ("vera", &small, "shop", "vera is not allowed to make this call: it requires the role deployer"),
-        ("dana", &small, "bank", "dana may not create service bank_web in the stack bank"),
+        ("dana", &small, "bank", "dana may not deploy the stack bank"),
         ("dana", &with_folder, "shop", "by adding --allow bind-mounts to skein user add"),
     ] {
         let refused = cluster.skein_as(user, &["stack", "deploy", "-c", file, stack]).await;
@@ -207,7 +207,7 @@ pub async fn roles_are_enforced_and_calls_are_audited() -> Result<()> {
     wait::until("the audit logs name both users", LIMIT, async || {
         let (vera, dana) = (audited(&cluster, "vera"), audited(&cluster, "dana"));
         let is_refused = vera.iter().any(|line| line["result"] == "ROLE_REQUIRED");
-        let is_done = dana.iter().any(|line| line["object"] == "service shop_web" && line["result"] == "Ok");
+        let is_done = dana.iter().any(|line| line["object"] == "stack shop" && line["result"] == "Ok");
         let is_denied = dana.iter().any(|line| line["result"] == "PermissionDenied");
         wait::expect(is_refused && is_done && is_denied, || format!("{vera:#?}\n{dana:#?}"))
     })
