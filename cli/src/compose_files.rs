@@ -29,7 +29,7 @@ pub fn read(
     for file in files {
         sources.push(source(app, file)?);
     }
-    let folder = folder(app, files);
+    let folder = project_directory(app, files);
     let mut environment = app.environment.clone();
     if !profiles.profile.is_empty() {
         environment.insert(compose::PROFILES_VARIABLE.to_owned(), profiles.profile.join(","));
@@ -58,7 +58,7 @@ pub fn read(
 }
 
 /// The directory of the first file.
-pub fn folder(app: &App, files: &[PathBuf]) -> PathBuf {
+pub fn project_directory(app: &App, files: &[PathBuf]) -> PathBuf {
     let folder = match files.first() {
         Some(file) if !is_standard_input(file) => app.folder.join(file).parent().map(Path::to_path_buf),
         _ => None,

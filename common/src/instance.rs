@@ -353,7 +353,7 @@ impl ReportedStatus {
 }
 
 impl Instance {
-    /// Whether its process has exited successfully by itself, and is not restarted.
+    /// Whether its process has exited with code 0 without being stopped, and is not restarted.
     #[must_use]
     pub fn has_completed(&self) -> bool {
         let observed = &self.observed;

@@ -52,7 +52,10 @@ pub async fn a_moved_tag_changes_nothing_until_the_next_deployment() -> Result<(
     cluster.deploy("shop", &file(LATEST)).await?;
     let error =
         cluster.deploy("shop", &file(&format!("{LATEST}:typo"))).await.err().context("deployed")?.to_string();
-    ensure!(error.contains("is paused") && error.contains("failed to pull image"), "{error}");
+    ensure!(
+        error.contains("the rollout of generation 5 is paused") && error.contains("failed to pull image"),
+        "{error}"
+    );
     cluster.check_untouched(&before).await?;
 
     cluster.deploy("shop", &file("skein-sample:v1")).await?;

@@ -109,7 +109,7 @@ impl Project {
             project.sources.push(compose_files::source(app, file.strip_prefix(&app.folder).unwrap_or(file))?);
         }
         if args.project_directory.is_none() {
-            project.folder = compose_files::folder(app, &files);
+            project.folder = compose_files::project_directory(app, &files);
         }
         project.folder = project.folder.canonicalize().unwrap_or(project.folder);
         let given = args.project_name.as_deref();

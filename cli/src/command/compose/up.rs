@@ -292,7 +292,7 @@ fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs) -> Vec<Service> {
     obsolete
 }
 
-/// The containers that have exited by themselves, and are not restarted.
+/// The containers that have exited without being stopped, and are not restarted.
 async fn exited(app: &App, services: &[Service]) -> Result<Vec<Instance>, Failure> {
     let mut found = Vec::new();
     for service in services {
