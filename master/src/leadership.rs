@@ -419,7 +419,7 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
         let images = images.clone();
         Box::pin(async move { (key, images.pull(key).await) })
     });
-    tasks.spawn_vital("deployments", |stop| deployments::run(store.clone(), services.logs.clone(), stop));
+    tasks.spawn_vital("deployments", |stop| deployments::run(sessions.clone(), services.logs.clone(), stop));
     let planner = Planner::new(store.clone(), measurements.clone(), start_pull);
     tasks.spawn_vital("planner", |stop| planner.run(stop));
 }

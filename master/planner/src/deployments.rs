@@ -12,7 +12,11 @@ pub mod rollback;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skein_common::{InstanceId, Revision, ServiceId, Timestamp, instance::Slot, service::FailureAction};
+use skein_common::{
+    InstanceId, Revision, ServiceId, Timestamp,
+    instance::{Instance, Slot},
+    service::FailureAction,
+};
 use skein_master_state::{
     ClusterState,
     deployments::{
@@ -35,6 +39,9 @@ pub struct DraftVerdict {
     pub verdict: DeploymentVerdict,
     /// For each failure, the instance whose output explains it.
     pub failed_instances: Vec<Option<InstanceId>>,
+    /// Instances with the end of their monitoring period. A success holds only if their nodes have responded since
+    /// then, because a node that is cut off reports no crash.
+    pub monitored: Vec<(Arc<Instance>, Timestamp)>,
 }
 
 /// The number of times that each replica had exited when the count began.
@@ -116,10 +123,12 @@ fn verdict(
             rollback: None,
         },
         failed_instances: Vec::new(),
+        monitored: Vec::new(),
     };
     let DeploymentVerdict { result, rollback, .. } = &mut draft.verdict;
     if services.iter().all(|one| one.state == Done) {
         result.outcome = DeploymentOutcome::Succeeded;
+        draft.monitored = progress::monitored(state, deployment);
         return Some(draft);
     }
     if !deployment.is_in_progress() {

@@ -7,10 +7,14 @@
 
 mod report_queue;
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use skein_common::{batches::by_size, instance::ReportedStatus};
+use skein_common::{
+    NodeId, Timestamp,
+    batches::by_size,
+    instance::{Instance, ReportedStatus},
+};
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
 use skein_master_state::{
     Command, CommandKind,
@@ -53,6 +57,25 @@ impl Observer {
         let state = self.store.snapshot();
         reports.into_iter().for_each(|report| queue.push(&state, report));
         self.queued.notify_one();
+    }
+
+    /// Records that the node has nothing more to report now.
+    pub fn mark_current(&self, node: NodeId) {
+        let now = self.store.now();
+        self.queue.lock().reported_until.insert(node, now);
+    }
+
+    /// Forgets a node whose session has closed.
+    pub fn forget(&self, node: NodeId) {
+        self.queue.lock().reported_until.remove(&node);
+    }
+
+    /// The nodes of the instances that are not known to have kept their status until the given time.
+    pub fn unconfirmed(&self, instances: &[(Arc<Instance>, Timestamp)]) -> BTreeSet<NodeId> {
+        let queue = self.queue.lock();
+        let state = self.store.snapshot();
+        let unconfirmed = instances.iter().filter(|(one, at)| !queue.confirms(&state, one, *at));
+        unconfirmed.filter_map(|(one, _)| one.node).collect()
     }
 
     /// Runs until `stop`.

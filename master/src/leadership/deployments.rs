@@ -14,7 +14,7 @@ use skein_master_state::{Command, CommandKind, command::Actor};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{agent_streams::logs::LogStreams, blocking};
+use crate::{agent_streams::logs::LogStreams, blocking, sessions::SessionContext};
 
 /// Minimum time between two passes. It is longer if a pass takes more than a tenth of the time.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -28,11 +28,12 @@ const LOG_LINES: u32 = 100;
 const LOG_BYTES: usize = 16 * 1024;
 
 /// Runs until `stop`.
-pub async fn run(store: Store, logs: Arc<LogStreams>, stop: CancellationToken) {
-    stop.run_until_cancelled(Box::pin(follow(&store, &logs))).await;
+pub async fn run(sessions: Arc<SessionContext>, logs: Arc<LogStreams>, stop: CancellationToken) {
+    stop.run_until_cancelled(Box::pin(follow(&sessions, &logs))).await;
 }
 
-async fn follow(store: &Store, logs: &Arc<LogStreams>) {
+async fn follow(sessions: &SessionContext, logs: &Arc<LogStreams>) {
+    let store = &sessions.store;
     let (mut judge, mut changed, mut last_pass) =
         (DeploymentJudge::default(), store.changed(), Instant::now());
     loop {
@@ -47,7 +48,8 @@ async fn follow(store: &Store, logs: &Arc<LogStreams>) {
             let verdicts;
             (verdicts, judge) = blocking::run(move || (moved.pass(&state, now, rand::random()), moved)).await;
             pause = pause.max(last_pass.elapsed() * 10);
-            join_all(verdicts.into_iter().map(|draft| commit(store, logs, draft))).await;
+            let confirmed = verdicts.into_iter().filter(|draft| confirm(sessions, draft));
+            join_all(confirmed.map(|draft| commit(store, logs, draft))).await;
         } else {
             drop(state);
         }
@@ -58,10 +60,17 @@ async fn follow(store: &Store, logs: &Arc<LogStreams>) {
     }
 }
 
+/// Returns whether all nodes have confirmed their monitored instances, and prompts those that have not.
+fn confirm(sessions: &SessionContext, draft: &DraftVerdict) -> bool {
+    let nodes = sessions.receivers.observer.unconfirmed(&draft.monitored);
+    nodes.iter().for_each(|node| sessions.dispatch.registry.request_response(*node));
+    nodes.is_empty()
+}
+
 async fn commit(
     store: &Store,
     logs: &Arc<LogStreams>,
-    DraftVerdict { mut verdict, failed_instances }: DraftVerdict,
+    DraftVerdict { mut verdict, failed_instances, .. }: DraftVerdict,
 ) {
     let read = async |id: Option<InstanceId>| {
         let instance = store.snapshot().instance(id?)?.clone();

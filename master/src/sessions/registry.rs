@@ -52,6 +52,7 @@ pub struct Mailbox {
 
 /// Notifications that a session has not handled yet.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent notifications")]
 pub struct Inbox {
     /// Instances of the node that changed.
     pub changed: Vec<InstanceId>,
@@ -63,6 +64,8 @@ pub struct Inbox {
     pub volume_tasks: Vec<StartVolumeTask>,
     /// The endpoints differ from those that the session has sent.
     pub endpoints: bool,
+    /// The agent should respond before its next heartbeat.
+    pub wants_response: bool,
     /// A newer session of the node took over.
     pub replaced: bool,
 }
@@ -246,6 +249,13 @@ impl SessionRegistry {
     pub fn wake(&self, node: NodeId) {
         if let Some(mailbox) = self.of(node) {
             mailbox.put(|_| {});
+        }
+    }
+
+    /// Prompts a message from a node's agent. Agents before version 0.4 respond only with their next heartbeat.
+    pub fn request_response(&self, node: NodeId) {
+        if let Some(mailbox) = self.of(node) {
+            mailbox.put(|inbox| inbox.wants_response = true);
         }
     }
 

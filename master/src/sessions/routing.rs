@@ -3,7 +3,7 @@
 //! Invariant: the session never waits for the agent to read them, so it keeps responding to heartbeats during a large
 //! transfer. Assignments can then overtake their addresses, for which the agent waits.
 
-use std::{collections::VecDeque, future::pending, time::Duration};
+use std::{collections::VecDeque, future::pending, mem, time::Duration};
 
 use skein_common::NodeId;
 use skein_master_state::endpoints::SentEndpoints;
@@ -19,11 +19,18 @@ pub(super) struct SessionRouting {
     /// Where the agent will be after `unsent`; `None` = it needs separate network and endpoint updates.
     position: Option<RoutingPosition>,
     unsent: VecDeque<v1::RoutingUpdate>,
+    /// An update is due even if nothing has changed, because the agent confirms each one.
+    pub(super) wants_response: bool,
 }
 
 impl SessionRouting {
     pub(super) fn new(node: NodeId, digest: Option<Vec<u8>>) -> Self {
-        Self { node, position: digest.map(RoutingPosition::Digest), unsent: VecDeque::new() }
+        Self {
+            node,
+            position: digest.map(RoutingPosition::Digest),
+            unsent: VecDeque::new(),
+            wants_response: false,
+        }
     }
 
     pub(super) const fn is_supported(&self) -> bool {
@@ -79,7 +86,7 @@ impl SessionRouting {
             return None;
         }
         let (mut steps, labels) = (version.steps_from(position).await, node.all_labels());
-        if steps.is_empty() && *sent.labels() != labels {
+        if (mem::take(&mut self.wants_response) || *sent.labels() != labels) && steps.is_empty() {
             steps.push(version.empty_step());
         }
         let parts = steps.into_iter().flat_map(|step| {

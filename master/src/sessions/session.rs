@@ -39,11 +39,10 @@ use tokio::{
 };
 
 use super::{
-    DispatchState, SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, masters,
+    SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, masters,
     network::SessionNetwork, redirect, registry::Mailbox, routing::SessionRouting, succession,
 };
 use crate::{
-    measurements::Measurements,
     outbox::{NotQueued, Outbox},
     security::pool_join_tokens::PoolJoinTokens,
     status::{SessionError, end_of_stream},
@@ -95,16 +94,17 @@ struct Session<'a> {
 
 /// The session's registration, which is removed on drop however the session closes.
 struct SessionRegistration {
-    dispatch: DispatchState,
-    measurements: Measurements,
+    context: Arc<SessionContext>,
     mailbox: Arc<Mailbox>,
 }
 
 impl Drop for SessionRegistration {
     fn drop(&mut self) {
-        if self.dispatch.registry.leave(&self.mailbox) {
-            self.dispatch.drains.lost(self.mailbox.node);
-            self.measurements.forget(self.mailbox.node);
+        let SessionContext { dispatch, receivers, .. } = &*self.context;
+        if dispatch.registry.leave(&self.mailbox) {
+            dispatch.drains.lost(self.mailbox.node);
+            receivers.measurements.forget(self.mailbox.node);
+            receivers.observer.forget(self.mailbox.node);
         }
     }
 }
@@ -151,11 +151,7 @@ impl<'a> Session<'a> {
             joins_parts: hello.joins_parts,
             monitoring: context.dispatch.monitoring.subscribe(),
             heard_number: 0,
-            entry: SessionRegistration {
-                dispatch: context.dispatch.clone(),
-                measurements: context.receivers.measurements.clone(),
-                mailbox,
-            },
+            entry: SessionRegistration { context: context.clone(), mailbox },
             last_heard: Instant::now(),
             engine_silent: false,
             recovers: context.store.snapshot().recovery().is_some(),
@@ -290,6 +286,10 @@ impl<'a> Session<'a> {
             self.context.receivers.heard.mark_engine_silent(self.entry.mailbox.node);
         } else {
             self.context.receivers.heard.mark(self.entry.mailbox.node);
+            // Agents report changes immediately, so earlier ones precede this message.
+            if !matches!(message, session_request::Message::Report(_)) {
+                self.context.receivers.observer.mark_current(self.entry.mailbox.node);
+            }
         }
         match message {
             session_request::Message::Hello(_) => Err(SessionError::SecondHello.into()),
@@ -354,10 +354,10 @@ impl<'a> Session<'a> {
             );
         }
         let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.entry.mailbox.incarnation));
-        let record =
-            |checks| self.entry.measurements.conditions.record(agent, checks, &store.snapshot(), store.now());
+        let measurements = &self.context.receivers.measurements;
+        let record = |checks| measurements.conditions.record(agent, checks, &store.snapshot(), store.now());
         if let Some(served) = wire.checks.as_ref().and_then(|checks| checks.certificates.as_ref()) {
-            self.entry.measurements.certificates.record(agent.0, served);
+            measurements.certificates.record(agent.0, served);
         }
         let probes = wire.checks.as_ref().map(record).unwrap_or_default();
         let watch = match &wire.checks {
@@ -413,6 +413,7 @@ impl<'a> Session<'a> {
         if inbox.replaced {
             return Err(SessionError::Replaced.into());
         }
+        self.routing.wants_response |= inbox.wants_response;
         for start in inbox.logs {
             self.send(Message::StartLogs(start)).await?;
         }

@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, mem};
 
-use skein_common::{InstanceId, instance::ReportedStatus};
+use skein_common::{
+    InstanceId, NodeId, Timestamp,
+    instance::{Instance, ReportedStatus},
+};
 use skein_master_state::{ClusterState, command::AgentInstanceReport};
 
 /// Maximum number of reports per instance. Each contains the whole status, and agents also skip intermediate ones.
@@ -16,6 +19,8 @@ pub(super) struct ReportQueue {
     waiting: BTreeMap<InstanceId, Vec<AgentInstanceReport>>,
     /// The instances of the batch that is being committed, sorted. Their status in the state is about to change.
     committing: Vec<InstanceId>,
+    /// The time up to which each connected node has reported.
+    pub(super) reported_until: BTreeMap<NodeId, Timestamp>,
 }
 
 impl ReportQueue {
@@ -39,6 +44,15 @@ impl ReportQueue {
         }
     }
 
+    /// Whether the instance's node has responded since `at`, without reporting a change.
+    pub(super) fn confirms(&self, state: &ClusterState, instance: &Instance, at: Timestamp) -> bool {
+        let id = instance.id;
+        instance.node.and_then(|node| self.reported_until.get(&node)).is_some_and(|until| *until >= at)
+            && !self.waiting.contains_key(&id)
+            && self.committing.binary_search(&id).is_err()
+            && state.instance(id).is_some_and(|stored| stored.observed == instance.observed)
+    }
+
     /// Takes all reports in the order of instance ids, which are consecutive within a large service.
     pub(super) fn take_batch(&mut self) -> Vec<AgentInstanceReport> {
         self.committing = self.waiting.keys().copied().collect();
@@ -52,7 +66,6 @@ impl ReportQueue {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::NodeId;
     use skein_master_planner::testing::*;
 
     use super::*;
@@ -94,6 +107,21 @@ mod tests {
         queue.batch_applied();
         queue.push(&state, report(""));
         assert_eq!(queue.take_batch(), []);
+    }
+
+    #[test]
+    fn a_status_is_confirmed_by_a_later_message_without_a_change() {
+        let ((state, report), mut queue) = (running(), ReportQueue::default());
+        let instance = state.instances().next().unwrap();
+        let confirms =
+            |queue: &ReportQueue, at| queue.confirms(&state, instance, Timestamp::from_unix_ms(at));
+        assert!(!confirms(&queue, 5));
+        queue.reported_until.insert(instance.node.unwrap(), Timestamp::from_unix_ms(5));
+        assert_eq!([confirms(&queue, 5), confirms(&queue, 6)], [true, false]);
+        queue.push(&state, report("crashed"));
+        assert!(!confirms(&queue, 5));
+        queue.take_batch();
+        assert!(!confirms(&queue, 5));
     }
 
     #[test]

@@ -80,7 +80,7 @@ pub struct SimLeader {
     scope: PlanScope,
     planning: bool,
     reports: Vec<AgentInstanceReport>,
-    reporting: bool,
+    pub(super) reporting: bool,
     judging: bool,
 }
 
