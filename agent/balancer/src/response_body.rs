@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use tokio::net::TcpStream;
 
 use super::{
     access_log::AccessLogRecord,
@@ -60,6 +61,25 @@ impl ResponseBody {
             && let InstanceBody::Http1(connection) = streamed.body
         {
             streamed.pool.return_connection(streamed.held.endpoint().address, connection);
+        }
+    }
+
+    /// Writes the next bytes directly to the client if that is possible now. Returns their number.
+    pub(crate) fn splice_to(&mut self, client: &TcpStream, context: &mut Context<'_>) -> io::Result<usize> {
+        match self {
+            Self::Streamed(streamed) => {
+                let InstanceBody::Http1(connection) = &mut streamed.body else { return Ok(0) };
+                let count = connection.splice_to(client, context)?;
+                streamed.held.load().sent(count);
+                if self.is_end_stream() {
+                    self.release_instance();
+                }
+                Ok(count)
+            }
+            Self::Logged(logged) => {
+                logged.body.splice_to(client, context).inspect(|count| logged.record.sent(*count))
+            }
+            Self::Line(_) | Self::Compressed(_) => Ok(0),
         }
     }
 

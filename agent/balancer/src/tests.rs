@@ -3,6 +3,7 @@
 mod access_log;
 mod affinity;
 mod bad_input;
+mod downloads;
 mod ended_instances;
 mod endpoint;
 mod h2;

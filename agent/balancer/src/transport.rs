@@ -8,4 +8,5 @@ pub(crate) mod instance_stream;
 pub(crate) mod local_executor;
 pub(crate) mod lost_nodes;
 pub(crate) mod proxy_header;
+pub(crate) mod splice;
 pub(crate) mod udp_socket;

@@ -180,7 +180,7 @@ async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Duration>
 async fn roll_out(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
     let label = format!("round={}-{round}", side.name);
     let deploy = format!(
-        "replicas: {REPLICAS}, endpoint_mode: dnsrr, update_config: {{ parallelism: 2, monitor: 0s }}"
+        "replicas: {REPLICAS}, endpoint_mode: dnsrr, update_config: {{ parallelism: 2, monitor: 1ms }}"
     );
     // Swarm would contact the registry for each task whose image has a name.
     let id = node.run(&format!("docker image inspect --format '{{{{.Id}}}}' {SAMPLE_IMAGE}")).await?;

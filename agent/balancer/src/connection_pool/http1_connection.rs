@@ -14,11 +14,15 @@ use hyper::{
     body::{Frame, SizeHint},
 };
 use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
 
 use crate::{
     http1::{self, BodyDecoder, MessageWriter, ResponseHead, WriteError},
     request_body::RequestBody,
-    transport::instance_stream::InstanceStream,
+    transport::{
+        instance_stream::InstanceStream,
+        splice::{Spliced, splice},
+    },
 };
 
 pub(crate) struct Http1Connection {
@@ -84,6 +88,18 @@ impl Http1Connection {
                 self.decoder.end_at_close()?;
             }
         }
+    }
+
+    /// Writes the next bytes of a plaintext body of known length directly to the client. Returns their number.
+    pub(crate) fn splice_to(&mut self, client: &TcpStream, context: &mut Context<'_>) -> io::Result<usize> {
+        let (InstanceStream::Plain(stream), BodyDecoder::Length(left), [], None) =
+            (&self.stream, self.decoder, &self.received[..], &self.sending)
+        else {
+            return Ok(0);
+        };
+        let Spliced { written, unwritten } = splice(stream.socket(), client, left, context)?;
+        (self.decoder, self.received) = (BodyDecoder::with_length(left - written as u64), unwritten);
+        Ok(written)
     }
 
     pub(super) fn is_done(&self) -> bool {

@@ -210,8 +210,12 @@ async fn respond_directly(
         announce_close(&mut response);
     }
     let (mut writer, mut body) = (MessageWriter::response(&response, is_head), response.into_body());
-    let written =
-        while_connected(stream, |stream, context| writer.poll_write(&mut body, stream, context)).await;
+    let written = while_connected(stream, |stream, context| {
+        writer.poll_write_with(&mut body, stream, context, |body, stream, context| {
+            stream.write_plain(|socket| body.splice_to(socket, context))
+        })
+    })
+    .await;
     matches!(written, Some(Ok(()))) && !is_last
 }
 

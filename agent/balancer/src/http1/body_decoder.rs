@@ -24,7 +24,7 @@ pub(crate) enum BodyDecoder {
 }
 
 impl BodyDecoder {
-    pub(super) const fn with_length(length: u64) -> Self {
+    pub(crate) const fn with_length(length: u64) -> Self {
         if length == 0 { Self::Done } else { Self::Length(length) }
     }
 

@@ -119,7 +119,29 @@ impl MessageWriter {
     where
         B: Body<Data = Bytes, Error: Into<io::Error>> + Unpin,
     {
+        self.poll_write_with(body, stream, context, |_, _, _| Ok(0))
+    }
+
+    /// Like [`Self::poll_write`], but `bypass` may write parts of a body of known length, and returns their size.
+    pub(crate) fn poll_write_with<B, S>(
+        &mut self,
+        body: &mut B,
+        stream: &mut S,
+        context: &mut Context<'_>,
+        bypass: impl Fn(&mut B, &mut S, &mut Context<'_>) -> io::Result<usize>,
+    ) -> Poll<Result<(), WriteError>>
+    where
+        B: Body<Data = Bytes, Error: Into<io::Error>> + Unpin,
+        S: AsyncWrite + Unpin,
+    {
         loop {
+            while let (Some(left @ 1..), [], []) = (self.left, &self.copied[..], &self.large[..])
+                && let count @ 1.. = bypass(body, stream, context).map_err(WriteError::Body)?
+            {
+                let left =
+                    left.checked_sub(count as u64).ok_or_else(|| WriteError::Body(invalid("body length")))?;
+                self.left = Some(left);
+            }
             let gathered = self.poll_gather(body, context);
             let flushed = self.poll_flush(stream, context);
             let is_paused = gathered.map_err(WriteError::Body)?.is_pending();

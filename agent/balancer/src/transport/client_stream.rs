@@ -60,6 +60,19 @@ impl ClientStream {
         matches!(self.transport, ClientTransport::Tls(_))
     }
 
+    /// Lets `write` use the socket directly, unless the connection has TLS. Returns the number of bytes written.
+    pub(crate) fn write_plain(
+        &self,
+        write: impl FnOnce(&TcpStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        match &self.transport {
+            ClientTransport::Plain(stream) => {
+                write(stream.socket()).inspect(|count| self.activity.count(*count))
+            }
+            ClientTransport::Tls(_) => Ok(0),
+        }
+    }
+
     /// The host that the client requested in the TLS handshake (SNI).
     pub(crate) fn server_name(&self) -> Option<&str> {
         match &self.transport {

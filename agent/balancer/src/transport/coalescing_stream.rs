@@ -43,6 +43,10 @@ impl CoalescingStream {
         Self { stream, node: Some(NodeWatch::new(address.ip())) }
     }
 
+    pub(crate) const fn socket(&self) -> &TcpStream {
+        &self.stream
+    }
+
     fn unless_lost<T>(&self, polled: Poll<io::Result<T>>, context: &Context<'_>) -> Poll<io::Result<T>> {
         if let (Poll::Pending, Some(node)) = (&polled, &self.node) {
             node.check(context)?;

@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2154
 # Runs on the test machine. Restarts HAProxy and nginx with $threads threads in front of $backends.
 #
-# Both keep their connections to the instances, log nothing, and have 64 kB buffers for large responses.
+# Both keep their connections to the instances, log nothing, and have 64 kB buffers for large responses. HAProxy
+# splices them, as Skein does.
 
 cat >haproxy.cfg <<END
 global
@@ -19,6 +20,7 @@ listen http
     bind :8011 ssl crt /mnt/site.pem alpn h2,http/1.1
     option forwardfor
     http-reuse always
+    option splice-response
 $(for index in "${!backends[@]}"; do echo "    server s$index ${backends[index]}"; done)
 listen tcp
     mode tcp
