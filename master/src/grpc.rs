@@ -3,7 +3,7 @@
 //! Invariant: wire types are used only here and in `sessions`; all other modules use domain types. Errors are returned
 //! only as [`crate::status::CallError`].
 //!
-//! See `server.rs` for the servers and their limits.
+//! See `server/api_services.rs` for the servers and their limits.
 
 mod access;
 pub mod agent;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every API call goes through the access check, regardless of which of the three it arrives on.
 //!
-//! See `server.rs` for the list of services and `listener.rs` for handshakes.
+//! See `api_services.rs` for the list of services and `listener.rs` for handshakes.
 
 use std::{
     fs, io, net::SocketAddr, os::unix::fs::PermissionsExt as _, path::Path, pin::pin, sync::Arc,
