@@ -6,12 +6,14 @@
 //!
 //! See `config` for flags and `main` for signal handling.
 
+mod errors;
+mod persisted;
+
 use std::{
     collections::BTreeMap,
-    error::Error,
     io,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, OnceLock},
 };
 
@@ -22,7 +24,7 @@ use skein_agent_balancer::{
     AccessLog, AccessLogTarget, Balancer, FetchCertificate, ListeningPart, PortWarnings, ProxyConfig,
     SavedEndpoints, ServiceNames, SocketStore,
 };
-use skein_agent_core::{AgentCheckpoint, HeldInstances};
+use skein_agent_core::HeldInstances;
 use skein_agent_network::{NetworkConfig, NetworkController, NetworkHandle, NetworkTask};
 use skein_common::{
     ConfigId, NodeId, Resources,
@@ -39,14 +41,16 @@ use tokio_util::{
 };
 use tracing::Instrument;
 
+pub use self::errors::{AgentFailure, StartAgentError};
+use self::persisted::PersistedState;
 pub use crate::connection::LeaderSessionStatus;
 use crate::{
     configs_and_secrets::{MountedFiles, secrets_directory::SecretsDirectory},
-    credentials::{Credentials, JoinTarget, OpenCredentialsError},
-    identity::{OpenIdentityError, PersistentIdentity},
-    images::{ImageCleaner, PulledImageTracker, puller::ImagePuller, tasks::ImageTaskServer},
+    credentials::{Credentials, JoinTarget},
+    identity::PersistentIdentity,
+    images::{ImageCleaner, puller::ImagePuller, tasks::ImageTaskServer},
     log_archive::LogArchive,
-    machine::{Machine, MachineConfig, MachineParts, SavedMachine, StartKind},
+    machine::{Machine, MachineConfig, MachineParts, SavedMachine},
     metrics,
     network::{
         names::{NameDirectory, NameServer, NamesConfig},
@@ -58,20 +62,9 @@ use crate::{
         Session, SessionComponents, SessionConfig, exec::ExecServer, log_tasks::NodeLogs, logs::LogPusher,
     },
     usage::{HostSampler, UsageReport, UsageSampler},
-    volume_tasks::{NodeSettings, VolumeTaskServer, complete_interrupted_restore},
-    worker::{
-        Worker, WorkerHandle, WorkerInputs,
-        checkpoint::{self, LoadedCheckpoint},
-        memory_guard::MemoryGuard,
-        resizer,
-    },
+    volume_tasks::{NodeSettings, VolumeTaskServer},
+    worker::{Worker, WorkerHandle, WorkerInputs, memory_guard::MemoryGuard, resizer},
 };
-
-/// `EX_IOERR`: the agent's data is unusable.
-const EXIT_DATA: u8 = 74;
-const EXIT_USAGE: u8 = 64;
-/// `EX_SOFTWARE`: an internal invariant was violated.
-const EXIT_INTERNAL: u8 = 70;
 
 /// The settings of an agent. The caller must have validated them (see `config`).
 #[derive(Debug, Clone)]
@@ -118,50 +111,6 @@ pub struct AgentConfig {
     pub volumes_program: PathBuf,
 }
 
-/// Why an agent failed to start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartAgentError {
-    #[error(transparent)]
-    Identity(#[from] OpenIdentityError),
-    #[error(transparent)]
-    Credentials(#[from] OpenCredentialsError),
-    #[error("failed to read the checkpoint")]
-    Checkpoint(#[source] io::Error),
-    #[error("failed to open the access log")]
-    AccessLog(#[source] io::Error),
-}
-
-impl StartAgentError {
-    #[must_use]
-    pub const fn exit_code(&self) -> u8 {
-        match self {
-            // Another --data-dir or --access-log solves the problem.
-            Self::Identity(OpenIdentityError::InUse(_)) | Self::AccessLog(_) => EXIT_USAGE,
-            Self::Identity(_) | Self::Credentials(_) | Self::Checkpoint(_) => EXIT_DATA,
-        }
-    }
-}
-
-/// Why a running agent stopped on its own.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentFailure {
-    #[error("an agent task exited unexpectedly; see the log for the panic")]
-    TaskDied,
-    /// The cluster rejected the token or the identity, so the agent cannot join.
-    #[error("{0}")]
-    TokenRefused(String),
-}
-
-impl AgentFailure {
-    #[must_use]
-    pub const fn exit_code(&self) -> u8 {
-        match self {
-            Self::TaskDied => EXIT_INTERNAL,
-            Self::TokenRefused(_) => EXIT_USAGE,
-        }
-    }
-}
-
 /// A running agent. Dropping it leaves the tasks running; call [`AgentHandle::stop`].
 #[derive(Debug)]
 pub struct AgentHandle {
@@ -203,7 +152,7 @@ impl Agent {
         let (identity, kept) = match config.data_dir.clone() {
             Some(folder) => {
                 let (join, secrets) = (config.join.clone(), config.secrets_dir.clone());
-                tokio::task::spawn_blocking(move || open(&folder, &secrets, join, bits))
+                tokio::task::spawn_blocking(move || persisted::open(&folder, &secrets, join, bits))
                     .await
                     .map_err(|panicked| StartAgentError::Checkpoint(io::Error::other(panicked)))??
             }
@@ -224,73 +173,6 @@ impl Agent {
         let log = log.transpose().map_err(StartAgentError::AccessLog)?;
         Ok(spawn_components(config, Arc::new(runtime), identity, kept, (log, sockets, stop, tracker)))
     }
-}
-
-/// The state that a previous run persisted.
-#[derive(Default)]
-struct PersistedState {
-    checkpoint: Option<AgentCheckpoint>,
-    /// The endpoints that the balancer last used.
-    memory: Option<(SavedEndpoints, Option<EndpointsUpdate>)>,
-    /// The images that the agent pulled.
-    pulled: PulledImageTracker,
-    credentials: Credentials,
-    network: Option<NetworkController>,
-    machine: Option<SavedMachine>,
-}
-
-fn open(
-    folder: &Path,
-    secrets: &Path,
-    join: Option<JoinTarget>,
-    bits: u64,
-) -> Result<(PersistentIdentity, PersistedState), StartAgentError> {
-    let identity = PersistentIdentity::open(folder, bits)?;
-    let credentials = Credentials::open(Some(folder), join)?;
-    complete_interrupted_restore(folder);
-    let mut checkpoint = match checkpoint::load(folder).map_err(StartAgentError::Checkpoint)? {
-        LoadedCheckpoint::Absent => None,
-        LoadedCheckpoint::Found(checkpoint) => Some(*checkpoint),
-        LoadedCheckpoint::SetAside { to, reason } => {
-            let error = &reason as &dyn Error;
-            let to = to.display();
-            tracing::warn!(error, %to, "the checkpoint is corrupt and was renamed; recovering state from the container engine");
-            None
-        }
-    };
-    let machine = SavedMachine::load(folder);
-    if let (Some(checkpoint), StartKind::Boot) = (&mut checkpoint, machine.start) {
-        checkpoint.note_boot(skein_os::clock::now());
-    }
-    let memory = match credentials.is_secure() {
-        true => keys_in_memory(SavedEndpoints::new(folder), &SecretsDirectory::new(secrets, identity.node)),
-        false => SavedEndpoints::new(folder),
-    };
-    let last = memory.load();
-    let pulled = PulledImageTracker::open(Some(folder));
-    Ok((
-        identity,
-        PersistedState {
-            checkpoint,
-            memory: Some((memory, last)),
-            pulled,
-            credentials,
-            network: None,
-            machine: Some(machine),
-        },
-    ))
-}
-
-/// Route certificates contain private keys, which a secured cluster never writes to disk.
-fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsDirectory) -> SavedEndpoints {
-    let folder = folder.open().inspect_err(|error| {
-        let error = error as &dyn Error;
-        tracing::warn!(
-            error,
-            "route certificates will not be saved; the agent will fetch them from a master after a restart"
-        );
-    });
-    saved.with_certificates_in(folder.ok())
 }
 
 /// Spawns the engine health monitor. The returned receiver holds whether the engine is responsive.
