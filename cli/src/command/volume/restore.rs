@@ -22,7 +22,8 @@ use crate::{
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
-/// The replica is stopped during the restore. The previous contents of the volumes are kept on the node; skein volume
+/// The replica is stopped during the restore, unless the backup is a dump.
+/// The previous contents of the volumes are kept on the node; skein volume
 /// ls shows where.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
