@@ -34,6 +34,7 @@ use skein_common::{
     placement::GenericResource,
     routed::NetworkView,
 };
+use skein_proto::routing::RoutingDecoder;
 use tokio::sync::watch;
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
@@ -345,6 +346,7 @@ fn spawn_components(
         balancer,
         network,
         machine: None,
+        routing: RoutingDecoder::default(),
     };
     spawn_metrics(&config, &parts, tasks);
     let machine = spawn_machine(config.machine.zip(machine), node, &parts, sockets, tasks);

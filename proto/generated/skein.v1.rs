@@ -9588,6 +9588,25 @@ pub struct RoutingChanges {
     /// As in EndpointsUpdate.
     #[prost(string, repeated, tag = "3")]
     pub removals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Changed services that the agent already has.
+    #[prost(message, repeated, tag = "4")]
+    pub patches: ::prost::alloc::vec::Vec<EndpointsPatch>,
+}
+/// A changed service, without the endpoints that it had before.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EndpointsPatch {
+    /// Its ports have only their new and changed endpoints.
+    #[prost(message, optional, tag = "1")]
+    pub service: ::core::option::Option<ServiceEndpoints>,
+    /// The full number of endpoints of each port.
+    #[prost(uint32, repeated, tag = "2")]
+    pub counts: ::prost::alloc::vec::Vec<u32>,
+    /// One for each of those endpoints. 0 selects the port's next endpoint in this message. Another value moves a cursor
+    /// through the previous endpoints of all ports, and selects the one that it reaches. The cursor starts before the first.
+    #[prost(sint32, repeated, tag = "3")]
+    pub moves: ::prost::alloc::vec::Vec<i32>,
 }
 /// The load balancer configuration for one service.
 #[derive(Debug)]
@@ -13091,6 +13110,9 @@ pub struct Welcome {
     /// protocol 1.
     #[prost(uint32, tag = "10")]
     pub protocol: u32,
+    /// How many of its latest moments the agent sends in UsageHistory. If unset, it sends all.
+    #[prost(uint32, optional, tag = "11")]
+    pub history_moments: ::core::option::Option<u32>,
 }
 /// Sampling settings. Sent again whenever they change.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -2,7 +2,10 @@
 //!
 //! Invariant: parts share the memory of the packed changes, so a session that queues them copies nothing.
 
+mod patch;
+
 use std::{
+    collections::HashMap,
     io::{Read as _, Write as _},
     mem,
 };
@@ -15,7 +18,7 @@ use crate::{InvalidMessage, v1};
 /// Other messages of a session can be sent between two parts.
 pub const PART_BYTES: usize = 32 * 1024;
 /// Below this size, setting up the compressor costs more than it saves.
-const COMPRESS_FROM: usize = 4 * 1024;
+const COMPRESS_FROM: usize = 1024;
 
 /// Encoded [`v1::RoutingChanges`]. Cheap to clone; the default changes nothing.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +31,7 @@ impl PackedChanges {
     #[must_use]
     pub fn new(encoded: Vec<u8>) -> Self {
         let compress = || {
-            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(3));
+            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(6));
             encoder.write_all(&encoded).and_then(|()| encoder.finish()).ok()
         };
         let smaller = (encoded.len() >= COMPRESS_FROM).then(compress).flatten();
@@ -65,22 +68,48 @@ impl RoutingJoiner {
     }
 }
 
-impl v1::RoutingUpdate {
+/// Decodes the updates that one agent receives. It outlasts sessions, because patches refer to earlier updates.
+#[derive(Debug, Default)]
+pub struct RoutingDecoder {
+    /// By ID. They stay encoded, which takes a fraction of the memory.
+    services: HashMap<String, Bytes>,
+}
+
+impl RoutingDecoder {
     /// # Errors
-    /// When this is not a whole update, or its content is corrupt.
-    pub fn unpack(&self) -> Result<(v1::NetworkUpdate, v1::EndpointsUpdate), InvalidMessage> {
-        let header = self.header.clone().ok_or(InvalidMessage::Missing { field: "header" })?;
+    /// When this is not a whole update, or its content is corrupt. The next update must then be a full one.
+    pub fn unpack(
+        &mut self,
+        update: &v1::RoutingUpdate,
+    ) -> Result<(v1::NetworkUpdate, v1::EndpointsUpdate), InvalidMessage> {
+        let header = update.header.clone().ok_or(InvalidMessage::Missing { field: "header" })?;
         let mut inflated = Vec::new();
-        if self.compressed {
-            let read = DeflateDecoder::new(&self.part[..]).read_to_end(&mut inflated);
+        if update.compressed {
+            let read = DeflateDecoder::new(&update.part[..]).read_to_end(&mut inflated);
             read.map_err(|error| InvalidMessage::invalid("part", error))?;
         }
         let changes =
-            v1::RoutingChanges::decode(if self.compressed { &inflated[..] } else { &self.part[..] });
-        let v1::RoutingChanges { entries, services, removals } =
+            v1::RoutingChanges::decode(if update.compressed { inflated.into() } else { update.part.clone() });
+        let v1::RoutingChanges { entries, mut services, removals, patches } =
             changes.map_err(|error| InvalidMessage::invalid("part", error))?;
         let network = v1::NetworkUpdate { complete: header.from_generation.is_none(), entries, more: false };
+        if network.complete {
+            self.services.clear();
+        }
+        for id in &removals {
+            self.services.remove(id);
+        }
+        for patch in patches {
+            let misfit = || InvalidMessage::invalid("patches", "does not fit the previous endpoints");
+            services.push(self.complete(patch).ok_or_else(misfit)?);
+        }
+        self.services.extend(services.iter().map(|one| (one.service_id.clone(), one.encode_to_vec().into())));
         Ok((network, v1::EndpointsUpdate { services, removals, ..header }))
+    }
+
+    fn complete(&self, patch: v1::EndpointsPatch) -> Option<v1::ServiceEndpoints> {
+        let before = self.services.get(&patch.service.as_ref()?.service_id)?.clone();
+        patch.apply(&v1::ServiceEndpoints::decode(before).ok()?)
     }
 }
 
@@ -101,7 +130,10 @@ mod tests {
                 PackedChanges::new(changes.encode_to_vec()).into_parts(Default::default(), Bytes::new());
             assert_eq!(parts.len() > 1, is_split);
             let whole: Vec<_> = parts.into_iter().filter_map(|part| joiner.take(part)).collect();
-            assert_eq!((whole.len(), whole[0].unpack().unwrap().1.removals), (1, removals));
+            assert_eq!(
+                (whole.len(), RoutingDecoder::default().unpack(&whole[0]).unwrap().1.removals),
+                (1, removals)
+            );
         }
     }
 
@@ -109,7 +141,8 @@ mod tests {
         #[test]
         fn corrupt_content_never_panics(part: Vec<u8>, compressed: bool) {
             let header = Some(v1::EndpointsUpdate::default());
-            drop(v1::RoutingUpdate { part: part.into(), header, compressed, digest: Bytes::new() }.unpack());
+            let update = v1::RoutingUpdate { part: part.into(), header, compressed, digest: Bytes::new() };
+            drop(RoutingDecoder::default().unpack(&update));
         }
     }
 }

@@ -19,7 +19,7 @@ use skein_os::clock::now;
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
     convert::{Hello, Joiner, cut, duration_from_wire},
-    routing::RoutingJoiner,
+    routing::{RoutingDecoder, RoutingJoiner},
     v1::{self, agent_service_client::AgentServiceClient, session_request, session_response::Message},
 };
 use tokio::{
@@ -106,6 +106,8 @@ pub(crate) struct Welcome {
     pub(crate) join_token: String,
     /// The masters were restored from a backup and want to know what this agent is running.
     pub(crate) wants_assignments: bool,
+    /// How much of the usage history the leader can store.
+    history_moments: usize,
 }
 
 /// The parts of the agent that a stream uses.
@@ -128,6 +130,7 @@ pub(crate) struct SessionComponents {
     /// `None` = this agent does not support routed networks.
     pub(crate) network: Option<NetworkHandle>,
     pub(crate) machine: Option<Arc<Machine>>,
+    pub(crate) routing: RoutingDecoder,
 }
 
 impl SessionComponents {
@@ -265,6 +268,7 @@ fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, Invali
         masters: wire.masters,
         join_token: wire.join_token,
         wants_assignments: wire.wants_assignments,
+        history_moments: wire.history_moments.map_or(usize::MAX, |count| count as usize),
         // An invalid id cannot belong to a removed node, so it is skipped.
         removed: wire.removed_node_ids.iter().filter_map(|id| id.parse().ok()).collect(),
         cluster,
@@ -396,7 +400,9 @@ impl SessionLoop<'_> {
     fn history(&mut self) -> Option<v1::UsageHistory> {
         self.parts.heard = Some(self.welcome.term);
         let usage = self.parts.usage.borrow();
-        let moments = usage.history.moments().filter(|moment| moment.host.at > Timestamp::default());
+        let unwanted = usage.history.moments().len().saturating_sub(self.welcome.history_moments);
+        let moments =
+            usage.history.moments().skip(unwanted).filter(|moment| moment.host.at > Timestamp::default());
         let moments = moments.map(|moment| v1::UsageMoment {
             host: Some((&moment.host).into()),
             instances: moment.instances.iter().map(v1::InstanceUsage::from).collect(),
@@ -506,7 +512,9 @@ impl SessionLoop<'_> {
         let Some((update, network)) = self.routing.take(part).zip(self.parts.network.clone()) else {
             return Ok(());
         };
-        let (view, endpoints) = update.unpack()?;
+        // After an error, the next session starts with a full update.
+        network.set_routing_digest(&[]);
+        let (view, endpoints) = self.parts.routing.unpack(&update)?;
         self.applied.note_network_update(network.apply(view.try_into()?));
         self.apply_endpoints(endpoints.into()).await?;
         if self.resync.is_none() {

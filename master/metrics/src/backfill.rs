@@ -20,6 +20,15 @@ const SLOTS: usize = 60;
 /// Maximum number of instance samples in all slots, with about 150 bytes each.
 const SAMPLES: usize = 200_000;
 
+/// A node's sample becomes about as many series as those of this many instances.
+const NODE_WEIGHT: usize = 4;
+
+/// How many moments each agent may send, so that all of them fit. More would overload the new leader of a large cluster.
+#[must_use]
+pub fn moments_per_node(nodes: usize, instances: usize) -> u32 {
+    u32::try_from(SAMPLES / (instances + nodes * NODE_WEIGHT).max(1)).unwrap_or(u32::MAX)
+}
+
 #[derive(Debug, Default)]
 pub struct Backfill {
     slots: BTreeMap<u128, Slot>,

@@ -152,8 +152,11 @@ impl SeriesStore {
         for sample in others.into_iter().chain(of_instances) {
             self.put(tick, sample);
         }
-        self.newest = self.newest.max(at);
-        self.forget_before(self.newest, self.limits.keep, self.limits.keep_instances);
+        // A backfill has dozens of recent timestamps, and none of them makes anything expire.
+        if at >= self.newest {
+            self.newest = at;
+            self.forget_before(at, self.limits.keep, self.limits.keep_instances);
+        }
         self.shrink();
     }
 

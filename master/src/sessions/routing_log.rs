@@ -129,7 +129,7 @@ impl RoutingVersion {
         update.removals.iter().for_each(|key| self.remove(RoutingKey::Network(*key)));
         for (key, entry) in update.entries.iter().map(NetworkEntry::key).zip(changed) {
             let change = v1::RoutingChanges { entries: vec![entry], ..Default::default() };
-            self.insert(RoutingKey::Network(key), change, encoded);
+            encoded.extend_from_slice(&self.insert(RoutingKey::Network(key), change));
         }
     }
 
@@ -146,14 +146,25 @@ impl RoutingVersion {
         let removals = removed.iter().map(ToString::to_string).collect();
         encoded.extend(v1::RoutingChanges { removals, ..Default::default() }.encode_to_vec());
         for service in &update.services {
-            let change = v1::RoutingChanges { services: vec![service.into()], ..Default::default() };
-            self.insert(RoutingKey::Endpoints(service.service), change, encoded);
+            let key = RoutingKey::Endpoints(service.service);
+            let before = self
+                .entries
+                .get(&key)
+                .and_then(|(_, bytes)| v1::RoutingChanges::decode(bytes.clone()).ok()?.services.pop());
+            let whole =
+                self.insert(key, v1::RoutingChanges { services: vec![service.into()], ..Default::default() });
+            match before.map(|before| vec![v1::EndpointsPatch::between(&before, service.into())]) {
+                Some(patches) => {
+                    encoded.extend(v1::RoutingChanges { patches, ..Default::default() }.encode_to_vec())
+                }
+                None => encoded.extend_from_slice(&whole),
+            }
         }
     }
 
-    fn insert(&mut self, key: RoutingKey, mut change: v1::RoutingChanges, encoded: &mut Vec<u8>) {
-        let bytes = change.encode_to_vec();
-        encoded.extend_from_slice(&bytes);
+    /// Returns the entry's encoding.
+    fn insert(&mut self, key: RoutingKey, mut change: v1::RoutingChanges) -> Bytes {
+        let bytes = Bytes::from(change.encode_to_vec());
         let hash = if let [v1::NetworkEntry { entry: Some(Entry::Node(node)) }] = &mut change.entries[..] {
             // Each leader observes the source addresses for itself.
             node.source = None;
@@ -161,12 +172,18 @@ impl RoutingVersion {
         } else {
             hash(&bytes)
         };
-        let replaced = self.entries.insert(key, (hash, bytes.into())).map_or(0, |(hash, _)| hash);
+        let replaced = self.entries.insert(key, (hash, bytes.clone())).map_or(0, |(hash, _)| hash);
         self.digest = self.digest.wrapping_sub(replaced).wrapping_add(hash);
+        bytes
     }
 
     fn remove(&mut self, key: RoutingKey) {
         self.digest = self.digest.wrapping_sub(self.entries.remove(&key).map_or(0, |(hash, _)| hash));
+    }
+
+    /// The size of the update that led to this version.
+    pub(super) fn last_step_bytes(&self) -> usize {
+        self.steps.last().map_or(0, |(_, step)| step.changes.size())
     }
 
     pub(super) fn empty_step(&self) -> RoutingStep {

@@ -25,6 +25,7 @@ use skein_common::{
     monitoring::SamplingSettings,
     routed::NetworkStatus,
 };
+use skein_master_metrics::backfill;
 use skein_master_state::{
     ClusterState, assignment_sync::SentAssignments, command::AgentInstanceReport, endpoints::SentEndpoints,
 };
@@ -169,6 +170,10 @@ impl<'a> Session<'a> {
             self.context.dispatch.holdings.begin(hello.node_id, &hello.instances);
         }
         let monitoring = v1::Monitoring::from(&**self.monitoring.borrow_and_update());
+        let history_moments = {
+            let state = self.context.store.snapshot();
+            backfill::moments_per_node(state.node_count(), state.instance_count())
+        };
         self.send(Message::Welcome(v1::Welcome {
             cluster_id: self.context.cluster_id.to_string(),
             session_id: self.entry.mailbox.session.to_string(),
@@ -179,6 +184,7 @@ impl<'a> Session<'a> {
             removed_node_ids: self.removed_neighbours(&hello),
             join_token: self.join_token(&hello).await,
             wants_assignments: self.recovers,
+            history_moments: Some(history_moments),
             protocol: ProtocolRange::OURS.common(hello.protocols).unwrap_or_default(),
         }))
         .await?;

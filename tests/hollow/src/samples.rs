@@ -41,9 +41,11 @@ pub(super) fn moment(node: &NodeDescription, instances: &HollowInstances, at: Ti
 pub(super) fn history(
     node: &NodeDescription,
     instances: &HollowInstances,
+    wanted: u32,
     now: Timestamp,
 ) -> v1::UsageHistory {
-    let ages = (0..HISTORY_MOMENTS).take(HISTORY_SAMPLES / instances.running().count().max(1)).rev();
+    let ages =
+        (0..HISTORY_MOMENTS.min(wanted)).take(HISTORY_SAMPLES / instances.running().count().max(1)).rev();
     v1::UsageHistory {
         moments: ages.map(|age| moment(node, instances, now - SAMPLE_EVERY * 2 * age)).collect(),
     }

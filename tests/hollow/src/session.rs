@@ -133,7 +133,7 @@ impl HollowAgent {
         self.term = welcome.term;
         let interval = welcome.heartbeat_interval.context("heartbeat_interval")?;
         let interval = duration_from_wire("heartbeat_interval", interval)?;
-        self.follow(&mut stream, interval).await
+        self.follow(&mut stream, interval, welcome.history_moments.unwrap_or(u32::MAX)).await
     }
 
     async fn connect(&mut self, master: &str) -> Result<Channel> {
@@ -191,6 +191,7 @@ impl HollowAgent {
         &mut self,
         stream: &mut HollowSessionStream,
         interval: Duration,
+        moments: u32,
     ) -> Result<Option<String>> {
         // Starts at a random point of the interval, because real agents start at different times.
         let phase = interval.mul_f64(rand::random::<f64>());
@@ -215,7 +216,7 @@ impl HollowAgent {
                     send(&stream.requests, session_request::Message::Heartbeat(heartbeat)).await?;
                     if self.network.is_some() && self.history_term < self.term && history_at <= Instant::now() {
                         self.history_term = self.term;
-                        let history = samples::history(&self.description, &self.instances, now());
+                        let history = samples::history(&self.description, &self.instances, moments, now());
                         send(&stream.requests, session_request::Message::History(history)).await?;
                     }
                 }
@@ -261,13 +262,16 @@ impl HollowAgent {
     }
 
     /// Applies the endpoints immediately, with no requests in flight.
-    async fn route(&mut self, stream: &mut HollowSessionStream, part: v1::RoutingUpdate) -> Result<()> {
-        let Some((update, census)) = stream.routing.take(part).zip(self.fleet.census.as_ref()) else {
-            return Ok(());
-        };
-        let header = update.header.as_ref().context("header")?;
+    async fn route(&mut self, stream: &mut HollowSessionStream, update: v1::RoutingUpdate) -> Result<()> {
+        let Some(census) = &self.fleet.census else { return Ok(()) };
+        if self.number == self.fleet.first
+            && let Some(whole) = stream.routing.take(update.clone())
+        {
+            census.decode(&whole)?;
+        }
+        census.record(self.number, &update);
+        let Some(header) = &update.header else { return Ok(()) };
         ensure!(header.from_generation.is_none_or(|from| from == stream.generation), "an update is missing");
-        census.record(self.number, &self.routing_digest, &update)?;
         (stream.generation, self.routing_digest) = (header.generation, update.digest.to_vec());
         let told = v1::EndpointsApplied { generation: header.generation, busy_instance_ids: Vec::new() };
         send(&stream.requests, session_request::Message::EndpointsApplied(told)).await

@@ -17,7 +17,12 @@ use crate::sessions::{DispatchState, routing_log::RoutingVersion};
 
 /// The pause after an update grows by `PAUSE` for this many sessions. Small clusters have none.
 const SESSIONS_PER_PAUSE: usize = 25;
-const PAUSE: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(10);
+/// It also grows by the time that sending the update takes at this rate, which is half of a 1 Gbit/s link. Changes
+/// then replace each other instead of queuing, and larger updates compress better.
+const BYTES_PER_SECOND: f64 = 60e6;
+/// Well below the 5 s for which a drain waits for a balancer.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct RoutingPublisher {
@@ -68,8 +73,27 @@ impl RoutingPublisher {
         if has_changes {
             shared.registry.notify_all_balancers();
             shared.registry.wake_all();
-            let pauses = u32::try_from(shared.registry.len() / SESSIONS_PER_PAUSE).unwrap_or(u32::MAX);
-            self.paused_until = Instant::now() + PAUSE * pauses;
+            self.paused_until = Instant::now() + pause(shared.registry.len(), self.version.last_step_bytes());
+        }
+    }
+}
+
+fn pause(sessions: usize, bytes: usize) -> Duration {
+    let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
+    let sending = Duration::from_secs_f64(f64::from(count(bytes * SESSIONS_PER_PAUSE)) / BYTES_PER_SECOND);
+    ((PAUSE + sending) * count(sessions / SESSIONS_PER_PAUSE)).min(LONGEST_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_grows_with_the_cluster_and_the_update() {
+        for (sessions, bytes, millis) in
+            [(24, 600_000, 0), (1_000, 0, 400), (1_000, 60_000, 1_400), (5_000, 60_000, 3_000)]
+        {
+            assert_eq!(pause(sessions, bytes), Duration::from_millis(millis));
         }
     }
 }

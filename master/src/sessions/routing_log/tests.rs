@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 
 use skein_common::{
-    NodeId,
-    endpoint::ServiceEndpoints,
+    InstanceId, NodeId,
+    endpoint::{BalancedPort, Endpoint, ServiceEndpoints},
     random::mix,
     routed::{NetworkView, NodeLocation},
-    service::BalancePolicy,
+    service::{BalancePolicy, Protocol},
 };
 use skein_master_state::endpoints::SentEndpoints;
-use skein_proto::routing::RoutingJoiner;
+use skein_proto::routing::{RoutingDecoder, RoutingJoiner};
 
 use super::*;
 
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 struct Content {
     view: NetworkView,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
+    decoder: RoutingDecoder,
 }
 
 impl Content {
@@ -33,7 +34,7 @@ impl Content {
         for step in steps.clone() {
             let parts = step.changes.into_parts((&header(step.is_full)).into(), Bytes::new());
             let (network, endpoints) =
-                parts.into_iter().find_map(|part| joiner.take(part)).unwrap().unpack().unwrap();
+                self.decoder.unpack(&parts.into_iter().find_map(|part| joiner.take(part)).unwrap()).unwrap();
             self.apply(network.try_into().unwrap(), endpoints.into());
         }
         steps.iter().any(|step| step.is_full)
@@ -67,13 +68,30 @@ impl Content {
                 aliases: Vec::new(),
                 address: None,
                 policy: BalancePolicy::default(),
-                ports: Vec::new(),
+                ports: vec![port(value)],
                 routes: Vec::new(),
             });
         }
         let next = version.next(&network, Some(&endpoints), seed);
         self.apply(network, endpoints);
         next
+    }
+}
+
+/// Has an endpoint for each bit that is set.
+fn port(bits: u8) -> BalancedPort {
+    let endpoints = (0..8).filter(|bit| bits >> bit & 1 == 1).map(|bit: u64| Endpoint {
+        instance: InstanceId::from_random(bit + 1),
+        host: format!("10.0.0.{bit}"),
+        port: 80,
+        weight: 1,
+        place: None,
+    });
+    BalancedPort {
+        container_port: 80,
+        protocol: Protocol::Tcp,
+        published: None,
+        endpoints: endpoints.collect(),
     }
 }
 
@@ -100,7 +118,7 @@ async fn an_agent_that_keeps_up_needs_one_full_update_whoever_leads() {
             version = leader.change(&version, round * 4 + step);
         }
         assert!(!agent.follow(&version, &mut position).await, "round {round}");
-        assert_eq!(agent, leader, "round {round}");
+        assert_eq!((&agent.view, &agent.services), (&leader.view, &leader.services), "round {round}");
     }
 }
 
@@ -117,6 +135,6 @@ async fn an_agent_whose_position_is_not_in_the_log_receives_everything() {
             (position, version) = (digest, leader.elect());
         }
         assert!(agent.follow(&version, &mut position).await);
-        assert_eq!(agent, leader);
+        assert_eq!((&agent.view, &agent.services), (&leader.view, &leader.services));
     }
 }
