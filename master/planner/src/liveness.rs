@@ -39,7 +39,8 @@ pub use self::witnesses::{WITNESSES, watched_by};
 /// How long a heartbeat may be overdue before the reports of witnesses count.
 const TOLERATED_DELAY: Duration = Duration::from_secs(1);
 /// Time that a new leader may need to open the session of a node with hundreds of instances.
-const GRACE_PER_NODE: Duration = Duration::from_millis(10);
+const GRACE_PER_NODE: Duration = Duration::from_millis(20);
+const LONGEST_GRACE: Duration = Duration::from_mins(1);
 
 /// Thresholds that determine when an unresponsive node is Unknown, Down or held.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl Default for LivenessConfig {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_secs(2),
-            beats_per_second: 2_000,
+            beats_per_second: 1_000,
             missed: 3,
             down_after: Duration::from_secs(10),
             uses_witnesses: true,
@@ -92,7 +93,8 @@ impl LivenessConfig {
     /// The time that agents have to connect to a new leader.
     #[must_use]
     pub fn grace(&self, nodes: usize) -> Duration {
-        self.grace.max(GRACE_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX)))
+        self.grace
+            .max(GRACE_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX)).min(LONGEST_GRACE))
     }
 
     fn unknown_after(&self, nodes: usize) -> Duration {

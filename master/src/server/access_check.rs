@@ -18,7 +18,7 @@ use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
 use tokio::{
     sync::{Semaphore, watch},
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -56,6 +56,8 @@ const LOOKUPS: usize = 32;
 /// Interval between rechecks: a token can expire while a stream is open, and writing a cluster key to a full disk may
 /// succeed later.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// Pause after a change of the access state. Otherwise each node that joins would wake the streams of all others.
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(200);
 /// Timeout for the linearizable read that finds a token that was just created on another master.
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
@@ -81,11 +83,14 @@ pub async fn follow(store: Store, access: watch::Sender<Arc<AccessState>>, stop:
     let mut applied = store.changed();
     while matches!(stop.run_until_cancelled(applied.changed()).await, Some(Ok(()))) {
         let newest = store.snapshot().shared_access();
-        access.send_if_modified(|known| {
+        let is_new = access.send_if_modified(|known| {
             let is_new = !Arc::ptr_eq(known, &newest);
             *known = newest;
             is_new
         });
+        if is_new {
+            sleep(PAUSE_PER_STREAM * u32::try_from(access.receiver_count()).unwrap_or(u32::MAX)).await;
+        }
     }
 }
 

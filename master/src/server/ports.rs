@@ -85,7 +85,9 @@ impl ServerContext {
     /// Starts the tasks that follow the cluster's access state.
     pub(super) fn follow_access(&self, data_dir: &Path) -> AccessStateWatch {
         let (sender, access) = watch::channel(self.store.snapshot().shared_access());
-        self.tracker.spawn(access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed());
+        // On Raft's threads, so that a write wakes no other thread of a follower.
+        let following = access_check::follow(self.store.clone(), sender, self.stop.clone()).boxed();
+        self.tracker.spawn_on(following, self.store.runtime());
         let ending = access_check::end_plain_text(
             self.security.clone(),
             access.clone(),

@@ -131,7 +131,7 @@ fn new_leader_grants_ready_and_unknown_nodes_a_grace_period() {
 #[test]
 fn grace_period_grows_with_a_large_cluster() {
     let known = Cluster::new(1);
-    let nodes = known.state.nodes().flat_map(|node| std::iter::repeat_n(node.as_ref(), 3_000));
+    let nodes = known.state.nodes().flat_map(|node| std::iter::repeat_n(node.as_ref(), 1_500));
     let mut liveness = FailureDetector::new(LivenessConfig::default(), s(0), nodes);
     assert_eq!(liveness.judge(&known.state, s(25)).verdicts, []);
     assert_eq!(liveness.judge(&known.state, s(26)).verdicts[0].liveness, Liveness::Unknown);
@@ -249,7 +249,7 @@ fn joining_nodes_start_ready_and_removed_nodes_are_untracked() {
 #[test]
 fn heartbeat_interval_grows_with_cluster_size() {
     let config = LivenessConfig::default();
-    for (nodes, millis) in [(1, 2_000), (4_000, 2_000), (5_000, 2_500), (20_000, 10_000)] {
+    for (nodes, millis) in [(1, 2_000), (2_000, 2_000), (5_000, 5_000), (20_000, 20_000)] {
         assert_eq!(config.heartbeat(nodes), Duration::from_millis(millis), "{nodes}");
         assert!(config.down_after(nodes) > config.unknown_after(nodes));
     }

@@ -3,7 +3,7 @@
 //! Invariant: an address is used again only after its agent has reported that the instance has ended, or its node was
 //! removed. This code is part of `apply`, so changing a result requires a feature level.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use skein_common::{cluster::NetworkMode, instance::Instance, network::Ipv4Network, node::Node, random::mix};
 
@@ -38,10 +38,12 @@ impl ClusterState {
 
     /// The first block is never assigned, because it contains the gateway.
     pub(crate) fn free_block(&self) -> Option<Ipv4Network> {
-        let all = self.instance_ranges().iter().flat_map(|range| {
-            (0..block_count(*range)).map(|number| block_of(range.host(number * BLOCK_SIZE)))
-        });
-        all.skip(1).find(|block| !self.index.blocks.contains(block))
+        self.instance_ranges().iter().enumerate().find_map(|(index, range)| {
+            let numbers = u32::from(index == 0)..block_count(*range);
+            let mut blocks = numbers.map(|number| block_of(range.host(number * BLOCK_SIZE))).peekable();
+            let mut taken = self.index.blocks.range(*blocks.peek()?..);
+            blocks.find(|block| taken.next() != Some(block))
+        })
     }
 
     /// Whether the node can run one more routed instance. It counts all instances, so that it takes constant time.
@@ -65,9 +67,12 @@ impl ClusterState {
 
     /// The address for an instance that is being placed on this node. It may be in a block that is still free.
     pub(crate) fn choose_address(&self, node: &Node, instance: &Instance) -> Option<Ipv4Addr> {
-        let held: BTreeSet<_> = self.instances_on(node.id).filter_map(|other| held_address(other)).collect();
+        // Collected first, so that the CPU can load the records in parallel.
+        let others: Vec<_> = self.instances_on(node.id).collect();
+        let recent: Vec<_> = others.iter().filter_map(|other| other.address).map(u32::from).collect();
+        let held: Vec<_> = others.iter().filter_map(|other| held_address(other)).map(u32::from).collect();
         let own = node.network.blocks.iter().flat_map(|block| instance_addresses(*block));
-        let free: Vec<_> = own.filter(|address| !held.contains(address)).collect();
+        let free: Vec<_> = own.filter(|address| !held.contains(&address.to_bits())).collect();
         let earlier =
             self.instances_in(instance.service, instance.slot).filter(|other| other.node == Some(node.id));
         let previous = earlier.max_by_key(|other| other.created_revision).and_then(|other| other.address);
@@ -75,8 +80,7 @@ impl ClusterState {
             return Some(address);
         }
         // Other slots may want their addresses back. Choosing among the rest by a hash makes early reuse rare.
-        let recent: BTreeSet<_> = self.instances_on(node.id).filter_map(|other| other.address).collect();
-        let unused = free.iter().copied().filter(|address| !recent.contains(address));
+        let unused = free.iter().copied().filter(|address| !recent.contains(&address.to_bits()));
         unused
             .min_by_key(|address| mix(instance.id.get() ^ u64::from(address.to_bits())))
             .or_else(|| instance_addresses(self.free_block()?).next())
