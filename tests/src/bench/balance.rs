@@ -65,9 +65,12 @@ async fn measure_cases(
         for &product in case.products() {
             all.push(BalancerResults::warm_up(machine, product, case).await?);
         }
-        for _ in 0..plan.rounds {
-            for results in &mut all {
-                results.round(plan.load / 2).await?;
+        // The speed of a shared machine changes within seconds, so turns are short, and Skein's is next to each rival's.
+        for turn in 0..plan.rounds * 2 {
+            for index in if turn % 2 == 0 { [1, 0, 2] } else { [2, 0, 1] } {
+                if let Some(results) = all.get_mut(index) {
+                    results.round(plan.load / 4).await?;
+                }
             }
         }
         if matches!(case, BalanceCase::Http | BalanceCase::Tcp) {

@@ -115,7 +115,14 @@ async fn time_until(
     Ok(tokio::try_join!(node.run(command), ready)?.1)
 }
 
+/// Identifies the containers of a turn.
+fn label(first_port: u16, round: usize) -> String {
+    format!("turn={first_port}-{round}")
+}
+
 async fn serves(node: &Machine, ports: Range<u16>, round: usize) -> Result<()> {
+    // After a packet to a bridge whose container is not attached yet, ARP would delay Docker by a second.
+    node.docker().await?.wait_for_starts(&label(ports.start, round), ports.len()).await?;
     let version = format!("\"round-{round}\"");
     for address in ports.map(|port| format!("{}:{port}", node.address())) {
         while !matches!(timeout(ATTEMPT_LIMIT, http::get(&address, "/")).await, Ok(Ok(body)) if body.contains(&version))
@@ -133,8 +140,11 @@ fn sample(port: u16, round: usize) -> String {
 
 async fn first_up(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
     let ports = side.first_port..side.first_port + SERVICES;
-    let services: Vec<_> =
-        ports.clone().map(|port| format!("web{port}: {{ {} }}", sample(port, round))).collect();
+    let label = label(ports.start, round);
+    let services: Vec<_> = ports
+        .clone()
+        .map(|port| format!("web{port}: {{ {}, labels: [{label}] }}", sample(port, round)))
+        .collect();
     node.write("ten.yaml", format!("services: {{ {} }}", services.join(", ")))?;
     let compose = format!("{} -f ten.yaml -p {}-ten{round}", side.compose, side.name);
     let time = time_until(node, &format!("{compose} up -d"), serves(node, ports, round)).await?;
@@ -145,10 +155,14 @@ async fn first_up(node: &Machine, side: Contender, round: usize) -> Result<Durat
 /// The changed line differs between the sides, so that neither finds the other's layers in the build cache.
 async fn rebuild(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
     let (project, port) = (format!("{}-built", side.name), side.first_port + 20);
+    let label = label(port, round);
     fs::create_dir_all(node.path(&project))?;
     for (file, content) in [
         ("compose.yaml", format!("services: {{ web: {{ build: ., ports: ['{port}:8080'] }} }}")),
-        ("Dockerfile", format!("FROM {SAMPLE_IMAGE}\nCOPY source /source\nENV VERSION=round-{round}\n")),
+        (
+            "Dockerfile",
+            format!("FROM {SAMPLE_IMAGE}\nCOPY source /source\nENV VERSION=round-{round}\nLABEL {label}\n"),
+        ),
         ("source", format!("{project} {round}\n")),
     ] {
         node.write(&format!("{project}/{file}"), content)?;
@@ -160,8 +174,10 @@ async fn rebuild(node: &Machine, side: Contender, round: usize) -> Result<Durati
 async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
     let port = side.first_port + 30;
     if side == DOCKER {
-        let run =
-            format!("docker run -d --name woken -p {port}:8080 -e VERSION=round-{round} {SAMPLE_IMAGE}");
+        let label = label(port, round);
+        let run = format!(
+            "docker run -d --name woken -l {label} -p {port}:8080 -e VERSION=round-{round} {SAMPLE_IMAGE}"
+        );
         let time = time_until(node, &run, serves(node, port..port + 1, round)).await?;
         return node.run("docker rm -f woken").await.map(|_| time);
     }

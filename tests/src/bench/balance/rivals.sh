@@ -8,6 +8,8 @@ cat >haproxy.cfg <<END
 global
     nbthread $threads
     maxconn 8000
+    maxpipes 100
+    tune.pipesize 262144
     tune.bufsize 65536
 defaults
     timeout connect 2s

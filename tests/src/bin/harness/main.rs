@@ -11,6 +11,11 @@ mod upgrade;
 use std::process::ExitCode;
 
 use clap::Parser;
+use mimalloc::MiMalloc;
+
+/// Leaves more of the machine to the measured processes.
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 #[derive(Debug, Parser)]
 #[command(about = "Long tests and benchmarks of Skein")]
