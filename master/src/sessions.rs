@@ -20,6 +20,7 @@ mod routing;
 mod routing_log;
 pub mod session;
 mod succession;
+mod transfer_turns;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -53,6 +54,7 @@ pub const SESSION_QUEUE: usize = 16;
 /// What the dispatcher and the sessions share: which agents are connected, and what is sent to them.
 #[derive(Debug, Clone, Default)]
 pub struct DispatchState {
+    turns: transfer_turns::TransferTurns,
     pub registry: Arc<SessionRegistry>,
     pub endpoints: Arc<EndpointVersions>,
     pub network: Arc<Mutex<NetworkBook>>,

@@ -65,6 +65,8 @@ pub(super) const API_FRAME_BYTES: u32 = 16 * 1024;
 /// Frame size between masters. A batch of entries takes a few frames, each with one or two system calls, instead of
 /// dozens.
 const CLUSTER_FRAME_BYTES: u32 = 64 * 1024;
+/// Frames that wait for a slow reader, per stream. The default of 400 kB adds up to gigabytes for thousands of agents.
+const BUFFERED_FRAMES: usize = 4;
 /// How long open calls may continue when stopping.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
@@ -224,6 +226,7 @@ pub(super) fn serve(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(frame_bytes)
+        .max_send_buf_size(frame_bytes as usize * BUFFERED_FRAMES)
         .max_header_list_size(HEADER_BYTES);
     tokio::spawn(async move {
         let connections = TaskTracker::new();

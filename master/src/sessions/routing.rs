@@ -8,10 +8,16 @@ use std::{collections::VecDeque, future::pending, mem, time::Duration};
 use skein_common::NodeId;
 use skein_master_state::endpoints::SentEndpoints;
 use skein_proto::v1::{self, session_response::Message};
-use tokio::task::yield_now;
+use tokio::task::JoinHandle;
 
-use super::{SessionCloseReason, SessionContext, routing_log::RoutingPosition};
+use super::{
+    SessionCloseReason, SessionContext, routing_log::RoutingPosition, transfer_turns::TransferTurns,
+};
 use crate::outbox::Outbox;
+
+/// Parts of this size need a turn.
+const LARGE_PART_BYTES: usize = 8 << 10;
+const PARTS_PER_TURN: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct SessionRouting {
@@ -19,6 +25,9 @@ pub(super) struct SessionRouting {
     /// Where the agent will be after `unsent`; `None` = it needs separate network and endpoint updates.
     position: Option<RoutingPosition>,
     unsent: VecDeque<v1::RoutingUpdate>,
+    requested_turn: Option<JoinHandle<()>>,
+    /// The large parts that the last turn still allows.
+    allowed_parts: usize,
     /// An update is due even if nothing has changed, because the agent confirms each one.
     pub(super) wants_response: bool,
 }
@@ -29,6 +38,8 @@ impl SessionRouting {
             node,
             position: digest.map(RoutingPosition::Digest),
             unsent: VecDeque::new(),
+            requested_turn: None,
+            allowed_parts: 0,
             wants_response: false,
         }
     }
@@ -44,16 +55,23 @@ impl SessionRouting {
         }
     }
 
-    /// Waits until [`Self::advance`] can continue a transfer, and the other sessions have had a turn. Cancel-safe.
-    pub(super) async fn ready(&self, outbox: &Outbox<v1::SessionResponse>) {
+    /// Waits until [`Self::advance`] can continue a transfer. Cancel-safe.
+    pub(super) async fn ready(&mut self, turns: &TransferTurns, outbox: &Outbox<v1::SessionResponse>) {
         if self.unsent.is_empty() {
             return pending().await;
         }
         outbox.half_empty().await;
-        yield_now().await;
+        if self.needs_turn() {
+            let _ = self.requested_turn.get_or_insert_with(|| turns.request()).await;
+            (self.requested_turn, self.allowed_parts) = (None, PARTS_PER_TURN);
+        }
     }
 
-    /// Sends all small updates, or the next part of a large one.
+    fn needs_turn(&self) -> bool {
+        self.allowed_parts == 0 && self.unsent.front().is_some_and(is_large)
+    }
+
+    /// Sends updates until the outbox is half full, or the next part needs a turn.
     pub(super) async fn advance(
         &mut self,
         context: &SessionContext,
@@ -64,13 +82,14 @@ impl SessionRouting {
             if self.unsent.is_empty() {
                 self.unsent = self.read_log(context, sent).await.unwrap_or_default();
             }
-            let Some(part) = self.unsent.pop_front_if(|_| outbox.is_half_empty()) else { return Ok(()) };
-            let has_more = part.header.is_none();
+            let may_send = outbox.is_half_empty() && !self.needs_turn();
+            let Some(part) = self.unsent.pop_front_if(|_| may_send) else {
+                self.allowed_parts = 0;
+                return Ok(());
+            };
+            self.allowed_parts -= usize::from(is_large(&part));
             let message = v1::SessionResponse { message: Some(Message::Routing(part)) };
             outbox.send(message, Duration::ZERO).await.map_err(|_| SessionCloseReason::Gone)?;
-            if has_more {
-                return Ok(());
-            }
         }
     }
 
@@ -95,4 +114,8 @@ impl SessionRouting {
         });
         Some(parts.collect())
     }
+}
+
+fn is_large(update: &v1::RoutingUpdate) -> bool {
+    update.part.len() >= LARGE_PART_BYTES
 }

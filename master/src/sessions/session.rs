@@ -250,7 +250,7 @@ impl<'a> Session<'a> {
                     Err(status) => return Err(end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)),
                 },
                 () = self.entry.mailbox.woken() => self.empty_inbox().await?,
-                () = self.routing.ready(self.outbox) => self.send_updates(None, None).await?,
+                () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(None, None).await?,
                 Ok(()) = self.monitoring.changed() => {
                     let monitoring = v1::Monitoring::from(&**self.monitoring.borrow_and_update());
                     self.send_bounded(Message::Monitoring(monitoring)).await?;
