@@ -73,7 +73,9 @@ fn leave_drained<'a>(draft: &mut PlanDraft<'a>, slots: &ServiceSlots<'a>) {
         let Some(node) = instance.node.filter(|node| node.availability == Availability::Drained) else {
             continue;
         };
-        let has_begun = instance.observed.progress.phase >= InstancePhase::Starting;
+        // A command must not run twice, and the report of its start may still be on its way.
+        let has_begun =
+            slots.service.purpose.is_some() || instance.observed.progress.phase >= InstancePhase::Starting;
         if !has_begun || rollout::is_overdue(draft, SlotHolder::Live(instance)) {
             draft.evict(&instance, format!("node {} is drained", node.description.name));
         }

@@ -47,6 +47,11 @@ pub(super) fn begin(
     });
     // A rollback must not wait for dependencies.
     let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
+    // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.
+    let is_first = step.state.level >= FeatureLevel::FOURTH
+        && !is_rollback
+        && service.pending_steps.is_some_and(|steps| steps.fallback.is_none())
+        && step.state.instances_of(service.id).all(|one| one.node.is_none());
     let rollout = Rollout {
         unfinished_since: unfinished.map(Rollout::disrupts_since),
         ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
@@ -57,7 +62,7 @@ pub(super) fn begin(
         kept,
         failed,
         blocked_by: None,
-        rollout: (!is_job).then_some(rollout),
+        rollout: (!is_job && !is_first).then_some(rollout),
         job,
         waits: waits || pending_steps.is_some(),
         pending_steps,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{
-    ServiceId,
+    ClusterId, ServiceId,
     instance::{Instance, InstancePhase},
     node::{Availability, Liveness},
     service::{
@@ -11,7 +11,7 @@ use skein_common::{
         PortPublishing, PreStartStep, RESTARTED_LABEL, ServiceSpec, rollout::RolloutControl,
     },
 };
-use skein_master_state::{CommandKind, invariant};
+use skein_master_state::{CommandKind, FeatureLevel, invariant};
 
 use crate::{
     orchestrator::readiness::readiness,
@@ -213,4 +213,35 @@ fn commands_use_the_volumes_of_the_first_replica() {
     test.cluster.accept(CommandKind::DeleteService { id: test.web, expected: None });
     test.cluster.settle();
     assert_eq!(test.cluster.state.services().count(), 0);
+}
+
+#[test]
+fn a_first_generation_whose_step_failed_is_no_fallback() {
+    let mut test = Test::new(version(1));
+    test.cluster.accept(CommandKind::FormCluster {
+        id: ClusterId::from_random(1),
+        level: FeatureLevel::NEWEST,
+        routed: false,
+    });
+    test.exit(1);
+    let mut monitored = version(2);
+    monitored.update.monitor = Duration::from_hours(1);
+    test.update(monitored);
+    test.exit(0);
+    test.update(version(3));
+    test.exit(1);
+    test.cluster.judge(test.cluster.live(test.web)[0].node.unwrap(), Liveness::Down);
+    test.expect(&[2, 2], "PreStartFailed");
+}
+
+#[test]
+fn a_drain_leaves_a_command_whose_start_is_not_reported_yet() {
+    let mut test = Test::deployed();
+    let run = ServiceId::from_random(7);
+    test.cluster.accept(CommandKind::RunOneOff { id: test.web, run, one_off: Arc::default() });
+    test.cluster.plan_out();
+    let command = test.commands().remove(0);
+    test.cluster.set_availability(command.node.unwrap(), Availability::Drained);
+    test.cluster.plan_out();
+    assert_eq!(test.commands(), [command]);
 }
