@@ -68,11 +68,12 @@ impl SimCluster {
     }
 
     fn failed_request(&self, service: &Service) -> Option<String> {
+        let has_route =
+            !service.spec.routes.is_empty() || self.raft.state.handovers_from(service.id).next().is_some();
         let is_healthy = |process: &&Assignment| {
             let live = self.raft.state.instance(process.instance).filter(|instance| instance.is_live());
             // A new route must not lead to a private port of an earlier version.
-            let is_public =
-                |spec: &Arc<ServiceSpec>| service.spec.routes.is_empty() || !spec.routes.is_empty();
+            let is_public = |spec: &Arc<ServiceSpec>| !has_route || !spec.routes.is_empty();
             !is_bad(&process.container.image)
                 && live.and_then(|one| self.raft.state.spec_of(one)).is_some_and(is_public)
         };
