@@ -47,6 +47,8 @@ use crate::transport::{
 
 /// Maximum number of idle connections per instance and thread.
 const IDLE_MAX: usize = 256;
+/// Maximum number of connections per thread that are being opened without a request.
+const SPARES_MAX: usize = 16;
 /// Shorter than the idle timeout of most servers, so that they rarely close a connection first.
 const IDLE_FOR: Duration = Duration::from_secs(4);
 /// How long the idle limit of a server is remembered after its last connection.
@@ -124,6 +126,8 @@ pub(crate) struct ConnectionPool {
     connecting: RefCell<BTreeMap<SocketAddr, Rc<Mutex<()>>>>,
     /// Notifies requests that are waiting for an HTTP/1.1 connection when another request returns one.
     given_back: RefCell<BTreeMap<SocketAddr, Rc<Notify>>>,
+    /// Connections that are being opened without a request.
+    spares: Cell<usize>,
 }
 
 impl RequestSender {
@@ -253,17 +257,22 @@ impl ConnectionPool {
     /// or an HTTP/1.1 connection that another request has released. When many requests arrive together, such as after
     /// an agent restart, an instance's accept queue can be full, and the kernel then retries only after a second.
     pub(crate) async fn connect(
-        &self,
+        self: &Rc<Self>,
         to: &Destination,
         is_harmless: bool,
         limit: Duration,
     ) -> Result<RequestSender, ConnectError> {
         let connected = async {
             if !to.is_h2 {
+                let owned = to.clone();
+                let mut connecting = Box::pin(async move { connect_http1(&owned).await });
                 return tokio::select! {
                     biased;
-                    connected = connect_http1(to) => connected.map(RequestSender::Http1),
-                    sender = self.wait_for_returned_connection(to, is_harmless) => Ok(sender),
+                    connected = &mut connecting => connected.map(RequestSender::Http1),
+                    sender = self.wait_for_returned_connection(to, is_harmless) => {
+                        self.finish_spare(to.address, connecting, limit);
+                        Ok(sender)
+                    }
                 };
             }
             let turn = Rc::clone(self.connecting.borrow_mut().entry(to.address).or_default());
@@ -289,6 +298,26 @@ impl ConnectionPool {
             Ok(RequestSender::Http2(stream))
         };
         time::timeout(limit, connected).await.map_err(|_| ConnectError::Late(limit))?
+    }
+
+    /// Adds a connection to the pool although its request has found another. Otherwise the pool of a busy instance on
+    /// another node would never grow, because some response always arrives before a handshake is complete.
+    fn finish_spare(
+        self: &Rc<Self>,
+        address: SocketAddr,
+        connecting: impl Future<Output = Result<Box<Http1Connection>, ConnectError>> + 'static,
+        limit: Duration,
+    ) {
+        if self.spares.get() < SPARES_MAX {
+            self.spares.set(self.spares.get() + 1);
+            let pool = Rc::clone(self);
+            task::spawn_local(async move {
+                if let Ok(Ok(connection)) = time::timeout(limit, connecting).await {
+                    pool.return_connection(address, connection);
+                }
+                pool.spares.set(pool.spares.get() - 1);
+            });
+        }
     }
 
     /// Waits until another request returns a connection that this one can use.

@@ -77,16 +77,21 @@ async fn returned_connection_is_used_while_the_accept_queue_is_full() {
     socket.listen(0).unwrap();
     socket.set_nonblocking(true).unwrap();
     let listener = TcpListener::from_std(socket.into()).unwrap();
-    let (address, pool) = (listener.local_addr().unwrap(), ConnectionPool::default());
+    let (address, pool) = (listener.local_addr().unwrap(), Rc::<ConnectionPool>::default());
     let to = plain(address);
     let (busy, _accepted) = tokio::join!(connect_http1(&to), listener.accept());
     let _fills_the_queue = TcpStream::connect(address).await.unwrap();
     let limit = Duration::from_secs(5);
-    let connecting = pool.connect(&to, !IS_HARMLESS, limit);
+    let tasks = LocalSet::new();
+    let connecting = tasks.run_until(pool.connect(&to, !IS_HARMLESS, limit));
     let busy = busy.unwrap_or_else(|_| panic!("no connection"));
     let (connected, ()) = tokio::join!(connecting, async { pool.return_connection(address, busy) });
     assert!(connected.is_ok(), "it has waited for {limit:?}");
     assert!(pool.take(&plain(address), IS_HARMLESS).is_none(), "the connection is in use");
+
+    let _frees_the_queue = listener.accept().await.unwrap();
+    tasks.await;
+    assert!(pool.take(&to, IS_HARMLESS).is_some(), "the new connection was not abandoned");
 }
 
 /// Returns the types of all frames up to the first that begins a request.

@@ -27,7 +27,7 @@ static HTTP1: SharedConfig = LazyLock::new(|| unverified_tls::client(&[b"http/1.
 static HTTP2: SharedConfig = LazyLock::new(|| unverified_tls::client(&[b"h2"]));
 
 /// Where and how to connect. Only requests with equal destinations share a connection.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Destination {
     pub(crate) address: SocketAddr,
     pub(crate) is_h2: bool,
