@@ -170,7 +170,7 @@ impl Agent {
             PersistedState { network: network.transpose().map_err(StartAgentError::Checkpoint)?, ..kept };
         let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
         let target = config.access_log.clone().filter(|_| config.proxy.is_some());
-        let log = target.map(|target| AccessLog::open(target, &tracker, stop.clone()));
+        let log = target.map(|target| AccessLog::open(target, &tracker));
         let log = log.transpose().map_err(StartAgentError::AccessLog)?;
         Ok(spawn_components(config, Arc::new(runtime), identity, kept, (log, sockets, stop, tracker)))
     }

@@ -39,19 +39,27 @@ pub enum AccessLogTarget {
 pub struct AccessLog {
     queue: SyncSender<Vec<u8>>,
     dropped: Arc<AtomicU64>,
+    closed: CancellationToken,
 }
 
 impl AccessLog {
-    /// Opens the log; a thread of `tasks` writes it until `stop` is cancelled.
+    /// Opens the log; a thread of `tasks` writes it until its balancer has stopped.
     ///
     /// # Errors
     /// The file cannot be written to.
-    pub fn open(target: AccessLogTarget, tasks: &TaskTracker, stop: CancellationToken) -> io::Result<Self> {
+    pub fn open(target: AccessLogTarget, tasks: &TaskTracker) -> io::Result<Self> {
         let (queue, lines) = sync_channel(QUEUE);
         let dropped = Arc::new(AtomicU64::new(0));
         let writer = AccessLogWriter::open(target, lines, Arc::clone(&dropped))?;
+        let closed = CancellationToken::new();
+        let stop = closed.clone();
         tasks.spawn_blocking(move || writer.run(&stop));
-        Ok(Self { queue, dropped })
+        Ok(Self { queue, dropped, closed })
+    }
+
+    /// Makes the thread write the queued lines and exit.
+    pub(crate) fn close(&self) {
+        self.closed.cancel();
     }
 
     /// Queues a line, given without its newline.
@@ -66,7 +74,7 @@ impl AccessLog {
     pub(super) fn memory(lines: usize) -> (Self, std::sync::mpsc::Receiver<Vec<u8>>, Arc<AtomicU64>) {
         let (queue, written) = sync_channel(lines);
         let dropped = Arc::new(AtomicU64::new(0));
-        (Self { queue, dropped: Arc::clone(&dropped) }, written, dropped)
+        (Self { queue, dropped: Arc::clone(&dropped), closed: CancellationToken::new() }, written, dropped)
     }
 }
 

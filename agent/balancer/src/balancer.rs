@@ -438,6 +438,9 @@ impl Balancer {
         if let Some(threads) = self.threads.take() {
             threads.ended().await;
         }
+        if let Some(log) = &self.signals.log {
+            log.close();
+        }
     }
 
     /// Switches to the latest endpoints.

@@ -39,8 +39,8 @@ fn lines_are_counted_as_dropped_when_the_queue_is_full() {
 async fn rotated_file_is_recreated_and_reports_dropped_lines() {
     let folder = tempfile::tempdir().unwrap();
     let (path, moved) = (folder.path().join("access.log"), folder.path().join("access.log.1"));
-    let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-    let log = AccessLog::open(AccessLogTarget::File(path.clone()), &tasks, stop.clone()).unwrap();
+    let tasks = TaskTracker::new();
+    let log = AccessLog::open(AccessLogTarget::File(path.clone()), &tasks).unwrap();
     log.write(b"first".to_vec());
     wait_for(&path, "first\n").await;
     fs::rename(&path, &moved).unwrap();
@@ -55,12 +55,12 @@ async fn rotated_file_is_recreated_and_reports_dropped_lines() {
     time::timeout(PATIENCE, anew).await.unwrap();
     log.write(b"second".to_vec());
     log.write(b"last".to_vec());
-    stop.cancel();
+    log.close();
     tasks.close();
     tasks.wait().await;
     assert_eq!(fs::read_to_string(&path).unwrap(), "second\nlast\n", "what is in the queue is written");
     let nowhere = AccessLogTarget::File(folder.path().join("no/such/folder"));
-    assert!(AccessLog::open(nowhere, &tasks, stop).is_err());
+    assert!(AccessLog::open(nowhere, &tasks).is_err());
 }
 
 #[test]

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::AccessLogTarget;
 
-/// How soon the thread notices that the agent stops.
+/// How soon the thread notices that the log is closed.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// How often the thread checks that the file still exists, and reports dropped lines.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

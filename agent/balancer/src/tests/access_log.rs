@@ -9,9 +9,10 @@ use tokio::{
     net::UdpSocket,
     time,
 };
+use tokio_util::task::TaskTracker;
 
 use super::{TestBalancer, TestEndpoint, http, udp};
-use crate::AccessLog;
+use crate::{AccessLog, AccessLogTarget};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -159,4 +160,19 @@ async fn client_behind_a_trusted_proxy_is_logged() {
         assert_has(&line(&lines).await, &json!({ "forwarded_for": expected }));
         rig.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_download_that_a_shutdown_interrupts_is_logged() {
+    let (file, tasks) = (tempfile::NamedTempFile::new().unwrap(), TaskTracker::new());
+    let log = AccessLog::open(AccessLogTarget::File(file.path().into()), &tasks).unwrap();
+    let one = TestEndpoint::start(1).await;
+    let rig = TestBalancer::logged(logged(http()), &[&one], log).await;
+    let mut stream = rig.connect().await;
+    stream.write_all(b"GET /large HTTP/1.1\r\nhost: web\r\n\r\n").await.unwrap();
+    stream.read_u8().await.unwrap();
+    rig.stop().await;
+    tasks.close();
+    tasks.wait().await;
+    assert_has(&serde_json::from_reader(file).unwrap(), &json!({ "path": "/large", "status": 200 }));
 }
