@@ -420,7 +420,9 @@ fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) 
         Box::pin(async move { (key, images.pull(key).await) })
     });
     tasks.spawn_vital("deployments", |stop| deployments::run(sessions.clone(), services.logs.clone(), stop));
-    let planner = Planner::new(store.clone(), measurements.clone(), start_pull);
+    let sessions = sessions.clone();
+    let confirm = Box::new(move |instances: &[_]| sessions.confirm(instances));
+    let planner = Planner::new(store.clone(), measurements.clone(), start_pull, confirm);
     tasks.spawn_vital("planner", |stop| planner.run(stop));
 }
 

@@ -27,7 +27,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use skein_common::{ClusterId, NodeId, monitoring::SamplingSettings};
 use skein_master_consensus::store::Store;
-use skein_master_planner::liveness::LivenessConfig;
+use skein_master_planner::{liveness::LivenessConfig, monitored::MonitoredInstance};
 use skein_master_state::networks::NetworkBook;
 use skein_proto::v1::{self, session_response::Message};
 use tokio::sync::watch;
@@ -87,6 +87,16 @@ pub struct SessionContext {
     pub dispatch: DispatchState,
     pub receivers: ReportSinks,
     pub tasks: TermTaskGroup,
+}
+
+impl SessionContext {
+    /// Returns whether the nodes have confirmed these instances, and prompts those that have not.
+    #[must_use]
+    pub fn confirm(&self, instances: &[MonitoredInstance]) -> bool {
+        let nodes = self.receivers.observer.unconfirmed(instances);
+        nodes.iter().for_each(|node| self.dispatch.registry.request_response(*node));
+        nodes.is_empty()
+    }
 }
 
 /// Serves one agent's stream until it closes, as a leader task. `node` is the node that the agent authenticated as.

@@ -12,11 +12,7 @@ pub mod rollback;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use skein_common::{
-    InstanceId, Revision, ServiceId, Timestamp,
-    instance::{Instance, Slot},
-    service::FailureAction,
-};
+use skein_common::{InstanceId, Revision, ServiceId, Timestamp, instance::Slot, service::FailureAction};
 use skein_master_state::{
     ClusterState,
     deployments::{
@@ -26,6 +22,7 @@ use skein_master_state::{
 };
 
 pub use self::progress::{ProgressState, ServiceProgress, progress};
+use crate::monitored::MonitoredInstance;
 
 /// A service has failed when one replica has exited this often after the other services have started. One exit is not
 /// final, because applications often exit until their database is up.
@@ -39,9 +36,8 @@ pub struct DraftVerdict {
     pub verdict: DeploymentVerdict,
     /// For each failure, the instance whose output explains it.
     pub failed_instances: Vec<Option<InstanceId>>,
-    /// Instances with the end of their monitoring period. A success holds only if their nodes have responded since
-    /// then, because a node that is cut off reports no crash.
-    pub monitored: Vec<(Arc<Instance>, Timestamp)>,
+    /// A success holds only once the nodes of these instances have confirmed them.
+    pub monitored: Vec<MonitoredInstance>,
 }
 
 /// The number of times that each replica had exited when the count began.

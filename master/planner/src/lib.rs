@@ -11,6 +11,7 @@ pub mod data_placement;
 pub mod data_warnings;
 pub mod deployments;
 pub mod liveness;
+pub mod monitored;
 pub mod moves;
 pub mod network_warnings;
 pub mod node_conditions;

@@ -10,12 +10,9 @@ mod report_queue;
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use skein_common::{
-    NodeId, Timestamp,
-    batches::by_size,
-    instance::{Instance, ReportedStatus},
-};
+use skein_common::{NodeId, batches::by_size, instance::ReportedStatus};
 use skein_master_consensus::store::{MAX_COMMAND_BYTES, Store};
+use skein_master_planner::monitored::MonitoredInstance;
 use skein_master_state::{
     Command, CommandKind,
     command::{Actor, AgentInstanceReport},
@@ -71,7 +68,7 @@ impl Observer {
     }
 
     /// The nodes of the instances that are not known to have kept their status until the given time.
-    pub fn unconfirmed(&self, instances: &[(Arc<Instance>, Timestamp)]) -> BTreeSet<NodeId> {
+    pub fn unconfirmed(&self, instances: &[MonitoredInstance]) -> BTreeSet<NodeId> {
         let queue = self.queue.lock();
         let state = self.store.snapshot();
         let unconfirmed = instances.iter().filter(|(one, at)| !queue.confirms(&state, one, *at));

@@ -6,7 +6,13 @@
 //!
 //! See `orchestrator` for the decisions.
 
-use std::{collections::BTreeMap, error::Error, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use skein_common::{InstanceId, Revision, ServiceId, Timestamp};
@@ -14,7 +20,10 @@ use skein_master_consensus::{
     state_scans,
     store::{ChangeBatch, ChangeFeed, FeedEnd, Store},
 };
-use skein_master_planner::orchestrator::{self, ImagePulls, PlanScope, PlannerOutput, PullKey};
+use skein_master_planner::{
+    monitored::{self, MonitoredInstance},
+    orchestrator::{self, ImagePulls, PlanScope, PlannerOutput, PullKey},
+};
 use skein_master_state::{Command, CommandKind, command::Actor};
 use tokio::{
     task::JoinSet,
@@ -30,6 +39,8 @@ const FULL_PASS_EVERY: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Minimum interval between passes that find nothing to do. Changes that arrive in between share the next pass.
 const QUIET_PAUSE: Duration = Duration::from_millis(10);
+/// Interval between passes for a rollout that waits for the response of a node.
+const CONFIRM_EVERY: Duration = Duration::from_millis(50);
 /// Number of ids in a plan that are independent of each other, and therefore easy to tell apart.
 const INDEPENDENT_IDS: u64 = 64;
 
@@ -37,17 +48,23 @@ const INDEPENDENT_IDS: u64 = 64;
 type FinishedPull = (PullKey, Option<Result<(), String>>);
 /// Has a node pull an image.
 pub type StartPull = Box<dyn Fn(PullKey) -> BoxFuture<'static, FinishedPull> + Send + Sync>;
+/// Returns whether the nodes have confirmed that these instances are still ready.
+pub type Confirm = Box<dyn Fn(&[MonitoredInstance]) -> bool + Send + Sync>;
 
 /// The leader's planner.
 pub struct Planner {
     store: Store,
     measurements: Measurements,
     start_pull: StartPull,
+    confirm: Confirm,
     pulls: ImagePulls,
     running_pulls: JoinSet<FinishedPull>,
     dirty: PlanScope,
     /// See [`PlannerOutput::backlog`].
     backlog: BTreeMap<ServiceId, usize>,
+    /// Services that are planned again at `confirm_at`.
+    unconfirmed: BTreeSet<ServiceId>,
+    confirm_at: Instant,
     last_full_pass: Instant,
     /// The earliest [`PlannerOutput::wake_at`] since then.
     wake_at: Option<Instant>,
@@ -57,15 +74,18 @@ pub struct Planner {
 
 impl Planner {
     #[must_use]
-    pub fn new(store: Store, measurements: Measurements, start_pull: StartPull) -> Self {
+    pub fn new(store: Store, measurements: Measurements, start_pull: StartPull, confirm: Confirm) -> Self {
         Self {
             store,
             measurements,
             start_pull,
+            confirm,
             pulls: ImagePulls::default(),
             running_pulls: JoinSet::new(),
             dirty: PlanScope::All,
             backlog: BTreeMap::new(),
+            unconfirmed: BTreeSet::new(),
+            confirm_at: Instant::now(),
             last_full_pass: Instant::now(),
             wake_at: None,
             is_quiet: false,
@@ -112,7 +132,14 @@ impl Planner {
             tokio::select! {
                 batches = feed.next() => self.mark(&batches?),
                 Some(Ok(pull)) = self.running_pulls.join_next() => self.finish_pull(pull),
+                () = sleep_until(self.confirm_at), if !self.unconfirmed.is_empty() => break,
                 () = sleep_until(full_pass_at) => self.dirty = PlanScope::All,
+            }
+        }
+        if !self.unconfirmed.is_empty() && self.confirm_at <= Instant::now() {
+            self.confirm_at = Instant::now() + CONFIRM_EVERY;
+            if let PlanScope::Only { services, .. } = &mut self.dirty {
+                services.append(&mut self.unconfirmed);
             }
         }
         while let Some(Ok(pull)) = self.running_pulls.try_join_next() {
@@ -165,9 +192,13 @@ impl Planner {
         let mut pulls = mem::take(&mut self.pulls);
         let pass = blocking::run(move || {
             let mut ids = id_generator();
-            (orchestrator::plan_measured(&state, &scope, now, &measured, Some(&mut pulls), &mut ids), pulls)
+            let planned =
+                orchestrator::plan_measured(&state, &scope, now, &measured, Some(&mut pulls), &mut ids);
+            (planned, pulls, state)
         });
-        let (planned, pulls) = pass.await;
+        let (mut planned, pulls, state) = pass.await;
+        let withheld = monitored::withhold_unconfirmed(&state, &mut planned.plan, &self.confirm);
+        self.unconfirmed.extend(withheld);
         self.pulls = pulls;
         for key in self.pulls.take_requests() {
             self.running_pulls.spawn((self.start_pull)(key));

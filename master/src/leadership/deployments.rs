@@ -48,7 +48,7 @@ async fn follow(sessions: &SessionContext, logs: &Arc<LogStreams>) {
             let verdicts;
             (verdicts, judge) = blocking::run(move || (moved.pass(&state, now, rand::random()), moved)).await;
             pause = pause.max(last_pass.elapsed() * 10);
-            let confirmed = verdicts.into_iter().filter(|draft| confirm(sessions, draft));
+            let confirmed = verdicts.into_iter().filter(|draft| sessions.confirm(&draft.monitored));
             join_all(confirmed.map(|draft| commit(store, logs, draft))).await;
         } else {
             drop(state);
@@ -58,13 +58,6 @@ async fn follow(sessions: &SessionContext, logs: &Arc<LogStreams>) {
             return;
         }
     }
-}
-
-/// Returns whether all nodes have confirmed their monitored instances, and prompts those that have not.
-fn confirm(sessions: &SessionContext, draft: &DraftVerdict) -> bool {
-    let nodes = sessions.receivers.observer.unconfirmed(&draft.monitored);
-    nodes.iter().for_each(|node| sessions.dispatch.registry.request_response(*node));
-    nodes.is_empty()
 }
 
 async fn commit(

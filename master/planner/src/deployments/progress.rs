@@ -17,7 +17,10 @@ use skein_master_state::{
     state::Service,
 };
 
-use crate::orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary};
+use crate::{
+    monitored::{self, MonitoredInstance},
+    orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary},
+};
 
 /// On how many nodes a path or an image must be missing before a deployment fails.
 const MOST_NODES_TRIED: usize = 3;
@@ -231,17 +234,10 @@ pub(super) fn monitor(deployment: &Deployment, service: &Service) -> Duration {
 }
 
 /// The instances whose monitoring period has ended during the deployment, and when.
-pub(super) fn monitored(state: &ClusterState, deployment: &Deployment) -> Vec<(Arc<Instance>, Timestamp)> {
-    let mut monitored = Vec::new();
-    for service in deployment.declared().filter_map(|one| state.service(one.id)) {
-        let period = monitor(deployment, service);
-        if service.job.is_none() && !period.is_zero() {
-            let serving = state.instances_of(service.id).filter(|one| state.is_serving(one));
-            let ends = serving.filter_map(|one| Some((one.clone(), one.ready_since? + period)));
-            monitored.extend(ends.filter(|(_, end)| *end > deployment.created_at));
-        }
-    }
-    monitored
+pub(super) fn monitored(state: &ClusterState, deployment: &Deployment) -> Vec<MonitoredInstance> {
+    let services = deployment.declared().filter_map(|one| state.service(one.id));
+    let all = services.flat_map(|service| monitored::instances(state, service, monitor(deployment, service)));
+    all.filter(|(_, end)| *end > deployment.created_at).collect()
 }
 
 /// The instance that has failed last in the deployment's generation of a service, or in one of its `pre_start` steps.

@@ -20,6 +20,7 @@ use skein_master_autoscaler::{Autoscaler, sizing::SizeLearner};
 use skein_master_planner::{
     deployments::DeploymentJudge,
     liveness::{FailureDetector, LivenessConfig},
+    monitored::{MonitoredInstance, withhold_unconfirmed},
     node_pools::PoolController,
     orchestrator::{self, PlanScope},
     withdrawal::WithdrawalJudge,
@@ -79,8 +80,9 @@ pub struct SimLeader {
     pub late: BTreeSet<NodeId>,
     scope: PlanScope,
     planning: bool,
+    awaits_confirmation: bool,
     reports: Vec<AgentInstanceReport>,
-    pub(super) reporting: bool,
+    reporting: bool,
     judging: bool,
 }
 
@@ -99,6 +101,18 @@ pub struct SimSession {
     told: SentAssignments,
     /// Instances whose changes the session has not processed yet.
     inbox: BTreeSet<InstanceId>,
+}
+
+impl SimLeader {
+    /// `now` is the leader's clock at the simulator's time `elapsed`.
+    pub(super) fn confirms(&self, instances: &[MonitoredInstance], now: Timestamp, elapsed: u64) -> bool {
+        instances.iter().all(|(instance, end)| {
+            let heard = instance.node.and_then(|node| self.heard.get(&node));
+            !self.reporting
+                && self.reports.is_empty()
+                && heard.is_some_and(|at| now - Duration::from_millis(elapsed - at) >= *end)
+        })
+    }
 }
 
 impl SimCluster {
@@ -156,6 +170,7 @@ impl SimCluster {
             late,
             scope: PlanScope::All,
             planning: false,
+            awaits_confirmation: false,
             reports: Vec::new(),
             reporting: false,
             judging: false,
@@ -215,14 +230,17 @@ impl SimCluster {
 
     pub(super) fn plan(&mut self, master: usize, term: u64) {
         let now = self.master_time(master);
-        let mut dice = self.dice.clone();
+        let (mut dice, elapsed) = (self.dice.clone(), self.now);
         let Some(leader) = self.leader(master, term) else { return };
         if leader.planning || leader.scope.is_nothing() {
             return;
         }
         let scope = std::mem::take(&mut leader.scope);
         let mut ids = || InstanceId::from_random(dice.bits());
-        let planned = orchestrator::plan(&leader.state, &scope, now, &mut ids);
+        let mut planned = orchestrator::plan(&leader.state, &scope, now, &mut ids);
+        let withheld =
+            withhold_unconfirmed(&leader.state, &mut planned.plan, &|all| leader.confirms(all, now, elapsed));
+        leader.awaits_confirmation |= !withheld.is_empty();
         let empty = planned.plan.is_empty();
         leader.planning = !empty;
         let baseless = check::unjustified_stops(&leader.state, &planned.plan)
@@ -279,6 +297,9 @@ impl SimCluster {
         self.hear_witnesses(master);
         self.evaluate_liveness(master, term);
         self.judge_deployments(master, term);
+        if self.leader(master, term).is_some_and(|leader| std::mem::take(&mut leader.awaits_confirmation)) {
+            self.plan_all(master, term);
+        }
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each client retries with the same request ID until it has a response, and knows nothing of the others.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::service::ServiceSpec;
 use skein_master_planner::deployments::rollback;
@@ -76,12 +76,7 @@ impl SimCluster {
         let elapsed = self.now;
         let Some(leader) = self.leader(master, term) else { return };
         let mut drafts = leader.deployments.pass(&leader.state, now, id_seed);
-        drafts.retain(|draft| {
-            draft.monitored.iter().all(|(instance, end)| {
-                let heard = instance.node.and_then(|node| leader.heard.get(&node));
-                !leader.reporting && heard.is_some_and(|at| now - Duration::from_millis(elapsed - at) >= *end)
-            })
-        });
+        drafts.retain(|draft| leader.confirms(&draft.monitored, now, elapsed));
         for draft in drafts {
             let kind = CommandKind::ConcludeDeployment(Arc::new(draft.verdict));
             self.propose_as("masters", master, term, kind, ProposalOrigin::Nobody);
