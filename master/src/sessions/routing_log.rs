@@ -155,7 +155,7 @@ impl RoutingVersion {
                 self.insert(key, v1::RoutingChanges { services: vec![service.into()], ..Default::default() });
             match before.map(|before| vec![v1::EndpointsPatch::between(&before, service.into())]) {
                 Some(patches) => {
-                    encoded.extend(v1::RoutingChanges { patches, ..Default::default() }.encode_to_vec())
+                    encoded.extend(v1::RoutingChanges { patches, ..Default::default() }.encode_to_vec());
                 }
                 None => encoded.extend_from_slice(&whole),
             }
