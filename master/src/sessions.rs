@@ -143,8 +143,12 @@ pub fn redirect(store: &Store) -> v1::Redirect {
 /// API addresses of all masters.
 #[must_use]
 pub fn masters(store: &Store) -> Vec<String> {
-    let members = store.status().members.into_iter();
-    members.map(|member| member.api_address).filter(|address| !address.is_empty()).collect()
+    let status = store.status();
+    // The members of a new cluster have no API address until they have announced it.
+    let addresses = status.members.into_iter().map(|member| {
+        if member.id == status.id { store.api_address().to_owned() } else { member.api_address }
+    });
+    addresses.filter(|address| !address.is_empty()).collect()
 }
 
 /// Why a session is closed.

@@ -217,9 +217,6 @@ impl AccessService for Api {
         let token = Arc::new(Token { join, ..stored(&text, kind, note, self.store.now(), valid_for) });
         self.change_access(AccessCommand::CreateToken { token: token.clone() }).await?;
         let mut api_addresses = sessions::masters(&self.store);
-        if api_addresses.is_empty() {
-            api_addresses.push(self.store.api_address().to_owned());
-        }
         // Clients try them in order. Most machines join from the masters' network, and most users are outside it.
         let mut public = state.settings().config.public_addresses.clone();
         public.retain(|address| !api_addresses.contains(address));
