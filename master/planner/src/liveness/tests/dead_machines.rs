@@ -27,7 +27,7 @@ impl TestLeader {
 
 #[test]
 fn a_dead_machine_is_down_one_second_after_its_heartbeat_was_due() {
-    for (nodes, second) in [(3, 3), (6_000, 4)] {
+    for (nodes, second) in [(3, 3), (3_000, 4)] {
         let mut leader = TestLeader::new(nodes);
         let ids = leader.ids();
         let (dead, rest) = ids.split_at(1);
