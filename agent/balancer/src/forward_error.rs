@@ -93,7 +93,7 @@ fn is_tls_alert(error: &io::Error) -> bool {
 pub(crate) enum ConnectError {
     #[error("timed out after {0:?} connecting to the instance")]
     Late(Duration),
-    #[error("the connection to the instance failed")]
+    #[error("the connection to the instance failed; check that it listens on the configured port")]
     Failed(#[source] io::Error),
     #[error("the TLS handshake with the instance failed; check `port` and `upstream`")]
     Tls(#[source] io::Error),

@@ -120,6 +120,11 @@ impl Route {
         Self { host, path, port, listen: HTTP_PORT, tls: None, request_timeout: None, rules }
     }
 
+    #[must_use]
+    pub fn key(&self) -> RouteKey {
+        RouteKey { listen: self.listen, host: self.host.clone(), path: self.path.clone() }
+    }
+
     /// Whether this route matches every host that `other` matches.
     #[must_use]
     pub fn covers_host_of(&self, other: &Self) -> bool {
@@ -135,7 +140,7 @@ impl Route {
 
     /// All keys that the route uses, each with whether it uses TLS. A redirect uses the same host and path without TLS.
     pub fn claimed_keys(&self) -> impl Iterator<Item = (RouteKey, bool)> + use<'_> {
-        let key = |listen| RouteKey { listen, host: self.host.clone(), path: self.path.clone() };
+        let key = |listen| RouteKey { listen, ..self.key() };
         let redirect = self.tls.as_ref().and_then(|tls| tls.redirect_from);
         std::iter::once((key(self.listen), self.tls.is_some() || self.rules.tls_passthrough))
             .chain(redirect.map(|listen| (key(listen), false)))
@@ -198,7 +203,7 @@ pub fn lost_access_rules<'a>(
             ("allow_from", !was.allow_from.is_empty() && is_wider),
         ];
         for (rule, _) in rules.into_iter().filter(|(_, is_lost)| *is_lost) {
-            let key = RouteKey { listen: old.listen, host: old.host.clone(), path: old.path.clone() };
+            let key = old.key();
             lost.push(format!("this removes the {rule} rule of route {key}"));
         }
     }

@@ -5,7 +5,10 @@ mod view;
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{Violations, service::ServiceSpec};
+use skein_common::{
+    Violations,
+    service::{Route, RouteKey, ServiceSpec},
+};
 use skein_master_planner::{deployments::rollback, orchestrator::dry_run::changes::predict_deployment};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
@@ -162,7 +165,11 @@ impl Api {
                 deployment.declared().map(|one| one.id).chain(deployment.pruned.iter().map(|(id, _)| *id));
             let services = ids.filter(|_| include_services).filter_map(|id| state.service(id));
             let warn = |(position, spec): (usize, &Arc<ServiceSpec>)| {
-                let found = warnings(&store, state, spec).into_iter();
+                let found = warnings(&store, state, spec).into_iter().chain(removed_routes(
+                    &before,
+                    &deploy.services,
+                    spec,
+                ));
                 found.map(move |text| {
                     format!("services[{position}]{}", text.strip_prefix("spec").unwrap_or(&text))
                 })
@@ -183,6 +190,18 @@ impl Api {
         })
         .await
     }
+}
+
+/// Warns about the routes of a service that the stack no longer declares, as happens when an override file is omitted.
+fn removed_routes(before: &ClusterState, stack: &[Arc<ServiceSpec>], spec: &ServiceSpec) -> Vec<String> {
+    let Some(deployed) = before.service_by_name(&spec.name) else { return Vec::new() };
+    let declares = |spec: &ServiceSpec, key: &RouteKey| {
+        spec.routes.iter().flat_map(Route::claimed_keys).any(|(claimed, _)| claimed == *key)
+    };
+    let keys = deployed.spec.routes.iter().map(Route::key);
+    keys.filter(|key| !declares(spec, key) && !stack.iter().any(|other| declares(other, key)))
+        .map(|key| format!("spec: this deployment removes the route for {key}"))
+        .collect()
 }
 
 /// The deployment that a command has created.

@@ -121,3 +121,16 @@ async fn the_largest_deployment_is_replicated_and_a_larger_one_is_rejected() {
     assert_eq!(deploy(most).await.unwrap().into_inner().deployment.unwrap().services.len(), most);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployment_that_removes_a_route_warns_once() {
+    let cluster = SecuredCluster::start().await;
+    let mut client = StackServiceClient::new(log_in(&cluster, v1::Role::Admin).await);
+    let routed = "x-skein: { routes: [{ host: shop.example, port: 80 }] }";
+    for (settings, expected) in [(routed, 0), (routed, 0), ("", 1), ("", 0)] {
+        let warnings = client.deploy_stack(web(settings)).await.unwrap().into_inner().warnings;
+        let found = warnings.iter().filter(|text| text.contains("removes the route for shop.example/"));
+        assert_eq!(found.count(), expected, "{warnings:?}");
+    }
+    cluster.stop().await;
+}
