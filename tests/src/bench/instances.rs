@@ -25,6 +25,8 @@ use crate::{
 const COUNTS: [usize; 3] = [1, 20, 50];
 const AT_ONCE: usize = 8;
 const LIMIT: Duration = Duration::from_secs(120);
+/// On any network but its default bridge, Docker also sets up a DNS resolver in each container, as it does for Skein's.
+const OWN_NETWORK: &str = "bench";
 const LABEL: &str = "io.skein.test";
 
 /// # Errors
@@ -33,15 +35,15 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
     let mut table = ResultTable::new("Instances: apply → running, one node", "bare engine, 8-way");
     let docker = skein.agents[0].machine.docker().await?;
+    skein.agents[0].machine.run(&format!("docker network create {OWN_NETWORK}")).await?;
     let mut bare_start = None;
     for count in COUNTS {
-        let (mut ours, mut bare) = (
-            BenchMeasurement::new(MeasurementUnit::Milliseconds),
-            BenchMeasurement::new(MeasurementUnit::Milliseconds),
-        );
+        let [mut ours, mut bare, mut networked] =
+            [MeasurementUnit::Milliseconds; 3].map(BenchMeasurement::new);
         for round in 0..plan.rounds {
-            bare.add_time(start_bare(docker, count, round).await?);
+            bare.add_time(start_bare(docker, "bridge", count, round).await?);
             ours.add_time(apply(&skein, &format!("bench-{count}-{round}"), count).await?);
+            networked.add_time(start_bare(docker, OWN_NETWORK, count, round).await?);
         }
         if count == 1 {
             bare_start = Some(bare.clone());
@@ -52,7 +54,8 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
             BenchTarget::AtMostTimesBeside(1.1)
         };
         let target = (count != 20).then_some(target);
-        table.add(format!("{count} instances"), ours, Some(bare), target);
+        table.add(format!("{count} instances"), ours.clone(), Some(bare), target);
+        table.add("the same, beside a user-defined network", ours, Some(networked), None);
     }
     let replaced = Box::pin(replace(&skein, plan.rounds)).await?;
     table.add("kill → replacement running", replaced, bare_start, Some(BenchTarget::AtMostBesidePlus(100.0)));
@@ -60,12 +63,12 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     Ok(table)
 }
 
-async fn start_bare(docker: &MachineDocker, count: usize, round: usize) -> Result<Duration> {
+async fn start_bare(docker: &MachineDocker, network: &str, count: usize, round: usize) -> Result<Duration> {
     let begin = Instant::now();
     let started = stream::iter(0..count)
         .map(|number| async move {
             let name = format!("skein-bench-{}-{round}-{count}-{number}", std::process::id());
-            docker.run_foreign(&name, SAMPLE_IMAGE, &[(LABEL, "bench")]).await
+            docker.run_foreign(&name, SAMPLE_IMAGE, network, &[(LABEL, "bench")]).await
         })
         .buffer_unordered(AT_ONCE)
         .try_collect::<Vec<_>>()

@@ -5,7 +5,7 @@ use std::{collections::HashMap, path::PathBuf};
 
 use anyhow::{Context as _, Result};
 use bollard::{
-    models::{ContainerCreateBody, ContainerInspectResponse},
+    models::{ContainerCreateBody, ContainerInspectResponse, HostConfig},
     query_parameters::{
         CreateContainerOptionsBuilder, EventsOptionsBuilder, KillContainerOptionsBuilder,
         ListContainersOptionsBuilder, RemoveContainerOptionsBuilder,
@@ -135,13 +135,20 @@ impl MachineDocker {
     ///
     /// # Errors
     /// When Docker rejects the request.
-    pub async fn run_foreign(&self, name: &str, image: &str, labels: &[(&str, &str)]) -> Result<String> {
+    pub async fn run_foreign(
+        &self,
+        name: &str,
+        image: &str,
+        network: &str,
+        labels: &[(&str, &str)],
+    ) -> Result<String> {
         let options = CreateContainerOptionsBuilder::new().name(name).build();
         let body = ContainerCreateBody {
             image: Some(image.to_owned()),
             labels: Some(
                 labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
             ),
+            host_config: Some(HostConfig { network_mode: Some(network.to_owned()), ..HostConfig::default() }),
             ..ContainerCreateBody::default()
         };
         let created =

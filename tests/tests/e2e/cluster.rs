@@ -59,7 +59,7 @@ async fn foreign_containers(docker: &MachineDocker) -> Result<Vec<InspectedConta
         ("other-cluster", vec![("io.skein.cluster", "0000000000001"), ("io.skein.node", "0000000000001")]),
         ("almost-ours", vec![("io.skein.service-name", SERVICE), ("io.skein.slot", "1")]),
     ] {
-        let id = docker.run_foreign(name, SAMPLE_IMAGE, &labels).await?;
+        let id = docker.run_foreign(name, SAMPLE_IMAGE, "bridge", &labels).await?;
         started.push(docker.inspect(&id).await?.context("just started")?);
     }
     Ok(started)
