@@ -38,6 +38,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     blocking,
     provider::{self, Provider, ProviderContext},
+    sessions,
 };
 
 /// Interval between passes over all pools.
@@ -220,8 +221,7 @@ impl PoolLoop {
 
     /// Creates the providers of all pools, and replaces those whose settings have changed.
     fn sync_providers(&mut self, state: &ClusterState) {
-        let masters: Vec<String> =
-            self.store.status().members.into_iter().map(|member| member.api_address).collect();
+        let masters = sessions::masters(&self.store);
         let is_known = |pool: &PoolId| state.pool(*pool).is_some();
         self.providers.retain(|pool, _| is_known(pool));
         self.listings.retain(|pool, _| is_known(pool));
