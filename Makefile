@@ -68,7 +68,7 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
-STAGES := $(addprefix test-all-,workflows macos schema unit system docker upgrade packages source)
+STAGES := $(addprefix test-all-,workflows macos schema unit system docker upgrade packages source demo)
 .PHONY: test-all $(STAGES)
 test-all: $(STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
 
@@ -107,6 +107,9 @@ test-all-source: setup build ## Install the last commit with `cargo install --gi
 	cd / && $(CARGO) install --locked --debug --force --git 'file://$(CURDIR)' --rev $(shell git rev-parse HEAD) \
 	    --root $(TARGET)/cargo-install --target-dir $(TARGET)/cargo-install $(filter-out -p,$(PROGRAMS))
 	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'test(/^install::source::/)' $(ARGS)
+
+test-all-demo: demo ## Run the demo, and remove it if it passes
+	@tests/demo/down.sh
 
 .PHONY: demo
 demo: ## Start a cluster with a sample service, break parts of it, check the result; leaves it running

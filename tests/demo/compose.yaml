@@ -7,11 +7,6 @@ services:
     ports:
       - target: 8080
         published: ${WEB_PORT:-7100}
-    healthcheck:
-      test: ["CMD", "/skein-sample", "--healthcheck"]
-      interval: 1s
-      timeout: 10s
-      retries: 3
     stop_grace_period: 5s
     deploy:
       replicas: 3
@@ -22,3 +17,6 @@ services:
         condition: any
     x-skein:
       balance: { mode: http, algorithm: round_robin, slow_start: 0s }
+      # A `healthcheck` would start a process every second, which alone exceeds the CPU target in autoscale.yaml.
+      probes:
+        readiness: { http: { port: 8080, path: /healthz }, interval: 1s, timeout: 10s }
