@@ -137,18 +137,7 @@ pub fn start(
 pub fn redirect(store: &Store) -> v1::Redirect {
     let leader = store.leadership().borrow().leader.clone();
     let leader = leader.map(|leader| leader.api_address).unwrap_or_default();
-    v1::Redirect { leader, masters: masters(store) }
-}
-
-/// API addresses of all masters.
-#[must_use]
-pub fn masters(store: &Store) -> Vec<String> {
-    let status = store.status();
-    // The members of a new cluster have no API address until they have announced it.
-    let addresses = status.members.into_iter().map(|member| {
-        if member.id == status.id { store.api_address().to_owned() } else { member.api_address }
-    });
-    addresses.filter(|address| !address.is_empty()).collect()
+    v1::Redirect { leader, masters: store.api_addresses() }
 }
 
 /// Why a session is closed.

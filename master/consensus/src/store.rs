@@ -442,6 +442,16 @@ impl Store {
         &self.0.api_address
     }
 
+    /// The API addresses of all masters, except those that have not announced theirs yet.
+    #[must_use]
+    pub fn api_addresses(&self) -> Vec<String> {
+        let status = self.status();
+        let addresses = status.members.into_iter().map(|member| {
+            if member.id == status.id { self.api_address().to_owned() } else { member.api_address }
+        });
+        addresses.filter(|address| !address.is_empty()).collect()
+    }
+
     /// The absolute path of this master's data directory.
     #[must_use]
     pub fn data_dir(&self) -> &Path {

@@ -38,7 +38,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     blocking,
     provider::{self, Provider, ProviderContext},
-    sessions,
 };
 
 /// Interval between passes over all pools.
@@ -221,7 +220,7 @@ impl PoolLoop {
 
     /// Creates the providers of all pools, and replaces those whose settings have changed.
     fn sync_providers(&mut self, state: &ClusterState) {
-        let masters = sessions::masters(&self.store);
+        let masters = self.store.api_addresses();
         let is_known = |pool: &PoolId| state.pool(*pool).is_some();
         self.providers.retain(|pool, _| is_known(pool));
         self.listings.retain(|pool, _| is_known(pool));

@@ -31,7 +31,7 @@ use super::{
     response::page::PageRequest,
 };
 use crate::{
-    current_call, sessions,
+    current_call,
     status::{AccessError, CallError},
 };
 
@@ -216,7 +216,7 @@ impl AccessService for Api {
         let text = TokenText::generate(purpose, key.pin());
         let token = Arc::new(Token { join, ..stored(&text, kind, note, self.store.now(), valid_for) });
         self.change_access(AccessCommand::CreateToken { token: token.clone() }).await?;
-        let mut api_addresses = sessions::masters(&self.store);
+        let mut api_addresses = self.store.api_addresses();
         // Clients try them in order. Most machines join from the masters' network, and most users are outside it.
         let mut public = state.settings().config.public_addresses.clone();
         public.retain(|address| !api_addresses.contains(address));

@@ -8,8 +8,7 @@ use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
 use tokio::time::timeout;
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, masters, protocol, routing::SessionRouting,
-    succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, protocol, routing::SessionRouting, succession,
 };
 use crate::status::{AccessError, CallError, SessionError, end_of_stream};
 
@@ -50,7 +49,7 @@ async fn receive_hello(
     };
     let digest = wire.routing_digest.as_deref().map(<[u8]>::to_vec);
     let mut hello = Hello::try_from(wire)?;
-    let masters = masters(&context.store);
+    let masters = context.store.api_addresses();
     hello.description.mark_manager(masters.iter().map(String::as_str));
     protocol::agree(ProtocolRange::OURS, hello.protocols, &hello.description.agent_version)?;
     if let Some(theirs) = hello.cluster_id.filter(|theirs| *theirs != context.cluster_id) {

@@ -40,8 +40,8 @@ use tokio::{
 };
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, masters,
-    network::SessionNetwork, redirect, registry::Mailbox, routing::SessionRouting, succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, network::SessionNetwork,
+    redirect, registry::Mailbox, routing::SessionRouting, succession,
 };
 use crate::{
     outbox::{NotQueued, Outbox},
@@ -179,7 +179,7 @@ impl<'a> Session<'a> {
             session_id: self.entry.mailbox.session.to_string(),
             term: self.context.term,
             heartbeat_interval: Some(duration_to_wire(self.interval)),
-            masters: masters(&self.context.store),
+            masters: self.context.store.api_addresses(),
             monitoring: Some(monitoring),
             removed_node_ids: self.removed_neighbours(&hello),
             join_token: self.join_token(&hello).await,
