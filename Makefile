@@ -68,7 +68,7 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
-STAGES := $(addprefix test-all-,workflows macos schema unit system docker upgrade packages source demo)
+STAGES := $(addprefix test-all-,workflows macos schema unit simulator system docker upgrade packages source demo)
 .PHONY: test-all $(STAGES)
 test-all: $(STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
 
@@ -84,9 +84,11 @@ test-all-schema: build ## Compare the JSON Schema with the Compose parser
 	@tests/setup.sh schema
 	tests/check-schema.py $(TARGET)/debug/skein
 
-test-all-unit: build ## Run `make test` with its slow repetitions, and 2,000 seeds of the simulator
+test-all-unit: build ## Run `make test` with its slow repetitions
 	SKEIN_TEST_ALL=1 tests/run.sh $(ARGS)
-	$(TARGET)/debug/simulator 0 --count 2000
+
+test-all-simulator: ## Run 2,000 seeds of the simulator
+	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 2000
 
 test-all-system: setup build ## Run `make test-system` with the slow tests (ARGS='--partition hash:1/4' for a part)
 	@for step in current-docker servers failover firewalls guest compose clouds; do tests/setup.sh $$step; done
