@@ -333,7 +333,8 @@ pub struct EngineProfile {
     pub curves_cpu_shares: bool,
 }
 
-/// The name server for containers that do not configure their own.
+/// The name server for containers on the engine's bridge that do not configure their own. Routed containers use their
+/// gateway, unless this is `Engine`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ContainerResolver {
     /// The engine's own.

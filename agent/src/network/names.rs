@@ -74,8 +74,10 @@ impl NameServer {
             let settings = network.borrow_and_update().settings.clone();
             let mut result =
                 self.listen(&mut gateway, settings.as_ref().map(|settings| settings.gateway)).await;
-            if let Some(settings) = settings.filter(|settings| settings.isolated) {
-                self.runtime.resolve_with(ContainerResolver::Agent(settings.gateway));
+            if settings.is_some_and(|settings| settings.isolated) {
+                // When the cluster returns to host ports, an assignment can arrive before the new settings. Its
+                // container must wait for the bridge's listener, because it cannot reach the gateway.
+                self.runtime.resolve_with(ContainerResolver::Expected);
                 result = result.and(self.listen(&mut bridge, None).await);
             } else {
                 result = result.and(self.serve_bridge(&mut bridge).await);
