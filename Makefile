@@ -99,7 +99,7 @@ test-all-docker: setup build ## Run the end-to-end tests on the current Docker
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e $(ARGS)
 
 test-all-upgrade: setup build ## Upgrade a cluster from every release
-	tests/upgrade.sh 0.3 0.2 0.1
+	tests/upgrade.sh 0.4 0.3 0.2 0.1
 
 test-all-packages: setup build ## Check the files of a release, and run stacks from the RPM and the tarball
 	@for step in packaging guest; do tests/setup.sh $$step; done
@@ -143,7 +143,7 @@ fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
 
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
-	@tests/upgrade.sh $(or $(ARGS),0.3)
+	@tests/upgrade.sh $(or $(ARGS),0.4)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
 #
-#   tests/upgrade.sh RELEASE...     0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
+#   tests/upgrade.sh RELEASE...     0.4, 0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
 #
 # Each commit is built once. SKEIN_EARLIER in the environment replaces the arguments.
 
@@ -29,6 +29,7 @@ for release in ${SKEIN_EARLIER:-"$@"}; do
         0.1) commit=88313af flags=(--host-ports --plaintext) ;;
         0.2) commit=29bc962a flags=(--host-ports --plaintext) ;;
         0.3) commit=7f2ac53c flags=() ;;
+        0.4) commit=fe8d114e flags=() ;;
         *) commit="$release" flags=() ;;
     esac
     binaries="$release"

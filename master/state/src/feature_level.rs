@@ -23,8 +23,10 @@ impl FeatureLevel {
     pub const THIRD: Self = Self(3);
     /// Version 0.4: deployments, records of the data on each node, and instances that return with their node.
     pub const FOURTH: Self = Self(4);
+    /// Version 0.5: data is released, and instances and machines are disrupted, only on evidence that this is safe.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     #[must_use]
     pub const fn number(self) -> u32 {
@@ -38,7 +40,8 @@ impl FeatureLevel {
             0 | 1 => "0.1",
             2 => "0.2",
             3 => "0.3",
-            _ => "0.4",
+            4 => "0.4",
+            _ => "0.5",
         }
     }
 
