@@ -11,6 +11,7 @@
 #   tests/setup.sh stand-ins    Debian's PostgreSQL, Redis and Python, which replace the official images in the tutorial's test
 #   tests/setup.sh machines     what test machines need on their host: systemd, dockerd, nftables, wireguard-go, lintian
 #   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd, RabbitMQ and Galera
+#   tests/setup.sh wordpress    the image skein-wordpress:v1 for test machines: Debian's WordPress and MariaDB
 #   tests/setup.sh failover     the image of examples/postgres-ha, and the packages of HAProxy and keepalived, for test machines
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
@@ -473,8 +474,13 @@ debian_mirror() {
 }
 
 # A fixed release, because the tests depend on the flags of these servers.
-ensure_servers() {
-    local name=skein-servers:v1 packages=redis-server,etcd-server,etcd-client,rabbitmq-server,mariadb-server,netbase digest mirror
+ensure_servers() { ensure_debian_image servers redis-server,etcd-server,etcd-client,rabbitmq-server,mariadb-server,netbase; }
+
+ensure_wordpress() { ensure_debian_image wordpress wordpress,wordpress-theme-twentytwentythree,php-cli,mariadb-server; }
+
+# ensure_debian_image NAME PACKAGES: the image skein-NAME:v1.
+ensure_debian_image() {
+    local name="skein-$1:v1" packages="$2" digest mirror
     is_root || return 0
     digest="$(sha256sum <<<"$packages" | cut -c1-16)"
     if [ "$(image_digest "$name")" != "$digest" ]; then
@@ -490,7 +496,7 @@ ensure_servers() {
             die "cannot make the image $name"
         fi
     fi
-    save_images servers "$digest" "$name"
+    save_images "$1" "$digest" "$name"
 }
 
 # Builds the example's own Dockerfile. Its base image comes from APT's mirror, so that no registry is needed.
@@ -804,6 +810,7 @@ case "${1:-all}" in
     clients) ensure_python_client; ensure_go_client ;;
     machines) ensure_machines ;;
     servers) ensure_servers ;;
+    wordpress) ensure_wordpress ;;
     failover) ensure_failover ;;
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
@@ -815,5 +822,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

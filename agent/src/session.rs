@@ -227,6 +227,7 @@ impl Session {
             runs_image_tasks: true,
             runs_volume_tasks: true,
             extended_volume_tasks: true,
+            surveys_storage: true,
         }
     }
 

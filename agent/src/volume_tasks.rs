@@ -16,6 +16,7 @@ mod pause;
 mod process;
 mod queue;
 mod restore;
+mod survey;
 mod volumes;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -235,7 +236,9 @@ async fn perform(
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository)?,
-        None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_)) => process::no_repository(),
+        None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_)) => {
+            process::no_repository()
+        }
         None => return Err("the task does not specify a repository".to_owned().into()),
     };
     let permit = node.queues.wait(&task).await;
@@ -267,14 +270,15 @@ async fn perform(
         Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => {
             RepositoryOperation::DeleteCopy { backup: backup_id }
         }
-        Task::ListVolumes(v1::ListNodeVolumes { name }) => {
-            let volumes = volumes::list(node, &name).await?;
+        Task::ListVolumes(v1::ListNodeVolumes { name, adopted }) => {
+            let volumes = volumes::list(node, &name, &adopted).await?;
             return Ok(v1::VolumeTaskResult { volumes, ..Default::default() });
         }
-        Task::RemoveVolume(v1::RemoveNodeVolume { name }) => {
-            volumes::remove(node, &name).await?;
+        Task::RemoveVolume(v1::RemoveNodeVolume { name, adopted }) => {
+            volumes::remove(node, &name, adopted).await?;
             return Ok(v1::VolumeTaskResult::default());
         }
+        Task::Survey(task) => return Ok(survey::survey(node, task.queries).await?),
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
         }

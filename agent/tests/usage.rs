@@ -140,6 +140,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         is_named: false,
         resizable: false,
         fenced: false,
+        exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

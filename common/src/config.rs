@@ -19,6 +19,8 @@ pub const MAX_NAME: usize = 64;
 /// All users in the container can read the file.
 pub const DEFAULT_CONFIG_MODE: u32 = 0o444;
 const MAX_MODE: u32 = 0o7777;
+/// Marks a config that a deployment has created. Only such a config is removed with its stack.
+pub const DEPLOYED_LABEL: &str = "io.skein.deployed";
 /// Where containers find their secrets, as in Swarm.
 pub const SECRETS: &str = "/run/secrets";
 
@@ -78,6 +80,14 @@ pub struct ConfigRef {
 }
 
 impl ConfigSpec {
+    /// The config with [`DEPLOYED_LABEL`].
+    #[must_use]
+    pub fn deployed(&self) -> Self {
+        let mut spec = self.clone();
+        spec.labels.insert(DEPLOYED_LABEL.to_owned(), "true".to_owned());
+        spec
+    }
+
     /// The error for a config whose name exists with other content.
     #[must_use]
     pub fn conflict(&self) -> String {

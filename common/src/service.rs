@@ -48,7 +48,9 @@ pub use self::balance::{
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES};
-pub use self::data::{ANONYMOUS_RETENTION, DataPolicy};
+pub use self::data::{
+    ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,
+};
 pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;

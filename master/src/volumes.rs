@@ -5,6 +5,7 @@
 
 mod agent_task;
 mod driver;
+mod locations;
 mod repository;
 mod step;
 
@@ -15,6 +16,7 @@ use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
 use skein_master_planner::volume_tasks::change;
 use skein_master_state::{
+    state::{DataKind, DataNeed},
     volume_backups::VolumeChange,
     volume_tasks::{VolumeEffect, VolumeTasks},
 };
@@ -119,15 +121,28 @@ impl LeaderVolumes {
         Ok(self.query(self.reader(near).await?, task).await?.backups)
     }
 
+    /// The volumes that services have used on the node. Some may have been there before Skein.
+    fn adopted(&self, node: NodeId) -> Vec<String> {
+        let data = self.store.snapshot().data_on(node, self.store.now()).into_iter();
+        data.filter(|one| matches!(one.kind, DataKind::Volume | DataKind::AnonymousVolume))
+            .map(|one| one.source)
+            .collect()
+    }
+
     /// The volumes of one node.
     pub async fn of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
-        Ok(self.query(node, Task::ListVolumes(v1::ListNodeVolumes::default())).await?.volumes)
+        let request = v1::ListNodeVolumes { adopted: self.adopted(node), ..Default::default() };
+        Ok(self.query(node, Task::ListVolumes(request)).await?.volumes)
     }
 
     /// Checks that the node has no volume with this name.
     pub async fn check_absent(&self, node: NodeId, volume: &str) -> Result<(), VolumeError> {
-        let found =
-            self.query(node, Task::ListVolumes(v1::ListNodeVolumes { name: volume.to_owned() })).await?;
+        let found = self
+            .query(
+                node,
+                Task::ListVolumes(v1::ListNodeVolumes { name: volume.to_owned(), ..Default::default() }),
+            )
+            .await?;
         match found.volumes.into_iter().find(|one| one.name == volume) {
             Some(one) => {
                 Err(VolumeError::Exists { node: self.store.snapshot().node_name(node), volume: one.name })
@@ -146,7 +161,13 @@ impl LeaderVolumes {
             let replica = service.map(|service| state.slot_name(service, *slot)).unwrap_or_default();
             return Err(VolumeError::InUse { volume, node: state.node_name(node), replica });
         }
-        self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone() })).await?;
+        let mut anonymous =
+            state.data_on(node, state.time()).into_iter().filter(|one| one.kind == DataKind::AnonymousVolume);
+        if let Some(data) = anonymous.find(|one| one.source == volume && one.need <= DataNeed::Stopped) {
+            return Err(VolumeError::InUse { volume, node: state.node_name(node), replica: data.owner });
+        }
+        let adopted = self.adopted(node).contains(&volume);
+        self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted })).await?;
         let mut former = state.former_copies_on(node);
         former.retain(|(.., volumes)| volumes.contains(&volume));
         if !former.is_empty() {

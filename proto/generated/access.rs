@@ -150,8 +150,10 @@
 ("/skein.v1.VolumeService/ListVolumeBackups", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumeTasks", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumes", 2, false, false),
+("/skein.v1.VolumeService/MoveVolumes", 4, true, false),
 ("/skein.v1.VolumeService/ReleaseVolumes", 3, false, false),
 ("/skein.v1.VolumeService/RemoveVolume", 4, false, false),
 ("/skein.v1.VolumeService/RestoreVolumeBackup", 3, true, false),
+("/skein.v1.VolumeService/SurveyStorage", 4, false, false),
 ("/skein.v1.VolumeService/VerifyVolumeBackups", 4, true, false),
 ]

@@ -406,6 +406,9 @@ pub struct Secret {
     /// Whether this version was set with defer_rollout, and its rollout has not been requested since.
     #[prost(bool, tag = "7")]
     pub rollout_pending: bool,
+    /// Whether only deployments have set the secret. Only such a secret is removed with its stack.
+    #[prost(bool, tag = "8")]
+    pub deployed: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6046,17 +6049,20 @@ pub mod autoscale_service_server {
 }
 /// A task that a master asks an agent to run on its node's volumes. The agent accesses the repository directly, so
 /// volume data never passes through a master. The master cancels a task, also at its deadline, by closing the stream.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeTask {
-    /// The backup repository. Unset only for ListNodeVolumes and RemoveNodeVolume.
+    /// The backup repository. Unset only for ListNodeVolumes, RemoveNodeVolume and SurveyNodeStorage.
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<VolumeRepository>,
-    #[prost(oneof = "volume_task::Task", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "volume_task::Task",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub task: ::core::option::Option<volume_task::Task>,
 }
 /// Nested message and enum types in `VolumeTask`.
 pub mod volume_task {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Task {
         /// Back up a replica's volumes.
         #[prost(message, tag = "2")]
@@ -6091,6 +6097,9 @@ pub mod volume_task {
         /// Check that backups can be restored.
         #[prost(message, tag = "12")]
         Verify(super::VerifyVolumeBackups),
+        /// Report on volumes and directories that services are about to use.
+        #[prost(message, tag = "13")]
+        Survey(super::SurveyNodeStorage),
     }
 }
 /// A repository in restic format.
@@ -6291,6 +6300,50 @@ pub struct ListNodeVolumes {
     /// If set, lists only the volume with this name, even if Skein did not create it. Otherwise, lists all Skein volumes.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Volumes that count as Skein volumes because services have used them.
+    #[prost(string, repeated, tag = "2")]
+    pub adopted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SurveyNodeStorage {
+    /// What to look for.
+    #[prost(message, repeated, tag = "1")]
+    pub queries: ::prost::alloc::vec::Vec<StorageQuery>,
+}
+/// A volume or a host path that a service mounts.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StorageQuery {
+    /// The name of a volume, or an absolute path on the node.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Set if the volume stands for a path of a Compose project: the name of that project.
+    #[prost(string, tag = "2")]
+    pub project: ::prost::alloc::string::String,
+    /// The path in the container.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+}
+/// What a node has for a StorageQuery.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct FoundStorage {
+    /// As in the query.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The volume or path exists.
+    #[prost(bool, tag = "2")]
+    pub exists: bool,
+    /// It has content on this node, other than deployed project files, or it cannot be read.
+    #[prost(bool, tag = "3")]
+    pub has_data: bool,
+    /// The names of the containers outside the cluster that can write there.
+    #[prost(string, repeated, tag = "4")]
+    pub foreign_writers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6299,6 +6352,9 @@ pub struct RemoveNodeVolume {
     /// Name of the Docker volume. It must not be in use.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// A service has used the volume, so it is deleted even if Skein did not create it.
+    #[prost(bool, tag = "2")]
+    pub adopted: bool,
 }
 /// Saves a volume's contents in the repository for RestoreVolumeCopy. This is not a replica backup: it is not listed,
 /// and a later prune deletes it if DeleteVolumeCopy does not.
@@ -6368,6 +6424,9 @@ pub struct VolumeTaskResult {
     /// For RestoreVolumes, where the previous contents of the volumes were moved.
     #[prost(string, repeated, tag = "3")]
     pub moved_aside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The results of SurveyNodeStorage.
+    #[prost(message, repeated, tag = "4")]
+    pub storage: ::prost::alloc::vec::Vec<FoundStorage>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13053,6 +13112,9 @@ pub struct Hello {
     /// would restore a whole volume instead of RestoreVolumes.path, for example.
     #[prost(bool, tag = "14")]
     pub extended_volume_tasks: bool,
+    /// Whether the agent supports SurveyNodeStorage.
+    #[prost(bool, tag = "15")]
+    pub surveys_storage: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
@@ -13527,6 +13589,9 @@ pub struct Assignment {
     /// not start a container for it until a master has confirmed the assignment.
     #[prost(bool, tag = "18")]
     pub fenced: bool,
+    /// The volumes and host paths to which no container outside the cluster may write.
+    #[prost(string, repeated, tag = "20")]
+    pub exclusive_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The instance is ready only once it listens on a TCP port, or a timeout has passed.
     #[prost(bool, tag = "60")]
     pub awaits_listener: bool,
@@ -13762,7 +13827,7 @@ pub struct ServeVolumeTaskRequest {
     pub unchanged: bool,
 }
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
     /// The task. This is the only message in the stream.
@@ -22333,8 +22398,8 @@ pub struct DeployStackRequest {
     /// The secrets, each with its name, labels and content. Changed content creates a new version.
     #[prost(message, repeated, tag = "5")]
     pub secrets: ::prost::alloc::vec::Vec<ConfigSpec>,
-    /// Removes the services of the stack that are not listed. Its configs and secrets are removed in any case, once they
-    /// are neither listed, used, nor needed for a rollback.
+    /// Removes the services of the stack that are not listed. The configs and secrets that its deployments created are
+    /// removed in any case, once they are neither listed, used, nor needed for a rollback.
     #[prost(bool, tag = "6")]
     pub prune: bool,
     /// Names of services, configs and secrets that are not listed, but must not be removed.
@@ -22368,6 +22433,13 @@ pub struct DeployStackRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "16")]
     pub validate_only: bool,
+    /// Confirms that services of a Compose project may start without data that they have or might have. Otherwise, the
+    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
+    #[prost(bool, tag = "17")]
+    pub accept_storage_change: bool,
+    /// The volumes that must exist on a node before a service starts with them.
+    #[prost(string, repeated, tag = "18")]
+    pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -22411,6 +22483,10 @@ pub struct RollBackStackRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
+    /// Confirms that services of a Compose project may start without data that they have or might have. Otherwise, the
+    /// call fails with FAILED_PRECONDITION and the type STORAGE_CHANGED.
+    #[prost(bool, tag = "6")]
+    pub accept_storage_change: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -22992,6 +23068,71 @@ pub struct VolumeCopied {
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
+pub struct MoveVolumesRequest {
+    /// The name of a stack or of a service. Required. Services that share its data also move.
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// Name or ID of the destination node. Required.
+    #[prost(string, tag = "2")]
+    pub to_node: ::prost::alloc::string::String,
+    /// Name or ID of the source node. Required if the target has volumes on several nodes.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// Move even though host paths and anonymous volumes are not copied.
+    #[prost(bool, tag = "4")]
+    pub accept_storage_change: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MoveVolumesResponse {
+    /// The volume that is being copied.
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    /// The progress of reading it, and then of writing its copy.
+    #[prost(message, optional, tag = "2")]
+    pub progress: ::core::option::Option<VolumeProgress>,
+    /// Set in the last message: the names of the replicas that have moved.
+    #[prost(string, repeated, tag = "3")]
+    pub moved_replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SurveyStorageRequest {
+    /// What to look for.
+    #[prost(message, repeated, tag = "1")]
+    pub queries: ::prost::alloc::vec::Vec<StorageQuery>,
+    /// The IDs of the nodes to query.
+    #[prost(string, repeated, tag = "2")]
+    pub node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SurveyStorageResponse {
+    /// The nodes that responded.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeStorage>,
+}
+/// The response of one node to a survey.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NodeStorage {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// One entry for each query.
+    #[prost(message, repeated, tag = "2")]
+    pub found: ::prost::alloc::vec::Vec<FoundStorage>,
+    /// The agent is older than version 0.5, and reports nothing.
+    #[prost(bool, tag = "3")]
+    pub unsupported: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateVolumeBackupRequest {
     /// Name or ID of a service, or the name of a replica such as db.1. Required.
     #[prost(string, tag = "1")]
@@ -23350,6 +23491,43 @@ pub mod volume_service_client {
                 .insert(GrpcMethod::new("skein.v1.VolumeService", "CopyVolume"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
+        /// the copies, or none. The originals remain as stale copies. The move continues if the caller cancels the call.
+        pub async fn move_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::MoveVolumesResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/MoveVolumes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.VolumeService", "MoveVolumes"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
+        /// service starts to use them.
+        pub async fn survey_storage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SurveyStorageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SurveyStorageResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/SurveyStorage", request.into_request()).await
+        }
         /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
         /// caller cancels the call.
         pub async fn create_volume_backup(
@@ -23518,6 +23696,30 @@ pub mod volume_service_server {
             &self,
             request: tonic::Request<super::CopyVolumeRequest>,
         ) -> std::result::Result<tonic::Response<Self::CopyVolumeStream>, tonic::Status>;
+        /// Server streaming response type for the MoveVolumes method.
+        type MoveVolumesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::MoveVolumesResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Copies the volumes of stopped services to another node, where the services then start. Either all of them switch to
+        /// the copies, or none. The originals remain as stale copies. The move continues if the caller cancels the call.
+        async fn move_volumes(
+            &self,
+            request: tonic::Request<super::MoveVolumesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::MoveVolumesStream>,
+            tonic::Status,
+        >;
+        /// Reports which nodes have these volumes and host paths, and who can write to them. The masters do this before a
+        /// service starts to use them.
+        async fn survey_storage(
+            &self,
+            request: tonic::Request<super::SurveyStorageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SurveyStorageResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the CreateVolumeBackup method.
         type CreateVolumeBackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<
@@ -23742,6 +23944,55 @@ pub mod volume_service_server {
                         Ok(res)
                     };
                     Box::pin(fut)
+                }
+                "/skein.v1.VolumeService/MoveVolumes" => {
+                    #[allow(non_camel_case_types)]
+                    struct MoveVolumesSvc<T: VolumeService>(pub Arc<T>);
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<super::MoveVolumesRequest>
+                    for MoveVolumesSvc<T> {
+                        type Response = super::MoveVolumesResponse;
+                        type ResponseStream = T::MoveVolumesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MoveVolumesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as VolumeService>::move_volumes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MoveVolumesSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skein.v1.VolumeService/SurveyStorage" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::survey_storage(it, req)))
                 }
                 "/skein.v1.VolumeService/CreateVolumeBackup" => {
                     #[allow(non_camel_case_types)]

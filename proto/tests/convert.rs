@@ -566,7 +566,7 @@ proptest! {
             network: if delta { InstanceNetwork::Routed([10, 248, 0, 66].into()) } else { InstanceNetwork::Host },
             is_named: delta, awaited_ports: delta.then(|| vec![80]), priority: delta.then_some(70),
             depends_on: vec!["db".to_owned()], resizable: delta,
-fenced: !delta,
+            fenced: !delta, exclusive_sources: vec!["data".to_owned()],
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
             attempt,
             known: ReportedFacts { was_ready: delta, readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },
@@ -697,6 +697,7 @@ fn hello_is_compatible_with_the_first_release() {
         runs_image_tasks: true,
         runs_volume_tasks: false,
         extended_volume_tasks: true,
+        surveys_storage: true,
     };
     let wire = v1::Hello::from(&hello);
     assert_eq!(wire.protocol, 1, "they refuse every other number");

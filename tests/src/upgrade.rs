@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, service_service_client::ServiceServiceClient};
+use skein_proto::v1::{self, PortSpec, volume_service_client::VolumeServiceClient};
 
 use crate::{
     client::{reason, spec::service, writer::BackgroundWriter},
@@ -193,12 +193,13 @@ impl UpgradeRun {
 
     /// Makes a call that requires the latest feature level.
     async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let spec =
-            v1::ServiceSpec { data: Some(v1::DataPolicy::default()), ..service("marked").replicas(0).into() };
-        let request = v1::ApplyServiceRequest { spec: Some(spec), ..Default::default() };
-        ServiceServiceClient::new(self.cluster.client.master(master)).apply_service(request).await?;
-        let request = v1::DeleteServiceRequest { service: "marked".to_owned(), ..Default::default() };
-        ServiceServiceClient::new(self.cluster.client.master(master)).delete_service(request).await.map(drop)
+        let (target, to_node) = ("missing".to_owned(), "missing".to_owned());
+        let request = v1::MoveVolumesRequest { target, to_node, ..Default::default() };
+        match VolumeServiceClient::new(self.cluster.client.master(master)).move_volumes(request).await {
+            // The masters check the feature level first.
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
+            response => response.map(drop),
+        }
     }
 
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.

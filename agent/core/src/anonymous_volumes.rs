@@ -1,13 +1,10 @@
-//! Names anonymous volumes, including those that an image declares, and decides how long they are kept.
+//! Names anonymous volumes, including those that an image declares, and decides whether they have data.
 //!
 //! Invariant: all containers of one replica and generation on a node get the same volumes, so a restart keeps the data.
 
 use std::time::Duration;
 
-use skein_common::{
-    NodeId, ServiceId, Timestamp,
-    service::{ANONYMOUS_RETENTION, Generation},
-};
+use skein_common::{NodeId, ServiceId, Timestamp, service::Generation};
 
 use crate::balance;
 
@@ -39,10 +36,4 @@ impl VolumeScope<'_> {
 #[must_use]
 pub fn is_written(volume_created: Timestamp, modified: Timestamp, inode_changed: Timestamp) -> bool {
     modified >= volume_created || inode_changed >= volume_created + FILLED_WITHIN
-}
-
-/// Whether a volume with data may be deleted.
-#[must_use]
-pub fn has_expired(unused_since: Timestamp, now: Timestamp) -> bool {
-    unused_since + ANONYMOUS_RETENTION < now
 }

@@ -55,7 +55,7 @@ pub enum RuntimeError {
     /// The engine is unresponsive, so the outcome is unknown. The step is retried.
     #[error("the container engine is not responding: {0}")]
     Unavailable(String),
-    /// A config or secret of the instance cannot be fetched now. The step is retried.
+    /// A config, secret or volume of the instance is not available now. The step is retried.
     #[error("{0}")]
     MissingFile(String),
     /// The node's network is not ready for the instance. The step is retried.

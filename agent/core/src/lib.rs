@@ -14,6 +14,7 @@ pub mod container;
 pub mod ended_instances;
 pub mod endpoints;
 pub mod engine_view;
+pub mod foreign_writers;
 #[cfg(test)]
 mod fuzz;
 pub mod held_instances;

@@ -49,6 +49,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         is_named: true,
         resizable: false,
         fenced: false,
+        exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

@@ -101,6 +101,7 @@ fn container(number: u64) -> RunningContainer {
         is_named: false,
         resizable: false,
         fenced: false,
+        exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

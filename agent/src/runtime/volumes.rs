@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+use skein_agent_core::foreign_writers::ForeignContainer;
 use skein_common::Timestamp;
 
 use super::{ContainerIdentity, Owner, RuntimeError};
@@ -45,6 +46,9 @@ pub struct VolumeUser {
 pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns all volumes, with their users.
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError>;
+
+    /// Returns the containers outside the owner's cluster that can write to a volume or a host path.
+    async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError>;
 
     /// Creates an empty volume for `owner`, and returns its directory. `moved_from` is the volume whose previous
     /// content it will hold.

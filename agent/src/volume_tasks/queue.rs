@@ -37,6 +37,7 @@ impl TaskQueues {
             Task::Open(_)
             | Task::ListBackups(_)
             | Task::ListVolumes(_)
+            | Task::Survey(_)
             | Task::RemoveVolume(_)
             | Task::DeleteCopy(_) => {
                 return TaskPermit { _held: None };

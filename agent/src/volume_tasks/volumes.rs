@@ -1,6 +1,6 @@
 //! Lists and removes volumes of this node.
 //!
-//! Invariant: only volumes that this agent created, or had created for its containers, are removed, and none that a
+//! Invariant: only volumes that this agent created, or that services have used, are removed, and none that a
 //! container uses.
 
 use std::{
@@ -21,12 +21,20 @@ const SIZES_WITHIN: Duration = Duration::from_secs(5);
 /// The unit of the block count in `stat`.
 const BLOCK: u64 = 512;
 
-/// Returns the volumes that we own or that our containers use. If `name` is set, returns only that volume.
-pub(super) async fn list(node: &VolumeTaskContext, name: &str) -> Result<Vec<v1::NodeVolume>, String> {
+/// Returns the volumes that we own, use or have adopted. If `name` is set, returns only that volume.
+pub(super) async fn list(
+    node: &VolumeTaskContext,
+    name: &str,
+    adopted: &[String],
+) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
     let mut volumes = list_engine_volumes(node).await?;
     volumes.retain(|volume| match name {
-        "" => volume.owner == Some(owner) || volume.users.iter().any(|user| user.instance.is_some()),
+        "" => {
+            volume.owner == Some(owner)
+                || adopted.contains(&volume.name)
+                || volume.users.iter().any(|user| user.instance.is_some())
+        }
         name => volume.name == name,
     });
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -71,10 +79,14 @@ fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
     Ok(total)
 }
 
-pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), String> {
+pub(super) async fn remove(node: &VolumeTaskContext, name: &str, is_adopted: bool) -> Result<(), String> {
     let (owner, on) = (node.owner()?, &node.name);
     let volumes = list_engine_volumes(node).await?;
     let volume = volumes.into_iter().find(|volume| volume.name == name);
+    // The masters can then forget it.
+    if volume.is_none() && is_adopted {
+        return Ok(());
+    }
     let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;
     if let Some(user) = volume.users.first() {
         return Err(format!(
@@ -82,7 +94,7 @@ pub(super) async fn remove(node: &VolumeTaskContext, name: &str) -> Result<(), S
             user.container
         ));
     }
-    if volume.owner != Some(owner) {
+    if volume.owner != Some(owner) && !is_adopted {
         return Err(format!(
             "volume {name} was not created by this agent; run `docker volume rm {name}` on node {on} to remove it"
         ));

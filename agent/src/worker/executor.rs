@@ -160,6 +160,25 @@ impl Executor {
         })
     }
 
+    /// Waits while Docker Compose runs the same service on the same data, as a forgotten unit does after a boot.
+    async fn check_no_twin(&self, assignment: &Assignment) -> Result<(), RuntimeError> {
+        if assignment.exclusive_sources.is_empty() {
+            return Ok(());
+        }
+        let twin = with_timeout(LOOK_LIMIT, self.runtime.foreign_writers(self.owner))
+            .await?
+            .into_iter()
+            .find(|one| {
+                assignment.service_name == format!("{}_{}", one.project, one.service)
+                    && assignment.exclusive_sources.iter().any(|source| one.writes_to(source))
+            });
+        let Some(twin) = twin else { return Ok(()) };
+        Err(RuntimeError::MissingFile(format!(
+            "waiting for container {}, which can write to the same data: run docker compose down on this node",
+            twin.name
+        )))
+    }
+
     /// Replaces what the spec names with what this node has.
     async fn localize(
         &self,
@@ -221,6 +240,7 @@ impl Executor {
                 if assignment.container.attached {
                     self.shared.gate.close(assignment.instance);
                 }
+                self.check_no_twin(assignment).await?;
                 let engine = with_timeout(LOOK_LIMIT, self.runtime.profile()).await?;
                 let files = self
                     .files

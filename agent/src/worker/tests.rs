@@ -51,6 +51,7 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         is_named: false,
         resizable: false,
         fenced: false,
+        exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

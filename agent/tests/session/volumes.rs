@@ -180,7 +180,8 @@ async fn restore_keeps_previous_content_and_rejects_volumes_in_use() {
     let listed: Vec<_> =
         listed.iter().map(|one| (&one.name, one.moved_aside, one.size_bytes > Some(0))).collect();
     assert_eq!(listed, [(&moved[0], true, true)], "not those of others");
-    let remove = |name: &str| Task::RemoveVolume(v1::RemoveNodeVolume { name: name.to_owned() });
+    let remove =
+        |name: &str| Task::RemoveVolume(v1::RemoveNodeVolume { name: name.to_owned(), ..Default::default() });
     let reason = site.run(remove("data")).await.unwrap_err();
     assert!(reason.contains("run `docker volume rm data` on node n1 to remove it"), "{reason}");
     site.run(remove(&moved[0])).await.unwrap();
@@ -217,7 +218,8 @@ async fn volume_copy_is_atomic() {
     assert_eq!(read(&new.join("_data")), "first");
     assert_eq!(fs::read_dir(&new).unwrap().count(), 1, "nothing unfinished is left");
     assert_eq!(read(&site.data), "first");
-    let only = |name: &str| Task::ListVolumes(v1::ListNodeVolumes { name: name.to_owned() });
+    let only =
+        |name: &str| Task::ListVolumes(v1::ListNodeVolumes { name: name.to_owned(), ..Default::default() });
     for (name, count) in [("new", 1), ("data", 1), ("missing", 0)] {
         assert_eq!(site.run(only(name)).await.unwrap().volumes.len(), count, "{name}");
     }

@@ -27,6 +27,13 @@ impl ApiClient {
         call!(self, RetrySafety::WhenNotDone, volumes.copy_volume(request))
     }
 
+    pub async fn move_volumes(
+        &self,
+        request: v1::MoveVolumesRequest,
+    ) -> Result<Streaming<v1::MoveVolumesResponse>, Failure> {
+        call!(self, RetrySafety::WhenNotDone, volumes.move_volumes(request))
+    }
+
     /// Backs up a replica, or all replicas of a service.
     pub async fn back_up_volumes(
         &self,

@@ -109,6 +109,7 @@ pub(super) async fn start(
     }
     let request = v1::DeployStackRequest {
         prune: options.prune,
+        accept_storage_change: options.accept_storage_change,
         message: options.message.clone(),
         rollback_on_failure: options.rollback_on_failure,
         monitor: options.wait_monitor.map(duration_to_wire),

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a project is a stack, so every other command works on it too.
 
-mod hidden_data;
+mod earlier_name;
 mod lifecycle;
 mod project;
 mod transfer;
@@ -14,6 +14,7 @@ use futures_util::future::try_join_all;
 use skein_output::{self as output, OutputFormat, instance};
 use skein_proto::v1::stream_logs_request::Source;
 
+use self::earlier_name::CommandEffect;
 use self::project::{Project, ProjectArgs};
 use super::{
     exec, logs,
@@ -120,6 +121,9 @@ pub struct RunArgs {
     /// Do not start the dependencies
     #[arg(long)]
     no_deps: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    accept_storage_change: bool,
     /// Build the images first
     #[arg(long)]
     build: bool,
@@ -170,25 +174,31 @@ pub struct ConfigArgs {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
-    let project = || Project::find(app, &args.project);
-    match args.command {
-        ComposeCommand::Up(up) => Box::pin(up::run(app, &project()?, &up)).await,
-        ComposeCommand::Down(down) => lifecycle::down(app, &project()?, &down).await,
-        ComposeCommand::Restart(of) => Box::pin(lifecycle::start(app, &project()?, &of, true)).await,
-        ComposeCommand::Start(of) => Box::pin(lifecycle::start(app, &project()?, &of, false)).await,
-        ComposeCommand::Stop(of) => lifecycle::stop(app, &project()?, &of.names).await,
-        ComposeCommand::Ps(args) => ps(app, &project()?, &args).await,
-        ComposeCommand::Logs(args) => show_logs(app, &project()?, &args.names, &args.options).await,
+    let ComposeArgs { project: selection, command } = args;
+    let effect = match &command {
+        ComposeCommand::Up(_) | ComposeCommand::Run(_) => CommandEffect::Deploys,
+        ComposeCommand::Down(down) if down.volumes => CommandEffect::DeletesVolumes,
+        _ => CommandEffect::Reversible,
+    };
+    let project = async || Box::pin(earlier_name::settle(app, Project::find(app, &selection)?, effect)).await;
+    match command {
+        ComposeCommand::Up(up) => Box::pin(up::run(app, &project().await?, &up)).await,
+        ComposeCommand::Down(down) => lifecycle::down(app, &project().await?, &down).await,
+        ComposeCommand::Restart(of) => Box::pin(lifecycle::start(app, &project().await?, &of, true)).await,
+        ComposeCommand::Start(of) => Box::pin(lifecycle::start(app, &project().await?, &of, false)).await,
+        ComposeCommand::Stop(of) => lifecycle::stop(app, &project().await?, &of.names).await,
+        ComposeCommand::Ps(args) => ps(app, &project().await?, &args).await,
+        ComposeCommand::Logs(args) => show_logs(app, &project().await?, &args.names, &args.options).await,
         ComposeCommand::Exec(ExecArgs { service, command, index, mut process, terminal }) => {
             let slot = index.map(|index| format!(".{index}")).unwrap_or_default();
-            let target = project()?.service_name(&service) + &slot;
+            let target = project().await?.service_name(&service) + &slot;
             terminal.connect(&mut process);
             exec::run(app, exec::ExecArgs { target, command, process }).await
         }
-        ComposeCommand::Run(RunArgs { mut run, no_deps, build, terminal }) => {
-            let project = project()?;
+        ComposeCommand::Run(RunArgs { mut run, no_deps, accept_storage_change, build, terminal }) => {
+            let project = project().await?;
             tokio::select! {
-                prepared = Box::pin(up::prepare_run(app, &project, &run.service, !no_deps, build)) => prepared?,
+                prepared = Box::pin(up::prepare_run(app, &project, &run.service, !no_deps, build, accept_storage_change)) => prepared?,
                 Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
             }
             run.service = project.service_name(&run.service);
@@ -197,8 +207,8 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
             }
             Box::pin(one_off::run(app, run)).await
         }
-        ComposeCommand::Build(args) => Box::pin(build(app, &project()?, &args)).await,
-        ComposeCommand::Config(args) => config(app, &project()?, &args),
+        ComposeCommand::Build(args) => Box::pin(build(app, &project().await?, &args)).await,
+        ComposeCommand::Config(args) => config(app, &Project::find(app, &selection)?, &args),
         ComposeCommand::Ls => {
             Box::pin(stack::run(app, stack::StackCommand::Ls(stack::LsArgs { watch: false }))).await
         }

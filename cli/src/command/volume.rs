@@ -2,6 +2,7 @@
 //!
 //! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
 
+mod relocate;
 mod restore;
 
 use std::time::Duration;
@@ -14,13 +15,13 @@ use skein_proto::v1::{
     create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
 };
 
-use self::restore::RestoreArgs;
+use self::{relocate::MoveArgs, restore::RestoreArgs};
 use crate::{app::App, completion, failure::Failure, meter::ProgressMeter};
 
 /// How long a deployment waits for the list of backups.
 const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// List, copy, back up and restore volumes
+/// List, copy, move, back up and restore volumes
 ///
 /// See docs/operate/volume-backups.md for how to set up backups and run them nightly.
 #[derive(Debug, clap::Subcommand)]
@@ -29,6 +30,7 @@ pub enum VolumeSubcommand {
     Inspect(InspectArgs),
     Rm(RmArgs),
     Copy(CopyArgs),
+    Move(MoveArgs),
     Backup(BackupArgs),
     Backups(BackupsArgs),
     Restore(RestoreArgs),
@@ -150,11 +152,24 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         VolumeSubcommand::Ls(args) => list(app, args.node.as_deref()).await,
         VolumeSubcommand::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
         VolumeSubcommand::Rm(args) => {
-            let volume = find(app, &args.volume).await?;
+            let volume = match (find(app, &args.volume).await, args.volume.node) {
+                // The masters may still have a record of a volume that was deleted outside Skein.
+                (Err(missing), Some(node)) => {
+                    let data = app.api.node(&node).await.map(|node| node.data).unwrap_or_default();
+                    let name = data
+                        .into_iter()
+                        .map(|one| one.source)
+                        .find(|one| *one == args.volume.name)
+                        .ok_or(missing)?;
+                    Volume { name, node, ..Volume::default() }
+                }
+                (found, _) => found?,
+            };
             app.api.remove_volume(&volume.node, &volume.name).await?;
             app.report(&format!("{} removed from {}\n", volume.name, volume.node))
         }
         VolumeSubcommand::Copy(args) => copy(app, args).await,
+        VolumeSubcommand::Move(args) => relocate::run(app, args).await,
         VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
         VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
         VolumeSubcommand::Restore(args) => restore::run(app, &args).await,

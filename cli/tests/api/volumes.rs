@@ -40,6 +40,7 @@ fn progress(done_bytes: u64) -> v1::VolumeProgress {
 #[tonic::async_trait]
 impl VolumeService for FakeMasterServer {
     type CopyVolumeStream = VolumeRpcStream<v1::CopyVolumeResponse>;
+    type MoveVolumesStream = VolumeRpcStream<v1::MoveVolumesResponse>;
     type CreateVolumeBackupStream = VolumeRpcStream<v1::CreateVolumeBackupResponse>;
     type RestoreVolumeBackupStream = VolumeRpcStream<v1::RestoreVolumeBackupResponse>;
     type VerifyVolumeBackupsStream = VolumeRpcStream<v1::VerifyVolumeBackupsResponse>;
@@ -98,6 +99,20 @@ impl VolumeService for FakeMasterServer {
         let v1::RemoveVolumeRequest { node, name } = request.into_inner();
         drop(self.call("remove_volume", format!("{name} {node}"))?);
         Ok(Response::new(v1::RemoveVolumeResponse {}))
+    }
+
+    async fn move_volumes(
+        &self,
+        _: Request<v1::MoveVolumesRequest>,
+    ) -> VolumeRpcResult<Self::MoveVolumesStream> {
+        Err(Status::unimplemented("since version 0.5"))
+    }
+
+    async fn survey_storage(
+        &self,
+        _: Request<v1::SurveyStorageRequest>,
+    ) -> VolumeRpcResult<v1::SurveyStorageResponse> {
+        Err(Status::unimplemented("since version 0.5"))
     }
 
     /// The content is not deleted if the volume was used. A copy named `lost` never reports completion.

@@ -44,6 +44,9 @@ pub struct Assignment {
     /// See [`crate::service::ServiceSpec::is_fenced`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
+    /// The volumes and host paths to which no container outside the cluster may write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclusive_sources: Vec<String>,
     /// The instance is ready only once it listens on one of these TCP ports, or on any port if the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_ports: Option<Vec<u16>>,

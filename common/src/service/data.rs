@@ -9,8 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::{Mount, MountKind, ServiceSpec};
 use crate::Violations;
 
-/// How long an anonymous volume with data is kept after its last container.
+/// How long an anonymous volume with data is kept after the masters have released it.
 pub const ANONYMOUS_RETENTION: Duration = Duration::from_hours(7 * 24);
+/// A service label: the volumes and paths that keep it on one node with others of its project, separated by commas.
+pub const DATA_GROUP_LABEL: &str = "io.skein.data-group";
+/// A service label: with `true`, containers outside the cluster may write to its volumes and host paths.
+pub const FOREIGN_WRITERS_LABEL: &str = "io.skein.allow-foreign-writers";
 /// Longer than a network outage of 30 s and the reconnection after it.
 const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
 const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
@@ -52,13 +56,27 @@ impl Mount {
         if self.kind != MountKind::Bind {
             return self.is_local_volume() || (self.kind == MountKind::Files && !self.read_only);
         }
-        let source = Path::new(&self.source);
-        let is_socket = |path: &String| path.ends_with(".sock") || path.ends_with(".socket");
-        !(self.read_only
-            || [&self.source, &self.target].into_iter().any(is_socket)
-            || SYSTEM_TREES.iter().any(|tree| source.starts_with(tree))
-            || SYSTEM_DIRECTORIES.iter().any(|directory| source == Path::new(directory)))
+        !(self.read_only || is_socket(&self.target) || is_system_path(&self.source))
     }
+}
+
+fn is_socket(path: &str) -> bool {
+    path.ends_with(".sock") || path.ends_with(".socket")
+}
+
+/// Whether a path on a node belongs to the machine, so that mounting it says nothing about data.
+#[must_use]
+pub fn is_system_path(path: &str) -> bool {
+    is_socket(path)
+        || SYSTEM_TREES.iter().any(|tree| Path::new(path).starts_with(tree))
+        || SYSTEM_DIRECTORIES.iter().any(|directory| Path::new(path) == Path::new(directory))
+}
+
+/// Whether two mount sources are the same volume, or host paths of which one contains the other.
+#[must_use]
+pub fn sources_overlap(one: &str, other: &str) -> bool {
+    !(one.is_empty() || other.is_empty())
+        && (Path::new(one).starts_with(other) || Path::new(other).starts_with(one))
 }
 
 impl ServiceSpec {
@@ -82,6 +100,32 @@ impl ServiceSpec {
     #[must_use]
     pub fn has_local_volumes(&self) -> bool {
         self.local_volumes().next().is_some()
+    }
+
+    /// The mounts to which no container outside the cluster may write while the service runs.
+    pub fn exclusive_mounts(&self) -> impl Iterator<Item = &Mount> {
+        let is_shared = self.labels.get(FOREIGN_WRITERS_LABEL).is_some_and(|value| value == "true");
+        self.data_mounts().filter(move |mount| !is_shared && !mount.read_only)
+    }
+
+    /// Whether the service belongs to a Compose project. Only those keep their anonymous volumes across updates.
+    #[must_use]
+    pub fn is_in_project(&self) -> bool {
+        self.container.options().volume_epoch.is_some()
+    }
+
+    /// The sources of its own data, and those in [`DATA_GROUP_LABEL`].
+    pub fn data_group(&self) -> impl Iterator<Item = &str> {
+        let listed = self.labels.get(DATA_GROUP_LABEL).into_iter().flat_map(|list| list.split(','));
+        self.data_mounts().map(|mount| mount.source.as_str()).chain(listed)
+    }
+
+    /// Whether both belong to one project, and must run on one node to see the same files.
+    #[must_use]
+    pub fn shares_project_data_with(&self, other: &Self) -> bool {
+        self.is_in_project()
+            && self.stack() == other.stack()
+            && self.data_group().any(|own| other.data_group().any(|source| sources_overlap(own, source)))
     }
 
     /// Whether both mount one local volume.

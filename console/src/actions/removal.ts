@@ -11,6 +11,7 @@ import { link, route } from '../shell/route.svelte';
 import type { Action, Plan } from './action';
 
 const { deleteService, getService } = ServiceService.method;
+const DEPLOYED_LABEL = 'io.skein.deployed';
 
 const servicesOf = (stack: string): Service[] =>
   cluster.services.filter((service) => stackOf(service) === stack && !service.ownerId);
@@ -21,12 +22,14 @@ function ignore(code: Code): (error: unknown) => undefined {
   };
 }
 
+/** Only those that deployments have created. The cluster may have the only copy of the others. */
 async function filesOf(stack: string): Promise<{ name: string; remove(): Promise<unknown> }[]> {
   const files = [];
   let pageToken = '';
   do {
     const page = await call(ConfigService.method.listConfigs, { pageSize: 1000, pageToken });
-    for (const { id, spec } of page.configs.filter(({ spec }) => spec?.labels[STACK_LABEL] === stack))
+    const deployed = page.configs.filter(({ spec }) => spec?.labels[DEPLOYED_LABEL]);
+    for (const { id, spec } of deployed.filter(({ spec }) => spec?.labels[STACK_LABEL] === stack))
       files.push({
         name: `config ${spec?.name}`,
         remove: () => call(ConfigService.method.deleteConfig, { config: id, requestId: newRequestId() }),
@@ -35,7 +38,7 @@ async function filesOf(stack: string): Promise<{ name: string; remove(): Promise
   } while (pageToken);
   // A cluster without a key has no secrets.
   const listed = await call(SecretService.method.listSecrets, {}).catch(ignore(Code.FailedPrecondition));
-  for (const { name } of listed?.secrets.filter(({ labels }) => labels[STACK_LABEL] === stack) ?? [])
+  for (const { name } of listed?.secrets.filter((one) => one.deployed && one.labels[STACK_LABEL] === stack) ?? [])
     files.push({ name: `secret ${name}`, remove: () => call(SecretService.method.deleteSecret, { name }) });
   return files;
 }

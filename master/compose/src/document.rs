@@ -70,11 +70,12 @@ pub fn load(
     if roots.len() < input.files.len() {
         return None;
     }
-    merged(roots)
+    merged(roots, variables)
 }
 
-fn merged(roots: Vec<YamlNode>) -> Option<YamlNode> {
-    let mut root = roots.into_iter().reduce(merge::roots)?;
+fn merged(roots: Vec<YamlNode>, variables: &VariableResolver) -> Option<YamlNode> {
+    let mut root =
+        roots.into_iter().reduce(if variables.is_project { merge::project_roots } else { merge::roots })?;
     merge::remove_reset_values(&mut root);
     Some(root)
 }

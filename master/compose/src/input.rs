@@ -2,7 +2,7 @@
 
 pub(crate) mod dotenv;
 pub mod encoding;
-pub(crate) mod paths;
+pub mod paths;
 pub(crate) mod substitute_variables;
 pub(crate) mod variable_values;
 

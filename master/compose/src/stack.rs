@@ -1,5 +1,6 @@
 //! Reads a whole stack: its name, what the files declare at the top level, and then each service.
 
+mod data_groups;
 pub(crate) mod deployed;
 mod export;
 pub mod foreign_labels;
@@ -52,6 +53,8 @@ pub struct Stack {
     pub paths: Vec<ProjectPath>,
     /// The names on the nodes of the declared volumes that are not external.
     pub volumes: Vec<String>,
+    /// The external volumes of a project, which must exist. Swarm creates a missing one.
+    pub external_volumes: Vec<String>,
     /// Whether it was read as `docker compose` does.
     pub is_project: bool,
     pub warnings: Vec<Diagnostic>,
@@ -133,7 +136,17 @@ pub(crate) fn read_as(
     let files = report.files().to_vec();
     let warnings = report.into_diagnostics();
     match stack {
-        Some(stack) if !failed => {
+        Some(mut stack) if !failed => {
+            if stack.is_project {
+                let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
+                    let services = options.services.iter().chain(&stack.inactive).cloned().collect();
+                    // The errors of a service are reported once it is active.
+                    read_as(input, Some(&ProjectOptions { services, ..options.clone() })).ok()
+                });
+                let all: Vec<_> =
+                    whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
+                data_groups::label(&mut stack.services, &all);
+            }
             Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack })
         }
         _ => Err(warnings),
@@ -205,7 +218,8 @@ fn read_into(
         secrets,
         external,
         paths,
-        volumes: volumes::own_names(volumes),
+        volumes: volumes::node_names(&volumes, false),
+        external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },
         is_project: variables.is_project,
         document,
         inactive: BTreeSet::new(),
@@ -255,7 +269,7 @@ pub(crate) fn stack_name(
 }
 
 /// Derives a project name from the directory as Compose does: lower case, only letters, digits, `_` and `-`.
-fn name_of_folder(folder: &Path) -> Option<String> {
+pub fn name_of_folder(folder: &Path) -> Option<String> {
     let name = folder.file_name()?.to_string_lossy().to_lowercase();
     let name: String = name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-".contains(*c)).collect();
     let name = name.trim_start_matches(['_', '-']).to_owned();

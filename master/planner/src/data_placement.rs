@@ -2,6 +2,7 @@
 //!
 //! Invariant: a local volume binds a replica until the user releases it. A bind mount or an anonymous volume binds it
 //! only while the node is available. Replicas with the same number share the volumes that their services have in common.
+//! In a Compose project, all replicas share them, as they do on one machine.
 //!
 //! See `node_data` in `master/state` for where data is.
 
@@ -11,11 +12,14 @@ use skein_common::{
     NodeId, Resources, ServiceId, Timestamp,
     instance::Slot,
     node::{Availability, Liveness, Node},
+    placement::PlacementPolicy,
     service::{Generation, PortPublishing, ServiceSpec},
 };
 use skein_master_state::{ClusterState, state::Service};
 
-/// The nodes that a plan has chosen so far for replicas with local volumes.
+const FIRST: Slot = Slot::Number(1);
+
+/// The nodes that a plan has chosen so far for replicas with data.
 pub type PlannedNodes = BTreeMap<(ServiceId, Slot), NodeId>;
 
 /// The only node on which a replica may start.
@@ -44,6 +48,12 @@ impl<'a> Replica<'a> {
         {
             return Some(DataPin { node, until: None });
         }
+        self.pin_to_latest_data(generation, now).or_else(|| self.pin_in_project(planned, now))
+    }
+
+    fn pin_to_latest_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
+        let Self { state, service, slot } = self;
+        let spec = state.spec(service.id, generation)?;
         let node = state.node(state.latest_data(service, generation, slot)?.node)?;
         let until =
             (node.liveness == Liveness::Down).then(|| node.liveness_at + service.spec.failover_after());
@@ -52,6 +62,76 @@ impl<'a> Replica<'a> {
             && until.is_none_or(|until| now < until);
         let is_stale = state.former_copies(service.id, slot).contains(&node.id);
         (is_available && node.suits(spec) && !is_stale).then_some(DataPin { node: node.id, until })
+    }
+
+    /// Where the replica's data binds it.
+    fn stored_at(self, now: Timestamp) -> Option<DataPin> {
+        let home =
+            self.state.home(self.service.id, self.slot).filter(|_| self.service.spec.has_local_volumes());
+        home.map(|node| DataPin { node, until: None })
+            .or_else(|| self.pin_to_latest_data(self.service.generation, now))
+    }
+
+    /// Where the replica runs and can stay, or is about to start.
+    fn placed_at(self, planned: &PlannedNodes) -> Option<DataPin> {
+        let current = self.state.data_node(self.service.id, self.slot).and_then(|id| self.state.node(id));
+        let current = current
+            .filter(|node| node.liveness != Liveness::Down && node.availability != Availability::Drained);
+        let node = planned.get(&(self.service.id, self.slot)).copied().or(current.map(|node| node.id))?;
+        Some(DataPin { node, until: None })
+    }
+
+    /// The node of the other replicas in the project that use the same data.
+    fn pin_in_project(self, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
+        let Self { state, service, slot } = self;
+        let mut others = Vec::new();
+        if keeps_replicas_together(&service.spec) {
+            let new = planned.keys().filter(|(id, _)| *id == service.id).map(|(_, slot)| *slot);
+            let slots = state.known_slots(service.id).into_iter().chain(new).filter(|other| *other != slot);
+            others.extend(slots.map(|slot| Self { slot, ..self }));
+        } else if slot != FIRST {
+            return None;
+        }
+        // Replicas that already run on several nodes may depend on that.
+        let mut copies: BTreeSet<_> = others
+            .iter()
+            .filter_map(|one| Some(one.stored_at(now).or(one.placed_at(planned))?.node))
+            .collect();
+        let previous = state
+            .instances_in(service.id, slot)
+            .filter(|one| one.node.is_some())
+            .max_by_key(|one| one.created_revision);
+        copies.extend(
+            previous
+                .and_then(|one| one.node)
+                .filter(|id| state.node(*id).is_some_and(|node| node.takes_instances())),
+        );
+        if copies.len() > 1 {
+            return None;
+        }
+        let partners = self.partners().filter(|other| !conflict(&service.spec, &other.spec));
+        others.extend(partners.map(|service| Self { state, service, slot: FIRST }));
+        let stored = others.iter().filter_map(|one| one.stored_at(now));
+        stored.chain(others.iter().filter_map(|one| one.placed_at(planned))).find(|pin| {
+            state.node(pin.node).is_some_and(|node| node.suits(&service.spec))
+                && !state.former_copies(service.id, slot).contains(&pin.node)
+        })
+    }
+
+    /// The other services of the project that have data, if this one has.
+    fn project(self) -> impl Iterator<Item = &'a Service> {
+        let Self { state, service, .. } = self;
+        let all = has_project_data(&service.spec).then(|| state.services()).into_iter().flatten();
+        all.map(AsRef::as_ref).filter(move |other| {
+            other.id != service.id
+                && other.spec.stack() == service.spec.stack()
+                && has_project_data(&other.spec)
+        })
+    }
+
+    /// The other services of the project that must run on one node with this one.
+    pub fn partners(self) -> impl Iterator<Item = &'a Service> {
+        self.project().filter(move |other| self.service.spec.shares_project_data_with(&other.spec))
     }
 
     /// The node on which another service has, or is about to create, the volumes of this replica.
@@ -71,11 +151,20 @@ impl<'a> Replica<'a> {
         homes.chain(retained).chain(group.iter().filter_map(node_of)).find(is_allowed)
     }
 
-    /// The first replica of a group chooses the node for all. Returns one that suits them, unless any node does.
+    /// The first replica of a group chooses the node for all: the one with their project's data if it suits them, or
+    /// else another that does. `None` = any node will do.
     #[must_use]
-    pub fn node_for_group(self) -> Option<NodeId> {
-        let (state, group) = (self.state, self.group());
-        group.first()?;
+    pub fn node_for_group(self, planned: &PlannedNodes, now: Timestamp) -> Option<NodeId> {
+        let (state, mut group) = (self.state, self.group());
+        group.extend(self.partners());
+        group.sort_by_key(|member| member.id);
+        group.dedup_by_key(|member| member.id);
+        let PlacementPolicy { affinities, preferences, .. } = &self.service.spec.placement;
+        let project = self.project().filter(|_| affinities.is_empty() && preferences.is_empty());
+        let project: Vec<_> = project.map(|service| Self { service, ..self }).collect();
+        if group.is_empty() && project.is_empty() {
+            return None;
+        }
         let specs = || group.iter().chain([&self.service]).map(|member| &member.spec);
         let wanted =
             specs().fold(Resources::ZERO, |sum, spec| sum.saturating_add(spec.resources.reservation));
@@ -86,7 +175,12 @@ impl<'a> Replica<'a> {
             .filter(|node| node.takes_instances())
             .filter(|node| node.suits(&self.service.spec) && !stale.contains(&node.id))
             .partition(|node| specs().all(|spec| node.suits(spec)) && free(node).lacking(wanted).is_none());
-        others.first()?;
+        let stored = project.iter().filter_map(|one| one.stored_at(now));
+        let mut preferred = stored.chain(project.iter().filter_map(|one| one.placed_at(planned)));
+        if let Some(pin) = preferred.find(|pin| suitable.iter().any(|node| node.id == pin.node)) {
+            return Some(pin.node);
+        }
+        others.first().and(group.first())?;
         suitable.into_iter().max_by_key(|node| free(node).memory_bytes).map(|node| node.id)
     }
 
@@ -117,6 +211,26 @@ impl<'a> Replica<'a> {
     }
 }
 
+/// Whether the service is placed with the data of its project.
+#[must_use]
+pub fn has_project_data(spec: &ServiceSpec) -> bool {
+    spec.is_in_project() && !spec.mode.is_per_node() && spec.data_group().next().is_some()
+}
+
+/// Whether all replicas use one copy of their data.
+#[must_use]
+pub fn keeps_replicas_together(spec: &ServiceSpec) -> bool {
+    let placement = &spec.placement;
+    let is_spread = || {
+        placement.max_replicas_per_node.is_some()
+            || !(placement.spread.is_empty() && placement.preferences.is_empty())
+            || spec.networking.host
+            || conflict(spec, spec)
+            || spec.data_mounts().any(|mount| mount.source.contains("{{"))
+    };
+    has_project_data(spec) && !is_spread()
+}
+
 /// Whether two services cannot run on one node.
 #[must_use]
 pub fn conflict(one: &ServiceSpec, other: &ServiceSpec) -> bool {
@@ -132,4 +246,4 @@ pub fn conflict(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,17 +5,13 @@ use std::{
     path::Path,
 };
 
-use skein_common::{
-    NodeId, ServiceId,
-    instance::Slot,
-    service::{ANONYMOUS_RETENTION, ServiceSpec},
-};
+use skein_common::{NodeId, ServiceId, instance::Slot, service::ServiceSpec};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, Service},
 };
 
-use crate::data_placement::{Replica, conflict};
+use crate::data_placement::{Replica, conflict, keeps_replicas_together};
 
 const FIRST: Slot = Slot::Number(1);
 
@@ -40,6 +36,15 @@ pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
             ))
         }));
     }
+    let partners = Replica { state, service, slot: FIRST }.partners();
+    warnings.extend(partners.filter(|one| is_deployed(one) && !spec.shares_volume_with(&one.spec)).find_map(|other| {
+        let cause = separation(state, service, other, false)?;
+        Some(format!(
+            "spec.placement: the mounts of the project require {} and {} on one node, but {cause}; constrain both \
+             to one node, or use shared storage",
+            spec.name, other.spec.name
+        ))
+    }));
     warnings
 }
 
@@ -60,12 +65,11 @@ fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
     let warnings = by_path.into_iter().map(|(path, data)| {
         format!(
             "spec.container.image: {} has written to the anonymous volume at {path}, and the update starts without \
-             that data. It remains in volume {} on {} for {} days. Mount a named volume there, or list the path in \
+             that data. It remains in volume {} on {}. Mount a named volume there, or list the path in \
              x-skein.data.disposable",
             service.spec.name,
             data.source,
             state.node_name(data.node),
-            ANONYMOUS_RETENTION.as_secs() / 86_400
         )
     });
     warnings.collect()
@@ -107,7 +111,10 @@ fn separation(state: &ClusterState, one: &Service, other: &Service, is_per_repli
         (spec.mode.is_per_node() || (most > Some(1) && !is_per_replica))
             && state.nodes().filter(|node| node.suits(spec)).count() > 1
     };
-    if let Some(spread) = [one, other].into_iter().find(|service| is_spread(&service.spec)) {
+    if let Some(spread) = [one, other]
+        .into_iter()
+        .find(|service| is_spread(&service.spec) && !keeps_replicas_together(&service.spec))
+    {
         return Some(format!("{} has replicas on several nodes, each with its own copy", spread.spec.name));
     }
     (conflict(&one.spec, &other.spec) || nodes(one).is_disjoint(&nodes(other)))

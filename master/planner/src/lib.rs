@@ -25,9 +25,11 @@ pub mod reachability;
 pub mod reboots;
 pub mod scheduler;
 pub mod spec_warnings;
+pub mod storage_admission;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod volume_backups;
+pub mod volume_move;
 pub mod volume_tasks;
 pub mod withdrawal;
 

@@ -1,5 +1,6 @@
 //! CertificateService, and the validation of certificates in the writes of other services.
 
+use skein_master_planner::storage_admission::StorageIntent;
 use skein_master_state::{CommandKind, authorization, certificates::CertificateCommand};
 use skein_proto::v1::{
     self, certificate_service_client::CertificateServiceClient,
@@ -36,7 +37,7 @@ impl Api {
             self.store.linearize().await?;
             self.check_certificates(&kind)?;
         }
-        write.run(&self.store, kind).await
+        self.run_with_storage(write, kind, StorageIntent::default()).await
     }
 
     /// Reveals nothing about a secret to a caller whose write is about to be denied.

@@ -7,5 +7,6 @@ pub mod field_mask;
 pub mod forward_to_leader;
 pub mod read;
 pub(super) mod reserved;
+mod storage;
 mod update;
 pub mod write;

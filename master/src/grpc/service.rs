@@ -9,6 +9,7 @@ use skein_common::{InstanceId, Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::{
     data_warnings::data_warnings, network_warnings::network_warnings, spec_warnings::spec_warnings,
+    storage_admission::StorageIntent,
 };
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
@@ -37,7 +38,7 @@ impl ServiceService for Api {
         let (spec, write) = decode::create_service(request.into_inner()).map_err(CallError::from)?;
         let id = ServiceId::from_random(rand::random());
         let written = self.run_checked(&write, CommandKind::CreateService { id, spec: spec.clone() }).await?;
-        let warnings = warnings(&self.store, &written.state, &spec);
+        let warnings = write_warnings(&self.store, &written, &spec);
         let mut service = shown(&written)?;
         if write.validate_only {
             service.id.clear();
@@ -90,7 +91,7 @@ impl ServiceService for Api {
             decode::update_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
-        let warnings = warnings(&self.store, &written.state, &spec);
+        let warnings = write_warnings(&self.store, &written, &spec);
         Ok(Response::new(v1::UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
     }
 
@@ -102,7 +103,7 @@ impl ServiceService for Api {
         let written = apply(self, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = warnings(&self.store, &written.state, &spec);
+        let warnings = write_warnings(&self.store, &written, &spec);
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 
@@ -120,8 +121,13 @@ impl ServiceService for Api {
         let (reference, replicas, expected, write) =
             decode::scale_service(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let written =
-            write.run(&self.store, CommandKind::ScaleService { id, expected, replicas, stops: true }).await?;
+        let written = self
+            .run_with_storage(
+                &write,
+                CommandKind::ScaleService { id, expected, replicas, stops: true },
+                StorageIntent::default(),
+            )
+            .await?;
         Ok(Response::new(v1::ScaleServiceResponse { service: Some(shown(&written)?) }))
     }
 
@@ -132,7 +138,13 @@ impl ServiceService for Api {
         let (reference, control, expected, write) =
             decode::control_rollout(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let written = write.run(&self.store, CommandKind::ControlRollout { id, expected, control }).await?;
+        let written = self
+            .run_with_storage(
+                &write,
+                CommandKind::ControlRollout { id, expected, control },
+                StorageIntent::default(),
+            )
+            .await?;
         Ok(Response::new(v1::ControlRolloutResponse { service: Some(shown(&written)?) }))
     }
 
@@ -140,7 +152,9 @@ impl ServiceService for Api {
         let (reference, expected, write) = decode::run_job(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let run = ServiceId::from_random(rand::random());
-        let written = write.run(&self.store, CommandKind::RunJob { id, expected, run }).await?;
+        let written = self
+            .run_with_storage(&write, CommandKind::RunJob { id, expected, run }, StorageIntent::default())
+            .await?;
         let mut run = shown(&written)?;
         if write.validate_only && !run.owner_id.is_empty() {
             run.id.clear();
@@ -153,7 +167,15 @@ impl ServiceService for Api {
             decode::run_one_off(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let run = ServiceId::from_random(rand::random());
-        let mut run = shown(&write.run(&self.store, CommandKind::RunOneOff { id, run, one_off }).await?)?;
+        let mut run = shown(
+            &self
+                .run_with_storage(
+                    &write,
+                    CommandKind::RunOneOff { id, run, one_off },
+                    StorageIntent::default(),
+                )
+                .await?,
+        )?;
         if write.validate_only {
             run.id.clear();
         }
@@ -225,6 +247,13 @@ impl ServiceService for Api {
         let topic = ServiceTopic { service, labels, include_status };
         Ok(Response::new(self.watches.start(after_revision, topic).await?))
     }
+}
+
+/// [`warnings`], and those that the write itself has found.
+pub(super) fn write_warnings(store: &Store, written: &WriteResult, spec: &ServiceSpec) -> Vec<String> {
+    let own = written.storage_warnings.iter().filter(|(service, _)| *service == spec.name);
+    let own = own.map(|(_, text)| format!("spec.container.mounts: {text}"));
+    own.chain(warnings(store, &written.state, spec)).collect()
 }
 
 pub(super) fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {

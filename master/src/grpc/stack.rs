@@ -9,7 +9,10 @@ use skein_common::{
     Violations,
     service::{Route, RouteKey, ServiceSpec},
 };
-use skein_master_planner::{deployments::rollback, orchestrator::dry_run::changes::predict_deployment};
+use skein_master_planner::{
+    deployments::rollback, orchestrator::dry_run::changes::predict_deployment,
+    storage_admission::StorageIntent,
+};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
     deployments::Deployment,
@@ -28,7 +31,7 @@ use super::{
         write::{RequestValidator, WriteResult},
     },
     response, run_for_caller,
-    service::{plan, warnings},
+    service::{plan, write_warnings},
 };
 use crate::{blocking, current_call, status::CallError};
 
@@ -56,7 +59,8 @@ impl StackService for Api {
         &self,
         request: Request<v1::RollBackStackRequest>,
     ) -> RpcResult<v1::RollBackStackResponse> {
-        let v1::RollBackStackRequest { stack, to, message, request_id, validate_only } = request.into_inner();
+        let v1::RollBackStackRequest { stack, to, message, request_id, validate_only, accept_storage_change } =
+            request.into_inner();
         let mut checks = RequestValidator::default();
         let stack = checks.reference("stack", stack);
         let write = checks.write(request_id, validate_only, &("roll_back_stack", &stack, to, &message));
@@ -69,7 +73,8 @@ impl StackService for Api {
             let mut deploy =
                 rollback::command(&state, &stack, to, rand::random()).map_err(CallError::from)?;
             deploy.info.message = message;
-            write.run(&self.store, CommandKind::DeployStack(Arc::new(deploy))).await?
+            let intent = StorageIntent { accepts_change: accept_storage_change, ..StorageIntent::default() };
+            self.run_with_storage(&write, CommandKind::DeployStack(Arc::new(deploy)), intent).await?
         };
         let deployment = view::deployment(committed(&written, &stack).map_err(CallError::from)?);
         Ok(Response::new(v1::RollBackStackResponse { deployment: Some(deployment) }))
@@ -138,6 +143,10 @@ impl Api {
     ) -> Result<v1::DeployStackResponse, CallError> {
         let (include_services, predicts) = (request.include_services, request.predict_instances);
         let expected_etag = std::mem::take(&mut request.plan_etag);
+        let intent = StorageIntent {
+            accepts_change: request.accept_storage_change,
+            external: std::mem::take(&mut request.external_volumes),
+        };
         let before = self.state_for_deployment(&request.stack).await?;
         let (mut deploy, write, notes) = self.decode_deployment(&before, request)?;
         plan::authorize_specs(&before, &deploy.services)?;
@@ -154,7 +163,7 @@ impl Api {
             None => {
                 let kind = CommandKind::DeployStack(deploy.clone());
                 self.check_certificates(&kind)?;
-                write.run(&self.store, kind).await?
+                self.run_with_storage(&write, kind, intent).await?
             }
         };
         let (store, now, predicts) = (self.store.clone(), self.store.now(), predicts && write.validate_only);
@@ -165,7 +174,7 @@ impl Api {
                 deployment.declared().map(|one| one.id).chain(deployment.pruned.iter().map(|(id, _)| *id));
             let services = ids.filter(|_| include_services).filter_map(|id| state.service(id));
             let warn = |(position, spec): (usize, &Arc<ServiceSpec>)| {
-                let found = warnings(&store, state, spec).into_iter().chain(removed_routes(
+                let found = write_warnings(&store, &written, spec).into_iter().chain(removed_routes(
                     &before,
                     &deploy.services,
                     spec,

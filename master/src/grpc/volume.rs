@@ -16,7 +16,9 @@ use std::{collections::BTreeSet, pin::Pin, sync::Arc};
 use futures_util::{Stream, StreamExt as _, future::join_all};
 use skein_common::{NodeId, Violations, service::is_volume_name};
 use skein_master_planner::data_warnings::split_volumes;
-use skein_master_state::{ClusterState, state::DataNeed};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, command::Actor, data_locations::DataCommand, state::DataNeed,
+};
 use skein_proto::{
     convert::timestamp_to_wire,
     v1::{self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService},
@@ -67,6 +69,7 @@ macro_rules! stream_from_leader {
 impl VolumeService for Api {
     type CopyVolumeStream = VolumeResponseStream<v1::CopyVolumeResponse>;
     type CreateVolumeBackupStream = VolumeResponseStream<v1::CreateVolumeBackupResponse>;
+    type MoveVolumesStream = VolumeResponseStream<v1::MoveVolumesResponse>;
     type RestoreVolumeBackupStream = VolumeResponseStream<v1::RestoreVolumeBackupResponse>;
     type VerifyVolumeBackupsStream = VolumeResponseStream<v1::VerifyVolumeBackupsResponse>;
 
@@ -110,6 +113,25 @@ impl VolumeService for Api {
         request: Request<v1::CopyVolumeRequest>,
     ) -> RpcResult<Self::CopyVolumeStream> {
         stream_from_leader!(self, request, copy_volume, copy::copy)
+    }
+
+    async fn move_volumes(
+        &self,
+        request: Request<v1::MoveVolumesRequest>,
+    ) -> RpcResult<Self::MoveVolumesStream> {
+        // The copies would be wasted if the masters could not commit the switch.
+        let switch = Command::by(Actor::User, CommandKind::Data(DataCommand::Adopt(Vec::new())));
+        self.store.adapt_to_cluster_level(switch).await.map_err(CallError::from)?;
+        stream_from_leader!(self, request, move_volumes, copy::move_volumes)
+    }
+
+    async fn survey_storage(
+        &self,
+        request: Request<v1::SurveyStorageRequest>,
+    ) -> RpcResult<v1::SurveyStorageResponse> {
+        current_call::record(|details| details.is_preparatory = true);
+        let leader = on_leader!(self, VolumeServiceClient::survey_storage(&request));
+        Ok(Response::new(leader.volumes.survey(request.into_inner()).await))
     }
 
     async fn create_volume_backup(

@@ -46,6 +46,8 @@ pub struct Mailbox {
     pub runs_volume_tasks: bool,
     /// The agent supports the volume tasks and fields of version 0.3. An earlier version would ignore the fields.
     pub extended_volume_tasks: bool,
+    /// The agent reports on storage before its first use.
+    pub surveys_storage: bool,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -82,6 +84,7 @@ impl Mailbox {
             runs_image_tasks: false,
             runs_volume_tasks: false,
             extended_volume_tasks: false,
+            surveys_storage: false,
             inbox,
             wake,
         }

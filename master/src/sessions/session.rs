@@ -138,6 +138,7 @@ impl<'a> Session<'a> {
         let session = SessionId::from_random(rand::random());
         let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
         mailbox.runs_image_tasks = hello.runs_image_tasks;
+        mailbox.surveys_storage = hello.surveys_storage;
         let mailbox =
             Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks, hello.extended_volume_tasks));
         context.dispatch.registry.enter(mailbox.clone())?;

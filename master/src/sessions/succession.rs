@@ -42,6 +42,7 @@ mod tests {
             runs_image_tasks: false,
             runs_volume_tasks: true,
             extended_volume_tasks: true,
+            surveys_storage: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,
             node_id: new,

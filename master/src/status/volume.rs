@@ -22,6 +22,8 @@ pub enum VolumeError {
     NoSecret { name: String, what: &'static str },
     #[error("{node} {why}")]
     Unreachable { node: String, why: String },
+    #[error("{node} has not reported its volumes yet: retry, or check it with skein node inspect {node}")]
+    NotSurveyed { node: String },
     #[error("the agent on {node} runs an older version that does not support this: upgrade the agent")]
     OldAgent { node: String },
     #[error("{node}: {reason}")]
@@ -77,6 +79,7 @@ pub(super) fn parts(error: &VolumeError) -> ErrorParts {
             (Code::FailedPrecondition, "NO_REPOSITORY")
         }
         VolumeError::Unreachable { .. } | VolumeError::NoReader => (Code::Unavailable, "NODE_UNREACHABLE"),
+        VolumeError::NotSurveyed { .. } => (Code::Unavailable, "NODES_NOT_REPORTED"),
         VolumeError::Lost { .. } => (Code::Unavailable, "VOLUME_TASK_LOST"),
         VolumeError::Failed { .. } => (Code::FailedPrecondition, "VOLUME_TASK_FAILED"),
         VolumeError::NoTask(_) => (Code::NotFound, "NOT_FOUND"),

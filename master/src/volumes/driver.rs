@@ -89,7 +89,7 @@ impl LeaderVolumes {
                 }
             }
         };
-        stop.run_until_cancelled(driving).await;
+        stop.run_until_cancelled(futures_util::future::join(driving, self.delete_expired())).await;
     }
 
     async fn advance(self: &Arc<Self>, schedules: bool) -> Result<(), VolumeError> {
@@ -170,7 +170,7 @@ impl LeaderVolumes {
         Ok(())
     }
 
-    async fn propose(&self, kind: CommandKind) -> Result<(), VolumeError> {
+    pub(super) async fn propose(&self, kind: CommandKind) -> Result<(), VolumeError> {
         let recorded = self.store.propose(Command::by(Actor::Controller("volumes".to_owned()), kind)).await;
         let recorded = recorded.map_err(|error| VolumeError::NotRecorded(error.to_string()))?;
         // Wait until the change is applied locally, so that the next decision sees it.

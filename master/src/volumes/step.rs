@@ -36,7 +36,7 @@ impl LeaderVolumes {
         if is_new && !self.is_current(node) {
             return Err(VolumeError::OldAgent { node: name });
         }
-        let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_));
+        let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
         let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
         self.streams.run(node, &name, v1::VolumeTask { repository, task: Some(task) }, on_progress).await
     }

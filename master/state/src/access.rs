@@ -166,6 +166,9 @@ pub struct Secret {
     /// The rollout of the latest version was deferred, and has not been requested since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rollout_pending: bool,
+    /// A rollback has restored a version that a user had set, which then counts as deployed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_user_content: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,6 +269,12 @@ pub enum AccessCommand {
 }
 
 impl Secret {
+    /// Whether all its content came from the files of deployments, so that the cluster does not have the only copy.
+    #[must_use]
+    pub fn is_deployed(&self) -> bool {
+        !self.has_user_content && self.versions.iter().all(|version| version.deployed)
+    }
+
     /// The latest version. A stored secret has at least one.
     #[must_use]
     pub fn newest(&self) -> Option<&SecretVersion> {

@@ -18,6 +18,7 @@ mod certificates;
 mod cluster;
 mod command_runs;
 mod config;
+mod data_locations;
 mod deployment;
 mod generation;
 mod idempotent_requests;
@@ -157,6 +158,7 @@ impl ApplyContext<'_> {
             CommandKind::Access(command) => access::apply(self, command),
             CommandKind::Recovery(command) => recovery::apply(self, command),
             CommandKind::Volumes(command) => volume_backups::apply(self, command),
+            CommandKind::Data(command) => data_locations::apply(self, command),
             CommandKind::VolumeTask(update) => volume_tasks::apply(self, update),
         }
     }

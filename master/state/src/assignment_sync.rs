@@ -33,10 +33,16 @@ pub struct SentAssignments {
     desired: BTreeMap<InstanceId, MutableFields>,
 }
 
-type MutableFields = (DesiredState, bool, Option<u8>, Option<Box<ResourceRequirements>>);
+type MutableFields = (DesiredState, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>);
 
 fn mutable_fields(one: &Assignment) -> MutableFields {
-    (one.desired, one.fenced, one.priority, one.resizable.then(|| Box::new(one.resources)))
+    (
+        one.desired,
+        one.fenced,
+        one.exclusive_sources.len(),
+        one.priority,
+        one.resizable.then(|| Box::new(one.resources)),
+    )
 }
 
 impl SentAssignments {
@@ -184,6 +190,12 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         is_named: spec.wants_address(),
         // Backups follow the current spec, even for an instance of an older generation.
         fenced: state.service(instance.service).is_some_and(|service| service.spec.is_fenced()),
+        exclusive_sources: state
+            .service(instance.service)
+            .into_iter()
+            .flat_map(|service| service.spec.exclusive_mounts())
+            .map(|mount| mount.source.clone())
+            .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),

@@ -325,6 +325,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::RegisterNode { .. }
         | CommandKind::Observe { .. }
         | CommandKind::JudgeNodes { .. }
+        | CommandKind::Data(_)
         | CommandKind::WithdrawNode { .. }
         | CommandKind::Plan(_)
         | CommandKind::ConcludeDeployment(_)

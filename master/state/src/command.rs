@@ -44,8 +44,8 @@ use crate::maintenance::MaintenanceCommand;
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
 use crate::{
-    access::AccessCommand, alerts::AlertPass, feature_level::FeatureLevel, owners::NameKind,
-    volume_backups::VolumeCommand, volume_tasks::VolumeUpdate,
+    access::AccessCommand, alerts::AlertPass, data_locations::DataCommand, feature_level::FeatureLevel,
+    owners::NameKind, volume_backups::VolumeCommand, volume_tasks::VolumeUpdate,
 };
 
 pub use self::{
@@ -330,6 +330,7 @@ pub enum CommandKind {
     Volumes(VolumeCommand),
     /// Advances a volume task.
     VolumeTask(VolumeUpdate),
+    Data(DataCommand),
 }
 
 impl Actor {

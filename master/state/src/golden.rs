@@ -8,6 +8,7 @@ mod alerts;
 mod autoscale;
 mod certificates;
 mod command_runs;
+mod data_locations;
 mod deployments;
 mod every_kind;
 mod images;

@@ -14,6 +14,7 @@ pub mod authorization;
 pub mod certificates;
 pub mod command;
 pub mod command_runs;
+pub mod data_locations;
 pub mod deployments;
 pub mod drain;
 mod encoding;

@@ -10,6 +10,7 @@ mod access;
 mod address;
 mod autoscale;
 mod certificates;
+mod data_release;
 mod deployments;
 mod images;
 mod index;
@@ -39,7 +40,8 @@ use skein_common::{
     node::Node,
     pool::Pool,
     service::{
-        AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec, rollout::Rollout,
+        AutoscaleMetric, Generation, JobRun, Mount, Protocol, RouteKey, ScheduleState, ServiceSpec,
+        rollout::Rollout,
     },
 };
 
@@ -102,6 +104,10 @@ pub struct ClusterState {
     pub(crate) retained_volumes: OrdSet<VolumeRecord>,
     /// Where replicas have stored data. Empty below [`FeatureLevel::FOURTH`].
     pub(crate) data: OrdMap<node_data::DataOwner, Vec<DataRecord>>,
+    /// When each anonymous volume was released. Empty below [`FeatureLevel::FIFTH`], like `removed_mounts`.
+    pub(crate) released_volumes: OrdMap<(NodeId, String), data_release::VolumeRelease>,
+    /// By the name of the service.
+    pub(crate) removed_mounts: OrdMap<String, Vec<Mount>>,
     pub(crate) volume_tasks: VolumeTasks,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.

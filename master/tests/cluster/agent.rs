@@ -48,6 +48,7 @@ pub fn hello(number: u64) -> Hello {
         runs_image_tasks: false,
         runs_volume_tasks: true,
         extended_volume_tasks: true,
+        surveys_storage: false,
     }
 }
 

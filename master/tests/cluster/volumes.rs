@@ -198,7 +198,8 @@ impl FakeBackupRepository {
                 result.moved_aside = volumes.iter().map(|name| format!("{name}.before")).collect();
             }
             Task::ListVolumes(_) if self.removed.iter().any(|removed| removed == node) => {}
-            Task::ListVolumes(v1::ListNodeVolumes { name }) if !["", "data"].contains(&name.as_str()) => {}
+            Task::ListVolumes(v1::ListNodeVolumes { name, .. }) if !["", "data"].contains(&name.as_str()) => {
+            }
             Task::ListVolumes(_) => {
                 let volume = v1::NodeVolume { name: "data".to_owned(), ..Default::default() };
                 result.volumes.push(volume);

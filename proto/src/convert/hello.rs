@@ -34,6 +34,7 @@ pub struct Hello {
     pub runs_volume_tasks: bool,
     /// The agent supports the volume tasks and fields of version 0.3.
     pub extended_volume_tasks: bool,
+    pub surveys_storage: bool,
 }
 
 impl From<&Hello> for v1::Hello {
@@ -56,6 +57,7 @@ impl From<&Hello> for v1::Hello {
             runs_image_tasks: hello.runs_image_tasks,
             runs_volume_tasks: hello.runs_volume_tasks,
             extended_volume_tasks: hello.extended_volume_tasks,
+            surveys_storage: hello.surveys_storage,
         }
     }
 }
@@ -87,6 +89,7 @@ impl TryFrom<v1::Hello> for Hello {
             runs_image_tasks: wire.runs_image_tasks,
             runs_volume_tasks: wire.runs_volume_tasks,
             extended_volume_tasks: wire.extended_volume_tasks,
+            surveys_storage: wire.surveys_storage,
         })
     }
 }

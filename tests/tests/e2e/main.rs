@@ -16,6 +16,7 @@ mod console;
 mod data;
 mod deployments;
 mod examples;
+mod existing_data;
 mod harness;
 mod history;
 mod images;
@@ -145,6 +146,7 @@ fn data_tests() -> Vec<MachineTest> {
         projects::containers_see_what_they_see_with_docker_compose,
         projects::project_files_move_and_never_replace_what_a_container_wrote,
         data::a_drain_treats_mounts_as_documented,
+        existing_data::a_project_follows_its_volume_and_never_shares_it_with_docker_compose,
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
@@ -166,6 +168,7 @@ fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
         outages::clustered::etcd_keeps_its_members_through_short_outages,
         outages::clustered::galera_keeps_its_members_through_short_outages,
+        manual::migration::wordpress_is_taken_over_moved_and_handed_back,
         outages::site::a_rolling_reboot_behind_haproxy_loses_nothing,
         outages::site::power_losses_behind_keepalived_lose_no_row,
         outages::site::postgres_replaces_a_member_and_restores_into_an_empty_stack,

@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod backup;
 pub mod lost_masters;
+pub mod migration;
 pub mod nodes;
 pub mod rebuild;
 pub mod tutorial;

@@ -98,7 +98,7 @@ pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Re
     cluster.skein(&["stack", "rollback", "blog"]).await?;
     ensure!(inside("cd /site && echo $(ls) $(cat *)").await? == "a b c d 1 own 1 own\n");
     let refused = up("sed -i s,site:/site,site:/site:ro, ../compose.yaml").await.unwrap_err();
-    ensure!(format!("{refused:#}").contains("stays in the volume blog_project.site"), "{refused:#}");
+    ensure!(format!("{refused:#}").contains("is in volume blog_project.site"), "{refused:#}");
     laptop.run(&format!("{skein} compose -p blog down")).await?;
     cluster.finish(&[]).await
 }

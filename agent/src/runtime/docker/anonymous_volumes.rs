@@ -1,7 +1,7 @@
-//! Gives anonymous volumes stable names, so that they outlive a container, and deletes them when they have expired.
+//! Gives anonymous volumes stable names, so that they outlive a container, and deletes those without data.
 //!
-//! Invariant: only volumes in the ledger are deleted, so losing the ledger leaks volumes but loses no data. Jobs keep
-//! the engine's own anonymous volumes, which are removed with their container.
+//! Invariant: only the masters release a volume with data. Only volumes in the ledger are deleted, so losing the ledger
+//! leaks empty volumes. Jobs keep the engine's own anonymous volumes, which are removed with their container.
 //!
 //! See `volume_watch` for how the volumes of containers are reported.
 
@@ -17,7 +17,7 @@ use bollard::{
     models::{ContainerCreateBody, Mount, MountType},
     query_parameters::ListContainersOptions,
 };
-use skein_agent_core::anonymous_volumes::{VolumeScope, has_expired, is_written};
+use skein_agent_core::anonymous_volumes::{VolumeScope, is_written};
 use skein_common::Timestamp;
 
 use super::{
@@ -122,12 +122,12 @@ pub(super) fn has_data(content: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// A directory with a file for each anonymous volume. The file is empty while a container has the volume, and then
-/// holds the time since which none has. All methods block.
+/// A directory with a file for each anonymous volume. The file is empty until the volume is known to be worth keeping.
+/// All methods block.
 #[derive(Debug, Clone)]
 pub(super) struct VolumeLedger(pub PathBuf);
 
-/// The content of an entry whose volume a service has mounted by name.
+/// The content of an entry whose volume has data, or was mounted by name. Version 0.4 also wrote times.
 const ADOPTED: &str = "adopted";
 
 impl VolumeLedger {
@@ -147,19 +147,17 @@ impl VolumeLedger {
     }
 
     /// Updates an entry, and returns whether its volume should be deleted. `None` = the engine no longer has it.
-    pub fn is_garbage(&self, name: &str, volume: Option<&VolumeView>, now: Timestamp) -> io::Result<bool> {
+    pub fn is_garbage(&self, name: &str, volume: Option<&VolumeView>) -> io::Result<bool> {
         let path = self.0.join(name);
         let Some(volume) = volume else { return fs::remove_file(path).map(|()| false) };
-        let entry = fs::read_to_string(&path)?;
-        if entry == ADOPTED || !volume.users.is_empty() {
+        if !fs::read_to_string(&path)?.is_empty() || !volume.users.is_empty() {
             return Ok(false);
         }
-        if let Ok(unused_since) = entry.parse() {
-            return Ok(has_expired(Timestamp::from_unix_ms(unused_since), now));
-        }
-        fs::write(path, now.unix_ms().to_string())?;
         // A volume that cannot be read may have data.
-        Ok(volume.mounts.is_none() && has_data(&volume.folder).is_ok_and(|has_data| !has_data))
+        if volume.mounts.is_none() && has_data(&volume.folder).is_ok_and(|has_data| !has_data) {
+            return Ok(true);
+        }
+        fs::write(path, ADOPTED).map(|()| false)
     }
 }
 
@@ -167,12 +165,10 @@ impl VolumeLedger {
 mod tests {
     use std::time::SystemTime;
 
-    use skein_common::service::ANONYMOUS_RETENTION;
-
     use super::*;
 
-    /// Returns whether the volume is deleted when its container is gone, at the end of the retention, and after it.
-    fn fate(modified: SystemTime, uses: &[bool]) -> [bool; 3] {
+    /// Returns whether the volume is deleted when its container is gone.
+    fn is_deleted(modified: SystemTime, uses: &[bool]) -> bool {
         let root = tempfile::tempdir().unwrap();
         let (ledger, folder) = (VolumeLedger(root.path().join("ledger")), root.path().join("volume/_data"));
         fs::create_dir_all(folder.join("base")).unwrap();
@@ -181,19 +177,17 @@ mod tests {
         let (name, users) = ("v".to_owned(), Vec::new());
         let volume =
             VolumeView { name, folder, created_at: None, mounts: None, owner: None, moved_from: None, users };
-        [0, 1, 2].map(|n| {
-            ledger.is_garbage("v", Some(&volume), Timestamp::default() + ANONYMOUS_RETENTION * n).unwrap()
-        })
+        ledger.is_garbage("v", Some(&volume)).unwrap()
     }
 
     #[test]
     fn only_written_volumes_are_retained() {
-        assert!(fate(SystemTime::UNIX_EPOCH, &[true])[0], "the file is from the image");
-        assert_eq!(fate(SystemTime::now() + Duration::from_hours(1), &[true]), [false, false, true]);
+        assert!(is_deleted(SystemTime::UNIX_EPOCH, &[true]), "the file is from the image");
+        assert!(!is_deleted(SystemTime::now() + Duration::from_hours(1), &[true]));
     }
 
     #[test]
-    fn a_volume_that_was_mounted_by_name_never_expires() {
-        assert_eq!(fate(SystemTime::UNIX_EPOCH, &[true, false, true]), [false; 3]);
+    fn a_volume_that_was_mounted_by_name_is_retained() {
+        assert!(!is_deleted(SystemTime::UNIX_EPOCH, &[true, false, true]));
     }
 }

@@ -192,7 +192,7 @@ impl VolumeWatch {
         self.containers.lock().remove(id);
     }
 
-    /// Reports first writes, and deletes expired volumes, for as long as it is polled.
+    /// Reports first writes, and deletes unused volumes without data, for as long as it is polled.
     pub fn events(
         self: Arc<Self>,
         engine: Arc<dyn VolumeRuntime>,
@@ -228,14 +228,14 @@ impl VolumeWatch {
         let garbage = task::spawn_blocking(move || {
             let is_garbage = |name: &String| {
                 let volume = volumes.iter().find(|volume| volume.name == *name);
-                ledger.is_garbage(name, volume, skein_os::clock::now()).unwrap_or(false)
+                ledger.is_garbage(name, volume).unwrap_or(false)
             };
             names.into_iter().filter(is_garbage).collect::<Vec<_>>()
         });
         for volume in garbage.await.ok()? {
             match engine.remove_volume(&volume).await {
                 Ok(()) => {
-                    tracing::info!(volume, "deleted an anonymous volume that had no data or had expired");
+                    tracing::info!(volume, "deleted an anonymous volume that had no data");
                 }
                 Err(error) => tracing::info!(volume, %error, "failed to delete an anonymous volume"),
             }

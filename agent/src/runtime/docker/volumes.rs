@@ -7,9 +7,13 @@ use std::{
 
 use async_trait::async_trait;
 use bollard::{
-    models::{ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest},
+    models::{
+        ContainerSummary, ContainerSummaryStateEnum as State, RestartPolicyNameEnum, Volume,
+        VolumeCreateRequest,
+    },
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
+use skein_agent_core::foreign_writers::{ForeignContainer, ForeignMount};
 
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
@@ -20,6 +24,22 @@ use super::{
 const DEVICE: &str = "device";
 const LOCAL_DRIVER: &str = "local";
 
+impl DockerRuntime {
+    async fn all_containers(&self) -> Result<Vec<ContainerSummary>, RuntimeError> {
+        let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
+        let listed = self.connection.call(self.connection.limits.read, |docker| async move {
+            docker.list_containers(Some(all)).await
+        });
+        listed.await.map_err(|error| error.on_read("list"))
+    }
+
+    /// With the restart policy `always`, the engine even starts a container that a user has stopped.
+    async fn starts_at_boot(&self, id: &str) -> Result<bool, RuntimeError> {
+        let policy = self.inspect_raw(id).await?.and_then(|found| found.host_config?.restart_policy?.name);
+        Ok(policy == Some(RestartPolicyNameEnum::ALWAYS))
+    }
+}
+
 #[async_trait]
 impl VolumeRuntime for DockerRuntime {
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
@@ -29,13 +49,8 @@ impl VolumeRuntime for DockerRuntime {
             .call(limit, |docker| async move { docker.list_volumes(None::<ListVolumesOptions>).await })
             .await;
         let volumes = listed.map_err(|error| error.on_read("volumes"))?.volumes.unwrap_or_default();
-        let all = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let listed = self
-            .connection
-            .call(limit, |docker| async move { docker.list_containers(Some(all)).await })
-            .await;
         let mut users: HashMap<String, Vec<VolumeUser>> = HashMap::new();
-        for container in listed.map_err(|error| error.on_read("list"))? {
+        for container in self.all_containers().await? {
             let mounts = || container.mounts.iter().flatten();
             for name in mounts().filter_map(|mount| mount.name.as_ref()).collect::<BTreeSet<_>>() {
                 let can_write =
@@ -48,6 +63,29 @@ impl VolumeRuntime for DockerRuntime {
             VolumeView { users, ..view(volume) }
         };
         Ok(volumes.into_iter().map(view).collect())
+    }
+
+    async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError> {
+        let mut found = Vec::new();
+        for container in self.all_containers().await? {
+            let VolumeUser { id, container: name, is_running, .. } = user(owner, &container, true);
+            let mut labels = container.labels.unwrap_or_default();
+            let mounts = container.mounts.into_iter().flatten().filter(|mount| mount.rw != Some(false));
+            let writable: Vec<_> = mounts
+                .map(|mount| ForeignMount {
+                    volume: mount.name.unwrap_or_default(),
+                    path: mount.source.unwrap_or_default(),
+                    target: mount.destination.unwrap_or_default(),
+                })
+                .collect();
+            let is_foreign = labels::owner(&labels).is_none_or(|other| other.cluster != owner.cluster);
+            if is_foreign && !writable.is_empty() && (is_running || self.starts_at_boot(&id).await?) {
+                let [project, service] = ["project", "service"]
+                    .map(|key| labels.remove(&format!("com.docker.compose.{key}")).unwrap_or_default());
+                found.push(ForeignContainer { name, project, service, writable });
+            }
+        }
+        Ok(found)
     }
 
     async fn create_volume(

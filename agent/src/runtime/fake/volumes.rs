@@ -7,6 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use skein_agent_core::foreign_writers::{ForeignContainer, ForeignMount};
 
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
@@ -66,6 +67,20 @@ impl FakeRuntime {
 
 #[async_trait]
 impl VolumeRuntime for FakeRuntime {
+    async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError> {
+        let engine = self.engine();
+        let foreign = engine
+            .containers()
+            .filter(|one| one.owner.cluster != owner.cluster && one.view.status.is_running());
+        let mount = |volume: &String| ForeignMount { volume: volume.clone(), ..Default::default() };
+        let writers = foreign.map(|one| ForeignContainer {
+            name: one.view.id.clone(),
+            writable: one.volumes.iter().map(mount).collect(),
+            ..Default::default()
+        });
+        Ok(writers.collect())
+    }
+
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
         self.call(|_| std::time::Duration::ZERO, |_| {}).await?;
         let engine = self.engine();

@@ -50,6 +50,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         is_named: false,
         resizable: false,
         fenced: false,
+        exclusive_sources: Vec::new(),
         devices: Vec::new(),
         attempt: 1,
         known: ReportedFacts::default(),

@@ -7,7 +7,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use skein_common::{config::ConfigSpec, service::ServiceSpec};
+use skein_common::{
+    config::{ConfigSpec, DEPLOYED_LABEL},
+    service::ServiceSpec,
+};
 pub use skein_compose::{MissingFiles, without_missing_files};
 use skein_compose::{STACK_LABEL, Stack, StackFile};
 use skein_proto::v1;
@@ -150,7 +153,7 @@ pub async fn renew_etags(
 /// The first error that the cluster returns.
 pub async fn create_configs(app: &App, missing: &[ConfigSpec]) -> Result<(), Failure> {
     for spec in missing {
-        match app.api.create_config(v1::ConfigSpec::from(spec)).await {
+        match app.api.create_config(v1::ConfigSpec::from(&spec.deployed())).await {
             Ok(made) => app.print_done(&made, &format!("config {} created", spec.name))?,
             // Another command is deploying the same file.
             Err(Failure::Refused(refusal)) if refusal.code == Code::AlreadyExists => {}
@@ -160,8 +163,8 @@ pub async fn create_configs(app: &App, missing: &[ConfigSpec]) -> Result<(), Fai
     Ok(())
 }
 
-/// Removes all configs and secrets of the stack except those to keep. The cluster rejects the removal of any that are
-/// still in use, and the next deployment retries.
+/// Removes the configs and secrets that deployments of the stack have created, except those to keep. The cluster
+/// rejects the removal of any that are still in use, and the next deployment retries.
 ///
 /// # Errors
 /// When they cannot be listed.
@@ -174,13 +177,14 @@ pub async fn prune(
     let keeps = |files: &[StackFile], name: &str| files.iter().any(|file| file.spec.name == name);
     for config in empty_if_unsupported(app.api.configs().await)? {
         let Some(spec) = &config.spec else { continue };
-        let is_ours = spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
+        let is_ours = spec.labels.contains_key(DEPLOYED_LABEL)
+            && spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
         if is_ours && !keeps(configs, &spec.name) && removed(app.api.delete_config(&config.id).await)? {
             app.print_done(&config, &format!("config {} removed", spec.name))?;
         }
     }
     for secret in empty_if_unsupported(app.api.secrets().await)? {
-        let is_ours = secret.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
+        let is_ours = secret.deployed && secret.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
         if is_ours && !keeps(secrets, &secret.name) && removed(app.api.delete_secret(&secret.name).await)? {
             app.print_done(&secret, &format!("secret {} removed", secret.name))?;
         }

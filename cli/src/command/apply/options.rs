@@ -16,6 +16,9 @@ pub struct DeploymentOptions {
     /// Remove services of the stack that are no longer in the file
     #[arg(long)]
     pub prune: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
     /// Description for the stack's history, such as a commit
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub message: String,

@@ -32,6 +32,7 @@ pub async fn submit(
         configs: wire(&stack.configs),
         secrets: wire(&stack.secrets),
         keep: stack.kept_names(),
+        external_volumes: stack.external_volumes.clone(),
         compose_file: stack.export(),
         include_services: true,
         ..options

@@ -43,7 +43,7 @@ pub struct DownArgs {
     services: ServicesArgs,
     /// Also delete the named volumes that the files declare
     #[arg(long, short, conflicts_with = "names")]
-    volumes: bool,
+    pub volumes: bool,
     #[arg(long, hide = true)]
     remove_orphans: bool,
 }

@@ -9,6 +9,7 @@ use std::{
 use skein_compose::{
     ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
     diagnostic::suggest,
+    input::paths,
     project::{self, ProjectOptions},
     service_name,
 };
@@ -52,10 +53,13 @@ pub struct ProjectArgs {
 pub struct Project {
     /// The name in the cluster.
     pub stack: String,
-    name: String,
+    pub(super) name: String,
+    /// The project name and stack name that version 0.4 derived, if they differ.
+    pub(super) earlier: Option<(String, String)>,
     /// Empty if only the name is known.
     sources: Vec<ComposeSource>,
-    folder: PathBuf,
+    /// Without symbolic links.
+    pub(super) folder: PathBuf,
     environment: BTreeMap<String, String>,
     env_files: Vec<PathBuf>,
 }
@@ -80,6 +84,20 @@ fn discover(start: &Path) -> Vec<PathBuf> {
     found.into_iter().flatten().flatten().collect()
 }
 
+/// The project's directory by the path that the user took, so that a symbolic link gives the project its name.
+fn logical_directory(app: &App, args: &ProjectArgs, files: &[PathBuf]) -> Option<PathBuf> {
+    let current = app.environment.get("PWD").map(PathBuf::from);
+    let current = current.filter(|path| path.canonicalize().is_ok_and(|path| path == app.folder));
+    let current = current.as_ref().unwrap_or(&app.folder);
+    let directory = args.project_directory.as_deref().or_else(|| files.first()?.parent())?;
+    // `discover` returns a physical path: the current directory, or one above it.
+    let is_discovered = args.project_directory.is_none() && args.file.is_empty();
+    let above = current
+        .ancestors()
+        .find(|path| is_discovered && path.canonicalize().is_ok_and(|path| path == directory));
+    Some(above.map_or_else(|| paths::normalize(&current.join(directory)), Path::to_owned))
+}
+
 impl Project {
     pub fn find(app: &App, args: &ProjectArgs) -> Result<Self, Failure> {
         let mut environment = app.environment.clone();
@@ -99,7 +117,7 @@ impl Project {
         }
         let folder = app.folder.join(args.project_directory.as_deref().unwrap_or("".as_ref()));
         let (stack, name, sources) = (String::new(), String::new(), Vec::new());
-        let mut project = Self { stack, name, sources, folder, environment, env_files };
+        let mut project = Self { stack, name, earlier: None, sources, folder, environment, env_files };
         let variables = project::variables(&project.input(None), &project.options(&[]));
         let mut files = or_listed(&args.file, variables.get("COMPOSE_FILE"), ':');
         if files.is_empty() {
@@ -108,6 +126,7 @@ impl Project {
         for file in &files {
             project.sources.push(compose_files::source(app, file.strip_prefix(&app.folder).unwrap_or(file))?);
         }
+        let first_env_file = project.folder.join(".env");
         if args.project_directory.is_none() {
             project.folder = compose_files::project_directory(app, &files);
         }
@@ -116,8 +135,23 @@ impl Project {
         if files.is_empty() && given.is_none() && !variables.contains_key("COMPOSE_PROJECT_NAME") {
             return Err(no_file());
         }
-        (project.name, project.stack) =
-            project::name(&project.input(given), &project.options(&[])).map_err(Failure::File)?;
+        let earlier = project::name(&project.input(given), &project.options(&[])).ok();
+        // Without -f, the .env that may have selected the files takes precedence over the one next to them.
+        let own_env_file = project.folder.join(".env");
+        if args.file.is_empty()
+            && project.env_files.is_empty()
+            && first_env_file.is_file()
+            && first_env_file.canonicalize().ok() != own_env_file.canonicalize().ok()
+        {
+            project.environment = variables;
+        }
+        let folder = &logical_directory(app, args, &files)
+            .filter(|path| path.canonicalize().is_ok_and(|path| path == project.folder))
+            .unwrap_or_else(|| project.folder.clone());
+        let names = project::name(&ComposeInput { folder, ..project.input(given) }, &project.options(&[]))
+            .map_err(Failure::File)?;
+        project.earlier = earlier.filter(|earlier| *earlier != names);
+        (project.name, project.stack) = names;
         Ok(project)
     }
 
@@ -144,6 +178,16 @@ impl Project {
             stack.select(keys, with_dependencies);
         }
         Ok(stack)
+    }
+
+    /// The names in the files of all services, whatever their profiles are; `None` = the files are invalid.
+    pub(super) fn all_keys(&self) -> Option<Vec<String>> {
+        let stack = project::read(&self.input(Some(&self.name)), &self.options(&[])).ok()?;
+        Some(stack.services.into_iter().map(|service| service.key).chain(stack.inactive).collect())
+    }
+
+    pub(super) fn has_name_variable(&self) -> bool {
+        self.environment.contains_key("COMPOSE_PROJECT_NAME")
     }
 
     pub fn service_name(&self, key: &str) -> String {

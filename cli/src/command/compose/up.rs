@@ -18,7 +18,6 @@ use skein_proto::v1::{Deployment, Instance, Service};
 use tokio::time::sleep;
 
 use super::{
-    hidden_data,
     lifecycle::{self, has_exited, now},
     project::Project,
     transfer::{self, BuildWhen},
@@ -81,6 +80,9 @@ pub struct UpArgs {
     /// Replace the containers, and give them empty anonymous volumes
     #[arg(long, short = 'V')]
     renew_anon_volumes: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    accept_storage_change: bool,
     /// Remove services that are no longer in the files
     #[arg(long)]
     remove_orphans: bool,
@@ -111,6 +113,7 @@ impl UpArgs {
     fn options(&self) -> DeploymentOptions {
         DeploymentOptions {
             prune: self.remove_orphans,
+            accept_storage_change: self.accept_storage_change,
             acme_agree: self.acme_agree,
             wait_monitor: (!self.wait).then_some(Duration::ZERO),
             wait: WaitArgs {
@@ -181,6 +184,7 @@ pub async fn prepare_run(
     key: &str,
     with_dependencies: bool,
     build: bool,
+    accept_storage_change: bool,
 ) -> Result<(), Failure> {
     let mut stack = project.read(app, &[key.to_owned()], with_dependencies)?;
     let deployed = project.deployed(app, &[]).await?;
@@ -211,7 +215,7 @@ pub async fn prepare_run(
         (own.spec.mode, own.spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
         own.spec.job = JobPolicy::default();
     }
-    let args = UpArgs { build, wait_timeout: 300, ..UpArgs::default() };
+    let args = UpArgs { build, accept_storage_change, wait_timeout: 300, ..UpArgs::default() };
     let Some(started) = Box::pin(deploy(app, &mut stack, &args, false)).await? else { return Ok(()) };
     apply::wait(app, &stack, &started, &args.options()).await
 }
@@ -227,7 +231,6 @@ async fn deploy(
         return Err(Failure::File(obstacles));
     }
     let mut known = apply::adapt(app, stack).await?;
-    hidden_data::check(app, stack, &known, args.force_recreate).await?;
     let build = match args {
         UpArgs { build: true, .. } => BuildWhen::Always,
         UpArgs { no_build: true, .. } => BuildWhen::Never,

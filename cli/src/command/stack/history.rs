@@ -83,6 +83,9 @@ pub struct RollbackArgs {
     /// Deployment to return to [default: the last one that succeeded, before the current one]
     #[arg(long, value_name = "DEPLOYMENT", value_parser = clap::value_parser!(u64).range(1..))]
     pub to: Option<u64>,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
     /// Description for the stack's history
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub message: String,
@@ -230,10 +233,16 @@ pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
 /// # Errors
 /// When there is no deployment to return to, or the rollback does not succeed in time.
 pub async fn rollback(app: &App, args: RollbackArgs) -> Result<(), Failure> {
-    let RollbackArgs { name: stack, to, message, dry_run, wait } = args;
+    let RollbackArgs { name: stack, to, message, dry_run, wait, accept_storage_change } = args;
     let (to, request_id) = (to.unwrap_or_default(), String::new());
-    let request =
-        RollBackStackRequest { stack: stack.clone(), to, message, request_id, validate_only: dry_run };
+    let request = RollBackStackRequest {
+        stack: stack.clone(),
+        to,
+        message,
+        request_id,
+        validate_only: dry_run,
+        accept_storage_change,
+    };
     let started = match app.api.roll_back_stack(request).await {
         Err(failure @ Failure::Refused(_)) => return Err(explain_missing(app, &stack, failure).await),
         result => result?,

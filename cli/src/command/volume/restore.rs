@@ -181,6 +181,11 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                 let name = args.into.as_deref().unwrap_or(target);
                 app.terminal
                     .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
+                if args.to.is_some() && args.into.is_none() && args.node.is_none() {
+                    app.terminal.note(
+                        "Later writes are not included. To leave a healthy node, use skein volume move.",
+                    );
+                }
             }
             Some(RestoreNews::Progress(progress)) => meter.show(target, &progress),
             Some(RestoreNews::Restored(restored)) => {

@@ -55,7 +55,7 @@ impl Loader<'_> {
             self.including.pop();
             roots.push(root?);
         }
-        let mut root = merged(roots)?;
+        let mut root = merged(roots, &variables)?;
         if let YamlValue::Map(entries) = &mut root.value {
             entries.retain(|entry| {
                 !matches!(entry.key.as_str(), "name" | "version") && !entry.key.starts_with("x-")

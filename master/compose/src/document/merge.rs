@@ -43,12 +43,18 @@ enum MergeRule {
     Logging,
     /// Merges a health check. A test and `disable: true` are mutually exclusive.
     Healthcheck,
+    /// Merges a volume or network by key. One that becomes external keeps only its name.
+    Definition,
 }
 
 /// The part of the file that a map belongs to, as far as the merge rules depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MergeScope {
     File,
+    /// The root of a project's file, whose definitions are merged by key.
+    ProjectFile,
+    Definitions,
+    Definition,
     Services,
     Service,
     Deploy,
@@ -66,9 +72,13 @@ impl MergeScope {
     /// Returns the merge rule of a key, and the part that its value belongs to.
     fn key(self, key: &str) -> (MergeRule, Self) {
         match (self, key) {
-            (Self::File, "services") => (MergeRule::Deep, Self::Services),
-            // As in Docker, a volume that becomes external loses its driver.
-            (Self::File, "volumes" | "networks" | "configs" | "secrets") => (MergeRule::Deep, Self::Objects),
+            (Self::File | Self::ProjectFile, "services") => (MergeRule::Deep, Self::Services),
+            (Self::ProjectFile, "volumes" | "networks") => (MergeRule::Deep, Self::Definitions),
+            (Self::Definitions, _) => (MergeRule::Definition, Self::Definition),
+            // As in Swarm, a volume that becomes external loses its driver.
+            (Self::File | Self::ProjectFile, "volumes" | "networks" | "configs" | "secrets") => {
+                (MergeRule::Deep, Self::Objects)
+            }
             (Self::Services, _) => (MergeRule::Deep, Self::Service),
             (Self::Service, "deploy") => (MergeRule::Deep, Self::Deploy),
             (Self::Service, "healthcheck") => (MergeRule::Healthcheck, Self::Healthcheck),
@@ -85,9 +95,8 @@ impl MergeScope {
                 (MergeRule::Pairs('='), Self::Other)
             }
             (Self::Service, "extra_hosts") => (MergeRule::Pairs(':'), Self::Other),
-            (Self::Service, "labels" | "annotations" | "sysctls") | (Self::Deploy, "labels") => {
-                (MergeRule::Labels, Self::Other)
-            }
+            (Self::Service, "labels" | "annotations" | "sysctls")
+            | (Self::Deploy | Self::Definition, "labels") => (MergeRule::Labels, Self::Other),
             (Self::Service, "env_file" | "dns" | "dns_search") => (MergeRule::Names, Self::Other),
             (Self::Service, "devices") => (MergeRule::Devices, Self::Other),
             (Self::Service, "build") => (MergeRule::Build, Self::Build),
@@ -105,6 +114,11 @@ impl MergeScope {
 /// Merges the root of a later file into the root of an earlier one.
 pub fn roots(base: YamlNode, over: YamlNode) -> YamlNode {
     deep(base, over, MergeScope::File)
+}
+
+/// Like [`roots`], as `docker compose` does it.
+pub fn project_roots(base: YamlNode, over: YamlNode) -> YamlNode {
+    deep(base, over, MergeScope::ProjectFile)
 }
 
 /// Merges a service into the one that it extends.
@@ -161,6 +175,11 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
         MergeRule::Sources => by_identity(base, over, &|item| text_of(item, "source")),
         MergeRule::Logging if driver(&base) != driver(&over) && driver(&over).is_some() => over,
         MergeRule::Logging => deep(base, over, part),
+        MergeRule::Definition if over.flag("external") == Some(true) => match base.get("name") {
+            Some(name) => deep(YamlNode::map(base.at, [("name", name.clone())]), over, part),
+            None => over,
+        },
+        MergeRule::Definition => deep(base, over, part),
         MergeRule::Healthcheck => healthcheck(base, over, part),
     }
 }
@@ -491,6 +510,20 @@ mod tests {
         let result = roots(base, tree("volumes: { a: { external: true }, d: }"));
         let text = render(&print::document(&result, &[]));
         assert_eq!(text, "volumes:\n  a:\n    external: true\n  d:\n    driver: \"y\"\n");
+    }
+
+    #[test]
+    fn a_project_merges_definitions_by_key() {
+        let tree =
+            |text| yaml::read(text, 0, yaml::Dialect::Compose, &mut DiagnosticReport::default()).unwrap();
+        let base = "{ volumes: { a: { name: x, labels: [b=c] }, e: { name: z, driver: d } }, networks: { n: { internal: true } } }";
+        let over = "{ volumes: { a: { labels: { d: e } }, e: { external: true } }, networks: { n: { driver: bridge } } }";
+        let both = "{ volumes: { a: { name: x, labels: { b: c, d: e } }, e: { name: z, external: true } },
+            networks: { n: { internal: true, driver: bridge } } }";
+        assert_eq!(
+            print::document(&project_roots(tree(base), tree(over)), &[]),
+            print::document(&tree(both), &[])
+        );
     }
 
     #[test]

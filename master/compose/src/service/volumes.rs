@@ -43,9 +43,13 @@ pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -
     section.all().map(|(name, field)| (name.to_owned(), declaration(name, &field, stack, report))).collect()
 }
 
-/// The names on the nodes of the volumes that belong to the stack.
-pub fn own_names(volumes: DeclaredVolumes) -> Vec<String> {
-    volumes.into_values().filter(|volume| !volume.is_external).map(|volume| volume.name).collect()
+/// The names on the nodes of the external volumes, or of those that belong to the stack.
+pub fn node_names(volumes: &DeclaredVolumes, external: bool) -> Vec<String> {
+    volumes
+        .values()
+        .filter(|volume| volume.is_external == external)
+        .map(|volume| volume.name.clone())
+        .collect()
 }
 
 fn declaration(name: &str, field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredVolume {

@@ -178,3 +178,17 @@ fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
     assert!(closed(&stack(&kept.export())).is_empty());
     assert_eq!(closed(&deploy("{ host_ip: 127.0.0.1, published: 2, target: 1 }", &kept, true)), [2]);
 }
+
+#[test]
+fn services_that_share_data_are_labeled_even_through_an_inactive_one() {
+    let stack = project(
+        "volumes: { db: , cache: }
+services:
+  db: { <<: *a, volumes: ['db:/db'] }
+  web: { <<: *a, volumes: ['/data/media:/media'] }
+  cache: { <<: *a, volumes: ['cache:/cache', '/:/host:ro'] }
+  backup: { <<: *a, profiles: [tools], volumes: ['db:/db:ro', '/data:/data:ro'] }",
+    );
+    let shares = ["web", "cache"].map(|key| spec(&stack, "db").shares_project_data_with(spec(&stack, key)));
+    assert_eq!(shares, [true, false]);
+}

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     instance::{Instance, InstancePhase, ObservedState, ObservedVolume, ReportedStatus},
-    service::{ANONYMOUS_RETENTION, DataPolicy, Mount, MountKind, MountOptions, OneOff},
+    service::{
+        ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, Mount, MountKind, MountOptions, OneOff,
+        STACK_LABEL,
+    },
 };
 use skein_master_state::{
     CommandKind, FeatureLevel,
@@ -21,14 +24,14 @@ use crate::{
 
 const FIRST: Slot = Slot::Number(1);
 
-fn cluster_at(level: FeatureLevel) -> Cluster {
+pub fn cluster_at(level: FeatureLevel) -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.accept(CommandKind::RaiseLevel { level });
     cluster
 }
 
 /// Sources that start with a slash are bind mounts.
-fn mounting(name: &str, sources: &[&str]) -> ServiceSpec {
+pub fn mounting(name: &str, sources: &[&str]) -> ServiceSpec {
     let mount = |source: &&str| Mount {
         kind: if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume },
         source: (*source).to_owned(),
@@ -41,9 +44,22 @@ fn mounting(name: &str, sources: &[&str]) -> ServiceSpec {
     spec
 }
 
-fn on(node: &str, mut spec: ServiceSpec) -> ServiceSpec {
+pub fn on(node: &str, mut spec: ServiceSpec) -> ServiceSpec {
     spec.placement.constraints.push(format!("node.hostname == {node}").parse().unwrap());
     spec
+}
+
+/// A service of the project `shop`.
+pub fn project(name: &str, sources: &[&str]) -> ServiceSpec {
+    let mut spec = mounting(name, sources);
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.container.change_options(|options| options.volume_epoch = Some(0));
+    spec
+}
+
+pub fn remove(cluster: &mut Cluster, id: ServiceId) {
+    cluster.accept(CommandKind::DeleteService { id, expected: None });
+    cluster.settle();
 }
 
 fn running(sources: &[&str]) -> (Cluster, Arc<Instance>, NodeId) {
@@ -55,12 +71,12 @@ fn running(sources: &[&str]) -> (Cluster, Arc<Instance>, NodeId) {
     (cluster, instance, node)
 }
 
-fn node_of(cluster: &mut Cluster, service: ServiceId) -> Option<NodeId> {
+pub fn node_of(cluster: &mut Cluster, service: ServiceId) -> Option<NodeId> {
     cluster.settle();
     cluster.live(service)[0].node
 }
 
-fn report_volume(cluster: &mut Cluster, service: ServiceId, anonymous: bool, origin: &str) {
+pub fn report_volume(cluster: &mut Cluster, service: ServiceId, anonymous: bool, origin: &str) {
     let instance = cluster.live(service).remove(0);
     let (name, target, origin) = ("data".to_owned(), "/mnt/data".to_owned(), origin.to_owned());
     let volumes = vec![ObservedVolume { name, target, anonymous, origin, conflicts: Vec::new() }];
@@ -182,7 +198,7 @@ fn an_instance_that_never_ran_does_not_return_to_split_a_volume() {
 }
 
 #[test]
-fn an_update_names_a_written_anonymous_volume_which_expires_later() {
+fn an_update_names_a_written_anonymous_volume_which_stays_as_long_as_its_service() {
     let (mut cluster, db, node) = running(&[]);
     report_volume(&mut cluster, db.service, true, "");
     cluster.pass(ANONYMOUS_RETENTION * 2);
@@ -193,7 +209,64 @@ fn an_update_names_a_written_anonymous_volume_which_expires_later() {
     cluster.settle();
     assert_eq!((needs(&cluster, node), events(&cluster, "DataLeftBehind")), (vec![DataNeed::LeftBehind], 1));
     cluster.pass(ANONYMOUS_RETENTION * 2);
-    assert_eq!(needs(&cluster, node), []);
+    assert_eq!(
+        (needs(&cluster, node), cluster.state.expired_volumes(cluster.now)),
+        (vec![DataNeed::LeftBehind], Vec::new())
+    );
+}
+
+#[test]
+fn an_anonymous_volume_expires_only_after_its_service_is_removed() {
+    let (mut cluster, db, node) = running(&[]);
+    let expired = |cluster: &mut Cluster, after| {
+        cluster.pass(after);
+        cluster.state.expired_volumes(cluster.now).len()
+    };
+    report_volume(&mut cluster, db.service, true, "");
+    cluster.scale(db.service, 0);
+    cluster.settle();
+    assert_eq!(
+        (expired(&mut cluster, ANONYMOUS_RETENTION * 2), needs(&cluster, node)),
+        (0, vec![DataNeed::Stopped])
+    );
+    remove(&mut cluster, db.service);
+    assert_eq!([1, 2].map(|_| expired(&mut cluster, ANONYMOUS_RETENTION * 2 / 3)), [0, 1]);
+    let rescue = cluster.create(on(&cluster.state.node_name(node), mounting("rescue", &["data"])));
+    assert_eq!(expired(&mut cluster, Duration::ZERO), 0);
+    cluster.settle();
+    report_volume(&mut cluster, rescue, false, "");
+    remove(&mut cluster, rescue);
+    assert_eq!(expired(&mut cluster, ANONYMOUS_RETENTION * 2), 0);
+}
+
+#[test]
+fn the_data_of_a_project_stays_together() {
+    let mut reader = project("proxy", &[]);
+    reader.labels.insert(DATA_GROUP_LABEL.to_owned(), "/srv".to_owned());
+    let scaled = ServiceSpec { mode: replicated("", 3).mode, ..project("web", &["uploads"]) };
+    for specs in [
+        vec![project("web", &["/srv/media"]), reader, on("n2", project("worker", &["/srv"]))],
+        vec![project("db", &["rows"]), project("cache", &["/cache"]), scaled],
+    ] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        specs.into_iter().for_each(|spec| _ = cluster.create(spec));
+        cluster.settle();
+        let nodes: BTreeSet<_> = cluster.state.instances().map(|one| one.node.unwrap()).collect();
+        assert_eq!(nodes.len(), 1);
+    }
+}
+
+#[test]
+fn capacity_and_placement_rules_separate_what_a_project_does_not_share() {
+    let large = |name| reserving(project(name, &[name]), 3_000, 0);
+    let mut members = ServiceSpec { mode: replicated("", 2).mode, ..project("etcd", &["data"]) };
+    members.placement.max_replicas_per_node = Some(1);
+    for specs in [vec![large("db"), large("search")], vec![members]] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        specs.into_iter().for_each(|spec| _ = cluster.create(spec));
+        cluster.settle();
+        assert_eq!(cluster.state.instances().filter_map(|one| one.node).collect::<BTreeSet<_>>().len(), 2);
+    }
 }
 
 #[test]
@@ -241,4 +314,17 @@ fn an_upgrade_records_existing_data_and_moves_nothing() {
     cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
     assert!(cluster.plan().plan.is_empty());
     assert_eq!(cluster.state.latest_data(&service, service.generation, FIRST).map(|data| data.node), node);
+}
+
+#[test]
+fn a_disposable_volume_expires_unless_the_mark_is_withdrawn() {
+    let (mut cluster, db, _) = running(&[]);
+    report_volume(&mut cluster, db.service, true, "");
+    cluster.scale(db.service, 0);
+    cluster.settle();
+    for (path, expired) in [("/mnt/data", 1), ("/other", 0)] {
+        let policy = DataPolicy { disposable: [path.to_owned()].into(), ..DataPolicy::default() };
+        cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..replicated("db", 0) });
+        assert_eq!(cluster.state.expired_volumes(cluster.now + ANONYMOUS_RETENTION * 2).len(), expired);
+    }
 }

@@ -267,3 +267,18 @@ fn a_path_that_no_node_has_ends_the_wait() {
         );
     }
 }
+
+#[test]
+fn a_config_that_no_deployment_created_is_not_pruned() {
+    let mut test =
+        Test::deployed(DeployStack { configs: vec![config("listed")], ..stack([service("web", "v1")]) });
+    test.cluster.accept(CommandKind::CreateConfig {
+        id: skein_common::ConfigId::from_random(9),
+        spec: config("manual"),
+    });
+    test.finish(stack([service("web", "v2")]));
+    assert_eq!(
+        ["listed", "manual"].map(|name| test.cluster.state.config_by_name(name).is_some()),
+        [false, true]
+    );
+}

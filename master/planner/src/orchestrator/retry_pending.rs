@@ -14,6 +14,7 @@ use skein_common::{NodeId, ServiceId, service::ServiceSpec};
 use skein_master_state::state::ClusterState;
 
 use super::PlanScope;
+use crate::data_placement::has_project_data;
 
 pub(super) enum RetryProspect {
     None,
@@ -59,6 +60,7 @@ impl<'a> RetryFilter<'a> {
         if is_looked_at
             || displaces
             || spec.has_local_volumes()
+            || has_project_data(spec)
             || relations.any(|other| self.names.contains(other))
         {
             RetryProspect::Good

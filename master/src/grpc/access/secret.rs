@@ -127,5 +127,6 @@ fn view(state: &ClusterState, secret: &Secret) -> v1::Secret {
         created_at: Some(timestamp_to_wire(secret.created_at)),
         users: users.into_iter().collect(),
         rollout_pending: secret.rollout_pending,
+        deployed: secret.is_deployed(),
     }
 }

@@ -167,6 +167,8 @@ pub struct WriteResult {
     pub state: Arc<ClusterState>,
     /// The revision of the command itself, or of the original command if the request is a retry.
     pub revision: Revision,
+    /// The services that may start without their data, each with the reason.
+    pub storage_warnings: Vec<(String, String)>,
 }
 
 impl WriteOptions {
@@ -245,21 +247,11 @@ impl WriteOptions {
         mut kind: CommandKind,
     ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
         Box::pin(async move {
-            if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } =
-                &mut kind
-                && (spec.container.host_access.is_some()
-                    || (!spec.networking.is_default()
-                        && store.snapshot().network_mode() == NetworkMode::HostPorts))
-            {
-                // This master may not have seen the latest settings.
-                store.linearize().await?;
-                adapt_to_cluster(&store.snapshot(), spec);
-            }
-            let state = store.snapshot();
-            current_call::record(|details| audit_details::of_command(details, &state, &kind));
-            drop(state);
+            prepare(store, &mut kind).await?;
             if self.validate_only {
-                return Box::pin(self.apply_to_copy(store, kind)).await;
+                let (_, state, outcome) = Box::pin(self.apply_to_copy(store, kind)).await?;
+                let revision = state.revision();
+                return Ok(self.written(outcome, state, revision));
             }
             let mut renewal = 0;
             loop {
@@ -285,20 +277,42 @@ impl WriteOptions {
         Command { request: self.request.clone(), ..Command::by(actor, kind) }
     }
 
-    async fn apply_to_copy(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
+    /// The complete states before and after the command, without committing it. `None` = the request is a retry of one
+    /// that has succeeded.
+    pub(super) async fn rehearse(
+        &self,
+        store: &Store,
+        mut kind: CommandKind,
+    ) -> Result<Option<(Arc<ClusterState>, Arc<ClusterState>)>, CallError> {
+        prepare(store, &mut kind).await?;
+        let applied = Box::pin(self.apply_to_copy(store, kind)).await;
+        if self.original_outcome(&store.snapshot()).is_some() {
+            return Ok(None);
+        }
+        applied.map(|(before, after, _)| Some((before, after)))
+    }
+
+    /// Also returns the state before the command.
+    async fn apply_to_copy(
+        &self,
+        store: &Store,
+        kind: CommandKind,
+    ) -> Result<(Arc<ClusterState>, Arc<ClusterState>, CommandOutcome), CallError> {
         authorize(store, &kind).await?;
         kind.check()?;
         store.linearize().await?;
-        let command = store
+        let mut command = store
             .adapt_to_cluster_level(Command {
                 at: store.now(),
                 ..self.command(store, actor(&current_call::caller()), kind)
             })
             .await?;
-        let mut state = ClusterState::clone(&store.snapshot());
+        let before = store.snapshot();
+        etag::renew(&before, &mut command.kind);
+        let mut state = ClusterState::clone(&before);
         let revision = Revision(state.revision().0 + 1);
         let outcome = state.apply(revision, &command).outcome?;
-        Ok(self.written(outcome, Arc::new(state), revision))
+        Ok((before, Arc::new(state), outcome))
     }
 
     async fn commit(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
@@ -321,8 +335,27 @@ impl WriteOptions {
     fn written(&self, outcome: CommandOutcome, state: Arc<ClusterState>, revision: Revision) -> WriteResult {
         let revision = self.recorded(&state).map_or(revision, |recorded| recorded.revision);
         let as_written = self.request.as_ref().and_then(|request| state.as_written(&request.id));
-        WriteResult { outcome, state: read::visible(as_written.map_or(state, Arc::new)), revision }
+        WriteResult {
+            outcome,
+            state: read::visible(as_written.map_or(state, Arc::new)),
+            revision,
+            storage_warnings: Vec::new(),
+        }
     }
+}
+
+/// Adapts the command to the cluster, and describes it for the audit log.
+async fn prepare(store: &Store, kind: &mut CommandKind) -> Result<(), CallError> {
+    if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } = kind
+        && (spec.container.host_access.is_some()
+            || (!spec.networking.is_default() && store.snapshot().network_mode() == NetworkMode::HostPorts))
+    {
+        // This master may not have seen the latest settings.
+        store.linearize().await?;
+        adapt_to_cluster(&store.snapshot(), spec);
+    }
+    current_call::record(|details| audit_details::of_command(details, &store.snapshot(), kind));
+    Ok(())
 }
 
 /// Checks that the caller may propose the command, and returns the command's actor.

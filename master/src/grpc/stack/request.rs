@@ -156,6 +156,7 @@ impl Api {
         request.stack.clone_from(&stack.name);
         request.services = stack.services.iter().map(|service| (&service.spec).into()).collect();
         (request.configs, request.secrets) = (files(&stack.configs), files(&stack.secrets));
+        request.external_volumes.extend_from_slice(&stack.external_volumes);
         (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
         Ok(stack)
     }

@@ -215,6 +215,7 @@ fn set_secret(
         created_at: now,
         versions: Vec::new(),
         rollout_pending: false,
+        has_user_content: false,
     });
     if !new.labels.is_empty() {
         secret.labels.clone_from(new.labels);

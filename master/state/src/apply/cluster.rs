@@ -48,10 +48,18 @@ pub(super) fn form(
 /// The level never decreases.
 pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
-        let tracked_data = step.state.tracks_data();
+        let (tracked_data, guarded_data) = (step.state.tracks_data(), step.state.guards_data());
+        if level >= FeatureLevel::FIFTH {
+            // The agents have deleted these volumes.
+            step.state.forget_expired_data();
+        }
         step.state.level = level;
         if step.state.tracks_data() && !tracked_data {
             super::node_data::record_existing(step);
+        }
+        if step.state.guards_data() && !guarded_data {
+            step.state.release_orphaned_volumes();
+            super::deployment::files::mark_deployed_configs(step.state);
         }
         owners::derive(step.state);
         let message =

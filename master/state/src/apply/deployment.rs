@@ -3,7 +3,7 @@
 //! Invariant: a deployment is applied to a copy of the state, which replaces the state only if every part was accepted.
 //! Ports, routes and dependencies are checked against the final specs, so their order does not matter.
 
-mod files;
+pub(super) mod files;
 pub(super) mod handover;
 pub(super) mod history;
 

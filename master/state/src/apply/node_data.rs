@@ -19,6 +19,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
     if !step.state.tracks_data() || !(observed.progress.phase.is_running() || observed.exit_code.is_some()) {
         return;
     }
+    step.state.update_releases(instance);
     for mut new in step.state.data_of(instance) {
         let Some(service) = step.state.service(instance.service) else { return };
         let owner = step.state.data_owner(service, instance.slot);
@@ -145,6 +146,7 @@ pub(super) fn record_existing(step: &mut ApplyContext<'_>) {
 
 /// Follows a change of the mounts that are marked as shared or disposable.
 pub(super) fn apply_marks(step: &mut ApplyContext<'_>, spec: &ServiceSpec) {
+    step.state.update_marked_releases(spec);
     step.state.change_data(|owner, record| owner.0 == spec.name && !spec.protects(&record.target), |_| None);
     let state = step.state.clone();
     let Some(service) = state.service_by_name(&spec.name) else { return };
@@ -179,7 +181,13 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
                     && service.owner.is_none()
                     && !step.state.has_expired(record, step.state.time) =>
             {
-                format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
+                let expires = !step.state.guards_data()
+                    || step.state.released_volumes.contains_key(&(record.node, source.clone()));
+                if expires {
+                    format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
+                } else {
+                    String::new()
+                }
             }
             _ => continue,
         };

@@ -238,6 +238,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::Autoscale { decisions } => level_of_decisions(decisions),
+        CommandKind::Data(_) => FeatureLevel::FIFTH,
         CommandKind::RunOneOff { id: _, run: _, one_off: _ } => FeatureLevel::THIRD,
         CommandKind::ScaleService { id: _, expected: _, replicas: _, stops } => second_if(*stops),
         CommandKind::RegisterNode { id: _, description: _, incarnation: _, replaces } => {

@@ -49,6 +49,7 @@ impl CommandKind {
             | Self::DeleteNode { .. }
             | Self::Observe { .. }
             | Self::JudgeNodes { .. }
+            | Self::Data(_)
             | Self::WithdrawNode { .. }
             | Self::Plan(_)
             | Self::StopRebalance

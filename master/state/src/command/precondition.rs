@@ -41,10 +41,14 @@ pub enum Precondition {
     InvalidToken,
     /// The content must have been encrypted with the current cluster key.
     StaleKey,
+    /// A service must start with its data, unless the user has confirmed the change.
+    StorageChanged,
+    /// A volume must exist if it is external, on only one node, and without a writer outside the cluster.
+    StorageConflict,
 }
 
 impl Precondition {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 19] = [
         Self::Other,
         Self::BeingDeleted,
         Self::Immutable,
@@ -62,6 +66,8 @@ impl Precondition {
         Self::NodeConflict,
         Self::InvalidToken,
         Self::StaleKey,
+        Self::StorageChanged,
+        Self::StorageConflict,
     ];
 
     /// The stable name used in the API.
@@ -85,6 +91,8 @@ impl Precondition {
             Self::NodeConflict => "NODE_CONFLICT",
             Self::InvalidToken => "INVALID_TOKEN",
             Self::StaleKey => "STALE_KEY",
+            Self::StorageChanged => "STORAGE_CHANGED",
+            Self::StorageConflict => "STORAGE_CONFLICT",
         }
     }
 

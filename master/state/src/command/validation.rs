@@ -83,6 +83,7 @@ impl CommandKind {
             | Self::Recovery(_) => Violations::default(),
             // Conclusions of controllers. `apply` skips the parts that do not fit the state.
             Self::Observe { .. }
+            | Self::Data(_)
             | Self::JudgeNodes { .. } | Self::WithdrawNode { .. }
             | Self::Plan(_)
             | Self::ConcludeDeployment(_)

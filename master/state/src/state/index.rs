@@ -121,6 +121,7 @@ impl ClusterState {
         self.forget_demand(id, |_| true);
         self.sizes.remove(&id);
         self.unindex_service(&service);
+        self.release_data_of(&service);
         service.holds().for_each(|generation| self.drop_unused_spec(id, generation));
         Some(service)
     }

@@ -187,6 +187,22 @@ impl ClusterState {
         self.data.get(&self.data_owner(service, slot)).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// The records of each replica of the service with this name, which need not exist.
+    pub fn data_by_name(&self, service: &str) -> impl Iterator<Item = (u32, &[DataRecord])> {
+        let own = self.data.range((service.to_owned(), 0)..=(service.to_owned(), u32::MAX));
+        own.map(|((_, slot), records)| (*slot, records.as_slice()))
+    }
+
+    /// An instance whose container may have one of these volumes open.
+    #[must_use]
+    pub fn instance_using(&self, node: NodeId, volumes: &[String]) -> Option<&Instance> {
+        self.instances_on(node).map(AsRef::as_ref).filter(|one| one.occupies().is_some()).find(|one| {
+            self.names_of(one).is_some_and(|names| {
+                names.spec.container.mounts.iter().any(|mount| volumes.contains(&names.fill(&mount.source)))
+            })
+        })
+    }
+
     /// The latest data that a new instance of this generation would find again on its node.
     #[must_use]
     pub fn latest_data(&self, service: &Service, generation: Generation, slot: Slot) -> Option<&DataRecord> {
@@ -223,15 +239,16 @@ impl ClusterState {
         }
     }
 
-    /// Whether the agent may have deleted the data.
+    /// Whether an agent of version 0.4 may have deleted the data.
     pub(crate) fn has_expired(&self, record: &DataRecord, now: Timestamp) -> bool {
         let mounts = |one: &Instance| one.observed.volumes.iter().any(|volume| volume.name == record.source);
-        record.kind == DataKind::AnonymousVolume
+        !self.guards_data()
+            && record.kind == DataKind::AnonymousVolume
             && record.used_at + ANONYMOUS_RETENTION < now
             && !self.instances_on(record.node).any(|one| one.occupies().is_some() && mounts(one))
     }
 
-    pub(super) fn forget_expired_data(&mut self) {
+    pub(crate) fn forget_expired_data(&mut self) {
         let expired: Vec<_> =
             self.data.values().flatten().filter(|one| self.has_expired(one, self.time)).cloned().collect();
         self.change_data(|_, record| expired.contains(record), |_| None);

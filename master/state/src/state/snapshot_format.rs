@@ -13,12 +13,13 @@ use skein_common::{
     instance::{Instance, Slot},
     node::Node,
     pool::Pool,
-    service::{Generation, ServiceSpec},
+    service::{Generation, Mount, ServiceSpec},
 };
 
 use super::{
     ClusterSettings, ClusterState, CreatedNetwork, DemandHistory, RecordedRequest, Service, VolumeRecord,
     WrittenObjects,
+    data_release::VolumeRelease,
     node_data::{DataOwner, DataRecord},
 };
 use crate::{
@@ -89,6 +90,10 @@ pub(super) struct Stored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    released_volumes: Vec<((NodeId, String), VolumeRelease)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removed_mounts: Vec<(String, Vec<Mount>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     deployments: Vec<Arc<Deployment>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     handovers: Vec<(Frontend, Handover)>,
@@ -135,6 +140,8 @@ impl From<ClusterState> for Stored {
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             data: state.data.into_iter().collect(),
+            released_volumes: state.released_volumes.into_iter().collect(),
+            removed_mounts: state.removed_mounts.into_iter().collect(),
             deployments: state.deployments.values().flatten().cloned().collect(),
             handovers: state.handovers.into_iter().collect(),
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
@@ -175,6 +182,8 @@ impl From<Stored> for ClusterState {
         state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
         state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
         state.data.extend(stored.data);
+        state.released_volumes.extend(stored.released_volumes);
+        state.removed_mounts.extend(stored.removed_mounts);
         for deployment in stored.deployments {
             state.deployments.entry(deployment.stack.clone()).or_default().push(deployment);
         }

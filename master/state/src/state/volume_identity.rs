@@ -236,6 +236,7 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
+        self.released_volumes.remove(&(node, volume.to_owned()));
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(
             |one| one.volume == volume,
@@ -258,6 +259,8 @@ impl ClusterState {
             |_, record| record.node == node,
             |record| Some(DataRecord { node: successor?, ..record }),
         );
+        self.released_volumes =
+            self.released_volumes.clone().into_iter().filter(|((on, _), _)| *on != node).collect();
         for key in self.slots_at_home(node) {
             if let Some(known) = self.backups.get_mut(&key) {
                 Arc::make_mut(known).last = None;

@@ -29,7 +29,7 @@ use super::{
     PlanDraft,
 };
 use crate::{
-    data_placement::{DataPin, PlannedNodes, Replica},
+    data_placement::{DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together},
     scheduler::{
         BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
         PlacementItem, Preemption, Scheduler,
@@ -100,10 +100,15 @@ impl QueuedInstance {
         let mut failed: Vec<_> =
             others.filter(|other| now.since(other.observed.at) < BACKOFF_TRUST).collect();
         failed.sort_by_key(|other| (other.created_revision, other.id));
-        let failed_on = failed.into_iter().filter_map(|other| other.node).collect();
+        let failed_on: Vec<_> = failed.into_iter().filter_map(|other| other.node).collect();
         let is_home = home.is_some();
-        let is_first = follows && pinned.is_none() && self.slot == Slot::Number(1);
-        let common = self.replica(state).filter(|_| is_first).and_then(Replica::node_for_group);
+        let is_first = pinned.is_none() && self.slot == Slot::Number(1);
+        let common = self
+            .replica(state)
+            .filter(|one| {
+                is_first && (follows || (has_project_data(&one.service.spec) && failed_on.is_empty()))
+            })
+            .and_then(|one| one.node_for_group(planned, now));
         let bound = common.map(|to| MoveTarget { to, from: None });
         PlacementItem {
             pinned,
@@ -155,7 +160,13 @@ impl<'a> PlanDraft<'a> {
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
-        for group in groups {
+        for mut group in groups {
+            // The first replica chooses the node for the others.
+            if group.waiting.len() > 1 && !group.spec.job.gang && keeps_replicas_together(group.spec) {
+                group.waiting.sort_by_key(|waiting| waiting.slot);
+                let waiting = vec![group.waiting.remove(0)];
+                self.place(&mut scheduler, &PendingGroup { waiting, ..group });
+            }
             self.place(&mut scheduler, &group);
         }
     }
@@ -282,8 +293,10 @@ impl<'a> PlanDraft<'a> {
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
                 PlacementDecision::Placed(placed) => {
-                    self.planned
-                        .extend(spec.has_local_volumes().then_some(((*service, waiting.slot), placed.node)));
+                    self.planned.extend(
+                        (spec.has_local_volumes() || has_project_data(spec))
+                            .then_some(((*service, waiting.slot), placed.node)),
+                    );
                     self.assign(waiting, placed);
                 }
                 PlacementDecision::Unplaced { mut explanation } => {

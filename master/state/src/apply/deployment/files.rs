@@ -1,6 +1,7 @@
 //! Applies the part of a deployment that concerns configs and secrets.
 //!
-//! Invariant: pruning keeps whatever a stored spec or a deployment in the history uses.
+//! Invariant: pruning removes only what deployments have created, and keeps whatever a stored spec or a deployment in
+//! the history uses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,6 +10,7 @@ use std::{
 
 use skein_common::{
     ConfigId, Violations,
+    config::{Config, DEPLOYED_LABEL},
     random::SplitMix64,
     service::{Route, STACK_LABEL, ServiceSpec},
 };
@@ -18,6 +20,7 @@ use crate::{
     apply::{ApplyContext, access, config, service},
     command::{Rejection, validation},
     deployments::{DeployStack, FileChange},
+    state::ClusterState,
 };
 
 /// The names of the configs and secrets that a spec uses, each with the version that it was resolved to.
@@ -47,7 +50,8 @@ pub(super) fn store(
             Some(known) if known.spec.content == spec.content => {}
             Some(_) => found.add(format!("configs[{position}].content"), spec.conflict()),
             None => {
-                config::create(step, ConfigId::from_random(ids.next_u64()), spec)?;
+                let spec = if step.state.guards_data() { Arc::new(spec.deployed()) } else { spec.clone() };
+                config::create(step, ConfigId::from_random(ids.next_u64()), &spec)?;
                 changes.push(FileChange { name: spec.name.clone(), is_secret: false, version: Some(1) });
             }
         }
@@ -91,9 +95,10 @@ fn restore_secret(step: &mut ApplyContext<'_>, stack: &str, name: &str, id: Conf
     let by_user = secret.versions.iter().rposition(|version| !version.deployed);
     let wanted = earlier.max(by_user.unwrap_or_default());
     let number = secret.newest().filter(|_| wanted + 1 < secret.versions.len())?.number + 1;
-    let set_at = step.state.time;
+    let (set_at, remembers) = (step.state.time, step.state.guards_data());
     change_secret(step, name, |secret| {
         let version = secret.versions.remove(wanted);
+        secret.has_user_content |= remembers && !version.deployed;
         secret.versions.push(SecretVersion { number, set_at, deployed: true, ..version });
     });
     Some(FileChange { name: name.to_owned(), is_secret: true, version: Some(number) })
@@ -128,17 +133,36 @@ pub(super) fn prune(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> Vec<Fi
         .chain(&deploy.keep)
         .chain(needed)
         .collect();
-    let is_surplus = |name, labels| is_in(&deploy.stack, labels) && !kept.contains(name);
+    let is_surplus = |name, labels, is_deployed: bool| {
+        is_in(&deploy.stack, labels) && !kept.contains(name) && (is_deployed || !state.guards_data())
+    };
     let mut changes = Vec::new();
-    for config in state.configs().filter(|one| is_surplus(&one.spec.name, &one.spec.labels)) {
+    for config in state.configs().filter(|one| {
+        is_surplus(&one.spec.name, &one.spec.labels, one.spec.labels.contains_key(DEPLOYED_LABEL))
+    }) {
         if config::delete(step, config.id).is_ok() {
             changes.push(FileChange { name: config.spec.name.clone(), is_secret: false, version: None });
         }
     }
-    for secret in state.access.secrets.values().filter(|one| is_surplus(&one.name, &one.labels)) {
+    for secret in
+        state.access.secrets.values().filter(|one| is_surplus(&one.name, &one.labels, one.is_deployed()))
+    {
         if access::apply(step, &AccessCommand::DeleteSecret { name: secret.name.clone() }).is_ok() {
             changes.push(FileChange { name: secret.name.clone(), is_secret: true, version: None });
         }
     }
     changes
+}
+
+/// Labels the configs that deployments of earlier versions have created, as far as the histories show them.
+pub(in crate::apply) fn mark_deployed_configs(state: &mut ClusterState) {
+    for deployment in state.deployments.clone().values().flatten() {
+        for file in deployment.files.iter().filter(|file| !file.is_secret) {
+            let created =
+                state.config_by_name(&file.name).filter(|one| one.created_revision == deployment.revision);
+            if let Some(config) = created.cloned() {
+                state.put_config(Arc::new(Config { spec: config.spec.deployed(), ..Config::clone(&config) }));
+            }
+        }
+    }
 }

@@ -1,0 +1,74 @@
+//! Reports whether this node has the volumes and host paths that services are about to use, and who writes to them.
+//!
+//! Invariant: what cannot be read counts as data.
+
+use std::{
+    fs,
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use skein_agent_core::foreign_writers::ForeignContainer;
+use skein_images::has_written_files;
+use skein_proto::v1;
+use tokio::task;
+
+use super::{VolumeTaskContext, volumes::list_engine_volumes};
+use crate::runtime::VolumeView;
+
+pub(super) async fn survey(
+    node: &VolumeTaskContext,
+    queries: Vec<v1::StorageQuery>,
+) -> Result<v1::VolumeTaskResult, String> {
+    let volumes = list_engine_volumes(node).await?;
+    let mut writers = node.runtime.foreign_writers(node.owner()?).await.map_err(|error| error.to_string())?;
+    let found = task::spawn_blocking(move || {
+        for mount in writers.iter_mut().flat_map(|one| &mut one.writable) {
+            let backing = volumes.iter().find(|volume| volume.name == mount.volume).and_then(directory);
+            mount.path = resolved(backing.as_deref().unwrap_or(mount.path.as_ref()));
+        }
+        queries.into_iter().map(|query| inspect(query, &volumes, &writers)).collect()
+    });
+    let storage = found.await.map_err(|panicked| panicked.to_string())?;
+    Ok(v1::VolumeTaskResult { storage, ..Default::default() })
+}
+
+fn inspect(
+    query: v1::StorageQuery,
+    volumes: &[VolumeView],
+    writers: &[ForeignContainer],
+) -> v1::FoundStorage {
+    let v1::StorageQuery { source, project, target } = query;
+    let volume = volumes.iter().find(|volume| volume.name == source);
+    let path =
+        if source.starts_with('/') { Some(PathBuf::from(&source)) } else { volume.and_then(directory) };
+    let content = path.as_deref().map(if project.is_empty() { has_content } else { has_written_files });
+    let exists = volume.is_some() || path.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
+    let has_data = exists && content.is_some_and(|content| content.unwrap_or(true));
+    let path = path.as_deref().map(resolved).unwrap_or_default();
+    let writers = writers.iter().filter(|one| {
+        one.writes_to(&source) || one.writes_to(&path) || one.writes_to_project_path(&project, &target)
+    });
+    let foreign_writers = writers.map(|one| one.name.clone()).collect();
+    v1::FoundStorage { source, exists, has_data, foreign_writers }
+}
+
+/// Where the node stores the volume's content; `None` = it is on another machine.
+fn directory(volume: &VolumeView) -> Option<PathBuf> {
+    match &volume.mounts {
+        None => Some(volume.folder.clone()),
+        Some(device) => (device.starts_with('/') && !device.starts_with("//")).then(|| device.into()),
+    }
+}
+
+fn has_content(path: &Path) -> io::Result<bool> {
+    match fs::read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(true),
+        entries => Ok(entries?.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
+    }
+}
+
+/// Without symbolic links.
+fn resolved(path: &Path) -> String {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned()).to_string_lossy().into_owned()
+}

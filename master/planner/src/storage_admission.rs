@@ -1,0 +1,258 @@
+//! Decides whether a user's command may start services with the storage that they mount.
+//!
+//! Invariant: the absence of a record is no evidence that data does not exist. Storage that a service does not have open
+//! is first looked up on the nodes.
+//!
+//! See `docs/design/data.md` for the rationale, and `grpc/request/storage.rs` in the `master` crate for the survey.
+
+mod changed_mounts;
+mod first_use;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{
+    NodeId,
+    instance::Slot,
+    service::{FOREIGN_WRITERS_LABEL, Mount, MountKind, ServiceSpec},
+};
+use skein_master_state::{
+    ClusterState, CommandKind, Rejection,
+    authorization::resulting_spec,
+    command::Precondition,
+    data_locations::FoundData,
+    state::{DataKind, Service},
+};
+
+use crate::data_placement::keeps_replicas_together;
+
+/// Replicas with higher numbers are placed without a survey of their own volumes.
+const MAX_SLOTS: u32 = 64;
+
+/// What a request states about storage.
+#[derive(Debug, Clone, Default)]
+pub struct StorageIntent {
+    /// Services may start without their data.
+    pub accepts_change: bool,
+    /// The volumes that must exist.
+    pub external: Vec<String>,
+}
+
+/// What one node has of a volume or host path.
+#[derive(Debug, Clone, Default)]
+pub struct StorageReport {
+    pub exists: bool,
+    pub has_data: bool,
+    pub foreign_writers: Vec<String>,
+}
+
+/// The reports of the nodes that responded, by source. An agent before version 0.5 responds without any.
+pub type StorageSurvey = BTreeMap<NodeId, BTreeMap<String, StorageReport>>;
+
+/// A mount of one replica, without placeholders in its source.
+#[derive(Debug, Clone)]
+pub struct StorageUse<'a> {
+    pub service: &'a Service,
+    pub slot: u32,
+    pub mount: &'a Mount,
+    pub source: String,
+}
+
+/// What an accepted command requires.
+#[derive(Debug, Default)]
+pub struct AdmittedStorage {
+    /// Must be committed before the command.
+    pub adopted: Vec<FoundData>,
+    /// Each with the name of its service.
+    pub warnings: Vec<(String, String)>,
+}
+
+/// A command, with the state before it and the state that it would leave.
+#[derive(Debug, Clone, Copy)]
+pub struct StorageAdmission<'a> {
+    pub before: &'a ClusterState,
+    pub after: &'a ClusterState,
+    pub command: &'a CommandKind,
+    pub intent: &'a StorageIntent,
+}
+
+/// The names of the services that the command may start or change, and that have or had storage.
+#[must_use]
+pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<String> {
+    let specs = match command {
+        _ if !state.guards_data() => Vec::new(),
+        CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
+        CommandKind::DeployStack(deploy) => deploy.services.clone(),
+        CommandKind::RunOneOff { id, .. } | CommandKind::RunJob { id, .. } => {
+            Vec::from_iter(state.service(*id).map(|service| service.spec.clone()))
+        }
+        _ => Vec::from_iter(resulting_spec(state, command)),
+    };
+    let has_storage = |spec: &ServiceSpec| {
+        !spec.container.mounts.is_empty() || state.data_by_name(&spec.name).next().is_some()
+    };
+    specs.iter().filter(|spec| has_storage(spec)).map(|spec| spec.name.clone()).collect()
+}
+
+fn conflict(message: String) -> Rejection {
+    Rejection::FailedPrecondition { message, precondition: Precondition::StorageConflict }
+}
+
+fn unconfirmed(problem: &str) -> Rejection {
+    let message = format!("{problem}; to start it anyway, deploy with --accept-storage-change");
+    Rejection::FailedPrecondition { message, precondition: Precondition::StorageChanged }
+}
+
+/// `volume shop_data` or `host path /srv/data`.
+fn describe(source: &str) -> String {
+    format!("{} {source}", if source.starts_with('/') { "host path" } else { "volume" })
+}
+
+impl<'a> StorageAdmission<'a> {
+    fn services(self) -> impl Iterator<Item = &'a Service> {
+        let names = affected_services(self.before, self.command).into_iter();
+        names.filter_map(move |name| self.after.service_by_name(&name)).map(AsRef::as_ref)
+    }
+
+    /// The storage that the command may open, and that the nodes must report on.
+    #[must_use]
+    pub fn uses(self) -> Vec<StorageUse<'a>> {
+        self.services().flat_map(|service| self.uses_of(service)).collect()
+    }
+
+    fn uses_of(self, service: &'a Service) -> Vec<StorageUse<'a>> {
+        let (spec, mut uses) = (&service.spec, Vec::new());
+        let replicas = spec.replicas().filter(|_| !keeps_replicas_together(&service.spec));
+        for slot in 1..=replicas.unwrap_or(1).clamp(1, MAX_SLOTS) {
+            let is_open = |mount: &Mount| {
+                let own = self.before.instances_of(service.id).filter(|one| one.occupies().is_some());
+                let own = own.filter(|one| spec.mode.is_per_node() || one.slot == Slot::Number(slot));
+                let mut mounts =
+                    own.filter_map(|one| self.before.spec_of(one)).flat_map(|spec| &spec.container.mounts);
+                mounts.any(|open| open.source == mount.source && (mount.read_only || !open.read_only))
+            };
+            // Names that depend on the node or the instance cannot be known in advance.
+            let volumes = spec.local_volumes().zip(self.after.volume_names(service, Slot::Number(slot)));
+            let volumes = volumes.filter(|(mount, _)| !mount.source.contains(".Node."));
+            let paths = spec
+                .data_mounts()
+                .filter(|mount| mount.kind == MountKind::Bind && !mount.source.contains("{{"));
+            let marked = spec.container.mounts.iter().filter(|mount| !spec.protects(&mount.target));
+            let others = paths.chain(marked.filter(|mount| self.intent.external.contains(&mount.source)));
+            let all = volumes.chain(others.map(|mount| (mount, mount.source.clone())));
+            uses.extend(all.filter(|(mount, _)| !is_open(mount)).map(|(mount, source)| StorageUse {
+                service,
+                slot,
+                mount,
+                source,
+            }));
+        }
+        uses
+    }
+
+    /// The nodes whose reports are needed.
+    #[must_use]
+    pub fn nodes(self) -> BTreeSet<NodeId> {
+        let known: Option<_> =
+            self.uses().iter().map(|one| self.recorded_node(one).filter(|_| !self.is_deployment())).collect();
+        known.unwrap_or_else(|| self.after.nodes().map(|node| node.id).collect())
+    }
+
+    /// Only a deployment can confirm a change, so only it questions the records.
+    const fn is_deployment(self) -> bool {
+        matches!(self.command, CommandKind::DeployStack(_))
+    }
+
+    /// The node on which the replica has already stored data there, and will start again.
+    fn recorded_node(self, one: &StorageUse<'_>) -> Option<NodeId> {
+        let (state, slot) = (self.after, Slot::Number(one.slot));
+        let home = state.home(one.service.id, slot).filter(|_| one.service.spec.has_local_volumes());
+        let records = state
+            .data_records(one.service, slot)
+            .iter()
+            .filter(|record| record.source == one.source && record.kind != DataKind::AnonymousVolume);
+        let latest = records.max_by_key(|record| record.instance)?;
+        home.or_else(|| {
+            state.node(latest.node).filter(|node| node.suits(&one.service.spec)).map(|node| node.id)
+        })
+    }
+
+    /// # Errors
+    /// Why a service must not start, and what the user can do.
+    pub fn decide(self, survey: &StorageSurvey) -> Result<AdmittedStorage, Rejection> {
+        let mut admitted = AdmittedStorage::default();
+        let changes = |service: &Service| {
+            let name = &service.spec.name;
+            changed_mounts::find(self.before, &service.spec)
+                .into_iter()
+                .map(|text| (name.clone(), text))
+                .collect::<Vec<_>>()
+        };
+        admitted.warnings.extend(self.services().flat_map(changes));
+        let changed = admitted.warnings.len();
+        for uses in
+            self.uses().chunk_by(|one, next| (one.service.id, one.slot) == (next.service.id, next.slot))
+        {
+            uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
+            first_use::locate(self, uses, survey, &mut admitted)?;
+        }
+        // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
+        let (changes, doubts) = admitted.warnings.split_at(changed);
+        let is_in_project =
+            |name: &str| self.after.service_by_name(name).is_some_and(|one| one.spec.is_in_project());
+        let problems = changes.iter().chain(doubts.iter().filter(|(name, _)| is_in_project(name)));
+        // One flag confirms them all, so the error lists them all.
+        let problems: Vec<_> = problems.map(|(_, text)| text.as_str()).collect();
+        if !(problems.is_empty() || self.intent.accepts_change) {
+            return Err(unconfirmed(&problems.join(";\n")));
+        }
+        if let Some(((node, _), one)) =
+            survey.iter().find(|(_, reports)| reports.is_empty()).zip(self.uses().first())
+        {
+            let node = self.after.node_name(*node);
+            let text =
+                format!("{node} was not checked for existing data and its writers: upgrade its agent to 0.5");
+            admitted.warnings.push((one.service.spec.name.clone(), text));
+        }
+        Ok(admitted)
+    }
+
+    fn check_conflicts(self, one: &StorageUse<'_>, survey: &StorageSurvey) -> Result<(), Rejection> {
+        let (spec, source, recorded) = (&one.service.spec, &one.source, self.recorded_node(one));
+        let name = &spec.name;
+        let nodes = self
+            .after
+            .nodes()
+            .filter(|node| recorded.is_none_or(|id| id == node.id) || one.mount.options.files.is_some());
+        let reports: Vec<_> =
+            nodes.map(|node| (node, survey.get(&node.id).and_then(|all| all.get(source)))).collect();
+        if self.intent.external.contains(source)
+            && reports.iter().all(|(_, found)| found.is_some_and(|one| !one.exists))
+        {
+            return Err(conflict(format!(
+                "the external volume {source} of {name} does not exist: correct its name, or run docker volume create \
+                 {source} on its node"
+            )));
+        }
+        if spec.exclusive_mounts().all(|mount| mount != one.mount) {
+            return Ok(());
+        }
+        // Project files are copied from the machine of that container, wherever the service runs.
+        let mut relevant =
+            reports.iter().filter(|(node, _)| node.suits(spec) || one.mount.options.files.is_some());
+        let Some((node, writer)) =
+            relevant.find_map(|(node, found)| Some((node, (*found)?.foreign_writers.first()?)))
+        else {
+            return Ok(());
+        };
+        Err(conflict(format!(
+            "container {writer} on {} does not belong to the cluster, and can write to the data that {name} mounts at {} \
+             ({}): run docker compose down there, or stop and remove the container; if both may write, add \
+             {FOREIGN_WRITERS_LABEL}=true to deploy.labels",
+            node.description.name,
+            one.mount.target,
+            describe(source)
+        )))
+    }
+}

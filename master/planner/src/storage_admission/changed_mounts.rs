@@ -1,0 +1,116 @@
+//! Finds the paths at which a new spec would give a project's service other storage than the one with its data.
+
+use std::{collections::BTreeSet, path::Path};
+
+use skein_common::service::{Mount, MountKind, ServiceSpec};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, DataRecord},
+};
+
+use super::describe;
+
+/// Returns one sentence for each such path. `state` does not have the new spec yet.
+pub(super) fn find(state: &ClusterState, new: &ServiceSpec) -> BTreeSet<String> {
+    let current = state.service_by_name(&new.name);
+    let removed = state.removed_mounts(&new.name);
+    let mut found = BTreeSet::new();
+    if !(new.is_in_project() || current.map_or(removed.is_some(), |one| one.spec.is_in_project())) {
+        return found;
+    }
+    // Unknown for a service that version 0.4 has removed.
+    let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
+    for (_, records) in state.data_by_name(&new.name) {
+        let is_superseded = |one: &DataRecord| {
+            let mut later = records.iter().filter(|other| other.instance > one.instance);
+            later.any(|other| {
+                other.source == one.source
+                    || (other.target == one.target
+                        && (old.is_none() || one.kind == DataKind::AnonymousVolume))
+            })
+        };
+        for record in records.iter().filter(|one| new.protects(&one.target) && !is_superseded(one)) {
+            let is_anonymous = record.kind == DataKind::AnonymousVolume;
+            // As with Docker Compose, anonymous volumes belong to a service only until it is removed.
+            let is_attached = current.is_some_and(|one| {
+                record.instance > one.created_revision
+                    && record.generation == one.spec.container.volume_generation(one.generation)
+            });
+            if (is_anonymous && !is_attached) || old.is_some_and(|old| !provides(at(old, record), record)) {
+                continue;
+            }
+            let is_renewed = is_anonymous
+                && current.is_some_and(|one| one.spec.is_in_project() != new.is_in_project())
+                && at(&new.container.mounts, record).is_none_or(|mount| mount.source.is_empty());
+            // An existing replica with a volume waits for its node instead.
+            let leaves_node = state.node(record.node).is_some_and(|node| {
+                !node.suits(new)
+                    && current.is_none_or(|one| node.suits(&one.spec) && !new.has_local_volumes())
+            });
+            let instead = replacement(record, old, &new.container.mounts)
+                .or_else(|| is_renewed.then(|| "a new anonymous volume".to_owned()))
+                .or_else(|| {
+                    leaves_node.then(|| "the storage of another node, because of its constraints".to_owned())
+                });
+            found.extend(instead.map(|instead| {
+                let (data, node) = (describe(&record.source), state.node_name(record.node));
+                format!(
+                    "the data of {} at {} is in {data} on {node}, but the service would start with {instead}",
+                    new.name, record.target
+                )
+            }));
+        }
+    }
+    found
+}
+
+fn at<'a>(mounts: &'a [Mount], record: &DataRecord) -> Option<&'a Mount> {
+    mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(&record.target))
+}
+
+/// Whether a container with this mount at the record's path sees the recorded data.
+fn provides(mount: Option<&Mount>, record: &DataRecord) -> bool {
+    match mount {
+        Some(mount) if mount.kind == MountKind::Files && mount.read_only => false,
+        Some(mount) if !mount.source.is_empty() => match mount.source.split_once("{{") {
+            Some((start, _)) => record.source.starts_with(start),
+            None => Path::new(&mount.source) == Path::new(&record.source),
+        },
+        _ => {
+            record.kind == DataKind::AnonymousVolume
+                && mount.is_none_or(|mount| mount.kind == MountKind::Volume)
+        }
+    }
+}
+
+/// What the new mounts show instead of the data, or of a part of it.
+fn replacement(record: &DataRecord, old: Option<&[Mount]>, new: &[Mount]) -> Option<String> {
+    let mount = at(new, record);
+    if !provides(mount, record) {
+        return Some(mount.map_or_else(|| "no mount there".to_owned(), content));
+    }
+    let old = old?;
+    if let Some((_, mount)) =
+        at(old, record).zip(mount).filter(|(old, new)| old.options.subpath != new.options.subpath)
+    {
+        return Some(format!("its subpath {:?}", mount.options.subpath));
+    }
+    let is_new =
+        |mount: &&Mount| old.iter().all(|known| Path::new(&known.target) != Path::new(&mount.target));
+    let is_inside = |mount: &&Mount| {
+        Path::new(&mount.target).parent().is_some_and(|parent| parent.starts_with(&record.target))
+    };
+    // A read-only mount inside a volume usually adds a configuration file.
+    let hides = |mount: &&Mount| !mount.read_only || mount.source.starts_with(&format!("{}.", record.source));
+    let inner = new.iter().filter(is_new).filter(is_inside).find(hides)?;
+    Some(format!("{} at {}", content(inner), inner.target))
+}
+
+fn content(mount: &Mount) -> String {
+    match mount.kind {
+        MountKind::Tmpfs => "a tmpfs".to_owned(),
+        MountKind::Files => "a copy of the local files".to_owned(),
+        _ if mount.source.is_empty() => "a new anonymous volume".to_owned(),
+        MountKind::Bind | MountKind::Volume => describe(&mount.source),
+    }
+}

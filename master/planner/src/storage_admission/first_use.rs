@@ -1,0 +1,231 @@
+//! Finds the node that already has the data which a replica is about to use.
+
+use std::collections::BTreeSet;
+
+use skein_common::{NodeId, instance::Slot, service::MountKind};
+use skein_master_state::{ClusterState, Rejection, data_locations::FoundData, state::DataKind};
+
+use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, describe};
+use crate::data_placement::{PlannedNodes, Replica, keeps_replicas_together};
+
+/// The nodes that have one volume or host path.
+struct KnownCopies<'a> {
+    of: &'a StorageUse<'a>,
+    nodes: BTreeSet<NodeId>,
+    evidence: CopyEvidence,
+}
+
+/// Strongest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CopyEvidence {
+    /// The state has the volume's node, so placement already follows it.
+    Tracked,
+    HasData,
+    /// Someone has prepared the volume there, but another one loses nothing.
+    Empty,
+}
+
+/// Adds the adoptions for one replica, and a warning for each mount that may start without its data.
+pub(super) fn locate(
+    admission: StorageAdmission<'_>,
+    uses: &[StorageUse<'_>],
+    survey: &StorageSurvey,
+    admitted: &mut AdmittedStorage,
+) -> Result<(), Rejection> {
+    let Some(first) = uses.first().filter(|one| !one.service.spec.mode.is_per_node()) else { return Ok(()) };
+    let (state, spec) = (admission.after, &first.service.spec);
+    let (name, mut found, mut doubts) = (&spec.name, Vec::new(), Vec::new());
+    // Outside projects, a host path must exist on every node that may run the service.
+    let is_followed = |one: &&StorageUse<'_>| {
+        spec.protects(&one.mount.target) && (spec.is_in_project() || one.mount.kind == MountKind::Volume)
+    };
+    for one in uses.iter().filter(is_followed) {
+        if let Some(node) = admission.recorded_node(one) {
+            doubts.extend(departure(state, one, node));
+            if admission.is_deployment() {
+                doubts.extend(
+                    deletion(state, one, node, survey).or_else(|| unknown_copy(state, one, node, survey)),
+                );
+            }
+        } else if let Some(copies) = copies(state, one, survey, &admitted.adopted) {
+            found.push(copies);
+        } else if one.mount.options.files.is_none() && one.slot == 1 {
+            let silent = state.nodes().filter(|node| node.suits(spec) && !survey.contains_key(&node.id));
+            let silent: BTreeSet<_> = silent.map(|node| node.id).collect();
+            doubts.extend((!silent.is_empty()).then(|| format!(
+                "{name} would start with an empty {}, although unreachable nodes may have its data ({}): wait for them, \
+                 or exclude them with a constraint",
+                describe(&one.source), names(state, &silent)
+            )));
+        }
+    }
+    let home = state.home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
+    let bound = home.or_else(|| {
+        Some(state.latest_data(first.service, first.service.generation, Slot::Number(first.slot))?.node)
+            .filter(|id| state.node(*id).is_some_and(|node| node.suits(spec)))
+    });
+    let allowed = state.nodes().filter(|node| bound.map_or_else(|| node.suits(spec), |id| id == node.id));
+    let mut candidates: BTreeSet<_> = allowed.map(|node| node.id).collect();
+    found.sort_by_key(|copies| copies.evidence);
+    found.retain(|KnownCopies { of, nodes, evidence }| {
+        if !candidates.is_disjoint(nodes) {
+            candidates.retain(|node| nodes.contains(node));
+            return true;
+        }
+        // `data_warnings` reports the volumes that the services of other stacks cannot share.
+        if *evidence == CopyEvidence::HasData || admission.intent.external.contains(&of.source) || (*evidence == CopyEvidence::Tracked && spec.is_in_project()) {
+            doubts.push(format!(
+                "{} is on {}, but the other data or the constraints of {name} allow only {}, where it would get another \
+                 copy: change the constraints, or deploy the services that own the data and run skein volume move",
+                describe(&of.source), names(state, nodes), names(state, &candidates)
+            ));
+        }
+        false
+    });
+    admitted.warnings.extend(doubts.into_iter().map(|text| (name.clone(), text)));
+    if home.is_none() {
+        admitted.adopted.extend(adoptions(state, &found, &candidates)?);
+    }
+    Ok(())
+}
+
+/// A host path binds its replica only while the node is available.
+fn departure(state: &ClusterState, one: &StorageUse<'_>, node: NodeId) -> Option<String> {
+    let replica = Replica { state, service: one.service, slot: Slot::Number(one.slot) };
+    let pin = replica.pin(one.service.generation, &PlannedNodes::new(), state.time());
+    let leaves =
+        one.mount.kind == MountKind::Bind && pin.is_none_or(|pin| pin.node != node || pin.until.is_some());
+    let (name, data, node) = (&one.service.spec.name, describe(&one.source), state.node_name(node));
+    leaves.then(|| format!("{name} would start on another node, without its data in {data} on {node}: see skein node inspect {node}"))
+}
+
+fn deletion(
+    state: &ClusterState,
+    one: &StorageUse<'_>,
+    node: NodeId,
+    survey: &StorageSurvey,
+) -> Option<String> {
+    let is_gone = !survey.get(&node)?.get(&one.source)?.exists;
+    let (name, data, node) = (&one.service.spec.name, describe(&one.source), state.node_name(node));
+    is_gone.then(|| format!(
+        "{data} no longer exists on {node}, so {name} would start with an empty one: look for a backup with skein \
+         volume backups {name}"
+    ))
+}
+
+/// The recorded data may be from a trial, and the real data on a server that has joined since.
+fn unknown_copy(
+    state: &ClusterState,
+    one: &StorageUse<'_>,
+    node: NodeId,
+    survey: &StorageSurvey,
+) -> Option<String> {
+    let own = &state.node(node)?.description;
+    let holders = survey.iter().filter(|(_, all)| all.get(&one.source).is_some_and(|report| report.has_data));
+    let other = holders.filter_map(|(id, _)| state.node(*id)).find(|other| {
+        other.description.address != own.address
+            && other.suits(&one.service.spec)
+            && state.data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
+    })?;
+    Some(format!(
+        "{} would continue with {} on {}, but {} has other data under that name: choose the node with a constraint",
+        one.service.spec.name,
+        describe(&one.source),
+        own.name,
+        other.description.name
+    ))
+}
+
+fn copies<'a>(
+    state: &ClusterState,
+    of: &'a StorageUse<'a>,
+    survey: &StorageSurvey,
+    adopted: &[FoundData],
+) -> Option<KnownCopies<'a>> {
+    let (slot, source) = (Slot::Number(of.slot), std::slice::from_ref(&of.source));
+    let mut tracked: BTreeSet<_> = state.retained_homes(slot, source).collect();
+    let mut excluded = state.former_copies(of.service.id, slot);
+    let mut note =
+        |user: u32, node| if user == of.slot { tracked.insert(node) } else { excluded.insert(node) };
+    for one in adopted.iter().filter(|one| one.source == of.source) {
+        note(one.slot, one.node);
+    }
+    for service in
+        state.services().filter(|one| one.spec.data_mounts().any(|mount| mount.source == of.mount.source))
+    {
+        for (user, records) in state.data_by_name(&service.spec.name) {
+            let latest = records.iter().filter(|one| one.source == of.source).max_by_key(|one| one.instance);
+            if let Some(record) =
+                latest.filter(|_| user > 0 && (service.id, user) != (of.service.id, of.slot))
+            {
+                note(user, state.home(service.id, Slot::Number(user)).unwrap_or(record.node));
+            }
+        }
+    }
+    let reports = survey.iter().filter(|(node, _)| !excluded.contains(node));
+    let reports = reports.filter_map(|(node, all)| Some((*node, all.get(&of.source)?)));
+    let with_data = reports.clone().filter(|(_, one)| one.has_data).map(|(node, _)| node).collect();
+    let is_prepared = of.mount.kind == MountKind::Volume && of.mount.options.files.is_none();
+    let empty = reports.filter(|(_, one)| one.exists && is_prepared).map(|(node, _)| node).collect();
+    let all =
+        [(CopyEvidence::Tracked, tracked), (CopyEvidence::HasData, with_data), (CopyEvidence::Empty, empty)];
+    let mut all: Vec<_> = all.into_iter().filter(|(_, nodes)| !nodes.is_empty()).collect();
+    // A constraint chooses among the copies.
+    all.sort_by_key(|(evidence, nodes)| {
+        let is_allowed =
+            nodes.iter().filter_map(|id| state.node(*id)).any(|node| node.suits(&of.service.spec));
+        (*evidence == CopyEvidence::Empty, !is_allowed)
+    });
+    all.into_iter().next().map(|(evidence, nodes)| KnownCopies { of, nodes, evidence })
+}
+
+/// `candidates` are the nodes that have all of `found`.
+fn adoptions(
+    state: &ClusterState,
+    found: &[KnownCopies<'_>],
+    candidates: &BTreeSet<NodeId>,
+) -> Result<Vec<FoundData>, Rejection> {
+    let Some((best, &node)) = found.first().zip(candidates.first()) else { return Ok(Vec::new()) };
+    let StorageUse { service, slot, source, mount } = best.of;
+    // Agents with one address share a Docker daemon.
+    let machines: BTreeSet<_> =
+        candidates.iter().filter_map(|id| Some(&state.node(*id)?.description.address)).collect();
+    let has_copy_each = !keeps_replicas_together(&service.spec) && mount.source == *source;
+    let takers = service.spec.replicas().filter(|_| has_copy_each).unwrap_or(1).saturating_sub(*slot) + 1;
+    let is_everywhere = state.nodes().all(|one| candidates.contains(&one.id) || !one.suits(&service.spec));
+    match best.evidence {
+        CopyEvidence::HasData if machines.len() > takers as usize => {
+            return Err(conflict(format!(
+                "{} has data on several nodes ({}): choose one for {} with a constraint such as node.hostname == {}, or \
+                 list {} in x-skein.data.shared if all nodes have the same files",
+                describe(source),
+                names(state, candidates),
+                service.spec.name,
+                state.node_name(node),
+                mount.target
+            )));
+        }
+        CopyEvidence::Empty if is_everywhere => return Ok(Vec::new()),
+        _ => {}
+    }
+    let unknown = found
+        .iter()
+        .filter(|one| one.evidence != CopyEvidence::Tracked || one.of.mount.kind == MountKind::Bind);
+    let adopt = |KnownCopies { of, .. }: &KnownCopies<'_>| FoundData {
+        service: service.spec.name.clone(),
+        slot: *slot,
+        node,
+        kind: if of.mount.kind == MountKind::Bind { DataKind::BindMount } else { DataKind::Volume },
+        source: of.source.clone(),
+        target: of.mount.target.clone(),
+    };
+    Ok(unknown.map(adopt).collect())
+}
+
+fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
+    const LISTED: usize = 5;
+    let mut names: Vec<_> = nodes.iter().take(LISTED).map(|id| state.node_name(*id)).collect();
+    names.sort();
+    names.extend((nodes.len() > LISTED).then(|| format!("{} more", nodes.len() - LISTED)));
+    if names.is_empty() { "nodes that have not joined".to_owned() } else { names.join(", ") }
+}

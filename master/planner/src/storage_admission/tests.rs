@@ -1,0 +1,260 @@
+//! Deployments against nodes that already have volumes, and against services that already have data.
+
+use std::sync::Arc;
+
+use skein_common::{Revision, ServiceId, node::Availability};
+use skein_master_state::{
+    Command, FeatureLevel, command::Actor, data_locations::DataCommand, deployments::DeployStack,
+};
+
+use super::*;
+use crate::{
+    data_placement::tests::{cluster_at, node_of, on, project, remove, report_volume},
+    testing::{Cluster, Planning as _, replicated, with_image},
+    volume_move::{self, MoveRequest},
+};
+
+struct SurveyedCluster {
+    cluster: Cluster,
+    /// By node and source.
+    disks: BTreeMap<(&'static str, String), StorageReport>,
+    reachable: Vec<&'static str>,
+    intent: StorageIntent,
+}
+
+impl SurveyedCluster {
+    fn with_data(found: &[(&'static str, &str)]) -> Self {
+        let report = StorageReport { exists: true, has_data: true, foreign_writers: Vec::new() };
+        let disks =
+            found.iter().map(|(node, source)| ((*node, (*source).to_owned()), report.clone())).collect();
+        Self {
+            cluster: cluster_at(FeatureLevel::NEWEST),
+            disks,
+            reachable: vec!["n1", "n2", "n3"],
+            intent: StorageIntent::default(),
+        }
+    }
+
+    fn deploy(&mut self, spec: ServiceSpec) -> Result<ServiceId, String> {
+        let (name, id_seed) = (spec.name.clone(), self.cluster.bits());
+        let deploy = DeployStack {
+            stack: "shop".to_owned(),
+            services: vec![Arc::new(spec)],
+            id_seed,
+            ..Default::default()
+        };
+        let (command, mut after) = (CommandKind::DeployStack(Arc::new(deploy)), self.cluster.state.clone());
+        after
+            .apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, command.clone()))
+            .outcome
+            .unwrap();
+        let admission = StorageAdmission {
+            before: &self.cluster.state,
+            after: &after,
+            command: &command,
+            intent: &self.intent,
+        };
+        let mut survey = StorageSurvey::new();
+        for node in self.reachable.iter().filter(|node| admission.nodes().contains(&self.cluster.node(node)))
+        {
+            for StorageUse { source, .. } in admission.uses() {
+                let report = self.disks.get(&(*node, source.clone())).cloned().unwrap_or_default();
+                survey.entry(self.cluster.node(node)).or_default().insert(source, report);
+            }
+        }
+        let adopted = admission.decide(&survey).map_err(|error| error.to_string())?.adopted;
+        self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
+        self.cluster.accept(command);
+        self.cluster.settle();
+        Ok(self.cluster.state.service_by_name(&name).unwrap().id)
+    }
+
+    #[track_caller]
+    fn runs_on(&mut self, spec: ServiceSpec, node: &str) -> ServiceId {
+        let id = self.deploy(spec).unwrap();
+        assert_eq!(node_of(&mut self.cluster, id), Some(self.cluster.node(node)));
+        id
+    }
+
+    #[track_caller]
+    fn rejects(&mut self, spec: ServiceSpec, expected: &str) {
+        let error = self.deploy(spec).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_service_follows_existing_data() {
+    for source in ["data", "/srv/data"] {
+        for node in ["n1", "n2", "n3"] {
+            SurveyedCluster::with_data(&[(node, source)]).runs_on(project("db", &["new", source]), node);
+        }
+    }
+}
+
+#[test]
+fn several_candidates_need_a_constraint_or_a_replica_each() {
+    let found = [("n2", "data"), ("n3", "data")];
+    let mut site = SurveyedCluster::with_data(&found);
+    site.rejects(project("db", &["data"]), "several nodes (n2, n3)");
+    site.rejects(on("n1", project("db", &["data"])), "allow only n1");
+    site.runs_on(on("n3", project("db", &["data"])), "n3");
+    site.runs_on(project("backup", &["data"]), "n3");
+
+    let mut members = ServiceSpec { mode: replicated("", 2).mode, ..project("etcd", &["data"]) };
+    members.container.options = None;
+    let mut site = SurveyedCluster::with_data(&found);
+    let id = site.deploy(members).unwrap();
+    let nodes: BTreeSet<_> = site.cluster.live(id).iter().filter_map(|one| one.node).collect();
+    assert_eq!(nodes, found.map(|(node, _)| site.cluster.node(node)).into());
+}
+
+#[test]
+fn a_service_cannot_mount_volumes_of_two_nodes() {
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows"), ("n2", "files")]);
+    site.rejects(project("backup", &["rows", "files"]), "volume files is on n2");
+    site.runs_on(project("db", &["rows"]), "n1");
+    site.runs_on(project("web", &["files"]), "n2");
+    site.rejects(project("backup", &["rows", "files"]), "volume files is on n2");
+    site.rejects(project("db", &["rows", "files"]), "volume files is on n2");
+}
+
+#[test]
+fn a_foreign_writer_blocks_every_start_but_no_update() {
+    let (mut site, mut spec) = (SurveyedCluster::with_data(&[("n2", "data")]), project("db", &["data"]));
+    let db = site.runs_on(spec.clone(), "n2");
+    site.disks.values_mut().for_each(|report| report.foreign_writers.push("shop-db-1".to_owned()));
+    site.runs_on(with_image(spec.clone(), "db:2"), "n2");
+    remove(&mut site.cluster, db);
+    site.intent.accepts_change = true;
+    site.rejects(spec.clone(), "container shop-db-1 on n2");
+    spec.labels.insert(FOREIGN_WRITERS_LABEL.to_owned(), "true".to_owned());
+    site.runs_on(spec, "n2");
+}
+
+#[test]
+fn a_volume_is_not_created_while_it_should_or_might_exist() {
+    let mut site = SurveyedCluster::with_data(&[]);
+    site.intent.external.push("data".to_owned());
+    site.rejects(project("db", &["data"]), "docker volume create data");
+    site.disks.entry(("n3", "data".to_owned())).or_default().exists = true;
+    site.runs_on(project("db", &["data"]), "n3");
+    site.reachable.remove(0);
+    site.rejects(project("web", &["files"]), "unreachable nodes may have its data (n1)");
+    let web = site.runs_on(on("n2", project("web", &["files"])), "n2");
+    remove(&mut site.cluster, web);
+    site.rejects(project("web", &["files"]), "volume files no longer exists on n2");
+}
+
+#[test]
+fn other_storage_needs_one_confirmation_even_after_a_removal() {
+    let changed = |change: fn(&mut Mount)| {
+        let mut spec = project("db", &["data"]);
+        change(&mut spec.container.mounts[0]);
+        spec
+    };
+    for (spec, instead) in [
+        (changed(|mount| mount.source.push('2')), "volume data2"),
+        (changed(|mount| mount.options.subpath.push('x')), "its subpath"),
+        (project("db", &["/data"]), "host path /data"),
+        (project("db", &["data", "/data/wal"]), "host path /data/wal at /mnt/data/wal"),
+        (project("db", &[]), "no mount there"),
+    ] {
+        for is_removed in [false, true] {
+            let mut site = SurveyedCluster::with_data(
+                &["data", "data2", "/data", "/data/wal"].map(|source| ("n2", source)),
+            );
+            let db = site.runs_on(project("db", &["data"]), "n2");
+            if is_removed {
+                remove(&mut site.cluster, db);
+                site.rejects(on("n1", project("db", &["data"])), "the storage of another node");
+            }
+            site.rejects(
+                spec.clone(),
+                &format!("volume data on n2, but the service would start with {instead}"),
+            );
+            for accepts_change in [true, false] {
+                site.intent.accepts_change = accepts_change;
+                let db = site.deploy(spec.clone()).unwrap();
+                remove(&mut site.cluster, db);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_written_anonymous_volume_is_not_replaced_by_accident() {
+    let (mut site, mut spec) = (SurveyedCluster::with_data(&[]), project("db", &[]));
+    let db = site.deploy(spec.clone()).unwrap();
+    report_volume(&mut site.cluster, db, true, "");
+    site.rejects(project("db", &["/data"]), "host path /data");
+    spec.container.options = None;
+    site.rejects(spec.clone(), "a new anonymous volume");
+    spec.container.change_options(|options| options.volume_epoch = Some(7));
+    site.deploy(spec).unwrap();
+}
+
+#[test]
+fn volumes_move_together_and_only_if_nothing_has_run_since_the_copy() {
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows")]);
+    let specs = [project("db", &["rows"]), project("web", &["rows", "files"])];
+    let (ids, cluster) = (specs.map(|spec| site.runs_on(spec, "n1")), &mut site.cluster);
+    let request = MoveRequest { target: "db", from: None, to: cluster.node("n3"), accepts_change: false };
+    let scale = |cluster: &mut Cluster, replicas| {
+        ids.iter().for_each(|id| cluster.scale(*id, replicas));
+        cluster.settle();
+    };
+    assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("stop it first"));
+    scale(cluster, 0);
+    let outdated = volume_move::plan(&cluster.state, request).unwrap();
+    assert_eq!(outdated.volumes, ["files", "rows"]);
+    scale(cluster, 1);
+    scale(cluster, 0);
+    assert!(cluster.apply(CommandKind::Data(DataCommand::Move(outdated))).outcome.is_err());
+    let current = CommandKind::Data(DataCommand::Move(volume_move::plan(&cluster.state, request).unwrap()));
+    assert_eq!([1, 2].map(|_| cluster.apply(current.clone()).outcome.is_ok()), [true, false]);
+    scale(cluster, 1);
+    assert_eq!(ids.map(|id| node_of(cluster, id)), [Some(request.to); 2]);
+}
+
+#[test]
+fn a_record_does_not_outweigh_what_the_nodes_report() {
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows"), ("n1", "/srv")]);
+    let [db, web] = [project("db", &["rows"]), project("web", &["/srv"])];
+    for spec in [&db, &web] {
+        let id = site.runs_on(spec.clone(), "n1");
+        remove(&mut site.cluster, id);
+    }
+    site.disks.append(&mut SurveyedCluster::with_data(&[("n2", "rows")]).disks);
+    site.rejects(db, "n2 has other data under that name");
+    site.cluster.set_availability(site.cluster.node("n1"), Availability::Drained);
+    site.rejects(web, "without its data in host path /srv on n1");
+}
+
+#[test]
+fn an_anonymous_volume_is_found_by_its_name() {
+    for node in ["n1", "n2", "n3"] {
+        let mut site = SurveyedCluster::with_data(&[(node, "data")]);
+        let db = site.runs_on(on(node, project("db", &[])), node);
+        report_volume(&mut site.cluster, db, true, "");
+        remove(&mut site.cluster, db);
+        site.runs_on(project("db", &["data"]), node);
+    }
+}
+
+#[test]
+fn a_confirmed_move_takes_all_users_of_a_host_path_along() {
+    let mut site = SurveyedCluster::with_data(&[("n1", "/srv")]);
+    let specs = [project("web", &["files", "/srv"]), project("worker", &["/srv"])];
+    let (ids, cluster) = (specs.map(|spec| site.runs_on(spec, "n1")), &mut site.cluster);
+    let request = MoveRequest { target: "web", from: None, to: cluster.node("n3"), accepts_change: true };
+    for id in ids {
+        assert!(volume_move::plan(&cluster.state, request).is_err());
+        cluster.scale(id, 0);
+        cluster.settle();
+    }
+    assert!(volume_move::plan(&cluster.state, MoveRequest { accepts_change: false, ..request }).is_err());
+    cluster.accept(CommandKind::Data(DataCommand::Move(volume_move::plan(&cluster.state, request).unwrap())));
+    cluster.scale(ids[1], 1);
+    assert_eq!(node_of(cluster, ids[1]), Some(request.to));
+}

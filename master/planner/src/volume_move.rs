@@ -1,0 +1,123 @@
+//! Decides which replicas and volumes move together to another node.
+//!
+//! Invariant: only stopped replicas move, so that the copies contain every write.
+
+use std::collections::BTreeSet;
+
+use skein_common::{NodeId, ServiceId, instance::Slot};
+use skein_master_state::{
+    ClusterState,
+    data_locations::VolumeMove,
+    state::{DataKind, DataNeed, Service},
+};
+
+use crate::data_placement::has_project_data;
+
+/// What a user wants to move.
+#[derive(Debug, Clone, Copy)]
+pub struct MoveRequest<'a> {
+    /// The name of a stack or of a service.
+    pub target: &'a str,
+    pub from: Option<NodeId>,
+    pub to: NodeId,
+    /// Host paths and anonymous volumes may stay behind.
+    pub accepts_change: bool,
+}
+
+/// # Errors
+/// Why the move would lose data or leave a service unable to start, and what the user can do.
+pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove, String> {
+    let MoveRequest { target, to, .. } = request;
+    let deployed = || state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
+    let mut group: Vec<_> =
+        deployed().filter(|one| one.spec.name == target || one.spec.stack() == target).collect();
+    let nodes = group.iter().flat_map(|service| homes(state, service)).map(|(_, node)| node);
+    let nodes: BTreeSet<_> =
+        nodes.filter(|node| *node != to && request.from.is_none_or(|from| from == *node)).collect();
+    let from = match Vec::from_iter(nodes)[..] {
+        [only] => only,
+        [] => {
+            return Err(format!(
+                "no deployed service of {target} has volumes to move there: see skein volume ls"
+            ));
+        }
+        _ => return Err(format!("{target} has volumes on several nodes: choose one with --node")),
+    };
+    while let Some(other) = deployed().find(|other| {
+        let shares = |one: &&Service| {
+            one.spec.shares_volume_with(&other.spec) || one.spec.shares_project_data_with(&other.spec)
+        };
+        group.iter().all(|one| one.id != other.id) && group.iter().any(shares)
+    }) {
+        group.push(other);
+    }
+    let (mut replicas, mut volumes, mut user) = (Vec::new(), BTreeSet::new(), None);
+    for service in group {
+        let mut running =
+            state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
+        user = user.or(running.next().map(AsRef::as_ref).filter(|_| has_project_data(&service.spec)));
+        check_service(state, service, from, request)?;
+        for (replica, _) in homes(state, service).filter(|(_, node)| *node == from) {
+            // A finished run can have mounts that its owner no longer has.
+            volumes.extend(
+                state.volume_names(service, replica.1).into_iter().filter(|_| service.owner.is_none()),
+            );
+            replicas.push(replica);
+        }
+    }
+    let volumes = Vec::from_iter(volumes);
+    if let Some(user) = state.instance_using(from, &volumes).or(user) {
+        let name = state.instance_name(user);
+        return Err(format!(
+            "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
+        ));
+    }
+    Ok(VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() })
+}
+
+/// The node of each replica with a volume or a host path. A schedule has only the records of its runs.
+fn homes<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
+    let mut slots = state.known_slots(service.id);
+    slots.extend(state.data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
+    let has_data = !service.spec.mode.is_per_node() && service.spec.data_mounts().next().is_some();
+    slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
+        let recorded = || Some(state.latest_data(service, service.generation, slot)?.node);
+        Some(((service.id, slot), state.home(service.id, slot).or_else(recorded)?))
+    })
+}
+
+fn check_service(
+    state: &ClusterState,
+    service: &Service,
+    from: NodeId,
+    request: MoveRequest<'_>,
+) -> Result<(), String> {
+    let (name, to) = (&service.spec.name, state.node_name(request.to));
+    for ((id, slot), _) in homes(state, service).filter(|(_, node)| *node == from) {
+        if service.owner.is_none() && !state.node(request.to).is_some_and(|node| node.suits(&service.spec)) {
+            return Err(format!(
+                "the placement constraints of {name} exclude {to}: change them and deploy, or choose another node"
+            ));
+        }
+        if state.lacks_data(id, slot) || state.stopped_for(id, slot).is_some() {
+            return Err(format!("a backup or restore of {name} has not finished: see skein volume tasks"));
+        }
+    }
+    let records = || state.data_by_name(name).flat_map(|(_, records)| records);
+    let left = state.data_on(from, state.time()).into_iter().find(|data| {
+        data.kind != DataKind::Volume
+            && data.need <= DataNeed::Stopped
+            && records().any(|one| one.source == data.source)
+    });
+    match left.filter(|_| !request.accepts_change) {
+        Some(data) => Err(format!(
+            "{name} also has data in {} {}, which cannot be moved: copy it to {to} yourself or give it up, then add \
+             --accept-storage-change",
+            data.kind, data.source
+        )),
+        None => Ok(()),
+    }
+}

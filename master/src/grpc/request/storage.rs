@@ -1,0 +1,105 @@
+//! Runs the writes that can start containers, after checking them against the storage on the nodes.
+//!
+//! Invariant: nodes are surveyed, and their data is adopted, only for a command that is authorized and valid.
+//!
+//! See `storage_admission` in `master/planner` for the decisions.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::BoxFuture;
+use skein_common::{access::Caller, node::Liveness};
+use skein_master_planner::storage_admission::{
+    StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
+};
+use skein_master_state::{Command, CommandKind, data_locations::DataCommand};
+use skein_proto::v1::{self, volume_service_server::VolumeService as _};
+use tonic::Request;
+
+use super::write::{WriteOptions, WriteResult, actor};
+use crate::{
+    current_call::{self, CallContext, run_in_call_context},
+    grpc::Api,
+    status::{CallError, VolumeError},
+};
+
+impl Api {
+    /// Like [`WriteOptions::run`].
+    pub(in crate::grpc) fn run_with_storage<'a>(
+        &'a self,
+        write: &'a WriteOptions,
+        kind: CommandKind,
+        intent: StorageIntent,
+    ) -> BoxFuture<'a, Result<WriteResult, CallError>> {
+        Box::pin(async move {
+            if affected_services(&self.store.snapshot(), &kind).is_empty() {
+                return write.run(&self.store, kind).await;
+            }
+            let storage_warnings = Box::pin(self.admit_storage(write, &kind, &intent)).await?;
+            Ok(WriteResult { storage_warnings, ..write.run(&self.store, kind).await? })
+        })
+    }
+
+    async fn admit_storage(
+        &self,
+        write: &WriteOptions,
+        command: &CommandKind,
+        intent: &StorageIntent,
+    ) -> Result<Vec<(String, String)>, CallError> {
+        let Some((before, after)) = write.rehearse(&self.store, command.clone()).await? else {
+            return Ok(Vec::new());
+        };
+        let admission = StorageAdmission { before: &before, after: &after, command, intent };
+        let admitted = admission.decide(&self.survey(admission).await?)?;
+        if !admitted.adopted.is_empty() && !write.validate_only {
+            let kind = CommandKind::Data(DataCommand::Adopt(admitted.adopted));
+            self.store.propose(Command::by(actor(&current_call::caller()), kind)).await?.outcome?;
+        }
+        Ok(admitted.warnings)
+    }
+
+    async fn survey(&self, admission: StorageAdmission<'_>) -> Result<StorageSurvey, CallError> {
+        let (uses, nodes) = (admission.uses(), admission.nodes());
+        if nodes.is_empty() {
+            return Ok(StorageSurvey::new());
+        }
+        let node_ids = nodes.iter().map(ToString::to_string).collect();
+        let request = Request::new(v1::SurveyStorageRequest { queries: queries(&uses), node_ids });
+        // The master makes this call on its own behalf, because a deployer may not read everything on a node.
+        let response =
+            run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(request)).await;
+        let mut survey = StorageSurvey::new();
+        for node in response.map_err(CallError::Forwarded)?.into_inner().nodes {
+            let Ok(id) = node.node_id.parse() else { continue };
+            let reports = survey.entry(id).or_default();
+            for found in node.found {
+                let report: &mut StorageReport = reports.entry(found.source).or_default();
+                report.exists |= found.exists;
+                report.has_data |= found.has_data;
+                report.foreign_writers.extend(found.foreign_writers);
+            }
+        }
+        // Such a node soon responds or misses its heartbeats, so the caller should retry.
+        let mut silent =
+            nodes.iter().filter(|id| !survey.contains_key(id)).filter_map(|id| admission.after.node(*id));
+        let slow = silent.find(|node| {
+            node.liveness == Liveness::Ready
+                && node.withdrawn.is_none()
+                && uses.iter().any(|one| node.suits(&one.service.spec))
+        });
+        match slow.filter(|_| !admission.intent.accepts_change) {
+            Some(node) => Err(VolumeError::NotSurveyed { node: node.description.name.clone() }.into()),
+            None => Ok(survey),
+        }
+    }
+}
+
+fn queries(uses: &[StorageUse<'_>]) -> Vec<v1::StorageQuery> {
+    let mut seen = BTreeSet::new();
+    let distinct = uses.iter().filter(|one| seen.insert((&one.source, &one.mount.target)));
+    let query = |StorageUse { service, mount, source, .. }: &StorageUse<'_>| v1::StorageQuery {
+        source: source.clone(),
+        project: if mount.options.files.is_some() { service.spec.stack().to_owned() } else { String::new() },
+        target: mount.target.clone(),
+    };
+    distinct.map(query).collect()
+}

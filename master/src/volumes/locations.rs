@@ -1,0 +1,88 @@
+//! Keeps the state and the nodes in agreement on where data is: surveys nodes, moves volumes, and deletes expired ones.
+//!
+//! See `storage_admission` and `volume_move` in `master/planner`, and `data_release` in `master/state`, for the decisions.
+
+use std::{error::Error, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use skein_common::NodeId;
+use skein_master_state::{
+    CommandKind,
+    data_locations::{DataCommand, VolumeMove},
+    volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
+};
+use skein_proto::v1::{self, volume_task::Task};
+use tokio::time::{sleep, timeout};
+
+use super::{LeaderVolumes, VolumeError};
+
+/// Shorter than the CLI's timeout for one attempt of a write.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each node responds on a connection of its own.
+const CONCURRENT_SURVEYS: usize = 256;
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
+
+impl LeaderVolumes {
+    /// Omits the nodes that do not respond in time.
+    pub async fn survey(&self, request: v1::SurveyStorageRequest) -> v1::SurveyStorageResponse {
+        let task = &Task::Survey(v1::SurveyNodeStorage { queries: request.queries });
+        let query = |node_id: String| async move {
+            let node = node_id.parse().ok()?;
+            let _not_connected = self.reach(&[node]).await;
+            let unsupported = !self.streams.sessions.of(node)?.surveys_storage;
+            let found =
+                if unsupported { Vec::new() } else { self.query(node, task.clone()).await.ok()?.storage };
+            Some(v1::NodeStorage { node_id, found, unsupported })
+        };
+        let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
+        let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
+        v1::SurveyStorageResponse { nodes: responses.into_iter().flatten().flatten().collect() }
+    }
+
+    /// Copies the volumes, and then switches their replicas in one command.
+    pub async fn move_volumes(
+        self: &Arc<Self>,
+        change: VolumeMove,
+        on_progress: impl Fn(&str, v1::VolumeProgress) + Send + Sync,
+    ) -> Result<(), VolumeError> {
+        let VolumeMove { from, to, .. } = change;
+        for volume in &change.volumes {
+            let (new_volume, snapshot) = (volume.clone(), String::new());
+            let work = CopyWork { from, volume: volume.clone(), to, new_volume, while_used: false, snapshot };
+            self.execute(VolumeWork::Copy(work), from, |_, progress| on_progress(volume, progress)).await?;
+        }
+        self.propose(CommandKind::Data(DataCommand::Move(change))).await
+    }
+
+    /// Never returns.
+    pub(super) async fn delete_expired(self: &Arc<Self>) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            for (node, volume) in self.store.snapshot().expired_volumes(self.store.now()) {
+                if let Err(error) = self.delete_if_expired(node, volume.clone()).await {
+                    tracing::info!(
+                        volume,
+                        error = &error as &dyn Error,
+                        "failed to delete an expired volume"
+                    );
+                }
+            }
+        }
+    }
+
+    async fn delete_if_expired(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
+        let absence = self.check_absent(node, &volume).await;
+        // A deployment may have mounted it in the meantime.
+        if !self.store.snapshot().expired_volumes(self.store.now()).contains(&(node, volume.clone())) {
+            return Ok(());
+        }
+        if let Err(VolumeError::Exists { .. }) = absence {
+            tracing::info!(volume, "deleting an expired anonymous volume");
+            return self.remove(node, volume).await;
+        }
+        absence?;
+        self.decide(|planner| Ok(Some(planner.record(vec![VolumeEffect::VolumeDeleted { node, volume }]))))
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,105 @@
+//! Records data that nodes have reported, and switches replicas to copies of their volumes.
+//!
+//! Invariant: a replica switches only if nothing has used its volumes since the copies started.
+
+use std::sync::Arc;
+
+use skein_common::{Revision, event::EventSeverity, service::Generation};
+
+use super::{ApplyCommandResult, ApplyContext, precondition, service::changeable};
+use crate::{
+    command::{CommandOutcome, Precondition, Rejection},
+    data_locations::{DataCommand, FoundData, VolumeMove},
+    state::{ClusterState, DataKind, DataRecord, VolumeRecord},
+};
+
+pub(super) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
+    match command {
+        DataCommand::Adopt(found) => found.iter().for_each(|one| adopt(step.state, one)),
+        DataCommand::Move(change) => move_volumes(step, change)?,
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn adopt(state: &mut ClusterState, found: &FoundData) {
+    let FoundData { service, slot, node, kind, source, target } = found.clone();
+    if state.node(node).is_none() {
+        return;
+    }
+    if kind == DataKind::Volume {
+        let known = state.service_by_name(&service).cloned();
+        state.retained_volumes.insert(VolumeRecord {
+            volume: source,
+            slot,
+            service,
+            home: Some(node),
+            ..Default::default()
+        });
+        return known.into_iter().for_each(|service| state.inherit_volumes(&service));
+    }
+    let records = state.data.entry((service, slot)).or_default();
+    if records.iter().all(|record| record.source != source) {
+        let (generation, instance, used_at) = (Generation(0), Revision::default(), state.time);
+        records.push(DataRecord {
+            node,
+            kind,
+            source,
+            target,
+            generation,
+            instance,
+            used_at,
+            origin: None,
+            recreated_at: None,
+        });
+    }
+}
+
+fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejection> {
+    let is_moved =
+        |record: &DataRecord| record.node == change.from && change.volumes.contains(&record.source);
+    let is_unchanged = |&(id, _): &_| {
+        state.service(id).is_some_and(|one| !one.deleting && one.modified_revision <= change.revision)
+    };
+    let is_safe = state.node(change.to).is_some()
+        && change.replicas.iter().all(is_unchanged)
+        && state.instance_using(change.from, &change.volumes).is_none()
+        && !state.data.values().flatten().any(|record| is_moved(record) && record.used_at > change.time);
+    if is_safe {
+        return Ok(());
+    }
+    let node = state.node_name(change.from);
+    let message = format!(
+        "a service was started or changed during the move, so the data stays on {node}: stop it, then retry"
+    );
+    Err(precondition(Precondition::InUse, message))
+}
+
+fn move_volumes(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Result<(), Rejection> {
+    check_unused(step.state, change)?;
+    let VolumeMove { from, to, .. } = *change;
+    for &(id, slot) in &change.replicas {
+        let (service, state) = (changeable(step.state, id, None)?, &mut *step.state);
+        state.settle_retained(&service, slot, Some(to));
+        if service.spec.has_local_volumes() {
+            state.homes.insert((id, slot), to);
+            let stale = &mut Arc::make_mut(state.backups.entry((id, slot)).or_default()).former_copies;
+            stale.insert(from);
+            stale.remove(&to);
+        }
+        let (owner, instance) = (state.data_owner(&service, slot), state.revision);
+        if let Some(records) = state.data.get_mut(&owner) {
+            // The user has confirmed that host paths continue with what the new node has.
+            let is_on = |one: &DataRecord, node| {
+                one.node == node && (change.volumes.contains(&one.source) || one.kind == DataKind::BindMount)
+            };
+            records.retain(|one| !is_on(one, to));
+            let originals = records.clone().into_iter().filter(|one| is_on(one, from));
+            records.extend(originals.map(|one| DataRecord { node: to, instance, origin: None, ..one }));
+        }
+        let (name, from, to) = (state.slot_name(&service, slot), state.node_name(from), state.node_name(to));
+        let message = format!("the volumes of {name} were moved to {to}; {from} keeps a stale copy");
+        step.service_event(EventSeverity::Info, "VolumesMoved", &service, message);
+        step.put_service(service);
+    }
+    Ok(())
+}
