@@ -134,6 +134,10 @@ impl LeaderImages {
     }
 
     async fn pull_once(&self, node: NodeId, container: &ContainerSpec) -> Result<(), ImageError> {
+        let files = container.mounts.iter().filter_map(|mount| mount.options.files.as_deref());
+        for reference in files.filter(|reference| is_pushed(reference)) {
+            while self.fetch_step(node, reference).await?.is_none() {}
+        }
         let image = &container.image;
         if container.pull != PullPolicy::Never || is_pushed(image) {
             return self.agents.run(node, Task::Pull(self.with_login(image))).await.map(drop);

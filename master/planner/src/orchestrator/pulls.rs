@@ -1,4 +1,4 @@
-//! Delays a stop-first replacement until the successor's node has the image.
+//! Delays a stop-first replacement until the successor's node has the image and the project files.
 //!
 //! A successor is placed only after its predecessor has stopped, so the scheduler predicts its node on a copy of the
 //! state. Once that node has the image, the predecessor stops, and the successor goes there if it still fits.
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     NodeId,
     instance::{Instance, Slot},
-    service::Generation,
+    service::{Generation, Mount},
 };
 
 use super::{
@@ -51,13 +51,19 @@ fn may_stop(
     // A successor that has to preempt has no predicted node. Any node can show that the image exists.
     let Some(node) = predicted.or(old_node) else { return Ok(true) };
     let key = PullKey::new(service, slots.generation(slot), node);
-    let image = |generation| state.spec(service.id, generation).map(|spec| &spec.container.image);
+    let image = |generation| {
+        state.spec(service.id, generation).map(|spec| (&spec.container.image, files(&spec.container.mounts)))
+    };
     let is_running_there = old_node == Some(node) && image(old.generation) == image(key.generation);
     if is_running_there || pulls.require(key) {
         pulls.targets.extend(predicted.map(|node| ((service.id, slot), node)));
         return Ok(true);
     }
     pulls.failure(key).cloned().map_or(Ok(false), Err)
+}
+
+fn files(mounts: &[Mount]) -> Vec<&String> {
+    mounts.iter().filter_map(|mount| mount.options.files.as_ref()).collect()
 }
 
 /// Where the successors would run if the candidates, and the instances that are already stopping, were gone.

@@ -393,7 +393,22 @@ impl<'a> PlanDraft<'a> {
         let pulled =
             self.pulls.as_ref().and_then(|pulls| pulls.targets.get(&(waiting.service, waiting.slot)));
         let pulled = pulled.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node));
-        PlacementItem { bound: bound.or(pulled.map(|to| MoveTarget { to: *to, from: None })), ..item }
+        let bound = bound.or(pulled.map(|to| MoveTarget { to: *to, from: None }));
+        PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(waiting, &item)), ..item }
+    }
+
+    /// Only the node with the earlier project files can find out whether they include data that the new ones lack.
+    fn node_with_earlier_files(&self, waiting: &QueuedInstance, item: &PlacementItem) -> Option<MoveTarget> {
+        let files = |generation| {
+            let volumes = self.state.spec(waiting.service, generation)?.local_volumes();
+            Some(Vec::from_iter(volumes.filter_map(|mount| mount.options.files.as_ref())))
+                .filter(|all| !all.is_empty())
+        };
+        let new = files(waiting.generation).filter(|_| item.pinned.is_none())?;
+        let placed = self.state.instances_in(waiting.service, waiting.slot).filter(|one| one.node.is_some());
+        let last = placed.max_by_key(|one| one.created_revision)?;
+        let to = last.node.filter(|node| !item.former_copies.contains(node))?;
+        (files(last.generation)? != new).then_some(MoveTarget { to, from: None })
     }
 
     /// What the scheduler would know about a new instance of this generation in the same slot.
@@ -402,9 +417,11 @@ impl<'a> PlanDraft<'a> {
         instance: &Instance,
         generation: Generation,
     ) -> PlacementItem {
-        let item = self.item(&QueuedInstance { generation, ..QueuedInstance::of(instance) });
+        let successor = QueuedInstance { generation, ..QueuedInstance::of(instance) };
+        let item = self.item(&successor);
         // The move that brought a placed instance to its node is over.
-        PlacementItem { bound: item.bound.filter(|_| instance.node.is_none()), ..item }
+        let bound = item.bound.filter(|_| instance.node.is_none());
+        PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(&successor, &item)), ..item }
     }
 
     fn assign(&mut self, waiting: &QueuedInstance, placed: NodeAllocation) {

@@ -4,13 +4,17 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     InstanceId, ServiceId,
+    image::{BlobDigest, FILES_PLATFORM, ImageBlob, ImageManifest},
     node::Availability,
     service::{
-        FailureAction, ServiceSpec,
+        FailureAction, MountKind, MountOptions, ServiceSpec, UpdateOrder,
         rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
-use skein_master_state::CommandKind;
+use skein_master_state::{
+    CommandKind,
+    images::{ImageCommand, ImageSpec},
+};
 
 use super::*;
 use crate::{
@@ -39,6 +43,25 @@ impl Leader {
         let mut leader = Self::running(nodes, spec.clone());
         leader.cluster.update(leader.service, with_image(spec, "web:2"));
         leader
+    }
+
+    /// Starts an update that changes only the project files.
+    fn send_files(&mut self, kind: MountKind, version: u8) {
+        let mut spec = ServiceSpec::clone(&self.cluster.state.service(self.service).unwrap().spec);
+        let config = ImageBlob { digest: BlobDigest::from_hash([version; 32]), size: 32 };
+        let image = ImageSpec {
+            reference: format!("skein.internal/web/files:{version}"),
+            stack: spec.stack().to_owned(),
+            name: "files:latest".to_owned(),
+            manifest: ImageManifest { config, layers: Vec::new(), platform: FILES_PLATFORM.to_owned() },
+        };
+        let options = MountOptions { files: Some(image.reference.clone()), ..MountOptions::default() };
+        let holders = self.cluster.state.nodes().map(|node| node.id).collect();
+        self.cluster.accept(CommandKind::Image(ImageCommand::Register { spec: image.into(), holders }));
+        spec.container.mounts =
+            vec![Mount { kind, source: "site".into(), target: "/site".into(), read_only: true, options }];
+        spec.update.monitor = Duration::ZERO;
+        self.cluster.update(self.service, spec);
     }
 
     /// Plans until only pulls are left to do, and returns them.
@@ -141,4 +164,30 @@ fn a_drain_waits_for_a_node_that_can_pull() {
     let working = leader.cluster.state.nodes().map(|node| node.id).filter(|id| *id != drained).max();
     leader.pull(|node| Some(node) == working);
     assert_eq!(leader.cluster.live(leader.service)[0].node, working);
+}
+
+#[test]
+fn files_that_a_node_cannot_receive_stop_no_instance() {
+    let mut leader = Leader::running(1, replicated("web", 1));
+    leader.send_files(MountKind::Files, 1);
+    leader.pull(|_| false);
+    assert_eq!((leader.rollout().phase, leader.untouched()), (RolloutPhase::Paused, 1));
+}
+
+#[test]
+fn new_files_go_to_the_node_whose_volume_has_the_earlier_ones() {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let mut spec = replicated("web", 1);
+        spec.update.order = order;
+        let (mut leader, mut nodes) = (Leader::running(4, spec), BTreeSet::new());
+        for version in 0..4 {
+            leader.send_files(MountKind::Volume, version);
+            while let Some(key) = leader.settle().pop() {
+                leader.pulls.finish(key, Some(Ok(())), leader.cluster.now);
+            }
+            assert_eq!(leader.rollout().phase, RolloutPhase::Completed);
+            nodes.insert(leader.cluster.live(leader.service)[0].node);
+        }
+        assert_eq!(nodes.len(), 1, "{order:?}");
+    }
 }
