@@ -1,7 +1,7 @@
 //! Puts the files of a Compose project where a container mounts them.
 //!
-//! A directory that containers can write to is a volume, which is updated in place. Everything else is in the agent's
-//! directory: one copy of a writable file, and one copy for each version of a read-only path.
+//! A file or directory that containers can write to is a volume, which is updated in place. The agent's directory has
+//! one copy for each version of a read-only path, and the writable files of specs from version 0.4.
 //!
 //! Invariant: once a version is unpacked, containers start with it even if no master is reachable.
 //!
@@ -10,45 +10,33 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
+    time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
 use skein_agent_core::balance;
 use skein_common::{
     instance::{DesiredState, assignment::Assignment},
-    service::{ContainerSpec, Mount, MountKind},
+    service::{Mount, MountKind, MountOptions},
 };
-use skein_images::{UnpackedFiles, unpack_files};
-use skein_os::durable_file::{self, FileFormat};
-use tokio::{sync::Mutex, task};
+use skein_images::{ProjectCopy, UnpackedVersion, expire_removed_files, has_written_files};
+use skein_os::clock::now;
+use tokio::{sync::Mutex, task, time::sleep};
 
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
-    runtime::{ContainerRuntime, Owner, PROJECT_FILES_LABEL, RuntimeError},
+    runtime::{
+        ContainerConfig, ContainerIdentity, ContainerRuntime, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL,
+        RuntimeError,
+    },
 };
 
 const DIRECTORY: &str = "project-files";
 /// The start of the name of a directory that holds one version, and no data.
 const VERSION: &str = "version-";
-const CONTENT: &str = "content";
-const RECORD: &str = "record";
-const FORMAT: FileFormat = FileFormat { mark: *b"SKEINPRJ", version: 1 };
-/// Reports are replicated, so they name only a few files.
-const MAX_CONFLICTS: usize = 5;
-
-/// What was unpacked last.
-#[derive(Serialize, Deserialize)]
-struct Record {
-    reference: String,
-    files: UnpackedFiles,
-    conflicts: Vec<String>,
-    /// The inode of the content. A restore replaces it.
-    inode: u64,
-}
+const EXPIRE_EVERY: Duration = Duration::from_hours(1);
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -56,8 +44,8 @@ pub(crate) struct ProjectFiles {
     runtime: Arc<dyn ContainerRuntime>,
     owner: Owner,
     puller: ImagePuller,
-    /// Locked during any change. Holds the version that each writable mount was last brought to.
-    versions: Arc<Mutex<BTreeMap<String, String>>>,
+    /// Locked during any change. Holds the version that each copy was last brought to.
+    versions: Arc<Mutex<BTreeMap<String, (ProjectCopy, String)>>>,
 }
 
 /// The mounts of project files, each with the name of its directory and its version.
@@ -75,6 +63,7 @@ fn mounts(assignment: &Assignment) -> impl Iterator<Item = (&Mount, String, &Str
 
 impl ProjectFiles {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, puller: ImagePuller) -> Self {
+        tokio::spawn(expire(Arc::downgrade(&runtime), owner));
         Self { runtime, owner, puller, versions: Arc::default() }
     }
 
@@ -87,22 +76,26 @@ impl ProjectFiles {
     pub(crate) async fn prepare(
         &self,
         assignment: &Assignment,
-        is_restart: bool,
-        container: &mut ContainerSpec,
+        others: &[Arc<Assignment>],
+        ContainerConfig { identity, container, .. }: &mut ContainerConfig,
     ) -> Result<(), RuntimeError> {
         let mut conflicts = BTreeMap::new();
         for (mount, name, reference) in mounts(assignment) {
             let mut versions = self.versions.lock().await;
-            let unpacked = self.unpack(mount, &name, reference, is_restart).await.map_err(|error| {
+            let unpacked = async {
+                let copy = self.locate(mount, &name, identity).await?;
+                self.move_into_volume(&copy, &name, others).await?;
+                let version = self.unpack(copy.clone(), reference, identity.attempt > 1).await?;
+                task::spawn_blocking(move || io::Result::Ok((copy.bind_source()?, copy, version))).await?
+            };
+            let (source, copy, version) = unpacked.await.map_err(|error| {
                 RuntimeError::MissingFile(format!("failed to get the files for {}: {error}", mount.target))
-            });
-            let (path, record) = unpacked?;
-            versions.insert(name, record.reference);
-            conflicts.extend(mount.is_node_local().then_some((&mount.target, record.conflicts)));
-            let own = container.mounts.iter_mut().find(|own| own.target == mount.target);
-            if let Some(own) = own.filter(|own| own.kind == MountKind::Files) {
-                own.source = path.to_string_lossy().into_owned();
+            })?;
+            conflicts.extend(mount.is_node_local().then_some((&mount.target, version.conflicts)));
+            if let Some(source) = source {
+                bind(&mut container.mounts, mount, &source, copy.volume.is_some());
             }
+            versions.insert(name, (copy, version.reference));
         }
         if !conflicts.is_empty() {
             container.labels.insert(PROJECT_FILES_LABEL.to_owned(), serde_json::json!(conflicts).to_string());
@@ -110,27 +103,54 @@ impl ProjectFiles {
         Ok(())
     }
 
+    /// Creates the mount's volume if it is missing.
+    async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
+        let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
+        // A rollback can return to a spec from before the file had a volume.
+        if mount.kind == MountKind::Volume || (mount.is_node_local() && copy.has_moved_into_volume()) {
+            let created = self.runtime.create_volume_for(self.owner, &mount.source, user).await;
+            copy.volume = Some(created.map_err(io::Error::other)?);
+        }
+        Ok(copy)
+    }
+
+    /// Waits for the containers that could still write to the file's old location.
+    async fn move_into_volume(
+        &self,
+        copy: &ProjectCopy,
+        name: &str,
+        others: &[Arc<Assignment>],
+    ) -> io::Result<()> {
+        let Some(file) = copy.file_outside_volume() else { return Ok(()) };
+        let is_user = |one: &&Arc<Assignment>| {
+            mounts(one).any(|(mount, own, _)| own == name && mount.kind == MountKind::Files)
+        };
+        for other in others.iter().filter(is_user) {
+            let containers =
+                self.runtime.list(self.owner, Some(other.instance)).await.map_err(io::Error::other)?;
+            if containers.iter().any(|one| one.status.is_running()) && has_written_files(&file)? {
+                return Err(io::Error::other(format!(
+                    "the file cannot move into a volume while {} uses it: run skein compose stop, then up",
+                    other.service_name
+                )));
+            }
+        }
+        let copy = copy.clone();
+        task::spawn_blocking(move || copy.move_file_into_volume()).await?
+    }
+
     async fn unpack(
         &self,
-        mount: &Mount,
-        name: &str,
+        copy: ProjectCopy,
         reference: &str,
         keeps_version: bool,
-    ) -> io::Result<(PathBuf, Record)> {
-        let (directory, is_volume) = (self.directory()?.join(name), mount.kind == MountKind::Volume);
-        let root = match is_volume {
-            true => {
-                self.runtime.create_volume(self.owner, &mount.source, None).await.map_err(io::Error::other)?
-            }
-            false => directory.join(CONTENT),
-        };
-        let (own, content) = (directory.clone(), root.clone());
-        let before = match task::spawn_blocking(move || read_record(&own, &content)).await? {
-            Some(known) if keeps_version || (known.reference == reference && known.conflicts.is_empty()) => {
-                return Ok((root, known));
-            }
-            other => other.map(|known| known.files),
-        };
+    ) -> io::Result<UnpackedVersion> {
+        let (known, copy) = task::spawn_blocking(move || (copy.version(), copy)).await?;
+        if let Some(known) = known?
+            && (keeps_version || (known.reference == reference && known.conflicts.is_empty()))
+        {
+            return Ok(known);
+        }
         let manifest = match reference {
             "" => None,
             _ => Some(self.puller.fetch(reference).await.map_err(io::Error::other)?),
@@ -138,19 +158,11 @@ impl ProjectFiles {
         let has_selinux = self.runtime.profile().await.map_err(io::Error::other)?.selinux;
         let reference = reference.to_owned();
         let unpack = self.puller.with_store(move |store| {
-            fs::create_dir_all(&directory)?;
+            fs::create_dir_all(&copy.directory)?;
             if has_selinux {
-                selinux::label_for_containers(&directory)?;
+                selinux::label_for_containers(&copy.directory)?;
             }
-            if manifest.is_none() && !root.exists() {
-                fs::create_dir(&root)?;
-            }
-            let (files, mut conflicts) = unpack_files(store, manifest.as_ref(), &root, before)?;
-            conflicts.truncate(MAX_CONFLICTS);
-            let record = Record { reference, files, conflicts, inode: fs::metadata(&root)?.ino() };
-            let bytes = rmp_serde::to_vec(&record).map_err(io::Error::other)?;
-            durable_file::replace(&directory, RECORD, &FORMAT.encode(&bytes))?;
-            Ok((root, record))
+            copy.update(store, &reference, manifest.as_ref())
         });
         unpack.await
     }
@@ -171,9 +183,10 @@ impl ProjectFiles {
         drop(task::spawn_blocking(move || remove_versions(&directory?, &used)).await);
         for (name, mut references) in wanted.into_iter().filter(|(_, references)| references.len() == 1) {
             let Some((reference, mount)) = references.pop_first() else { continue };
-            if versions.get(&name).is_some_and(|current| current != reference) {
-                match self.unpack(mount, &name, reference, false).await {
-                    Ok(_) => drop(versions.insert(name, reference.clone())),
+            if let Some((copy, current)) = versions.get_mut(&name).filter(|(_, current)| current != reference)
+            {
+                match self.unpack(copy.clone(), reference, false).await {
+                    Ok(version) => *current = version.reference,
                     Err(error) => {
                         tracing::warn!(mount = mount.source, %error, "failed to restore project files");
                     }
@@ -183,22 +196,40 @@ impl ProjectFiles {
     }
 }
 
-/// `None` also if the content is gone, as after the removal or the restore of a volume.
-fn read_record(directory: &Path, root: &Path) -> Option<Record> {
-    let bytes = fs::read(directory.join(RECORD)).ok()?;
-    let record: Record = rmp_serde::from_slice(FORMAT.decode(&bytes).ok()?).ok()?;
-    let has_content = root.is_file() || fs::read_dir(root).ok()?.next().is_some();
-    ((has_content || record.files.is_empty()) && fs::metadata(root).ok()?.ino() == record.inode)
-        .then_some(record)
+/// Replaces a mount with a bind mount. The volume of a single file is also mounted, so that the engine knows its users.
+fn bind(mounts: &mut Vec<Mount>, mount: &Mount, source: &Path, has_volume: bool) {
+    for own in mounts.iter_mut().filter(|own| own.target == mount.target) {
+        (own.kind, own.source) = (MountKind::Files, source.to_string_lossy().into_owned());
+    }
+    let target = format!("{FILE_VOLUMES}/{}", mount.source);
+    if let Some(volume) = mounts.iter_mut().find(|own| own.target == target) {
+        volume.read_only &= mount.read_only;
+    } else if has_volume {
+        let options = MountOptions { no_copy: true, ..MountOptions::default() };
+        mounts.push(Mount { kind: MountKind::Volume, target, options, ..mount.clone() });
+    }
+}
+
+/// Deletes the expired files that deployments have removed, until the agent stops.
+async fn expire(runtime: Weak<dyn ContainerRuntime>, owner: Owner) -> Option<()> {
+    loop {
+        sleep(EXPIRE_EVERY).await;
+        let volumes = runtime.upgrade()?.volumes(owner).await.unwrap_or_default();
+        for volume in volumes.into_iter().filter(|volume| volume.mounts.is_none()) {
+            if let Ok(Err(error)) =
+                task::spawn_blocking(move || expire_removed_files(&volume.folder, now())).await
+            {
+                tracing::warn!(volume = volume.name, %error, "failed to delete expired project files");
+            }
+        }
+    }
 }
 
 fn remove_versions(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.starts_with(VERSION) && !used.contains(&name) {
-            // The record goes first, so that an interrupted removal is not taken for a complete version.
-            let _ = fs::remove_file(directory.join(&name).join(RECORD));
-            fs::remove_dir_all(directory.join(name))?;
+            ProjectCopy::remove(&directory.join(name))?;
         }
     }
     Ok(())

@@ -46,6 +46,8 @@ pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// A container label: for the target of each mount of project files that can hold data, its conflicts, as JSON.
 pub(crate) const PROJECT_FILES_LABEL: &str = "io.skein.project-files";
+/// The directory in a container with the volumes of its single files.
+pub(crate) const FILE_VOLUMES: &str = "/.skein";
 
 /// How an image reached the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

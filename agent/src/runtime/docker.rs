@@ -34,6 +34,7 @@ mod uninstall;
 mod view;
 mod volume_watch;
 mod volumes;
+mod written_volumes;
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -55,6 +55,16 @@ pub trait VolumeRuntime: Send + Sync + 'static {
         moved_from: Option<&str>,
     ) -> Result<PathBuf, RuntimeError>;
 
+    /// Returns the directory of a volume. A missing one is created as the engine would create it for this container.
+    async fn create_volume_for(
+        &self,
+        owner: Owner,
+        name: &str,
+        _user: &ContainerIdentity,
+    ) -> Result<PathBuf, RuntimeError> {
+        self.create_volume(owner, name, None).await
+    }
+
     /// Removes a volume and its content. Fails if a container uses the volume. A missing volume is not an error.
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
 

@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use skein_images::SINGLE_FILE;
 use skein_proto::v1;
 use skein_volumes_protocol::{
     Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress,
@@ -96,7 +97,8 @@ async fn local_volume(node: &VolumeTaskContext, instance: &str) -> Result<Option
     let mounts = assignment.flat_map(|one| &one.container.mounts);
     Ok(mounts.filter(|mount| mount.is_local_volume() && !mount.read_only).find_map(|mount| {
         let volume = volumes.iter().find(|volume| volume.name == mount.source && volume.mounts.is_none())?;
-        volume.folder.is_dir().then(|| (volume.folder.clone(), mount.target.clone()))
+        (volume.folder.is_dir() && !volume.folder.join(SINGLE_FILE).exists())
+            .then(|| (volume.folder.clone(), mount.target.clone()))
     }))
 }
 

@@ -166,7 +166,8 @@ impl Executor {
         assignment: &Assignment,
         config: &mut ContainerConfig,
     ) -> Result<(), RuntimeError> {
-        self.project.prepare(assignment, config.identity.attempt > 1, &mut config.container).await?;
+        let others = self.shared.assignments.lock().clone();
+        self.project.prepare(assignment, &others, config).await?;
         if !assignment.container.options().network_of.is_empty() {
             let owner = self.network_owner(assignment).await?;
             config.container.change_options(|options| options.network_of = owner);

@@ -23,6 +23,7 @@ use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
 };
+use skein_images::VOLUME_RECORD;
 use skein_volumes_protocol::VolumeDirectory;
 
 use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter, snapshots};
@@ -58,7 +59,7 @@ impl VolumeSource {
     fn file_sizes(&self, volumes: &[VolumeDirectory]) -> impl Iterator<Item = u64> {
         let files =
             self.walk(volumes).filter_map(|(_, found)| found.ok().filter(|(_, found)| found.is_file()));
-        files.map(|(_, found)| found.len())
+        files.filter(|(path, _)| !path.ends_with(VOLUME_RECORD)).map(|(_, found)| found.len())
     }
 }
 
@@ -79,8 +80,10 @@ impl ReadSource for VolumeSource {
     }
 
     fn before_save(&self, snapshot: &mut SnapshotFile, _: Vec<(BlobType, BlobId)>) -> RusticResult<()> {
-        // With a single volume, the snapshot's size shows whether it is empty.
-        for volume in self.volumes.iter().filter(|_| self.volumes.len() > 1) {
+        // With a single volume and no record, the snapshot's size shows whether it is empty.
+        for volume in
+            self.volumes.iter().filter(|one| self.volumes.len() > 1 || record_of(&one.folder).is_some())
+        {
             if self.file_sizes(std::slice::from_ref(volume)).all(|size| size == 0) {
                 snapshots::mark_empty(snapshot, &volume.name);
             }
@@ -101,7 +104,9 @@ impl Walk {
         // Volumes themselves are never excluded.
         let volume = self.open.get(1).filter(|_| !self.excludes.is_empty());
         let relative = volume.and_then(|volume| saved_as.strip_prefix(&volume.path).ok());
-        relative.is_some_and(|path| self.excludes.matched(path, is_directory).is_ignore())
+        relative.is_some_and(|path| {
+            path != Path::new(VOLUME_RECORD) && self.excludes.matched(path, is_directory).is_ignore()
+        })
     }
 }
 
@@ -130,7 +135,8 @@ impl Iterator for Walk {
             }
             let found = found.and_then(|found| {
                 if found.is_dir() {
-                    self.open.push(Level { path: saved_as.clone(), names: names(&path)?.into_iter() });
+                    let names = names(&path, self.open.len() == 1)?.into_iter();
+                    self.open.push(Level { path: saved_as.clone(), names });
                 }
                 Ok(found)
             });
@@ -142,9 +148,18 @@ impl Iterator for Walk {
     }
 }
 
-fn names(folder: &Path) -> io::Result<Vec<(OsString, PathBuf)>> {
+/// The record that distinguishes a project's files from data. It is saved as a part of the content that it describes.
+fn record_of(content: &Path) -> Option<PathBuf> {
+    Some(content.with_file_name(VOLUME_RECORD)).filter(|record| record.is_file())
+}
+
+fn names(folder: &Path, is_volume: bool) -> io::Result<Vec<(OsString, PathBuf)>> {
     let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
+    // A volume that was just restored still has the record of its backup.
+    if is_volume && entries.iter().all(|(name, _)| name != VOLUME_RECORD) {
+        entries.extend(record_of(folder).map(|record| (VOLUME_RECORD.into(), record)));
+    }
     entries.sort_unstable_by(|(a, _), (b, _)| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     Ok(entries)
 }
@@ -281,6 +296,20 @@ mod tests {
         let reader = open.unwrap().open_node(&mut node).ok();
         problems.check().unwrap();
         (reader.map(|reader| (node.meta.size, io::read_to_string(reader).unwrap())), problems.warnings())
+    }
+
+    #[test]
+    fn the_record_of_project_files_is_saved_but_is_not_data() {
+        let directory = tempfile::tempdir().unwrap();
+        let volume = VolumeDirectory { name: "data".to_owned(), folder: directory.path().join("_data") };
+        fs::create_dir(&volume.folder).unwrap();
+        fs::write(directory.path().join(VOLUME_RECORD), "record").unwrap();
+        let (problems, progress) = Default::default();
+        let source = VolumeSource::new(vec![volume], &[".*".to_owned()], problems, progress).unwrap();
+        assert_eq!(source.entries().last().unwrap().unwrap().path, Path::new("/data").join(VOLUME_RECORD));
+        let mut snapshot = SnapshotFile::default();
+        source.before_save(&mut snapshot, Vec::new()).unwrap();
+        assert!(snapshot.tags.contains("empty=/data"));
     }
 
     #[test]

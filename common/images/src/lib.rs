@@ -3,7 +3,10 @@
 //!
 //! Invariant: no layer is ever held in memory as a whole. All functions block.
 
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only nodes unpack files"))]
+
 mod digest;
+mod ignore_rules;
 mod load_archive;
 mod packed_files;
 mod saved_image;
@@ -15,8 +18,10 @@ mod tests;
 mod unpacked_files;
 
 pub use load_archive::{write_load_archive, write_tag_archive};
-pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, pack_files};
+pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, WritableMount, pack_files};
 pub use saved_image::SavedImage;
 pub use store::{BlobStatus, BlobStore};
 #[cfg(target_os = "linux")]
-pub use unpacked_files::{UnpackedFiles, has_written_files, unpack_files};
+pub use unpacked_files::{
+    ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
+};

@@ -1,6 +1,6 @@
 //! Packs a file or directory of a project, so that it can be pushed like an image.
 //!
-//! Invariant: the result depends only on names, content, modes and owners, so a new checkout is no change. Each layer
+//! Invariant: the reference depends only on names, content, modes and owners, so a new checkout is no change. Each layer
 //! is a tar archive of a part of the files, and an edit changes one layer.
 
 use std::{
@@ -12,10 +12,15 @@ use std::{
 };
 
 use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
 use skein_common::image::{FILES_PLATFORM, ImageBlob, ImageManifest};
 use tar::{EntryType, Header};
 
-use crate::{digest::digest_of, saved_image::SavedImage};
+use crate::{
+    digest::{digest_of, read_chunk},
+    ignore_rules::IgnoreRules,
+    saved_image::SavedImage,
+};
 
 pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
 pub const MAX_PROJECT_FILES: usize = 200_000;
@@ -23,8 +28,54 @@ pub const MAX_PROJECT_FILES: usize = 200_000;
 pub(crate) const ROOT: &str = "content";
 /// Files above this size get a layer of their own. The others share layers of about this size.
 const LAYER_BYTES: u64 = 512 << 10;
-/// Of each kind.
+/// Of each kind. The details of the checkout count as a large file.
 const MAX_LAYERS: usize = 64;
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+const MAX_DETAILS_BYTES: u64 = 16 << 20;
+
+/// A path that containers can write to.
+#[derive(Debug, Clone)]
+pub struct WritableMount {
+    /// The project's directory.
+    pub project: PathBuf,
+    /// Replaces the owners of the local files.
+    pub owner: Option<(u32, u32)>,
+}
+
+/// The last layer of a writable path. It does not affect the reference, and starts with an empty archive, so that
+/// agents of version 0.4 skip it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CheckoutDetails {
+    pub rules: IgnoreRules,
+    /// The modification times of the entries, in the byte order of their paths.
+    pub times: Vec<Option<i64>>,
+    pub owner: Option<(u32, u32)>,
+}
+
+impl CheckoutDetails {
+    fn of(root: &Path, entries: &Entries, mount: &WritableMount) -> io::Result<Self> {
+        let times =
+            entries.iter().map(|(path, found)| (path.as_os_str(), found.as_ref().map(Metadata::mtime)));
+        Ok(Self {
+            rules: IgnoreRules::read(&mount.project, root, entries.keys())?,
+            times: times.collect::<BTreeMap<_, _>>().into_values().collect(),
+            owner: mount.owner,
+        })
+    }
+
+    /// `None` = the layer is an archive of files.
+    pub fn read(mut layer: &File) -> io::Result<Option<Self>> {
+        let start = EMPTY_ARCHIVE.len() as u64;
+        if layer.metadata()?.len() <= start || read_chunk(layer, 0..start)? != EMPTY_ARCHIVE {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        layer.seek(io::SeekFrom::Start(start))?;
+        layer.take(MAX_DETAILS_BYTES).read_to_end(&mut bytes)?;
+        rmp_serde::from_slice(&bytes).map(Some).map_err(io::Error::other)
+    }
+}
 
 #[derive(Debug)]
 pub struct PackedFiles {
@@ -54,7 +105,12 @@ fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
 ///
 /// # Errors
 /// When a file cannot be read, or a limit is exceeded.
-pub fn pack_files(root: &Path, mount_points: &[PathBuf], mut out: File) -> io::Result<PackedFiles> {
+pub fn pack_files(
+    root: &Path,
+    mount_points: &[PathBuf],
+    writable: Option<&WritableMount>,
+    mut out: File,
+) -> io::Result<PackedFiles> {
     let entries = list(root, mount_points)?;
     let (mut layers, mut starts) = (Vec::new(), BTreeMap::new());
     let mut finish = |mut out: &File, start| {
@@ -78,8 +134,14 @@ pub fn pack_files(root: &Path, mount_points: &[PathBuf], mut out: File) -> io::R
     let start = out.stream_position()?;
     let digests: String = layers.iter().map(|layer| layer.digest.hex()).collect();
     out.write_all(digest(&SHA256, digests.as_bytes()).as_ref())?;
-    let manifest =
-        ImageManifest { config: finish(&out, start)?, layers, platform: FILES_PLATFORM.to_owned() };
+    let config = finish(&out, start)?;
+    if let Some(mount) = writable {
+        let (start, details) = (out.stream_position()?, CheckoutDetails::of(root, &entries, mount)?);
+        out.write_all(&EMPTY_ARCHIVE)?;
+        out.write_all(&rmp_serde::to_vec_named(&details).map_err(io::Error::other)?)?;
+        layers.push(finish(&out, start)?);
+    }
+    let manifest = ImageManifest { config, layers, platform: FILES_PLATFORM.to_owned() };
     Ok(PackedFiles {
         image: SavedImage { manifest, file: out, starts },
         files: entries.values().flatten().filter(|one| one.is_file()).count(),
@@ -126,7 +188,7 @@ fn distribute(entries: &Entries) -> Vec<Vec<&PathBuf>> {
     let size = |path: &PathBuf| size(entries[path].as_ref());
     let mut large: Vec<_> = entries.keys().filter(|path| size(path) > LAYER_BYTES).collect();
     large.sort_by_key(|path| std::cmp::Reverse(size(path)));
-    large.truncate(MAX_LAYERS);
+    large.truncate(MAX_LAYERS - 1);
     let small = || entries.keys().filter(|path| !large.contains(path));
     let wanted = small().map(|path| size(path) + 512).sum::<u64>() / LAYER_BYTES;
     let count = usize::try_from(wanted).unwrap_or(MAX_LAYERS).next_power_of_two().min(MAX_LAYERS);

@@ -284,7 +284,7 @@ fn volume_options(
     let mut labels = map(&options.labels);
     if !name.is_empty() {
         labels::write_owner(&mut labels, owner);
-        labels.insert(labels::ORIGIN.to_owned(), format!("{}.{}", identity.instance, identity.attempt));
+        labels::write_origin(&mut labels, identity);
     }
     Some(MountVolumeOptions {
         no_copy: Some(options.no_copy),

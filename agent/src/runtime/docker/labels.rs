@@ -69,6 +69,11 @@ pub(super) fn write_owner(labels: &mut HashMap<String, String>, owner: Owner) {
     labels.insert(NODE.to_owned(), owner.node.to_string());
 }
 
+/// Adds the container for which a volume is created.
+pub(super) fn write_origin(labels: &mut HashMap<String, String>, user: &ContainerIdentity) {
+    labels.insert(ORIGIN.to_owned(), format!("{}.{}", user.instance, user.attempt));
+}
+
 /// Returns the labels of a volume that the agent creates itself.
 pub(super) fn of_volume(owner: Owner, moved_from: Option<&str>) -> HashMap<String, String> {
     let mut labels = HashMap::new();

@@ -21,11 +21,13 @@ use tokio::{
 
 use super::{
     super::{
-        ContainerStatus, ContainerView, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent, VolumeRuntime,
+        ContainerStatus, ContainerView, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent,
+        VolumeRuntime,
     },
     anonymous_volumes::{VolumeLedger, has_data},
     connection::EngineConnection,
     labels,
+    written_volumes::WrittenVolumes,
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -51,6 +53,7 @@ struct WatchedContainer {
 
 #[derive(Debug)]
 pub(super) struct VolumeWatch {
+    pub written: WrittenVolumes,
     ledger: VolumeLedger,
     containers: Mutex<HashMap<String, WatchedContainer>>,
     sweep_at: Mutex<Instant>,
@@ -67,9 +70,13 @@ pub(super) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume
     let project: HashMap<PathBuf, Vec<String>> =
         project.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let volumes = container.mounts.iter().flatten().filter_map(|mount| {
-        let target = mount.destination.clone()?;
+        let target = mount.destination.clone().filter(|path| !Path::new(path).starts_with(FILE_VOLUMES))?;
         if let Some(conflicts) = project.get(Path::new(&target)).cloned() {
-            let name = mount.name.clone().unwrap_or_default();
+            // A single file is bound from next to the content of its volume.
+            let parent = |path: &Option<String>| Some(Path::new(path.as_ref()?).parent()?.to_owned());
+            let volume =
+                container.mounts.iter().flatten().filter(|one| parent(&one.source) == parent(&mount.source));
+            let name = [mount].into_iter().chain(volume).find_map(|one| one.name.clone()).unwrap_or_default();
             let observed =
                 ObservedVolume { name, target, anonymous: false, origin: String::new(), conflicts };
             return Some(MountedVolume { observed, unwritten: mount.source.clone().map(Into::into) });
@@ -92,6 +99,7 @@ pub(super) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume
 impl VolumeWatch {
     pub fn new(directory: PathBuf) -> Self {
         Self {
+            written: WrittenVolumes(directory.with_file_name("written-volumes")),
             ledger: VolumeLedger(directory),
             containers: Mutex::default(),
             sweep_at: Mutex::new(Instant::now()),
@@ -155,11 +163,14 @@ impl VolumeWatch {
     /// Returns an event if the container has written to another volume.
     async fn scan(&self, id: &str, is_last: bool) -> Option<RuntimeEvent> {
         let watched = self.containers.lock().get(id).filter(|watched| watched.scan_at.is_some())?.clone();
+        let earlier = self.written.clone();
         let scan = task::spawn_blocking(move || {
             let started = std::time::Instant::now();
             let written = watched.volumes.into_iter().filter_map(|volume| {
                 let check = if volume.observed.anonymous { has_data } else { has_written_files };
-                volume.unwritten.filter(|content| check(content).unwrap_or(false))
+                volume
+                    .unwritten
+                    .filter(|content| earlier.check(&volume.observed, || check(content).unwrap_or(false)))
             });
             (written.collect::<Vec<_>>(), started.elapsed())
         });

@@ -12,13 +12,32 @@ use bollard::{
 };
 
 use super::{
-    super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
+    super::{ContainerIdentity, Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
     DockerRuntime, labels,
 };
 
 /// The driver option that specifies what is mounted.
 const DEVICE: &str = "device";
 const LOCAL_DRIVER: &str = "local";
+
+impl DockerRuntime {
+    async fn create_labeled_volume(
+        &self,
+        name: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, RuntimeError> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            driver: Some(LOCAL_DRIVER.to_owned()),
+            labels: Some(labels),
+            ..VolumeCreateRequest::default()
+        };
+        let limit = self.connection.limits.change;
+        let made =
+            self.connection.call(limit, |docker| async move { docker.create_volume(request).await }).await;
+        made.map(|volume| volume.mountpoint.into()).map_err(|error| error.on_change(name))
+    }
+}
 
 #[async_trait]
 impl VolumeRuntime for DockerRuntime {
@@ -56,16 +75,18 @@ impl VolumeRuntime for DockerRuntime {
         name: &str,
         moved_from: Option<&str>,
     ) -> Result<PathBuf, RuntimeError> {
-        let request = VolumeCreateRequest {
-            name: Some(name.to_owned()),
-            driver: Some(LOCAL_DRIVER.to_owned()),
-            labels: Some(labels::of_volume(owner, moved_from)),
-            ..VolumeCreateRequest::default()
-        };
-        let limit = self.connection.limits.change;
-        let made =
-            self.connection.call(limit, |docker| async move { docker.create_volume(request).await }).await;
-        made.map(|volume| volume.mountpoint.into()).map_err(|error| error.on_change(name))
+        self.create_labeled_volume(name, labels::of_volume(owner, moved_from)).await
+    }
+
+    async fn create_volume_for(
+        &self,
+        owner: Owner,
+        name: &str,
+        user: &ContainerIdentity,
+    ) -> Result<PathBuf, RuntimeError> {
+        let mut labels = labels::of_volume(owner, None);
+        labels::write_origin(&mut labels, user);
+        self.create_labeled_volume(name, labels).await
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {
@@ -79,7 +100,10 @@ impl VolumeRuntime for DockerRuntime {
             .await;
         match removed {
             Err(error) if !error.is(404) => Err(error.on_change(name)),
-            _ => Ok(()),
+            _ => {
+                self.volume_watch.iter().for_each(|watch| watch.written.forget(name));
+                Ok(())
+            }
         }
     }
 
