@@ -9,7 +9,12 @@ pub(crate) mod project_paths;
 mod relations;
 pub(crate) mod roles;
 
-use std::{cell::Cell, collections::BTreeSet, io, path::Path};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+};
 
 use self::{project_paths::ProjectPath, relations::Relations};
 use super::{
@@ -126,7 +131,7 @@ pub(crate) fn read_as(
         if !variables.is_project {
             local_files::send(&mut document, &file_context(input, &variables), &mut report);
         }
-        Some(Stack { inactive, ..read_into(input, document, &variables, &mut report)? })
+        read_into(input, document, &inactive, &variables, &mut report)
     });
     variables.report(&mut report);
     let failed = report.errors() > 0;
@@ -155,6 +160,7 @@ const fn file_context<'a>(
 fn read_into(
     input: &ComposeInput<'_>,
     document: YamlNode,
+    inactive: &BTreeMap<String, YamlNode>,
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
 ) -> Option<Stack> {
@@ -196,7 +202,7 @@ fn read_into(
     foreign_labels::check(&services, report);
     let mut services = depends_on::sort(services, report);
     relations.share_volumes(&mut services, report);
-    let paths = project_paths::settle(&mut services, &document, &files, report);
+    let paths = project_paths::settle(&name, &mut services, inactive, &document, &files, report);
     let (external, (configs, secrets)) = (configs.external_names(), configs.into_defined());
     Some(Stack {
         name,
@@ -208,7 +214,7 @@ fn read_into(
         volumes: volumes::own_names(volumes),
         is_project: variables.is_project,
         document,
-        inactive: BTreeSet::new(),
+        inactive: inactive.keys().cloned().collect(),
         warnings: Vec::new(),
         from_dotenv: BTreeSet::new(),
         files: Vec::new(),

@@ -187,6 +187,7 @@ fn slow_tests() -> Vec<MachineTest> {
         images::a_400_mb_image_needs_no_more_memory_or_traffic,
         pools::clouds::hetzner_machines_follow_the_load_despite_faults,
         pools::clouds::aws_machines_follow_the_load_despite_faults,
+        projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
         projects::docker_compose_prints_the_recorded_session,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,

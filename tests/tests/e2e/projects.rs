@@ -2,10 +2,10 @@
 
 use std::{fs, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    machines::{Machine, MachineSet},
+    machines::{Machine, MachineSet, SHARED},
     tools, wait,
 };
 
@@ -90,15 +90,72 @@ pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Re
     cluster.skein(&["node", "activate", &first]).await?;
 
     inside("cd /site && echo own >b && echo own >d").await?;
-    let said = up("echo 2 >a && echo 2 >b && rm c").await?;
-    ensure!(said.contains("own version of /site/b,") && said.contains("./site: 2 files"), "{said}");
+    up("echo 2 >a && rm c").await?;
+    let said = up("echo 3 >a && echo 3 >b").await?;
+    ensure!(said.contains("own version of /site, /site/b,") && said.contains("./site: 2 files"), "{said}");
     ensure!(inside("cd /site && echo $(ls) $(cat *)").await? == "a b d 2 own own\n");
     let export = format!("{skein} stack export blog >old.yaml && {skein} stack deploy -c old.yaml blog");
     ensure!(laptop.run(&export).await? == "blog_web unchanged\n");
-    cluster.skein(&["stack", "rollback", "blog"]).await?;
+    cluster.skein(&["stack", "rollback", "blog", "--to", "1"]).await?;
     ensure!(inside("cd /site && echo $(ls) $(cat *)").await? == "a b c d 1 own 1 own\n");
     let refused = up("sed -i s,site:/site,site:/site:ro, ../compose.yaml").await.unwrap_err();
     ensure!(format!("{refused:#}").contains("stays in the volume blog_project.site"), "{refused:#}");
     laptop.run(&format!("{skein} compose -p blog down")).await?;
     cluster.finish(&[]).await
+}
+
+const SHOP: &str = "
+name: shop
+services:
+  db:
+    image: box:1
+    command: sleep 9999
+    init: true
+    read_only: true
+    volumes: ['./data:/data', './site:/site', './app.db:/app.db']
+    deploy: { update_config: { monitor: 0s } }
+";
+
+pub async fn project_data_is_imported_and_survives_a_clone_and_a_prune() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    fs::write(cluster.directory().join("password"), "a password")?;
+    cluster.skein(&["secret", "set", "volume-backup-password", "password"]).await?;
+    cluster.skein(&["cluster", "config", "--set", &format!("volume_backups.location={SHARED}")]).await?;
+    let skein = log_in(&cluster, &["--role", "operator"]).await?;
+    let laptop = laptop(&cluster.machines).await?;
+    laptop.run("mkdir -p shop/data shop/site").await?;
+    laptop.write("shop/compose.yaml", SHOP)?;
+    let run = async |script: &str| {
+        laptop.run(&format!("cd shop && {}", script.replace("skein ", &format!("{skein} ")))).await
+    };
+    let inside = async |script: &str| cluster.skein(&["exec", "shop_db", "--", "sh", "-c", script]).await;
+    run("echo 1 | tee app.db site/a site/setup data/rows && chown -R 70 data && touch -d @1000 data/rows")
+        .await?;
+
+    // The error has the command for the import.
+    let error = run("truncate -s 2G data/large && ! skein compose up -d 2>&1").await?;
+    let (_, import) = error.split_once("sudo ").with_context(|| error.clone())?;
+    run(&format!("rm data/large && mv data ../old && {}", import.replace("DIRECTORY", "../old"))).await?;
+    laptop.write("shop/compose.yaml", format!("{SHOP}    x-skein: {{ backup: {{}} }}"))?;
+    run("skein compose up -d").await?;
+    ensure!(inside("stat -c %u /data; stat -c %u,%Y /data/rows").await? == "70\n70,1000\n");
+
+    inside("echo orders >/app.db && rm /site/setup").await?;
+    cluster.skein(&["volume", "backup", "shop_db"]).await?;
+    run("rm app.db && echo 2 >site/b && skein compose up -d").await?;
+    let (content, expected) = ("echo $(cat /app.db /data/rows; ls -A /site)", "orders 1 a b\n");
+    ensure!(inside(content).await? == expected);
+
+    let node = cluster.node(&cluster.ready("shop_db", 1, LIMIT).await?[0].node_name)?;
+    run("skein compose stop").await?;
+    node.run("docker container prune -f && docker volume rm $(docker volume ls -q)").await?;
+    run("skein compose start").await?;
+    let refusal =
+        cluster.skein(&["volume", "backup", "shop_db"]).await.err().context("empty volumes were saved")?;
+    ensure!(format!("{refusal:#}").contains("has a new volume"), "{refusal:#}");
+    cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
+    cluster.ready("shop_db", 1, LIMIT).await?;
+    ensure!(inside(content).await? == expected);
+    cluster.machines.passed();
+    Ok(())
 }

@@ -1,13 +1,19 @@
 //! Gives the cluster what a project has only on this computer: its images, files and directories.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
-use skein_common::image::{is_pushed, is_unknown_to_registry, with_tag};
+use skein_common::{
+    image::{is_pushed, is_unknown_to_registry, with_tag},
+    service::Mount,
+};
 use skein_compose::{
-    Stack, StackService,
+    ProjectPath, STACK_LABEL, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
-use skein_images::pack_files;
+use skein_images::{WritableMount, pack_files};
 use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
@@ -17,6 +23,9 @@ use crate::{
     failure::Failure,
     images::{self, docker, push},
 };
+
+/// Docker Desktop lets every user of a container write to a mounted path, whoever owns it.
+const HIDES_OWNERS: bool = cfg!(target_os = "macos");
 
 /// Which images are built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +101,13 @@ pub async fn images(
 
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.
 pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+    let deployed = deployed_volumes(app, stack).await?;
+    if stack.paths.iter().any(|path| path.holds_data && !path.is_directory) {
+        let mut nodes = app.api.nodes().await?.into_iter().filter_map(|node| node.description);
+        if nodes.any(|node| node.agent_version.starts_with("0.4.")) {
+            stack.keep_files_outside_volumes(&deployed);
+        }
+    }
     for path in stack.paths.clone().into_iter().filter(|path| path.reference.is_none()) {
         if path.mount_points.is_empty() && !path.local.exists() {
             stack.set_files(&path.name, "");
@@ -99,13 +115,22 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
         }
         let (local, mount_points, out) =
             (path.local.clone(), path.mount_points.clone(), docker::large_file(app));
-        let packed = async { task::spawn_blocking(move || pack_files(&local, &mount_points, out?)).await? };
-        let packed = packed.await.map_err(|error| {
-            let next = if error.kind() == std::io::ErrorKind::PermissionDenied {
-                "run this once as a user who can read it, such as with sudo -E; then move your copy out of the project"
-            } else {
-                "mount a named volume instead, or set x-skein.send_files: false to mount the path of the node"
-            };
+        let (writer, is_deployed) = (writer(stack, &path), deployed.contains(&path.name));
+        let mut writable =
+            path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None });
+        if let Some((mount, (service, own))) = writable.as_mut().zip(writer).filter(|_| HIDES_OWNERS) {
+            mount.owner = numeric_owner(&service.spec.container.user);
+            if mount.owner.is_none() && !is_deployed {
+                let (key, service, target) = (&path.key, &service.key, &own.target);
+                app.terminal.print_stderr(&printable(&format!(
+                    "warning: {key} keeps its macOS owner, so only root can write there; if {service} runs as another \
+                     user, run: skein compose run -u 0 --entrypoint chown {service} -R USER {target}"
+                )));
+            }
+        }
+        let pack = move || pack_files(&local, &mount_points, writable.as_ref(), out?);
+        let packed = async { task::spawn_blocking(pack).await? }.await.map_err(|error| {
+            let next = next_step(&error, &path, writer, is_deployed);
             Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
         })?;
         let (image, sent) =
@@ -121,4 +146,63 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
         stack.set_files(&path.name, &image.reference);
     }
     Ok(())
+}
+
+async fn deployed_volumes(app: &App, stack: &Stack) -> Result<BTreeSet<String>, Failure> {
+    let specs = images::deployed_specs(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?);
+    let mounts = specs.into_values().flat_map(|spec| spec.container.mounts);
+    Ok(mounts.filter(Mount::is_local_volume).map(|mount| mount.source).collect())
+}
+
+/// A service that can write to the path, preferably one that sets its user.
+fn writer<'a>(stack: &'a Stack, path: &ProjectPath) -> Option<(&'a StackService, &'a Mount)> {
+    let mounts =
+        stack.services.iter().flat_map(|one| one.spec.container.mounts.iter().map(move |mount| (one, mount)));
+    let writers = mounts.filter(|(_, mount)| mount.source == path.name && !mount.read_only);
+    writers.min_by_key(|(service, _)| service.spec.container.user.is_empty())
+}
+
+/// Only the image knows the ID of a name.
+fn numeric_owner(user: &str) -> Option<(u32, u32)> {
+    let (user, group) = user.split_once(':').unwrap_or((user, ""));
+    Some((user.parse().ok()?, group.parse().unwrap_or_default()))
+}
+
+/// Never advises an import into a deployed volume, whose data it would overwrite.
+fn next_step(
+    error: &io::Error,
+    path: &ProjectPath,
+    writer: Option<(&StackService, &Mount)>,
+    is_deployed: bool,
+) -> String {
+    let key = &path.key;
+    match (error.kind(), writer) {
+        (io::ErrorKind::FileTooLarge | io::ErrorKind::PermissionDenied, _) if is_deployed => {
+            format!("move the local data in {key} out of the project; the cluster keeps its own")
+        }
+        (io::ErrorKind::PermissionDenied, _) => {
+            "run this once as a user who can read it, such as with sudo -E; then move your copy out of the project".to_owned()
+        }
+        (io::ErrorKind::FileTooLarge, Some((service, mount))) if path.is_directory => format!(
+            "stop what uses the data in {key}, and move it to a DIRECTORY outside the project. Unless the cluster \
+             already has it, import it:\n  sudo tar -C DIRECTORY --numeric-owner -cf - . | skein compose run -T \
+             --no-deps -u 0 --entrypoint tar {} -C {} -xpf -",
+            service.key, mount.target
+        ),
+        (io::ErrorKind::FileTooLarge, _) => {
+            "build it into an image, or mount a directory without :ro and import it there".to_owned()
+        }
+        _ => format!("check {}, then run the command again", path.local.display()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_numeric_user_becomes_an_owner() {
+        let owners = ["1000:50", "1000", "1000:staff", "node", ""].map(numeric_owner);
+        assert_eq!(owners, [Some((1000, 50)), Some((1000, 0)), Some((1000, 0)), None, None]);
+    }
 }

@@ -13,13 +13,13 @@ use crate::{
 /// The variable that lists the active profiles, separated by commas. `*` activates all.
 pub const PROFILES_VARIABLE: &str = "COMPOSE_PROFILES";
 
-/// Returns the names of the removed services. The `named` services and their dependencies always remain.
+/// Returns the removed services by name. The `named` services and their dependencies always remain.
 pub fn select(
     root: &mut YamlNode,
     named: &[String],
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
-) -> BTreeSet<String> {
+) -> BTreeMap<String, YamlNode> {
     let is_active = |profile: &String| {
         let active = variables.lookup_and_record(PROFILES_VARIABLE);
         active.is_some_and(|active| active.split(',').map(str::trim).any(|one| one == "*" || one == profile))
@@ -44,10 +44,12 @@ pub fn select(
             inactive.insert(service.key.clone(), first.clone());
         }
     }
+    let mut removed = BTreeMap::new();
     if let Some(profile) = inactive.values().next()
         && let Some(YamlNode { value: YamlValue::Map(services), .. }) = root.get_mut("services")
     {
-        services.retain(|service| !inactive.contains_key(&service.key));
+        let others = services.extract_if(.., |service| inactive.contains_key(&service.key));
+        removed.extend(others.map(|service| (service.key, service.value)));
         if services.is_empty() {
             report.error_of_file(format!(
                 "no service is active: select a profile, such as --profile {profile}"
@@ -57,7 +59,7 @@ pub fn select(
             check_dependencies(&service.key, &service.value, &inactive, report);
         }
     }
-    inactive.into_keys().collect()
+    removed
 }
 
 fn required_services(service: &YamlNode) -> impl Iterator<Item = &str> {

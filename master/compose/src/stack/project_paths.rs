@@ -1,6 +1,7 @@
 //! Turns bind mounts of the project's own files and directories into mounts that travel with the deployment.
 //!
-//! A directory that any service can write to is a volume. Everything else is a copy that the agent stores.
+//! A file or directory that any service can write to, even in an inactive profile, is a volume. Everything else is a
+//! copy that the agent stores.
 //!
 //! Invariant: services that mount the same directory, or a directory around it, see the same data.
 
@@ -18,9 +19,9 @@ use skein_common::{
 
 use crate::{
     Stack, StackService,
-    diagnostic::DiagnosticReport,
+    diagnostic::{DiagnosticReport, origin::FieldOrigins},
     names::{MAX_PATH_NAME, shorten, volume_name},
-    service::environment::FileContext,
+    service::{environment::FileContext, volumes},
     yaml::YamlNode,
 };
 
@@ -35,6 +36,8 @@ pub struct ProjectPath {
     /// The source of its mounts.
     pub name: String,
     pub local: PathBuf,
+    /// The directory of the project.
+    pub project: PathBuf,
     pub is_directory: bool,
     /// A service can write to it, so it is a volume.
     pub holds_data: bool,
@@ -59,40 +62,49 @@ impl ProjectPath {
 
 /// Completes the mounts whose source is still a key. `root` is the merged document.
 pub fn settle(
+    stack: &str,
     services: &mut [StackService],
+    inactive: &BTreeMap<String, YamlNode>,
     root: &YamlNode,
     files: &FileContext<'_>,
     report: &mut DiagnosticReport,
 ) -> Vec<ProjectPath> {
     let mut found = BTreeMap::new();
+    for key in other_volumes(inactive, root, files) {
+        let (path, exists) = inspect(stack, &key, root, files);
+        found.insert(key, (ProjectPath { holds_data: true, ..path }, exists));
+    }
     for service in services.iter() {
         let mounts = service.spec.container.mounts.iter().enumerate();
         for (position, mount) in mounts.filter(|(_, mount)| mount.kind == MountKind::Files) {
             let (path, exists) = found
                 .entry(mount.source.clone())
-                .or_insert_with(|| inspect(service.spec.stack(), &mount.source, root, files));
-            path.holds_data |= path.is_directory && !mount.read_only;
+                .or_insert_with(|| inspect(stack, &mount.source, root, files));
+            // An export states which files are volumes.
+            path.holds_data |= !mount.read_only && (path.is_directory || path.reference.is_none());
             let origin = service.origins.find(&format!("spec.container.mounts[{position}]"));
             if let Some(origin) = origin.filter(|origin| !*exists && origin.path.ends_with(']')) {
                 let (at, local) = (origin.at, path.local.display());
                 if !mount.options.create {
                     report.error(at, &origin.path, format!("{local} does not exist"));
                 } else if mount.read_only || path.local.extension().is_some() {
-                    report.warn(
-                        at,
-                        &origin.path,
-                        format!("{local} does not exist: mounting an empty directory"),
-                    );
+                    let instead = if path.holds_data {
+                        "what the cluster has, or else an empty directory"
+                    } else {
+                        "an empty directory"
+                    };
+                    report.warn(at, &origin.path, format!("{local} does not exist: mounting {instead}"));
                 }
             }
         }
     }
     let mut found: BTreeMap<_, _> = found.into_iter().map(|(key, (path, _))| (key, path)).collect();
-    let volumes: Vec<_> = found.values().filter(|path| path.holds_data).cloned().collect();
+    let volumes: Vec<_> =
+        found.values().filter(|path| path.holds_data && path.is_directory).cloned().collect();
     for path in found.values_mut() {
         path.mount_points = inside(path, &volumes).map(|(_, relative)| relative.to_owned()).collect();
     }
-    for service in services {
+    for service in services.iter_mut() {
         let mounts = &mut service.spec.container.mounts;
         let mut targets: BTreeSet<_> = mounts.iter().map(|mount| PathBuf::from(&mount.target)).collect();
         let (written, mut nested) = (targets.clone(), Vec::new());
@@ -109,7 +121,25 @@ pub fn settle(
         }
         mounts.extend(nested);
     }
-    found.into_values().collect()
+    let mounts = || services.iter().flat_map(|service| &service.spec.container.mounts);
+    found.into_values().filter(|path| mounts().any(|mount| mount.source == path.name)).collect()
+}
+
+/// The keys of the paths that are volumes even if no active service writes to them.
+fn other_volumes(
+    inactive: &BTreeMap<String, YamlNode>,
+    root: &YamlNode,
+    files: &FileContext<'_>,
+) -> Vec<String> {
+    // The errors of a service are reported once it is active.
+    let (origins, report) = (&mut FieldOrigins::default(), &mut DiagnosticReport::default());
+    let sections = inactive.values().filter_map(|service| service.field("").map());
+    let mounts =
+        sections.flat_map(|section| volumes::mounts(&section, &BTreeMap::new(), files, origins, report));
+    let written = mounts.filter(|mount| mount.kind == MountKind::Files && !mount.read_only);
+    let exported = root.get(EXPORTED).into_iter().flat_map(YamlNode::entries);
+    let exported = exported.filter(|path| path.value.flag("volume") == Some(true));
+    written.map(|mount| mount.source).chain(exported.map(|path| path.key.clone())).collect()
 }
 
 /// Also returns whether the path exists.
@@ -131,6 +161,7 @@ fn inspect(stack: &str, key: &str, root: &YamlNode, files: &FileContext<'_>) -> 
             key,
             name,
             local,
+            project: files.folder.to_owned(),
             is_directory,
             holds_data: false,
             mount_points: Vec::new(),
@@ -173,10 +204,22 @@ impl Stack {
         }
     }
 
+    /// Mounts the writable files as version 0.4 did, whose agents would mount a directory instead. `deployed` lists the
+    /// volumes that are already in use.
+    pub fn keep_files_outside_volumes(&mut self, deployed: &BTreeSet<String>) {
+        for path in self.paths.iter_mut().filter(|path| !path.is_directory && !deployed.contains(&path.name))
+        {
+            path.holds_data = false;
+            let mounts = self.services.iter_mut().flat_map(|service| &mut service.spec.container.mounts);
+            for mount in mounts.filter(|mount| mount.source == path.name) {
+                *mount = mount_of(path, &mount.target, mount.read_only);
+            }
+        }
+    }
+
     /// The value of [`EXPORTED`].
     pub(crate) fn exported_paths(&self) -> Json {
-        let entry =
-            |path: &ProjectPath| json!({ "directory": path.is_directory, "reference": path.reference });
+        let entry = |path: &ProjectPath| json!({ "directory": path.is_directory, "volume": path.holds_data, "reference": path.reference });
         Json::Object(self.paths.iter().map(|path| (path.key.clone(), entry(path))).collect())
     }
 }

@@ -47,7 +47,7 @@ fn a_directory_is_a_volume_if_any_service_can_write_to_it() {
     let stack = project(MOUNTS);
     let web = [
         "Volume shop_project /app",
-        "Files shop_project.app-conf-HASH /a.conf",
+        "Volume shop_project.app-conf-HASH /a.conf",
         "Files shop_project.site /site",
         "Bind /var/log /log",
         "Volume shop_project.db.data /app/db/data",
@@ -58,6 +58,36 @@ fn a_directory_is_a_volume_if_any_service_can_write_to_it() {
     assert_eq!(spec(&stack, "db").backup.as_ref().unwrap().volumes, ["shop_project.db.data"]);
     assert_eq!(mounts(&stack, "node"), ["Bind /srv/shop/site /site"]);
     assert_eq!(stack.paths[0].mount_points, [Path::new("db/data")]);
+}
+
+#[test]
+fn a_writer_in_an_inactive_profile_makes_a_volume_for_everyone() {
+    let stack = project(
+        "services:
+  proxy: { <<: *a, volumes: ['./certs:/certs:ro', './site:/site:ro'] }
+  renew: { <<: *a, profiles: [tools], volumes: ['./certs:/a', './site/acme:/b', './own:/c', 'undeclared:/d'] }",
+    );
+    let expected = [
+        "Volume shop_project.certs /certs",
+        "Files shop_project.site /site",
+        "Volume shop_project.site.acme /site/acme",
+    ];
+    assert_eq!(mounts(&stack, "proxy"), expected);
+    assert_eq!(mounts(&super::stack(&stack.export()), "proxy"), expected);
+    assert!(stack.paths.iter().all(|path| path.key != "./own"), "it is not sent");
+}
+
+#[test]
+fn old_agents_get_a_writable_file_without_a_volume_unless_it_has_one() {
+    let mut stack = project(MOUNTS);
+    let name = names::volume_name("shop", "./app.conf");
+    stack.keep_files_outside_volumes(&[name.clone()].into());
+    assert_eq!(mounts(&stack, "web")[1], format!("Volume {name} /a.conf"));
+    stack.keep_files_outside_volumes(&[].into());
+    stack.set_files(&name, "skein.internal/shop/files:1");
+    for stack in [&super::stack(&stack.export()), &stack] {
+        assert_eq!(mounts(stack, "web")[..2], ["Volume shop_project /app", &format!("Files {name} /a.conf")]);
+    }
 }
 
 #[test]
