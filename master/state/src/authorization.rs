@@ -12,7 +12,7 @@ mod service;
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
-use skein_common::{
+use skein_common::{ConfigId,
     ServiceId,
     access::{Caller, Privilege, Role, User},
     service::{Generation, STACK_LABEL},
@@ -282,16 +282,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         },
         CommandKind::DeployStack(deploy) => RequiredPermission::Deployment(deploy),
         CommandKind::Image(command) => image(state, command),
-        CommandKind::DeleteConfig { id } => match state.config(*id) {
-            Some(known) => RequiredPermission::File {
-                kind: NameKind::Config,
-                name: &known.spec.name,
-                before: Some(stack_of(&known.spec.labels)),
-                after: None,
-            },
-            // The command is rejected anyway.
-            None => RequiredPermission::Role(Role::Deployer),
-        },
+        CommandKind::DeleteConfig { id } => config_removal(state, *id),
         // A privileged container on a master's machine can read the cluster key.
         CommandKind::ConfigureCluster { config, .. }
             if config.allow_host_access && !state.settings().config.allow_host_access =>
@@ -337,6 +328,19 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::VolumeTask(_)
         | CommandKind::Volumes(_) => RequiredPermission::Internal,
     }
+}
+
+fn config_removal(state: &ClusterState, id: ConfigId) -> RequiredPermission<'_> {
+match state.config(id) {
+            Some(known) => RequiredPermission::File {
+                kind: NameKind::Config,
+                name: &known.spec.name,
+                before: Some(stack_of(&known.spec.labels)),
+                after: None,
+            },
+            // The command is rejected anyway.
+            None => RequiredPermission::Role(Role::Deployer),
+        }
 }
 
 fn image<'a>(state: &'a ClusterState, command: &'a ImageCommand) -> RequiredPermission<'a> {

@@ -16,7 +16,7 @@ use bollard::{
 use skein_agent_core::foreign_writers::{ForeignContainer, ForeignMount};
 
 use super::{
-    super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
+    super::{ContainerIdentity, Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},
     DockerRuntime, labels,
 };
 
@@ -37,6 +37,23 @@ impl DockerRuntime {
     async fn starts_at_boot(&self, id: &str) -> Result<bool, RuntimeError> {
         let policy = self.inspect_raw(id).await?.and_then(|found| found.host_config?.restart_policy?.name);
         Ok(policy == Some(RestartPolicyNameEnum::ALWAYS))
+    }
+
+    async fn create_labeled_volume(
+        &self,
+        name: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, RuntimeError> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            driver: Some(LOCAL_DRIVER.to_owned()),
+            labels: Some(labels),
+            ..VolumeCreateRequest::default()
+        };
+        let limit = self.connection.limits.change;
+        let made =
+            self.connection.call(limit, |docker| async move { docker.create_volume(request).await }).await;
+        made.map(|volume| volume.mountpoint.into()).map_err(|error| error.on_change(name))
     }
 }
 
@@ -94,16 +111,18 @@ impl VolumeRuntime for DockerRuntime {
         name: &str,
         moved_from: Option<&str>,
     ) -> Result<PathBuf, RuntimeError> {
-        let request = VolumeCreateRequest {
-            name: Some(name.to_owned()),
-            driver: Some(LOCAL_DRIVER.to_owned()),
-            labels: Some(labels::of_volume(owner, moved_from)),
-            ..VolumeCreateRequest::default()
-        };
-        let limit = self.connection.limits.change;
-        let made =
-            self.connection.call(limit, |docker| async move { docker.create_volume(request).await }).await;
-        made.map(|volume| volume.mountpoint.into()).map_err(|error| error.on_change(name))
+        self.create_labeled_volume(name, labels::of_volume(owner, moved_from)).await
+    }
+
+    async fn create_volume_for(
+        &self,
+        owner: Owner,
+        name: &str,
+        user: &ContainerIdentity,
+    ) -> Result<PathBuf, RuntimeError> {
+        let mut labels = labels::of_volume(owner, None);
+        labels::write_origin(&mut labels, user);
+        self.create_labeled_volume(name, labels).await
     }
 
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {
@@ -117,7 +136,10 @@ impl VolumeRuntime for DockerRuntime {
             .await;
         match removed {
             Err(error) if !error.is(404) => Err(error.on_change(name)),
-            _ => Ok(()),
+            _ => {
+                self.volume_watch.iter().for_each(|watch| watch.written.forget(name));
+                Ok(())
+            }
         }
     }
 
