@@ -12,8 +12,8 @@ mod service;
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
-use skein_common::{ConfigId,
-    ServiceId,
+use skein_common::{
+    ConfigId, ServiceId,
     access::{Caller, Privilege, Role, User},
     service::{Generation, STACK_LABEL},
 };
@@ -331,16 +331,16 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
 }
 
 fn config_removal(state: &ClusterState, id: ConfigId) -> RequiredPermission<'_> {
-match state.config(id) {
-            Some(known) => RequiredPermission::File {
-                kind: NameKind::Config,
-                name: &known.spec.name,
-                before: Some(stack_of(&known.spec.labels)),
-                after: None,
-            },
-            // The command is rejected anyway.
-            None => RequiredPermission::Role(Role::Deployer),
-        }
+    match state.config(id) {
+        Some(known) => RequiredPermission::File {
+            kind: NameKind::Config,
+            name: &known.spec.name,
+            before: Some(stack_of(&known.spec.labels)),
+            after: None,
+        },
+        // The command is rejected anyway.
+        None => RequiredPermission::Role(Role::Deployer),
+    }
 }
 
 fn image<'a>(state: &'a ClusterState, command: &'a ImageCommand) -> RequiredPermission<'a> {
