@@ -20,7 +20,9 @@ use skein_common::{
     instance::{DesiredState, assignment::Assignment},
     service::{Mount, MountKind, MountOptions},
 };
-use skein_images::{ProjectCopy, UnpackedVersion, expire_removed_files, has_written_files};
+use skein_images::{
+    ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
+};
 use skein_os::clock::now;
 use tokio::{sync::Mutex, task, time::sleep};
 
@@ -64,7 +66,27 @@ fn mounts(assignment: &Assignment) -> impl Iterator<Item = (&Mount, String, &Str
 impl ProjectFiles {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, puller: ImagePuller) -> Self {
         tokio::spawn(expire(Arc::downgrade(&runtime), owner));
-        Self { runtime, owner, puller, versions: Arc::default() }
+        let files = Self { runtime, owner, puller, versions: Arc::default() };
+        tokio::spawn(files.clone().migrate_records());
+        files
+    }
+
+    /// Puts the records of version 0.4 next to their volumes, where backups and copies find them. If this fails, the
+    /// next container of each volume does it.
+    async fn migrate_records(self) -> Option<()> {
+        let (_versions, mut entries) =
+            (self.versions.lock().await, tokio::fs::read_dir(self.directory().ok()?).await.ok()?);
+        let volumes = self.runtime.volumes(self.owner).await.ok()?;
+        while let Some(entry) = entries.next_entry().await.ok()? {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let volume =
+                volumes.iter().find(|one| name.split_once('-').is_some_and(|(_, source)| source == one.name));
+            if let Some(volume) = volume.filter(|one| !one.folder.with_file_name(VOLUME_RECORD).exists()) {
+                let copy = ProjectCopy { directory: entry.path(), volume: Some(volume.folder.clone()) };
+                drop(task::spawn_blocking(move || copy.version()).await);
+            }
+        }
+        Some(())
     }
 
     fn directory(&self) -> io::Result<PathBuf> {
@@ -106,8 +128,16 @@ impl ProjectFiles {
     /// Creates the mount's volume if it is missing.
     async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
         let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
-        // A rollback can return to a spec from before the file had a volume.
-        if mount.kind == MountKind::Volume || (mount.is_node_local() && copy.has_moved_into_volume()) {
+        // A rollback or an older CLI can bring a spec from before the file had a volume.
+        let exists = async || {
+            let volumes = self.runtime.volumes(self.owner).await.map_err(io::Error::other)?;
+            io::Result::Ok(
+                volumes.iter().any(|one| one.name == mount.source && one.folder.join(SINGLE_FILE).is_file()),
+            )
+        };
+        if mount.kind == MountKind::Volume
+            || (mount.is_node_local() && (copy.has_moved_into_volume() || exists().await?))
+        {
             let created = self.runtime.create_volume_for(self.owner, &mount.source, user).await;
             copy.volume = Some(created.map_err(io::Error::other)?);
         }

@@ -18,10 +18,10 @@ mod tests;
 mod unpacked_files;
 
 pub use load_archive::{write_load_archive, write_tag_archive};
-pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, WritableMount, pack_files};
+pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, VOLUME_RECORD, WritableMount, pack_files};
 pub use saved_image::SavedImage;
 pub use store::{BlobStatus, BlobStore};
 #[cfg(target_os = "linux")]
 pub use unpacked_files::{
-    ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
+    ProjectCopy, SINGLE_FILE, UnpackedVersion, expire_removed_files, has_written_files,
 };

@@ -26,6 +26,8 @@ pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
 pub const MAX_PROJECT_FILES: usize = 200_000;
 /// The name of the file or directory itself in the archives.
 pub(crate) const ROOT: &str = "content";
+/// The record of a volume. A backup saves it inside the content, where the next update finds it after a restore.
+pub const VOLUME_RECORD: &str = ".skein-project-files";
 /// Files above this size get a layer of their own. The others share layers of about this size.
 const LAYER_BYTES: u64 = 512 << 10;
 /// Of each kind. The details of the checkout count as a large file.
@@ -165,6 +167,10 @@ fn list(root: &Path, mount_points: &[PathBuf]) -> io::Result<Entries> {
             let directory = join(root, &path);
             for child in fs::read_dir(&directory).map_err(at(&directory))? {
                 let child = child?;
+                // A directory that was copied out of a volume can have one.
+                if child.file_name() == VOLUME_RECORD {
+                    continue;
+                }
                 open.push((path.join(child.file_name()), child.metadata().map_err(at(&child.path()))?));
             }
         }

@@ -32,12 +32,11 @@ use self::{
     version::Version,
 };
 use crate::{
-    packed_files::ROOT,
+    ignore_rules::IgnoredGroup,
+    packed_files::{ROOT, VOLUME_RECORD},
     store::{BlobStore, if_exists},
 };
 
-/// The record of a volume. A backup saves it inside the content, where the next update finds it after a restore.
-pub const VOLUME_RECORD: &str = ".skein-project-files";
 /// The only content of the volume of a single file.
 pub const SINGLE_FILE: &str = ".skein-file";
 /// The record in the agent's directory. Version 0.4 also kept those of volumes there.
@@ -81,6 +80,19 @@ fn is_empty(directory: &Path) -> io::Result<bool> {
     Ok(fs::read_dir(directory)?.flatten().all(|child| child.file_name() == PARTIAL))
 }
 
+/// A backup can exclude an ignored directory such as `vendor`. No container has deleted it, so it is unpacked again.
+fn forget_excluded(record: &mut Record, volume: &Path) {
+    let rules = record.rules.matcher();
+    record.files.retain(|path, entry| {
+        match rules.group(path, entry.is_directory()).filter(|group| !record.data.contains(group)) {
+            Some(IgnoredGroup::Directory(top)) => {
+                !Path::new(&top).strip_prefix(ROOT).is_ok_and(|top| !volume.join(top).exists())
+            }
+            _ => true,
+        }
+    });
+}
+
 impl ProjectCopy {
     fn content(&self) -> PathBuf {
         self.volume.clone().unwrap_or_else(|| self.directory.join(ROOT))
@@ -99,7 +111,8 @@ impl ProjectCopy {
             return Ok(Record::read(&own)?.filter(|_| self.content().exists()).unwrap_or_default());
         };
         let (inode, is_empty) = (fs::metadata(volume)?.ino(), is_empty(volume)?);
-        if let Some(restored) = Record::read(&volume.join(VOLUME_RECORD))? {
+        if let Some(mut restored) = Record::read(&volume.join(VOLUME_RECORD))? {
+            forget_excluded(&mut restored, volume);
             self.save(&mut Record { reference: None, ..restored })?;
             fs::remove_file(volume.join(VOLUME_RECORD))?;
             File::open(volume)?.sync_all()?;

@@ -109,6 +109,9 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
         }
     }
     for path in stack.paths.clone().into_iter().filter(|path| path.reference.is_none()) {
+        if deployed.contains(&path.name) {
+            check_mount_point(stack, &path)?;
+        }
         if path.mount_points.is_empty() && !path.local.exists() {
             stack.set_files(&path.name, "");
             continue;
@@ -146,6 +149,17 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
         stack.set_files(&path.name, &image.reference);
     }
     Ok(())
+}
+
+/// A read-only directory gets its mount points from this checkout, and a file cannot be mounted on a directory.
+fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
+    let may_be_file = !path.local.exists() && path.local.extension().is_some();
+    let mut read_only = stack.paths.iter().filter(|outer| may_be_file && !outer.holds_data);
+    let Some(outer) = read_only.find(|outer| path.local.starts_with(&outer.local)) else { return Ok(()) };
+    Err(Failure::Failed(format!(
+        "{} is missing, but {} needs it as a mount point\nnext: fetch it with skein cp, or create it if it is a directory",
+        path.key, outer.key
+    )))
 }
 
 async fn deployed_volumes(app: &App, stack: &Stack) -> Result<BTreeSet<String>, Failure> {

@@ -20,6 +20,8 @@ use crate::{
 
 /// Files that only make Git keep an empty directory.
 const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
+/// A database applies the files with these suffixes to itself, whichever copy they come from.
+const JOURNALS: [&str; 4] = ["-wal", "-shm", "-journal", ".wal"];
 /// Reports are replicated, so they name only a few paths.
 const MAX_CONFLICTS: usize = 5;
 
@@ -67,8 +69,13 @@ pub(super) fn plan(
     planner.find_disputes();
     planner.remove();
     planner.write();
+    // No other checkout has the content of an ignored mount.
+    let is_imported = wanted.iter().filter(is_content).any(|(path, _)| {
+        matches!(planner.group(path, false), Some(IgnoredGroup::Directory(top) | IgnoredGroup::Content(top)) if top == ROOT)
+    });
     let Planner { mut after, written, conflicts, .. } = planner;
-    let holds_data = !written.is_empty()
+    let holds_data = is_imported
+        || !written.is_empty()
         || !after.data.is_empty()
         || after.retained.iter().any(|path| !wanted.contains_key(path));
     // Names of individual files, such as logs, would accumulate.
@@ -147,12 +154,21 @@ impl<'a> Planner<'a> {
             && self.before.disputed.get(path).is_some_and(|then| *then != state)
     }
 
+    /// Whether this is a database or its journal, and a container has written another one of these files.
+    fn has_written_companion(&self, path: &OsStr) -> bool {
+        let Some(path) = path.to_str() else { return false };
+        let database = JOURNALS.iter().find_map(|suffix| path.strip_suffix(suffix)).unwrap_or(path);
+        let mut files = JOURNALS.iter().chain([&""]).map(|suffix| format!("{database}{suffix}"));
+        files.any(|file| file != path && matches!(self.state(file.as_ref()), PathState::Written { .. }))
+    }
+
     /// Reports a path that must not change, because it is in data or in a diverged directory.
     fn withholds(&mut self, path: &OsStr, entry: &Entry) -> bool {
         let conflict =
             match self.group(path, entry.is_directory()).filter(|one| self.after.data.contains(one)) {
                 Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
                 Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
+                None if self.has_written_companion(path) => Some((true, path.to_owned())),
                 None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
                     .map(|directory| (false, directory.to_owned())),
             };

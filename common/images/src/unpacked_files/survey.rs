@@ -46,6 +46,7 @@ pub(super) fn survey(
     let relevant: BTreeSet<_> = paths.flat_map(|path| parents(path).chain([path])).collect();
     let (mut states, mut recognized) = (BTreeMap::new(), Entries::new());
     let mut open = vec![(PathBuf::from(ROOT), root.to_owned())];
+    let rules = version.checkout.rules.exist().then(|| version.checkout.rules.matcher());
     while let Some((path, real)) = open.pop() {
         let Some(found) = if_exists(fs::symlink_metadata(&real))? else { continue };
         let key = path.as_os_str();
@@ -53,7 +54,8 @@ pub(super) fn survey(
             if known.is_empty() && MARK_NANOS.contains(&found.mtime_nsec()) {
                 recognized.extend(recognize(root, key, &found)?.map(|entry| (key.to_owned(), entry)));
             }
-            state_of_file(root, key, &found, known.get(key).or(recognized.get(key)), version)?
+            let is_source = || rules.as_ref().is_some_and(|rules| rules.group(key, false).is_none());
+            state_of_file(root, key, &found, known.get(key).or(recognized.get(key)), version, is_source)?
         } else if relevant.contains(key) {
             let mut others = 0;
             for child in if_exists(fs::read_dir(&real))?.into_iter().flatten() {
@@ -94,6 +96,7 @@ fn state_of_file(
     found: &Metadata,
     old: Option<&Entry>,
     version: &Version<'_>,
+    is_source: impl FnOnce() -> bool,
 ) -> io::Result<PathState> {
     let new = version.entries.get(path);
     let has_mark = |entry: Option<&Entry>| entry.is_some_and(|one| mark(&one.digest) == found.mtime_nsec());
@@ -103,17 +106,26 @@ fn state_of_file(
     }
     // Some programs restore the time of a file that they have changed, so the content decides before any change.
     let has_new_size = version.contents.get(path).is_some_and(|content| content.size == found.len());
-    let place =
-        if !is_unchanged && (has_mark(old) || has_new_size) { Place::find(root, path)? } else { None };
+    // An import or a `touch` leaves a source file without its mark.
+    let may_be_unmarked = !is_unchanged && old.and(new).is_some() && found.len() > 0 && is_source();
+    let place = if !is_unchanged && (has_mark(old) || has_new_size || may_be_unmarked) {
+        Place::find(root, path)?
+    } else {
+        None
+    };
     let content = place.and_then(|place| place.kind().zip(place.digest()));
     let equals =
         |entry: Option<&Entry>| entry.is_some_and(|one| content == Some((one.kind, one.digest.clone())));
     let is_current = equals(new);
-    Ok(if [old, new].into_iter().any(|entry| has_mark(entry) && equals(entry)) {
-        PathState::Unpacked { is_current }
-    } else if found.len() == 0 {
-        PathState::Empty { is_current }
-    } else {
-        PathState::Written { is_current }
-    })
+    Ok(
+        if [old, new].into_iter().any(|entry| has_mark(entry) && equals(entry))
+            || (may_be_unmarked && equals(old))
+        {
+            PathState::Unpacked { is_current }
+        } else if found.len() == 0 {
+            PathState::Empty { is_current }
+        } else {
+            PathState::Written { is_current }
+        },
+    )
 }

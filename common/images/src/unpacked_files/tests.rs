@@ -176,7 +176,10 @@ fn an_unwritten_directory_follows_random_changes() {
 fn only_source_files_change() {
     // The rules, the first checkout, a container's writes, the second checkout, the result, and the conflicts.
     #[rustfmt::skip]
-    let cases: [(_, _, _, _, _, &[&str]); 15] = [
+    let cases: [(_, _, _, _, _, &[&str]); 18] = [
+        ("*.db", "a=1", "a.db=c", "a=2 a.db-wal=2", "a=2 a.db=c", &["a.db-wal"]),
+        ("", "a.db=1", "a.db-wal=c", "a.db=2", "a.db=1 a.db-wal=c", &["a.db"]),
+        ("other", "a=1 b=1", "a=1 b=1", "a=2 b=1", "a=2 b=1", &[]),
         ("", "a=1 b=1 c=1", "d=c", "a=2 b=1", "a=2 b=1 d=c", &[]),
         ("project", "", "base/1= control=c", "base/1=2 base/2=2", "base/1= control=c", &[""]),
         ("", "", "base/1= control=c", "base/1=2 base/2=2 control=2", "base/1= control=c", &["", "base/1", "control"]),
@@ -388,4 +391,23 @@ fn a_directory_above_the_limit_is_rejected_before_it_is_read() {
     File::create(test.path("project/sparse")).unwrap().set_len(MAX_PROJECT_BYTES + 1).unwrap();
     let error = pack_files(&test.path("project"), &[], None, tempfile::tempfile().unwrap()).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+}
+
+#[test]
+fn an_ignored_mount_binds_its_replica_before_any_write() {
+    let mut test = Test::new();
+    test.write(".gitignore", "project");
+    test.deploy_only("photo=1");
+    assert!(test.is_written());
+}
+
+#[test]
+fn build_output_that_a_backup_has_excluded_is_unpacked_again() {
+    let mut test = Test::new();
+    test.write(".gitignore", "vendor");
+    test.deploy_only("a=1 vendor/b=1");
+    test.back_up("backup");
+    test.remove("backup/vendor");
+    test.restore("backup");
+    assert_eq!((test.deploy(), test.on_node().as_str()), (Vec::new(), "a=1 vendor/b=1"));
 }

@@ -93,6 +93,7 @@ impl Update<'_> {
             Some(found) => {
                 place.nanos().is_some_and(|nanos| MARK_NANOS.contains(&nanos))
                     || (found.st_size == 0 && record.disputed.contains_key(path))
+                    || old.is_some_and(|old| place.digest().as_ref() == Some(&old.digest))
             }
         };
         match new {

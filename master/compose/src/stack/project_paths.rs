@@ -48,12 +48,6 @@ pub struct ProjectPath {
 }
 
 impl ProjectPath {
-    /// Whether it is the directory with this volume, or inside it.
-    pub fn is_in(&self, stack: &str, volume: &str) -> bool {
-        let mut around = Path::new(&self.key).ancestors().filter_map(Path::to_str);
-        around.any(|key| volume_name(stack, if key == "." { "./" } else { key }) == volume)
-    }
-
     /// The name under which it is pushed.
     pub fn image_name(&self) -> String {
         format!("project-files/{}", shorten(name_component(&self.name), MAX_PATH_NAME))

@@ -165,7 +165,9 @@ fn copies<'a>(
     let reports = survey.iter().filter(|(node, _)| !excluded.contains(node));
     let reports = reports.filter_map(|(node, all)| Some((*node, all.get(&of.source)?)));
     let with_data = reports.clone().filter(|(_, one)| one.has_data).map(|(node, _)| node).collect();
-    let is_prepared = of.mount.kind == MountKind::Volume && of.mount.options.files.is_none();
+    // If this checkout lacks a project path, only its volume has what was deployed earlier.
+    let is_prepared =
+        of.mount.kind == MountKind::Volume && of.mount.options.files.as_ref().is_none_or(String::is_empty);
     let empty = reports.filter(|(_, one)| one.exists && is_prepared).map(|(node, _)| node).collect();
     let all =
         [(CopyEvidence::Tracked, tracked), (CopyEvidence::HasData, with_data), (CopyEvidence::Empty, empty)];

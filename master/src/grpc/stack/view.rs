@@ -175,8 +175,7 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
             "{} keeps its own version of {}, which may be data, so the project's changes to it were not merged. List data \
-             in .gitignore; to get a source file that a container has changed, delete or empty it there, and restart \
-             the service",
+             in .gitignore; replace a source file with skein cp, then restart the service",
             state.instance_name(one),
             paths.join(", ")
         )
