@@ -239,9 +239,9 @@ fn a_restored_directory_gets_the_whole_deployed_version() {
         test.deploy_only("a=1 old=1");
         test.fill("node", "upload=c");
         if has_record {
-            test.back_up("backup")
+            test.back_up("backup");
         } else {
-            test.duplicate("node", "backup")
+            test.duplicate("node", "backup");
         }
         test.deploy_only("a=2 new=2");
         test.restore("backup");
