@@ -287,6 +287,8 @@ pub struct MemoryGauges {
     pub usage: u64,
     /// Usage without inactive file cache.
     pub working_set: u64,
+    /// Usage without any file cache. It includes shared memory and tmpfs, which the kernel cannot drop.
+    pub unreclaimable: Option<u64>,
     pub file_cache: Option<u64>,
     /// Anonymous memory.
     pub anonymous: Option<u64>,

@@ -270,6 +270,7 @@ fn usage(instance: InstanceId, earlier: &ContainerSample, later: &ContainerSampl
         at: later.at,
         cpu_millis,
         memory_bytes: later.memory.working_set,
+        unreclaimable_bytes: later.memory.unreclaimable,
         network_receive_rate: per_second(before.receive.bytes, traffic.receive.bytes, passed),
         network_transmit_rate: per_second(before.transmit.bytes, traffic.transmit.bytes, passed),
         disk_read_rate: disk.map(|(before, now)| per_second(before.read, now.read, passed)),

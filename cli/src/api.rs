@@ -296,9 +296,13 @@ impl ApiClient {
         call!(self, RetrySafety::Write, pools.scale_pool(request), pool)
     }
 
-    pub async fn replace_pool_nodes(&self, pool: &str, cancel: bool) -> Result<v1::Pool, Failure> {
+    pub async fn replace_pool_nodes(
+        &self,
+        pool: &str,
+        cancel: bool,
+    ) -> Result<v1::ReplacePoolNodesResponse, Failure> {
         let request = write_request!(ReplacePoolNodesRequest { pool: pool.to_owned(), cancel });
-        call!(self, RetrySafety::Write, pools.replace_pool_nodes(request), pool)
+        call!(self, RetrySafety::Write, pools.replace_pool_nodes(request))
     }
 
     /// Returns the name of the machine that is tried.

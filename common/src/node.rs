@@ -50,13 +50,16 @@ pub struct NodeDescription {
 }
 
 impl NodeDescription {
+    /// Whether this `HOST:PORT` is on the node.
+    #[must_use]
+    pub fn is_host_of(&self, address: &str) -> bool {
+        address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']) == self.address
+    }
+
     /// Labels the node as a manager when it has one of these master addresses (`HOST:PORT`). A role that was set when
     /// the agent started is kept.
     pub fn mark_manager<'a>(&mut self, masters: impl IntoIterator<Item = &'a str>) {
-        let host = |address: &'a str| {
-            address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
-        };
-        if masters.into_iter().any(|master| host(master) == self.address) {
+        if masters.into_iter().any(|master| self.is_host_of(master)) {
             self.labels.entry(ROLE_LABEL.to_owned()).or_insert_with(|| MANAGER.to_owned());
         }
     }

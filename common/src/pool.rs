@@ -30,6 +30,8 @@ use crate::{
 
 /// The label that holds the provider's name for a node.
 pub const PROVIDER_ID_LABEL: &str = "io.skein.provider-id";
+/// A node label. With `true`, an operator confirms that the machine has no data that the cluster does not know.
+pub const VERIFIED_LABEL: &str = "io.skein.verified";
 /// Maximum number of nodes in one pool.
 pub const MAX_POOL_NODES: u32 = 1_000;
 /// Maximum number of past actions that are kept for users.
@@ -159,6 +161,9 @@ pub struct Pool {
     /// What needs an operator's attention, with a description.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub obstacles: BTreeMap<PoolObstacle, String>,
+    /// The pool was restored from a backup, so a machine without a record may have been a node before.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restored: bool,
 }
 
 /// Keeps the pool at this number of nodes until the given time.
@@ -191,6 +196,9 @@ pub struct PoolNode {
     pub replaces: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retirement: Option<Retirement>,
+    /// The machine may have data or a master that this cluster state has no record of.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unverified: bool,
 }
 
 /// The lifecycle of a machine. It only moves forward, unless a removal is cancelled (Cordoned or Draining back to
@@ -433,6 +441,7 @@ impl PoolNode {
             cost: None,
             replaces: None,
             retirement: None,
+            unverified: false,
         }
     }
 

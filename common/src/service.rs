@@ -455,6 +455,14 @@ impl fmt::Display for Generation {
 }
 
 impl ContainerSpec {
+    /// Whether a declared check, rather than the start of the process, makes an instance ready.
+    #[must_use]
+    pub fn has_readiness_check(&self) -> bool {
+        self.probes.startup.is_some()
+            || self.probes.readiness.is_some()
+            || self.healthcheck.as_ref().is_some_and(|check| check.test != HealthTest::Disabled)
+    }
+
     /// A container with the image's own settings.
     #[must_use]
     pub fn new(image: impl Into<String>) -> Self {

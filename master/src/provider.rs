@@ -19,7 +19,10 @@ use skein_common::{
     ClusterId,
     pool::{PoolNode, PoolSpec, ProviderSpec},
 };
-use skein_master_planner::node_pools::{NodeFailures, NodeOperation, ProviderCall, ProviderListing};
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{NodeFailures, NodeOperation, ProviderCall, ProviderListing},
+};
 use skein_os::settings::with_causes;
 
 use self::{
@@ -67,8 +70,8 @@ pub trait Provider: fmt::Debug + Send + Sync {
     async fn list(&self) -> Result<ProviderListing, ProviderError>;
     /// Creates the nodes of the call that do not exist yet, and returns those that could not be created.
     async fn create(&self, call: &ProviderCall) -> NodeFailures;
-    /// Deletes the nodes of the call. A node that does not exist is not a failure.
-    async fn delete(&self, call: &ProviderCall) -> NodeFailures;
+    /// Deletes the permitted nodes. A node that does not exist is not a failure.
+    async fn delete(&self, permit: DeletionPermit) -> NodeFailures;
 }
 
 /// What providers need to know about this master.

@@ -1873,6 +1873,9 @@ pub struct NodeMaintenance {
     /// The node has not recovered within 15 minutes, which blocks all further reboots.
     #[prost(bool, tag = "7")]
     pub reboot_stalled: bool,
+    /// Who drained the node: `user`, `pool` or `reboot`. Empty if it is not drained.
+    #[prost(string, tag = "8")]
+    pub drained_by: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1928,6 +1931,9 @@ pub struct PlannedReboot {
     /// Why the node would be skipped. Empty if it would not.
     #[prost(string, tag = "5")]
     pub skip_reason: ::prost::alloc::string::String,
+    /// One sentence for each instance that would stop before it starts on another node. This does not skip the node.
+    #[prost(string, repeated, tag = "6")]
+    pub restarts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4012,6 +4018,9 @@ pub struct Node {
     /// All data that would be lost with this node. Set only by GetNode.
     #[prost(message, repeated, tag = "16")]
     pub data: ::prost::alloc::vec::Vec<NodeData>,
+    /// What removing the node would abandon, so that the removal requires force. Set only by GetNode.
+    #[prost(string, tag = "50")]
+    pub removal_obstacle: ::prost::alloc::string::String,
 }
 /// Data that exists on only one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4985,7 +4994,7 @@ pub struct AutoscalePolicy {
     #[prost(uint32, optional, tag = "17")]
     pub activation: ::core::option::Option<u32>,
     /// For this long after an instance starts, its CPU usage counts only if it is Ready and has been sampled since
-    /// becoming Ready. Default: 300 s.
+    /// becoming Ready. Without a check or a TCP port, it must also have been idle once. Default: 300 s.
     #[prost(message, optional, tag = "18")]
     pub warm_up: ::core::option::Option<::prost_types::Duration>,
     /// Higher minimums that apply on a schedule.
@@ -10488,6 +10497,9 @@ pub struct ExplainResponse {
     /// Nodes that passed all filters, best first.
     #[prost(message, repeated, tag = "6")]
     pub best: ::prost::alloc::vec::Vec<NodeScore>,
+    /// Why Skein does not move the instance to balance load or to remove a machine. Empty if it may.
+    #[prost(string, tag = "10")]
+    pub move_obstacle: ::prost::alloc::string::String,
 }
 /// The result of one filter.
 #[derive(Debug)]
@@ -12508,6 +12520,9 @@ pub struct InstanceUsage {
     /// How long its processes waited for resources.
     #[prost(message, optional, tag = "12")]
     pub pressure: ::core::option::Option<Pressure>,
+    /// Memory usage that the kernel cannot reclaim: without file cache, but with shared memory and tmpfs.
+    #[prost(uint64, optional, tag = "13")]
+    pub unreclaimable_bytes: ::core::option::Option<u64>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -20486,7 +20501,7 @@ pub struct Pool {
     /// Total resources of the latest node or, until one has joined, as the provider reports them.
     #[prost(message, optional, tag = "19")]
     pub node_capacity: ::core::option::Option<Resources>,
-    /// What needs an operator's attention, keyed by machines, budget, repair, drain or replacement.
+    /// What needs an operator's attention, keyed by machines, budget, repair, drain, replacement, unverified or service.
     #[prost(map = "string, string", tag = "20")]
     pub obstacles: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -20762,6 +20777,9 @@ pub struct PoolNode {
     /// Name of the outdated machine that this one was requested for.
     #[prost(string, tag = "9")]
     pub replaces: ::prost::alloc::string::String,
+    /// The machine is never deleted automatically, because it may have data or a master that the cluster does not know.
+    #[prost(bool, tag = "10")]
+    pub unverified: bool,
 }
 /// An action or a failure in a pool's history.
 #[derive(Debug)]
@@ -20924,6 +20942,9 @@ pub struct ReplacePoolNodesResponse {
     /// The pool, with the machines to replace marked as outdated.
     #[prost(message, optional, tag = "1")]
     pub pool: ::core::option::Option<Pool>,
+    /// One sentence for each instance that will stop before it starts on another node.
+    #[prost(string, repeated, tag = "2")]
+    pub restarts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

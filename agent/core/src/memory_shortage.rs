@@ -4,7 +4,8 @@
 //! rereading executables. The agent therefore kills an instance as soon as the node thrashes, and sets OOM scores for
 //! the shortages that the kernel notices first.
 //!
-//! Invariant: the agent never kills an instance that is within its reservation or has a negative `oom_score_adj`.
+//! Invariant: the agent never kills an instance that is within its reservation or has a negative `oom_score_adj`. Unless
+//! its priority is low, a steady instance is not killed in place of a larger process outside of Skein.
 
 use std::cmp::Reverse;
 
@@ -22,6 +23,8 @@ const LOW_PERCENT: (u64, u64) = (2, 15);
 const THRASHING_PERMILLE: u16 = 200;
 /// Killing an instance that uses less than this percentage of the node's memory would not end a shortage.
 const NEGLIGIBLE_PERCENT: u64 = 1;
+/// Usage is steady if it rises by no more than this, plus a tenth, from one sample to the next.
+const STEADY_BYTES: u64 = 16 << 20;
 
 /// The memory of a node, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,25 +76,55 @@ impl MemoryKill {
     }
 }
 
-/// The `oom_score_adj` of an instance that uses this much memory.
+/// The unreclaimable memory of an instance. What it uses steadily counts as its reservation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MemoryUse {
+    pub bytes: u64,
+    pub is_growing: bool,
+}
+
+impl MemoryUse {
+    /// The usage after another sample.
+    #[must_use]
+    pub const fn followed_by(self, bytes: u64) -> Self {
+        Self { bytes, is_growing: bytes.saturating_sub(self.bytes) > self.bytes / 10 + STEADY_BYTES }
+    }
+
+    fn goes_first(self, assignment: &Assignment) -> bool {
+        self.is_growing || priority(assignment) < DEFAULT_PRIORITY
+    }
+}
+
+/// The `oom_score_adj` of an instance.
 ///
 /// The kernel adds a process's share of the memory in thousandths, and kills the highest sum. Instances above their
-/// reservation get 600 to 1000, so that size rarely outweighs a reservation.
+/// reservation that grow or have a low priority get 600 to 1000, which size rarely outweighs. Others keep Docker's 0.
 #[must_use]
-pub fn oom_score(assignment: &Assignment, used: u64) -> i32 {
+pub fn oom_score(assignment: &Assignment, used: MemoryUse) -> i32 {
     let reserved = assignment.resources.reservation.memory_bytes;
     match assignment.container.oom_score_adj {
-        0 if reserved == 0 || used > reserved => 1_000 - 4 * i32::from(priority(assignment)),
+        0 if (reserved == 0 || used.bytes > reserved) && used.goes_first(assignment) => {
+            1_000 - 4 * i32::from(priority(assignment))
+        }
         declared => declared,
     }
 }
 
 /// Ranks an instance as the victim of a shortage: the lowest value goes first. `None` = it is spared.
+///
+/// `all_instances` is the memory that the node's instances use together.
 #[must_use]
-pub fn victim_rank(assignment: &Assignment, used: u64, node: &NodeMemory) -> Option<(u8, Reverse<u64>)> {
-    let excess = used.saturating_sub(assignment.resources.reservation.memory_bytes);
-    let helps = used >= node.total / 100 * NEGLIGIBLE_PERCENT;
-    (excess > 0 && helps && assignment.container.oom_score_adj >= 0)
+pub fn victim_rank(
+    assignment: &Assignment,
+    used: MemoryUse,
+    all_instances: u64,
+    node: &NodeMemory,
+) -> Option<(u8, Reverse<u64>)> {
+    let excess = used.bytes.saturating_sub(assignment.resources.reservation.memory_bytes);
+    let helps = used.bytes >= node.total / 100 * NEGLIGIBLE_PERCENT;
+    let foreign = node.total.saturating_sub(node.available).saturating_sub(all_instances);
+    let goes_first = used.goes_first(assignment);
+    (excess > 0 && helps && assignment.container.oom_score_adj >= 0 && (goes_first || used.bytes > foreign))
         .then(|| (priority(assignment), Reverse(excess)))
 }
 

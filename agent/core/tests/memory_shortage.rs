@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_agent_core::memory_shortage::{MemoryKill, NodeMemory, oom_score, victim_rank};
+use skein_agent_core::memory_shortage::{MemoryKill, MemoryUse, NodeMemory, oom_score, victim_rank};
 use skein_common::{
     instance::{DesiredState, InstancePhase, assignment::Assignment},
     service::RestartPolicy,
@@ -20,6 +20,10 @@ fn instance(priority: u8, reserved_mib: u64, oom_score_adj: i32) -> Assignment {
     instance.resources.reservation.memory_bytes = reserved_mib * MIB;
     instance.container.oom_score_adj = oom_score_adj;
     instance
+}
+
+fn growing(mib: u64) -> MemoryUse {
+    MemoryUse::default().followed_by(mib * MIB)
 }
 
 #[test]
@@ -45,7 +49,7 @@ fn victims_are_ordered_by_priority_and_then_by_excess() {
     let mut ranked = Vec::from_iter(
         instances
             .iter()
-            .filter_map(|(name, one, mib)| Some((victim_rank(one, mib * MIB, &EXHAUSTED)?, *name))),
+            .filter_map(|(name, one, mib)| Some((victim_rank(one, growing(*mib), 0, &EXHAUSTED)?, *name))),
     );
     ranked.sort_unstable();
     assert_eq!(
@@ -53,9 +57,19 @@ fn victims_are_ordered_by_priority_and_then_by_excess() {
         ["batch", "unreserved", "slightly above", "important"]
     );
     assert_eq!(
-        instances.map(|(_, one, mib)| oom_score(&one, mib * MIB)),
+        instances.map(|(_, one, mib)| oom_score(&one, growing(mib))),
         [600, 800, 800, 1_000, 1_000, 0, -100]
     );
+}
+
+#[test]
+fn a_steady_instance_is_not_killed_for_a_foreign_process() {
+    let (plain, steady) = (instance(50, 0, 0), growing(600).followed_by(620 * MIB));
+    assert_eq!([MemoryUse::default(), steady].map(|used| oom_score(&plain, used)), [0, 0]);
+    assert_eq!(oom_score(&plain, steady.followed_by(800 * MIB)), 800);
+    let rank = |used, instances_mib| victim_rank(&plain, used, instances_mib * MIB, &EXHAUSTED);
+    assert_eq!(rank(steady, 700), None, "a build uses the rest");
+    assert!(rank(steady, 1_800).is_some(), "a slow leak looks steady");
 }
 
 #[test]

@@ -384,7 +384,7 @@ fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
         },
         image: String::new(),
         container: ContainerSpec {
-            oom_score_adj: memory_shortage::oom_score(assignment, 0),
+            oom_score_adj: memory_shortage::oom_score(assignment, memory_shortage::MemoryUse::default()),
             ..assignment.container.clone()
         },
         resources: assignment.resources,

@@ -8,7 +8,8 @@
 use std::{collections::HashMap, fs, sync::Arc, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
-use skein_agent_core::memory_shortage::{MemoryKill, NodeMemory, oom_score, victim_rank};
+use skein_agent_core::memory_shortage::{MemoryKill, MemoryUse, NodeMemory, oom_score, victim_rank};
+use skein_common::instance::assignment::Assignment;
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -18,13 +19,15 @@ use tokio_util::sync::CancellationToken;
 use super::WorkerHandle;
 use crate::{
     host::kernel_stats::{Stalls, fields},
-    runtime::ContainerRuntime,
+    runtime::{ContainerRuntime, ContainerSample},
     usage::{UsageCounters, UsageReport},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for a victim's memory to be released, before another victim is chosen.
 const RECOVERY: Duration = Duration::from_secs(3);
+/// A container that has grown is sampled again after this time, so that it does not stay the first victim for long.
+const GROWTH_RECHECK: Duration = Duration::from_secs(4);
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct MemoryGuard {
@@ -41,6 +44,8 @@ pub(crate) struct MemoryGuard {
 #[derive(Clone, Copy)]
 struct GuardedContainer {
     score: i32,
+    used: MemoryUse,
+    sampled_at: Instant,
     oom_kills: u64,
 }
 
@@ -69,6 +74,7 @@ impl MemoryGuard {
                     let counters = Arc::clone(&usage.borrow_and_update().counters);
                     self.follow_usage(&counters).await;
                 }
+                self.recheck_growth().await;
             }
         };
         stop.run_until_cancelled(guard).await;
@@ -97,12 +103,16 @@ impl MemoryGuard {
         let mut candidates = Vec::new();
         for one in running.iter().filter(|one| !self.runtime.processes(&one.container).is_empty()) {
             // The last round's samples would miss a sudden growth.
-            let sample = time::timeout(SAMPLE_TIMEOUT, self.runtime.sample(&one.container)).await;
-            let (Some(assignment), Ok(Ok(sample))) = (&one.assignment, sample) else { continue };
-            let used = sample.memory.working_set;
-            candidates.extend(victim_rank(assignment, used, memory).map(|rank| (rank, used, one)));
+            let Some(bytes) = self.sample(&one.container).await else { continue };
+            let before = self.containers.get(&one.container).map(|known| known.used).unwrap_or_default();
+            let is_growing = before.is_growing || before.followed_by(bytes).is_growing;
+            candidates.push((MemoryUse { bytes, is_growing }, one));
         }
-        let Some((_, used, victim)) = candidates.into_iter().min_by_key(|(rank, ..)| *rank) else { return };
+        let total = candidates.iter().map(|(used, _)| used.bytes).sum();
+        let ranked = candidates.into_iter().filter_map(|(used, one)| {
+            Some((victim_rank(one.assignment.as_ref()?, used, total, memory)?, used.bytes, one))
+        });
+        let Some((_, used, victim)) = ranked.min_by_key(|(rank, ..)| *rank) else { return };
         // The worker must know the cause before it sees the exit. It also stops the container if the signals fail.
         self.worker.record_memory_kill(victim, MemoryKill::Container { used }).await;
         for pid in self.runtime.processes(&victim.container).into_iter().filter_map(Pid::from_raw) {
@@ -111,24 +121,70 @@ impl MemoryGuard {
         tracing::warn!(instance = %victim.instance, used, "the node is out of memory; killed an instance");
     }
 
-    /// Updates the scores of containers that have crossed their reservation, and reports the kernel's kills.
+    /// Updates the scores of containers, and reports the kernel's kills.
     async fn follow_usage(&mut self, counters: &UsageCounters) {
         let before = std::mem::take(&mut self.containers);
         for (one, sample) in &counters.containers {
             let Some(assignment) = &one.assignment else { continue };
             let known = before.get(&one.container);
-            // The kernel reclaims the file cache before it kills.
-            let used = sample.memory.anonymous.unwrap_or(sample.memory.working_set);
-            let (score, oom_kills) = (oom_score(assignment, used), sample.oom_kills.unwrap_or_default());
-            if assignment.container.oom_score_adj == 0 && known.is_none_or(|known| known.score != score) {
-                for pid in self.runtime.processes(&one.container) {
-                    let _already_gone = fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
-                }
-            }
+            let used = known.map(|known| known.used).unwrap_or_default().followed_by(unreclaimable(sample));
+            let score = self.update_score(&one.container, assignment, used, known.map(|known| known.score));
+            let oom_kills = sample.oom_kills.unwrap_or_default();
             if oom_kills > known.map_or(one.oom_kills.into(), |known| known.oom_kills) {
                 self.worker.record_memory_kill(one, MemoryKill::Process).await;
             }
-            self.containers.insert(one.container.clone(), GuardedContainer { score, oom_kills });
+            self.containers.insert(
+                one.container.clone(),
+                GuardedContainer { score, used, sampled_at: Instant::now(), oom_kills },
+            );
         }
     }
+
+    async fn recheck_growth(&mut self) {
+        let is_due =
+            |known: &GuardedContainer| known.used.is_growing && known.sampled_at.elapsed() >= GROWTH_RECHECK;
+        if !self.containers.values().any(is_due) {
+            return;
+        }
+        let running = self.worker.running().borrow().clone();
+        for one in running.iter() {
+            // Without access to the processes, no score can be set, and a sample would need the engine.
+            if let Some(known) = self.containers.get(&one.container).copied().filter(is_due)
+                && let Some(assignment) = &one.assignment
+                && !self.runtime.processes(&one.container).is_empty()
+                && let Some(bytes) = self.sample(&one.container).await
+            {
+                let used = known.used.followed_by(bytes);
+                let score = self.update_score(&one.container, assignment, used, Some(known.score));
+                let sampled_at = Instant::now();
+                self.containers
+                    .insert(one.container.clone(), GuardedContainer { score, used, sampled_at, ..known });
+            }
+        }
+    }
+
+    async fn sample(&self, container: &str) -> Option<u64> {
+        Some(unreclaimable(&time::timeout(SAMPLE_TIMEOUT, self.runtime.sample(container)).await.ok()?.ok()?))
+    }
+
+    fn update_score(
+        &self,
+        container: &str,
+        assignment: &Assignment,
+        used: MemoryUse,
+        before: Option<i32>,
+    ) -> i32 {
+        let score = oom_score(assignment, used);
+        if assignment.container.oom_score_adj == 0 && before != Some(score) {
+            for pid in self.runtime.processes(container) {
+                let _already_gone = fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
+            }
+        }
+        score
+    }
+}
+
+/// The kernel reclaims the file cache before it kills.
+fn unreclaimable(sample: &ContainerSample) -> u64 {
+    sample.memory.unreclaimable.or(sample.memory.anonymous).unwrap_or(sample.memory.working_set)
 }

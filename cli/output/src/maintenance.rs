@@ -15,7 +15,12 @@ impl TableRow for PlannedReboot {
             ("", reason) => ("wait", reason),
             (reason, _) => ("skip", reason),
         };
-        let others = self.interruptions.iter().map(String::as_str).filter(|one| !reason.contains(one));
+        let others = self
+            .restarts
+            .iter()
+            .chain(&self.interruptions)
+            .map(String::as_str)
+            .filter(|one| !reason.contains(one));
         let parts: Vec<_> = others.chain([reason]).filter(|part| !part.is_empty()).collect();
         vec![self.node_name.clone(), action.to_owned(), parts.join("; ")]
     }

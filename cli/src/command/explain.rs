@@ -63,6 +63,9 @@ fn format_explanation(explained: &ExplainResponse) -> String {
         "STRATEGY_",
     );
     let _ = writeln!(told, "{} {place}", explained.instance_name);
+    if !explained.move_obstacle.is_empty() {
+        let _ = writeln!(told, "not moved automatically: {}", explained.move_obstacle);
+    }
     let nodes = usize::try_from(explained.nodes).unwrap_or(usize::MAX);
     let _ = writeln!(
         told,

@@ -126,6 +126,12 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
              next: check skein cluster status on another master, or run skein leave --force"
                 .to_owned())
         }
+        (_, Some(node), _) if !node.removal_obstacle.is_empty() => Err(format!(
+            "this node {}\n\
+             next: move its data (see skein volume --help), or abandon it with skein leave --force",
+            node.removal_obstacle
+        )),
+        // Masters before version 0.5 only list the data.
         (_, Some(node), _) if !needed_data(node).is_empty() => Err(format!(
             "this node has the only copy of this data: {}\n\
              next: move it (see skein volume --help), or abandon it with skein leave --force",

@@ -147,6 +147,8 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_node_degraded", Truth, NODE, "1 = the node has a condition that breaks traffic, such as an address that other nodes cannot reach."),
     gauge("skein_node_fault", Truth, "node, cause", "1 for each degraded node; the label gives the main cause."),
     gauge("skein_node_withdrawn", Truth, NODE, "1 = the node receives no new instances or traffic, because containers do not work there."),
+    gauge("skein_node_overloaded", Truth, "node, resource", "1 = the node has nearly exhausted this allocatable resource. Present only then, and only with sizing enabled."),
+    gauge("skein_node_relief_blocked", Truth, "service, stack, node", "1 = the node is overloaded, and this service would relieve it if it were allowed to move. Present only then."),
     gauge("skein_node_held", Truth, NODE, "1 = the node is unresponsive but not marked as down, because too many other nodes are also unresponsive."),
     gauge("skein_node_maintenance", Truth, NODE, "1 = Skein is rebooting the machine, and the reboot is not overdue; otherwise 0."),
     gauge("skein_node_maintenance_stalled", Truth, NODE, "1 = the node has not recovered from its reboot, which blocks all further reboots. Present while a reboot is queued or in progress."),
@@ -252,7 +254,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_pool_min", Count, "pool", "Minimum number of nodes."),
     gauge("skein_pool_max", Count, "pool", "Maximum number of nodes."),
     gauge("skein_pool_provider_failing", Truth, "pool", "1 = the last call to the provider failed; the pool keeps its size, and the call is retried."),
-    gauge("skein_pool_blocked", Truth, "pool, cause", "1 = the pool needs an operator. Causes: machines, budget, repair, drain, replacement."),
+    gauge("skein_pool_blocked", Truth, "pool, cause", "1 = the pool needs an operator. Causes: machines, budget, repair, drain, replacement, unverified, service."),
     gauge("skein_pool_hourly_cost", Count, "pool", "Hourly cost of the pool's machines, if their price is known."),
     gauge("skein_pool_start_seconds", Seconds, "pool", "Smoothed time from requesting a node until it joins the cluster."),
 

@@ -52,6 +52,9 @@ pub struct InstanceUsage {
     pub cpu_millis: u64,
     /// Memory usage without inactive file cache (the working set of cAdvisor).
     pub memory_bytes: u64,
+    /// Memory usage without any file cache. Agents before version 0.5 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreclaimable_bytes: Option<u64>,
     pub network_receive_rate: u64,
     pub network_transmit_rate: u64,
     /// Bytes per second, of block devices.
@@ -75,6 +78,7 @@ impl InstanceUsage {
             at,
             cpu_millis: 0,
             memory_bytes: 0,
+            unreclaimable_bytes: None,
             network_receive_rate: 0,
             network_transmit_rate: 0,
             disk_read_rate: None,

@@ -25,6 +25,27 @@ pub struct NodeMaintenance {
     pub leaving_since: Option<Timestamp>,
     /// The current or most recent reboot.
     pub reboot: Option<Reboot>,
+    /// `None` = the node is not drained, or an earlier version drained it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drained_by: Option<DrainedBy>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrainedBy {
+    User,
+    Pool,
+    Reboot,
+}
+
+impl DrainedBy {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Pool => "pool",
+            Self::Reboot => "reboot",
+        }
+    }
 }
 
 /// What an agent reports about its machine.

@@ -54,10 +54,22 @@ pub enum PoolObstacle {
     Repair,
     Drain,
     Replacement,
+    /// Machines are kept because their contents are unknown.
+    Unverified,
+    /// An unneeded machine is kept only for a service that may not move.
+    Service,
 }
 
 impl PoolObstacle {
-    pub const ALL: [Self; 5] = [Self::Machines, Self::Budget, Self::Repair, Self::Drain, Self::Replacement];
+    pub const ALL: [Self; 7] = [
+        Self::Machines,
+        Self::Budget,
+        Self::Repair,
+        Self::Drain,
+        Self::Replacement,
+        Self::Unverified,
+        Self::Service,
+    ];
 
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -67,6 +79,8 @@ impl PoolObstacle {
             Self::Repair => "repair",
             Self::Drain => "drain",
             Self::Replacement => "replacement",
+            Self::Unverified => "unverified",
+            Self::Service => "service",
         }
     }
 }

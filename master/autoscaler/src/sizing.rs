@@ -5,6 +5,7 @@
 //!
 //! See `docs/design/sizing.md` for the thresholds.
 
+mod bursts;
 mod history;
 mod load;
 mod pressure;
@@ -20,7 +21,7 @@ use skein_common::{
 use skein_master_state::{ClusterState, FeatureLevel, sizing::SizingChange, state::Service};
 
 pub use self::recommendation::Recommendation;
-use self::{history::HistoryRecorder, load::LoadTracker, pressure::PressureWatch};
+use self::{bursts::BurstTracker, history::HistoryRecorder, load::LoadTracker, pressure::PressureWatch};
 
 /// Interval between passes.
 pub const PERIOD: Duration = Duration::from_secs(5);
@@ -28,6 +29,8 @@ pub const PERIOD: Duration = Duration::from_secs(5);
 const STARTUP: Duration = Duration::from_secs(300);
 /// Samples are capped at this amount, so that no sum can overflow.
 const MAX_AMOUNT: u64 = 1 << 46;
+/// A smaller rise is not a burst.
+const BURST_NOISE: Resources = Resources { cpu_millis: 50, memory_bytes: 64 << 20 };
 
 /// The latest samples that the leader has.
 pub struct UsageSamples<'a> {
@@ -47,6 +50,10 @@ pub struct SizeLearner {
 #[derive(Debug)]
 struct ServiceLearner {
     load: LoadTracker,
+    /// Of all replicas together, so that scaling does not look like the end of a burst.
+    cpu_bursts: BurstTracker,
+    /// Of the average replica.
+    memory_bursts: BurstTracker,
     recorder: HistoryRecorder,
     /// The OOM kills of each instance that have been counted.
     kills: BTreeMap<InstanceId, u64>,
@@ -59,6 +66,8 @@ struct SizingPass<'a> {
     elapsed: Duration,
     /// What the instances of each node use together.
     used: BTreeMap<NodeId, Resources>,
+    /// The millicores of that which belong to bursts that are expected to pass.
+    passing: BTreeMap<NodeId, u64>,
     changes: Vec<SizingChange>,
 }
 
@@ -69,12 +78,21 @@ impl SizeLearner {
             return Vec::new();
         }
         let elapsed = self.last_pass.replace(samples.now).map_or(PERIOD, |last| samples.now.since(last));
-        let mut pass = SizingPass { state, samples, elapsed, used: BTreeMap::new(), changes: Vec::new() };
+        let mut pass = SizingPass {
+            state,
+            samples,
+            elapsed,
+            used: BTreeMap::new(),
+            passing: BTreeMap::new(),
+            changes: Vec::new(),
+        };
         self.services.retain(|id, _| state.service(*id).is_some());
         self.nodes.retain(|id, _| state.node(*id).is_some());
         for service in state.services().filter(|service| state.instances_of(service.id).next().is_some()) {
             let learner = self.services.entry(service.id).or_insert_with(|| ServiceLearner {
                 load: LoadTracker::default(),
+                cpu_bursts: BurstTracker::default(),
+                memory_bursts: BurstTracker::default(),
                 recorder: HistoryRecorder::resume(state.sizing(service.id).map(|known| &*known.history)),
                 kills: BTreeMap::new(),
             });
@@ -88,7 +106,8 @@ impl SizeLearner {
                 continue;
             };
             let watch = self.nodes.entry(node.id).or_default();
-            let mut pressure = watch.update(stored, node.allocatable(), used, host, samples.now);
+            let passing = pass.passing.get(&node.id).copied().unwrap_or(0);
+            let mut pressure = watch.update(stored, node.allocatable(), used, passing, host, samples.now);
             pressure.shortage = pressure.shortage.filter(|_| state.settings().config.sizing.enabled());
             pass.changes
                 .extend((pressure != stored).then_some(SizingChange::Pressure { node: node.id, pressure }));
@@ -102,13 +121,14 @@ impl ServiceLearner {
         let (state, now) = (pass.state, pass.samples.now);
         let stored = state.sizing(service.id);
         let mut slots: BTreeMap<Slot, Option<Resources>> = BTreeMap::new();
-        let (mut busiest_cpu, mut is_urgent) = (None, false);
+        let (mut busiest_cpu, mut is_urgent, mut cpu_by_node) = (None, false, Vec::new());
         for instance in state.instances_of(service.id).filter(|instance| instance.is_live()) {
             let slot = slots.entry(instance.slot).or_default();
             let node = instance.node.filter(|_| instance.observed.progress.phase.is_running());
             let Some((node, usage)) = node.zip((pass.samples.instance)(instance)) else { continue };
             let [cpu_millis, memory_bytes] =
-                [usage.cpu_millis, usage.memory_bytes].map(|n| n.min(MAX_AMOUNT));
+                [usage.cpu_millis, usage.unreclaimable_bytes.unwrap_or(usage.memory_bytes)]
+                    .map(|n| n.min(MAX_AMOUNT));
             let is_starting = now.since(instance.created_at) < STARTUP;
             self.recorder.record_memory(memory_bytes, is_starting.then_some(instance.generation));
             // Many programs use all the CPU that they can get while they start.
@@ -118,7 +138,13 @@ impl ServiceLearner {
             *slot = Some(slot.unwrap_or_default().max_each(used));
             let on_node = pass.used.entry(node).or_default();
             *on_node = on_node.saturating_add(used);
+            cpu_by_node.push((node, used.cpu_millis));
             is_urgent |= state.pressure(node).shortage.is_some();
+        }
+        if let Some(usual) = self.level_bursts(&mut slots, now) {
+            for (node, cpu_millis) in cpu_by_node {
+                *pass.passing.entry(node).or_default() += cpu_millis.saturating_sub(usual);
+            }
         }
         let load = self.load.update(stored.map(|known| &known.load), &slots, pass.elapsed, is_urgent);
         pass.changes.extend(load.map(|load| SizingChange::Load { service: service.id, load }));
@@ -138,6 +164,25 @@ impl ServiceLearner {
             let history = Arc::new(self.recorder.history.clone());
             pass.changes.push(SizingChange::History { service: service.id, history });
         }
+    }
+
+    /// Removes a recurring CPU burst from the samples, because it only slows its node down for a while. A recurring
+    /// memory peak would get an instance killed, so it counts all the time. Returns the CPU cap, if one applies.
+    fn level_bursts(&mut self, slots: &mut BTreeMap<Slot, Option<Resources>>, now: Timestamp) -> Option<u64> {
+        let (all, measured) = (slots.len() as u64, slots.values().flatten().count() as u64);
+        let sum: Resources = slots.values().flatten().copied().sum();
+        self.cpu_bursts.record(
+            sum.cpu_millis.checked_div(measured)?.saturating_mul(all),
+            BURST_NOISE.cpu_millis,
+            now,
+        );
+        self.memory_bursts.record(sum.memory_bytes / measured, BURST_NOISE.memory_bytes, now);
+        let cap = self.cpu_bursts.passing_baseline().map(|total| total / all);
+        for used in slots.values_mut().flatten() {
+            used.cpu_millis = used.cpu_millis.min(cap.unwrap_or(u64::MAX));
+            used.memory_bytes = used.memory_bytes.max(self.memory_bursts.recurring_peak().unwrap_or(0));
+        }
+        cap
     }
 
     /// Returns whether a container was killed although its node had memory left. Exits reveal kills that happen before

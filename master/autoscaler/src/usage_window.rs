@@ -2,7 +2,8 @@
 //!
 //! Invariant: a sample is timestamped when the leader receives it, so node clocks have no effect. A sample that is not
 //! refreshed becomes unknown. A slot counts once, even while a replacement starts alongside its instance. Usage before
-//! an instance first became ready is startup cost rather than load, and is ignored.
+//! an instance first became ready is startup cost rather than load, and is ignored. An instance that is
+//! ready as soon as it runs has started once its CPU was idle, or its warm-up is over.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +15,7 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase},
     metric::usage::InstanceUsage,
     monitoring::MAX_INTERVAL,
-    service::{AutoscaleMetric, ServiceSpec},
+    service::{AutoscaleMetric, Protocol, ServiceSpec},
 };
 use skein_master_state::state::{ClusterState, Service};
 
@@ -39,6 +40,8 @@ struct RecentSamples {
     newest: Timestamp,
     /// Oldest first.
     seen: VecDeque<TimedUsage>,
+    /// The start of the attempt that has been idle.
+    idle_attempt: Option<Timestamp>,
 }
 
 /// A measurement. Both times are by the leader's clock.
@@ -49,6 +52,17 @@ struct TimedUsage {
     begun: Timestamp,
     cpu_millis: u64,
     memory_bytes: u64,
+}
+
+impl RecentSamples {
+    /// Whether nothing shows yet that the instance has finished starting.
+    fn may_be_starting(&self, instance: &Instance, spec: &ServiceSpec, now: Timestamp) -> bool {
+        let shows_readiness = spec.container.has_readiness_check()
+            || spec.ports.iter().any(|port| port.protocol == Protocol::Tcp);
+        !shows_readiness
+            && spec.autoscale.as_ref().is_some_and(|policy| now.since(assigned(instance)) < policy.warm_up)
+            && self.idle_attempt != Some(assigned(instance))
+    }
 }
 
 impl UsageWindow {
@@ -76,6 +90,24 @@ impl UsageWindow {
         while recent.seen.len() > 1 && recent.seen.front().is_some_and(|first| now.since(first.seen) > WINDOW)
         {
             recent.seen.pop_front();
+        }
+    }
+
+    /// Discards the samples of a startup that has just ended.
+    fn notice_idleness(
+        &mut self,
+        instance: &Instance,
+        spec: &ServiceSpec,
+        usage: &InstanceUsage,
+        now: Timestamp,
+    ) {
+        let capacity = Some(reserved(spec).0).filter(|cpu| *cpu > 0).unwrap_or(1_000);
+        if usage.cpu_millis <= capacity / 10
+            && let Some(recent) = self.samples.get_mut(&instance.id)
+            && recent.may_be_starting(instance, spec, now)
+        {
+            recent.idle_attempt = Some(assigned(instance));
+            recent.seen.drain(..recent.seen.len().saturating_sub(1));
         }
     }
 
@@ -108,6 +140,7 @@ impl UsageWindow {
                 && let Some(usage) = usage(instance)
             {
                 self.take(&usage, now);
+                self.notice_idleness(instance, &service.spec, &usage, now);
             }
             self.sample(instance, &service.spec, &measured, now)
         };
@@ -159,6 +192,9 @@ impl UsageWindow {
                 AutoscaleMetric::CpuCores => mean / 10 * 10,
                 _ => mean.saturating_mul(1000),
             };
+            let is_startup =
+                **metric != AutoscaleMetric::Memory && recent.may_be_starting(instance, spec, now);
+            let window = if is_startup { last.seen.since(assigned(instance)) + TRANSIT } else { window };
             ((*metric).clone(), InstanceReading { value_milli, at: Some(last.seen), window })
         };
         sample.readings = measured.iter().map(reading).collect();
@@ -263,9 +299,9 @@ pub fn median_startup_time(state: &ClusterState, service: &Service) -> Option<Du
 mod tests {
     use skein_common::{
         ServiceId,
-        service::{AutoscaleMode, AutoscalePolicy},
+        service::{AutoscaleMode, AutoscalePolicy, PortPublishing},
     };
-    use skein_master_planner::testing::{Cluster, Planning, replicated, reserving};
+    use skein_master_planner::testing::{Cluster, Planning, publishing, replicated, reserving};
 
     use super::*;
     use crate::{Autoscaler, Observations};
@@ -284,9 +320,13 @@ mod tests {
 
     impl StartupFixture {
         fn new(metric: AutoscaleMetric) -> Self {
+            Self::of(publishing(replicated("web", 2), 80, PortPublishing::Ingress { port: None }), metric)
+        }
+
+        fn of(spec: ServiceSpec, metric: AutoscaleMetric) -> Self {
             let mut policy = AutoscalePolicy { min: 2, ..AutoscalePolicy::new(6).with(metric, 50) };
             policy.mode = AutoscaleMode::Reactive;
-            let spec = reserving(replicated("web", 2), 200, 200 * MEGABYTE);
+            let spec = reserving(spec, 200, 200 * MEGABYTE);
             let mut cluster = Cluster::new(2);
             let service = cluster.create(ServiceSpec { autoscale: Some(Box::new(policy)), ..spec });
             cluster.plan_out();
@@ -339,6 +379,17 @@ mod tests {
                 let loaded = service.uses(400, 30);
                 assert_eq!(loaded.last(), Some(&6), "{metric}: the same use is load once it serves");
             }
+        }
+    }
+
+    #[test]
+    fn without_a_check_or_a_port_cpu_counts_after_an_idle_sample_or_the_warm_up() {
+        for (cpu_millis, seconds) in [(5, 20), (400, 230)] {
+            let mut worker = StartupFixture::of(replicated("worker", 2), AutoscaleMetric::Cpu)
+                .reports(InstancePhase::Ready);
+            let replicas = [worker.uses(400, 60), worker.uses(cpu_millis, seconds)].concat();
+            assert_eq!(replicas.iter().max(), Some(&2));
+            assert_eq!(worker.uses(400, 30).last(), Some(&6));
         }
     }
 

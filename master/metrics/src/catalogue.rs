@@ -55,6 +55,8 @@ pub struct ClusterFacts<'a> {
     pub held: &'a BTreeSet<NodeId>,
     /// Nodes with a condition that breaks traffic, and the main cause.
     pub degraded: &'a BTreeMap<NodeId, String>,
+    /// Overloaded nodes, and the service that would relieve each if it were allowed to move.
+    pub relief_blockers: &'a BTreeMap<NodeId, ServiceId>,
     pub tally: &'a InstanceCounters,
     pub planner: &'a DurationSummary,
     pub series: StoreFacts,

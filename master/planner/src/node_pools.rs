@@ -14,6 +14,7 @@ mod drain;
 mod follow;
 mod grow;
 mod inspect;
+mod kept;
 mod load;
 mod logs;
 mod polling;
@@ -47,6 +48,7 @@ pub use self::{
     shrink::IdleNode,
     simulate::{PoolForecast, SimulatedPool, simulate},
 };
+use crate::disruption::{DeletionPermit, Obstacle};
 
 /// Prefixes of the error messages for failed provider calls.
 pub const LIST: &str = "list: ";
@@ -73,6 +75,8 @@ pub struct ProviderListing {
     pub cost: Option<HourlyCost>,
     /// Why the provider cannot create such machines. Existing ones can still be deleted.
     pub unavailable: Option<String>,
+    /// A warning about such machines, which does not stop the pool.
+    pub notice: Option<String>,
 }
 
 /// One machine of a provider.
@@ -123,6 +127,13 @@ impl ProviderCall {
     }
 }
 
+impl From<DeletionPermit> for ProviderCall {
+    fn from(permit: DeletionPermit) -> Self {
+        let (pool, nodes, wanted) = permit.into_parts();
+        Self { pool, verb: NodeOperation::Delete, nodes, wanted }
+    }
+}
+
 pub type ProviderListings = BTreeMap<PoolId, ProviderListing>;
 
 type Obstacles = BTreeMap<(PoolId, PoolObstacle), String>;
@@ -139,6 +150,7 @@ pub struct PoolController {
     wanting_since: Option<Timestamp>,
     /// When each node became idle.
     idle_since: BTreeMap<(PoolId, String), Timestamp>,
+    delistings: follow::Delistings,
     /// Nodes that this leader itself requested.
     mine: BTreeSet<(PoolId, String)>,
     called: BTreeMap<(PoolId, String, NodeOperation), Timestamp>,
@@ -156,6 +168,7 @@ impl PoolController {
             suspect_since: BTreeMap::new(),
             wanting_since: None,
             idle_since: BTreeMap::new(),
+            delistings: follow::Delistings::default(),
             mine: BTreeSet::new(),
             called: BTreeMap::new(),
             notes: BTreeMap::new(),
@@ -177,6 +190,7 @@ impl PoolController {
         bits: &mut dyn FnMut() -> u64,
     ) -> Vec<PoolStep> {
         self.forget(state);
+        self.delistings.update(state, listings, now);
         let steps = follow::steps(state, listings, now, self);
         if !steps.is_empty() {
             return steps;
@@ -212,7 +226,8 @@ impl PoolController {
             let unavailable = listings.get(&pool.id).and_then(|listing| listing.unavailable.clone());
             let may_replace = unsure.is_none() && unavailable.is_none() && steps.is_empty();
             let outcomes = [
-                (PoolObstacle::Repair, repair::next(state, pool, unsure.as_deref(), now)),
+                (PoolObstacle::Repair, repair::next(state, pool, unsure.as_deref(), &self.delistings, now)),
+                (PoolObstacle::Unverified, kept::unverified(pool).map_or(Ok(None), Err)),
                 (
                     PoolObstacle::Replacement,
                     replace::next(state, pool, now, bits).map(|next| next.filter(|_| may_replace)),
@@ -229,7 +244,9 @@ impl PoolController {
                     Err(why) => drop(obstacles.insert((pool.id, obstacle), why)),
                 }
             }
-            steps.extend(obstacle_reports(pool, &obstacles));
+            // `removals` reports the remaining one.
+            let kinds = PoolObstacle::ALL.into_iter().filter(|kind| *kind != PoolObstacle::Service);
+            steps.extend(kinds.filter_map(|kind| report(state, pool, kind, obstacles.get(&(pool.id, kind)))));
         }
         steps
     }
@@ -273,11 +290,21 @@ impl PoolController {
         };
         let found: BTreeSet<_> = idle.iter().map(|idle| (idle.pool, idle.node.clone())).collect();
         self.idle_since.retain(|key, _| found.contains(key));
-        let mut steps = Vec::new();
+        let (mut steps, mut pinned) = (Vec::new(), BTreeMap::new());
         for one in &idle {
             let since = *self.idle_since.entry((one.pool, one.node.clone())).or_insert(now);
             let left = one.time_left(state, listings, since, now);
-            if left.is_zero() {
+            if let Some(blocker) = &one.kept_by {
+                // The timer restarts with each leader, which must not resolve the alert.
+                let is_reported = state
+                    .pool(one.pool)
+                    .is_some_and(|pool| pool.obstacles.contains_key(&PoolObstacle::Service));
+                if blocker.obstacle == Obstacle::Singleton && (is_reported || left.is_zero()) {
+                    pinned
+                        .entry(one.pool)
+                        .or_insert(format!("node {} is kept: {}", one.node, blocker.reason));
+                }
+            } else if left.is_zero() {
                 let (node, reason) = (one.node.clone(), one.reason.clone());
                 steps.push(PoolStep { pool: one.pool, node, change: PoolChange::Cordon, reason });
             } else if let std::collections::btree_map::Entry::Vacant(note) = self.notes.entry(one.pool) {
@@ -286,11 +313,16 @@ impl PoolController {
             }
         }
         for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
+            if unsure.is_none() && fresh(listings, pool, now).is_some() {
+                steps.extend(report(state, pool, PoolObstacle::Service, pinned.get(&pool.id)));
+            }
             let suspended = unsure.as_ref().map(|why| format!("scale-down is suspended: {why}"));
             if let Some(note) = suspended
                 .or_else(|| drain::note(state, pool))
                 .or_else(|| follow::arrival_note(pool, listings, now))
-                .or_else(|| shrink::kept_note(state, pool, now))
+                .or_else(|| kept::relief_note(state, now))
+                .or_else(|| kept::note(state, pool, now))
+                .or_else(|| listings.get(&pool.id)?.notice.clone())
             {
                 self.notes.entry(pool.id).or_insert(note);
             }
@@ -329,14 +361,19 @@ impl PoolController {
                 let nodes = pool.nodes.values().filter(|node| node.phase == phase);
                 let nodes = nodes.filter(|node| self.is_due(pool, node, verb, listing, now));
                 let nodes: Vec<_> = nodes.cloned().collect();
-                if nodes.is_empty() {
-                    continue;
-                }
-                for node in &nodes {
+                let wanted = pool.count(|phase| phase != PoolPhase::Deleting);
+                let call = match verb {
+                    NodeOperation::Create => {
+                        (!nodes.is_empty()).then_some(ProviderCall { pool: pool.id, verb, nodes, wanted })
+                    }
+                    NodeOperation::Delete => {
+                        DeletionPermit::issue(state, pool.id, &nodes, now).map(Into::into)
+                    }
+                };
+                for node in call.iter().flat_map(|call| &call.nodes) {
                     self.called.insert((pool.id, node.name.clone(), verb), now);
                 }
-                let wanted = pool.count(|phase| phase != PoolPhase::Deleting);
-                calls.push(ProviderCall { pool: pool.id, verb, nodes, wanted });
+                calls.extend(call);
             }
         }
         calls
@@ -429,13 +466,16 @@ fn step(pool: &Pool, node: &str, change: PoolChange, reason: impl Into<String>) 
     PoolStep { pool: pool.id, node: node.to_owned(), change, reason: reason.into() }
 }
 
-/// The steps that make the pool's recorded obstacles match the ones found.
-fn obstacle_reports<'a>(pool: &'a Pool, found: &'a Obstacles) -> impl Iterator<Item = PoolStep> + 'a {
-    PoolObstacle::ALL.into_iter().filter_map(|obstacle| {
-        let text = found.get(&(pool.id, obstacle));
-        (text != pool.obstacles.get(&obstacle))
-            .then(|| step(pool, "", PoolChange::Report { obstacle }, text.cloned().unwrap_or_default()))
-    })
+/// The step that makes the pool's recorded obstacle match the one found.
+fn report(
+    state: &ClusterState,
+    pool: &Pool,
+    obstacle: PoolObstacle,
+    found: Option<&String>,
+) -> Option<PoolStep> {
+    let change = PoolChange::Report { obstacle };
+    (found != pool.obstacles.get(&obstacle) && change.level() <= state.level())
+        .then(|| step(pool, "", change, found.cloned().unwrap_or_default()))
 }
 
 fn fresh<'a>(listings: &'a ProviderListings, pool: &Pool, now: Timestamp) -> Option<&'a ProviderListing> {

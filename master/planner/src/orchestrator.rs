@@ -97,7 +97,7 @@ pub fn plan_measured(
     let draft = PlanDraft::new(state, now.max(state.time()), measured, pulls, ids);
     // A new node may be the relief that another one needs.
     let may_relieve = matches!(scope, PlanScope::Only { nodes, .. } if !nodes.is_empty())
-        && state.overloaded_nodes().next().is_some();
+        && (state.overloaded_nodes().next().is_some() || state.rebooting_node().is_some());
     let scope = if may_relieve { &PlanScope::All } else { scope };
     complete(draft, scope, *scope == PlanScope::All)
 }

@@ -24,7 +24,7 @@ use skein_master_state::{
 };
 
 pub use self::gate::{MasterHealth, RebootAssessment, RebootVerdict};
-use crate::moves;
+use crate::disruption::{Purpose, Ruling};
 
 /// How long a node may be blocked, or take to drain, before it is skipped.
 const WAIT_LIMIT: Duration = Duration::from_mins(30);
@@ -143,10 +143,10 @@ impl RebootPlanner<'_> {
         let remaining = |instance: &Instance| {
             let what = if !instance.is_live() {
                 "is still stopping"
-            } else if self.state.spec_of(instance)?.mode.is_job() {
-                "has not finished"
+            } else if let Some(found) = Purpose::Reboot.assess(self.state, self.now).hindrance(instance) {
+                (found.obstacle.ruling(Purpose::Reboot) == Ruling::Block).then_some("has not finished")?
             } else {
-                moves::obstacle(self.state, instance, self.now).is_none().then_some("has not moved yet")?
+                "has not moved yet"
             };
             Some(format!("{} {what}", self.state.instance_name(instance)))
         };

@@ -82,6 +82,12 @@ pub struct PlacementItem {
     pub failed_on: Vec<NodeId>,
     /// The target of a move, used if the instance may run there.
     pub bound: Option<MoveTarget>,
+    /// The memory that a node's measured load must leave; 0 = any. The largest of a group applies to all its items.
+    pub required_memory: u64,
+    /// It avoids the machines of pools, along with the rest of its group.
+    pub prefers_permanent: bool,
+    /// The instance that stops once this one is Ready.
+    pub replaces: Option<InstanceId>,
 }
 
 /// The target node of a move, and the node that the instance leaves.
@@ -141,6 +147,9 @@ impl PlacementItem {
             former_copies: BTreeSet::new(),
             failed_on: Vec::new(),
             bound: None,
+            required_memory: 0,
+            prefers_permanent: false,
+            replaces: None,
         }
     }
 }
@@ -277,6 +286,7 @@ impl<'a> Scheduler<'a> {
             .or_else(|| self.is_promised(position, &work.need).then_some(FilterReason::Promised))
             .or_else(|| filter::capacity_filters(room, &work.need, &self.ports, &self.fleet.names))
             .or_else(|| work.topology.refusal(position, self.fleet.same[position]))
+            .or_else(|| (!room.has_memory(work.required_memory)).then_some(FilterReason::MeasuredMemory))
     }
 
     /// Places the instance. The second value is whether previously rejected nodes may now be suitable.

@@ -20,9 +20,12 @@ use skein_common::{
     ConfigId, NodeId, PoolId, Timestamp, access::credential::HasCredentials as _, pool::PoolSpec,
 };
 use skein_master_consensus::store::Store;
-use skein_master_planner::node_pools::{
-    LIST, NodeFailures, NodeOperation, PoolController, ProviderCall, ProviderListing, ProviderListings,
-    listing_interval,
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{
+        LIST, NodeFailures, NodeOperation, PoolController, ProviderCall, ProviderListing, ProviderListings,
+        listing_interval,
+    },
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -86,7 +89,7 @@ enum ProviderEvent {
     List {
         pool: PoolId,
         at: Timestamp,
-        result: Result<ProviderListing, String>,
+        result: Result<Box<ProviderListing>, String>,
     },
     Called {
         call: ProviderCall,
@@ -276,7 +279,7 @@ impl PoolLoop {
             let at = now.max(state.time() + Duration::from_millis(1));
             self.eager.remove(&id);
             self.spawn(id, stop, async move {
-                let result = provider.list().await.map_err(|error| with_causes(&error));
+                let result = provider.list().await.map(Box::new).map_err(|error| with_causes(&error));
                 let _ = sender.send(ProviderEvent::List { pool: id, at, result });
             });
         }
@@ -285,6 +288,7 @@ impl PoolLoop {
     fn call(&mut self, pool: PoolId, calls: Vec<ProviderCall>, stop: &CancellationToken) {
         let Some(ProviderClient { provider, .. }) = self.providers.get(&pool) else { return };
         let (provider, sender, logs) = (provider.clone(), self.sender.clone(), self.logs.clone());
+        let store = self.store.clone();
         self.spawn(pool, stop, async move {
             for call in calls {
                 let failures = match call.verb {
@@ -292,7 +296,12 @@ impl PoolLoop {
                     NodeOperation::Delete => {
                         let nodes: Vec<_> = call.nodes.iter().filter_map(|record| record.node).collect();
                         join_all(nodes.into_iter().map(|node| logs.evacuate(node))).await;
-                        provider.delete(&call).await
+                        // That took up to a minute, in which the state or the leader may have changed.
+                        let state = store.linearize().await.ok().map(|_| store.snapshot());
+                        let permit = state
+                            .and_then(|state| DeletionPermit::issue(&state, pool, &call.nodes, store.now()));
+                        let Some(permit) = permit else { continue };
+                        provider.delete(permit).await
                     }
                 };
                 let _ = sender.send(ProviderEvent::Called { call, failures });
@@ -329,7 +338,7 @@ impl PoolLoop {
             // The pool was reconfigured during the call.
             ProviderEvent::List { pool, .. } if self.eager.contains(&pool) => return,
             ProviderEvent::List { pool, at, result: Ok(listing) } => {
-                self.listings.insert(pool, ProviderListing { at, ..listing });
+                self.listings.insert(pool, ProviderListing { at, ..*listing });
                 return;
             }
             ProviderEvent::List { pool, result: Err(error), .. } => {

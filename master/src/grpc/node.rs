@@ -10,7 +10,7 @@ use skein_master_consensus::store::ChangeBatch;
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     command::Precondition,
-    state::{DataNeed, NodeData, NodeOccupancy, StateChange},
+    state::{NodeOccupancy, StateChange},
 };
 use skein_proto::v1::{self, node_service_client::NodeServiceClient, node_service_server::NodeService};
 use tonic::{Request, Response};
@@ -134,14 +134,10 @@ impl NodeService for Api {
 /// Rejects the loss of data unless the user forces it. This is checked here rather than in the state machine,
 /// because masters running an earlier version apply the same command.
 fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
-    let mut data = state.data_on(node.id, state.time());
-    data.retain(|one| one.need != DataNeed::LeftBehind);
-    if data.is_empty() {
-        return Ok(());
-    }
-    let (name, list) = (&node.description.name, NodeData::list(&data, 10));
+    let Some(obstacle) = view::removal_obstacle(state, node) else { return Ok(()) };
+    let name = &node.description.name;
     let message = format!(
-        "node {name} has the only copy of this data: {list}; keep the node, or run skein node rm \
+        "node {name} {obstacle}; keep the node, or run skein node rm \
          {name} --force to abandon it. If there are backups, first run skein volume restore --node {name}"
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())

@@ -12,9 +12,12 @@ use skein_common::{
         Role,
         credential::{HasCredentials as _, redact_url},
     },
-    pool::{ManualSize, Pool, PoolSpec, Retirement},
+    pool::{ManualSize, Pool, PoolObstacle, PoolSpec, Retirement},
 };
-use skein_master_planner::node_pools::{self, ProviderListings};
+use skein_master_planner::{
+    disruption::Purpose,
+    node_pools::{self, ProviderListings},
+};
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     command::{ObjectKind, PoolControl},
@@ -112,7 +115,12 @@ impl PoolService for Api {
         let control = if wire.cancel { PoolControl::CancelReplacement } else { PoolControl::Replace };
         let written = write.run(&self.store, CommandKind::ControlPool { id, control }).await?;
         let pool = written.state.pool(id).map(|pool| shown(pool, None));
-        Ok(Response::new(v1::ReplacePoolNodesResponse { pool }))
+        let records = written.state.pool(id).into_iter().flat_map(|pool| pool.nodes.values());
+        let outdated =
+            records.filter(|one| one.retirement == Some(Retirement::Outdated)).filter_map(|one| one.node);
+        let assessment = Purpose::Replacement.assess(&written.state, self.store.now());
+        let restarts = outdated.flat_map(|node| assessment.restarts(node, |_| true)).collect();
+        Ok(Response::new(v1::ReplacePoolNodesResponse { pool, restarts }))
     }
 
     async fn check_pool(&self, request: Request<v1::CheckPoolRequest>) -> RpcResult<v1::CheckPoolResponse> {
@@ -205,8 +213,13 @@ fn find(state: &ClusterState, reference: &str) -> Result<Arc<Pool>, Rejection> {
 }
 
 fn shown(pool: &Pool, leader: Option<&LeaderPools>) -> v1::Pool {
-    let obstacle = pool.obstacles.values().next().cloned();
-    let note = obstacle.or_else(|| leader.map(|leader| leader.note(pool.id))).unwrap_or_default();
+    let waiting = leader.map(|leader| leader.note(pool.id)).unwrap_or_default();
+    let note = match pool.obstacles.first_key_value() {
+        // This one can last for weeks, so it must not hide why the pool does not scale.
+        Some((PoolObstacle::Unverified, text)) if !waiting.is_empty() => format!("{waiting}; {text}"),
+        Some((_, text)) => text.clone(),
+        None => waiting,
+    };
     let listing = leader.and_then(|leader| leader.listings().remove(&pool.id));
     let listed_at = listing.as_ref().map(|listing| timestamp_to_wire(listing.at));
     let measured = pool.measured.as_ref().map(|measured| measured.capacity);

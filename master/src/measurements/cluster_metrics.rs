@@ -19,6 +19,7 @@ use skein_master_metrics::{
     catalogue::{self, ClusterFacts, MasterFacts, MemberFacts},
     series::{Sample, SeriesLimits},
 };
+use skein_master_planner::disruption::relief_blockers;
 
 use super::{Measurements, load};
 use crate::{backup::BackupManager, certificates::CertificateReader, security::Security};
@@ -65,6 +66,7 @@ impl ClusterMetrics {
             sessions: &self.leader.connected_nodes(),
             held: &self.leader.held_nodes(),
             degraded: &conditions.degraded(&state),
+            relief_blockers: &relief_blockers(&state, now).map(|(node, one)| (node, one.service)).collect(),
             tally: &tally,
             planner: &history.planner.read(),
             series: history.facts(),

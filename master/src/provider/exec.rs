@@ -23,7 +23,10 @@ use skein_common::{
     node::Platform,
     pool::{ExecProvider, NodeTemplate, PoolNode, PoolSpec},
 };
-use skein_master_planner::node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing};
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -194,7 +197,8 @@ impl Provider for ExecutableProvider {
         for_each_node(call, |node| self.create_one(node).boxed()).await
     }
 
-    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+    async fn delete(&self, permit: DeletionPermit) -> NodeFailures {
+        let call = &ProviderCall::from(permit);
         for_each_node(call, |node| self.delete_one(node).boxed()).await
     }
 }

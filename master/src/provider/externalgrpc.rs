@@ -20,7 +20,10 @@ use skein_common::{
     placement::GenericResource,
     pool::{ExternalGrpcProvider, NodeTemplate, PoolPace, PoolSpec},
 };
-use skein_master_planner::node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing};
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing},
+};
 use skein_os::settings::with_causes;
 use skein_proto::{
     convert::duration_to_wire,
@@ -283,7 +286,8 @@ impl Provider for ExternalGrpc {
         all(call, self.resize(call.wanted).await)
     }
 
-    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+    async fn delete(&self, permit: DeletionPermit) -> NodeFailures {
+        let call = &ProviderCall::from(permit);
         all(call, self.delete_machines(call).await)
     }
 }

@@ -17,17 +17,21 @@ use skein_common::{
     placement::constraint::POOL_LABEL,
     pool::{HetznerProvider, NodeTemplate, PoolNode, PoolSpec},
 };
-use skein_master_planner::node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing};
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{Machine, MachineState, NodeFailures, ProviderCall, ProviderListing},
+};
 use skein_os::settings::with_causes;
 use tokio::time::Instant;
 
 use self::api::{HetznerApi, Identified, Server, ServerType};
-use super::{Provider, ProviderContext, ProviderError, boot_script::BootScript, for_each_node};
+use super::{Provider, ProviderContext, ProviderError, boot_script::BootScript, cut, for_each_node};
 
 const CLUSTER_LABEL: &str = "io.skein.cluster";
 const DEFAULT_ENDPOINT: &str = "https://api.hetzner.cloud/v1";
 const DEFAULT_LOCATION: &str = "fsn1";
 const DEFAULT_IMAGE: &str = "debian-13";
+const SETUP_ACTIONS: [&str; 3] = ["create_server", "attach_to_network", "start_server"];
 const BILLING_PERIOD: Duration = Duration::from_hours(1);
 const CATALOG_LIFE: Duration = Duration::from_hours(1);
 
@@ -143,7 +147,18 @@ impl Hetzner {
 impl Provider for Hetzner {
     async fn list(&self) -> Result<ProviderListing, ProviderError> {
         let (api, HetznerProvider { server_type, location, .. }) = (self.api()?, &self.settings);
-        let machines: Vec<_> = self.servers(&api).await?.into_iter().map(machine).collect();
+        let mut machines = Vec::new();
+        for server in self.servers(&api).await? {
+            let mut failed = Vec::new();
+            if server.status == "off" {
+                // Without the cause, the machine still times out.
+                failed = api
+                    .list(&format!("servers/{}/actions", server.id), ("status", "error"))
+                    .await
+                    .unwrap_or_default();
+            }
+            machines.push(machine(server, &failed));
+        }
         let offered = self.server_type(&api).await?;
         let price = offered.iter().flat_map(|one| &one.prices).find(|price| price.location == *location);
         Ok(ProviderListing {
@@ -151,6 +166,7 @@ impl Provider for Hetzner {
             unavailable: price.is_none().then(|| {
                 format!("Hetzner has no server type {server_type} in {location}; change type or location")
             }),
+            notice: offered.as_ref().and_then(|offered| notice(offered, server_type, location)),
             cost: price.and_then(|price| price.price_hourly.gross.parse().ok()),
             template: offered.as_ref().map(template),
             billing_period: Some(BILLING_PERIOD),
@@ -167,7 +183,8 @@ impl Provider for Hetzner {
         }
     }
 
-    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+    async fn delete(&self, permit: DeletionPermit) -> NodeFailures {
+        let call = &ProviderCall::from(permit);
         // A user may have removed the labels since the last listing.
         match async { self.servers(&self.api()?).await }.await {
             Ok(owned) => for_each_node(call, |node| self.delete_one(&owned, node).boxed()).await,
@@ -183,12 +200,26 @@ async fn id_of(api: &HetznerApi, kind: &str, name: &str) -> Result<u64, Provider
         .ok_or_else(|| ProviderError::Refused(format!("the Hetzner project has no {kind} named {name:?}")))
 }
 
-fn machine(server: Server) -> Machine {
+fn notice(offered: &ServerType, name: &str, location: &str) -> Option<String> {
+    let there = offered.locations.iter().find(|one| one.name == location)?;
+    let problem = match &there.deprecation {
+        Some(end) => format!("will be retired after {}", cut(&end.unavailable_after)),
+        None => (there.available == Some(false)).then(|| "is currently unavailable".to_owned())?,
+    };
+    Some(format!("server type {name} in {location} {problem}; change type or location"))
+}
+
+/// The actions that set a server up can fail after its creation was accepted.
+fn machine(server: Server, failed_actions: &[Value]) -> Machine {
+    let failure = failed_actions.iter().find_map(|action| {
+        let command = action["command"].as_str().filter(|command| SETUP_ACTIONS.contains(command))?;
+        Some(format!("{command} failed: {}", cut(action["error"]["message"].as_str()?)))
+    });
     let state = match server.status.as_str() {
         "initializing" | "starting" => MachineState::Creating,
         "deleting" => MachineState::Deleting,
         // A server that is off keeps its disk and its price, so repair decides about it.
-        _ => MachineState::Running,
+        _ => failure.map_or(MachineState::Running, MachineState::Failed),
     };
     Machine { provider_id: server.id.to_string(), name: server.name, state }
 }
@@ -203,5 +234,37 @@ fn template(offered: &ServerType) -> NodeTemplate {
         },
         platform: Platform { os: "linux".to_owned(), arch: arch.to_owned() },
         ..NodeTemplate::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failed_setup_fails_a_machine() {
+        let failed = MachineState::Failed("start_server failed: no host".to_owned());
+        for (command, expected) in [("start_server", failed), ("create_image", MachineState::Running)] {
+            let server = Server { id: 1, name: "a".to_owned(), status: "off".to_owned(), labels: [].into() };
+            let action = json!({ "command": command, "error": { "message": "no host" } });
+            assert_eq!(machine(server, &[action]).state, expected);
+        }
+    }
+
+    #[test]
+    fn a_retired_or_unavailable_type_is_reported_for_its_location() {
+        let locations = json!([
+            { "name": "fsn1", "available": true, "deprecation": null },
+            { "name": "nbg1", "available": false },
+            { "name": "hel1", "deprecation": { "unavailable_after": "2030-01-01" } },
+        ]);
+        let offered =
+            json!({ "cores": 2, "memory": 4, "architecture": "x86", "prices": [], "locations": locations });
+        let offered = serde_json::from_value(offered).unwrap();
+        let [fine, sold_out, retired] =
+            ["fsn1", "nbg1", "hel1"].map(|location| notice(&offered, "cx23", location));
+        assert!(
+            fine.is_none() && sold_out.unwrap().contains("unavailable") && retired.unwrap().contains("2030")
+        );
     }
 }

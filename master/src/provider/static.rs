@@ -2,7 +2,10 @@
 //!
 //! Invariant: this provider never creates or deletes machines, and the planner never requests that it do so.
 
-use skein_master_planner::node_pools::{NodeFailures, ProviderCall, ProviderListing};
+use skein_master_planner::{
+    disruption::DeletionPermit,
+    node_pools::{NodeFailures, ProviderCall, ProviderListing},
+};
 
 use super::{Provider, ProviderError};
 
@@ -19,7 +22,8 @@ impl Provider for StaticPoolProvider {
         call.failed("a static pool cannot create nodes; add them manually")
     }
 
-    async fn delete(&self, call: &ProviderCall) -> NodeFailures {
+    async fn delete(&self, permit: DeletionPermit) -> NodeFailures {
+        let call = &ProviderCall::from(permit);
         call.failed("a static pool cannot delete nodes; remove them manually")
     }
 }

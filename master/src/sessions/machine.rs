@@ -1,6 +1,8 @@
 //! The machine part of a heartbeat: records the agent's status, and responds with its orders.
 
-use skein_common::{instance::InstancePhase, node::maintenance::MachineStatus};
+use skein_common::{
+    instance::InstancePhase, node::maintenance::MachineStatus, placement::constraint::POOL_LABEL,
+};
 use skein_master_state::{Command, CommandKind, command::Actor, maintenance::MaintenanceCommand};
 use skein_proto::v1;
 
@@ -11,7 +13,7 @@ use crate::status::CallError;
 pub(super) async fn exchange(
     context: &SessionContext,
     agent: &Mailbox,
-    status: MachineStatus,
+    mut status: MachineStatus,
 ) -> Result<v1::HeartbeatAnswer, CallError> {
     let (mut state, node) = (context.store.snapshot(), agent.node);
     let mut answer = v1::HeartbeatAnswer::default();
@@ -25,6 +27,11 @@ pub(super) async fn exchange(
                 false => answer.draining_instance_ids.push(instance.id.to_string()),
             }
         }
+    }
+    // The agent sees only a master that systemd is running. A pool must also spare one that is stopped.
+    if let Some(node) = state.node(node).filter(|node| node.label(POOL_LABEL).is_some()) {
+        status.has_master |=
+            context.store.api_addresses().iter().any(|master| node.description.is_host_of(master));
     }
     let takes_orders = !status.boot.is_empty() && state.recovery().is_none();
     if state.tracks_machines() && state.node(node).is_some_and(|node| node.maintenance.machine != status) {

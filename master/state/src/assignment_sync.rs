@@ -17,7 +17,7 @@ use skein_common::{
     },
     node::Availability,
     routed::InstanceNetwork,
-    service::{HealthTest, Protocol, ResourceRequirements, ServiceSpec},
+    service::{Protocol, ResourceRequirements, ServiceSpec},
 };
 
 use crate::{ClusterState, drain::ConnectionDrains, state::StateChange};
@@ -207,10 +207,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
 /// Without a check, an instance is ready as soon as its process runs. One that Skein starts under live traffic, for a
 /// move or for the autoscaler, must also listen.
 fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> Option<Vec<u16>> {
-    let container = &spec.container;
-    let has_check = container.probes.startup.is_some()
-        || container.probes.readiness.is_some()
-        || container.healthcheck.as_ref().is_some_and(|check| check.test != HealthTest::Disabled);
+    let has_check = spec.container.has_readiness_check();
     let predecessor = instance.beside.and_then(|id| state.instance(id)).filter(|old| old.is_live());
     let is_move = predecessor
         .and_then(|old| state.node(old.node?))

@@ -19,7 +19,9 @@ use skein_common::{
 };
 
 use crate::{
-    command::{Actor, AgentInstanceReport, Command, CommandKind, LivenessChange, Plan, RequestKey},
+    command::{
+        Actor, AgentInstanceReport, Command, CommandKind, LivenessChange, Plan, RecoveryCommand, RequestKey,
+    },
     state::{AppliedCommand, ClusterState},
 };
 
@@ -230,6 +232,12 @@ impl Cluster {
     fn update_node(&mut self, id: NodeId, availability: Availability, drain_within: Option<Duration>) {
         let availability = Some(availability);
         self.accept(CommandKind::UpdateNode { id, expected: None, availability, labels: None, drain_within });
+    }
+
+    /// Treats the state as restored from a backup, with no differences to what runs.
+    pub fn finish_restore(&mut self) {
+        self.accept(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: self.now }));
+        self.accept(CommandKind::Recovery(crate::recovery::RecoveryComparison::default().finish()));
     }
 
     /// Changes the record of a pool without a command.

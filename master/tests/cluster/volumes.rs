@@ -197,6 +197,7 @@ impl FakeBackupRepository {
             Task::Restore(v1::RestoreVolumes { volumes, .. }) => {
                 result.moved_aside = volumes.iter().map(|name| format!("{name}.before")).collect();
             }
+            Task::Survey(_) => unreachable!("these agents do not announce it"),
             Task::ListVolumes(_) if self.removed.iter().any(|removed| removed == node) => {}
             Task::ListVolumes(v1::ListNodeVolumes { name, .. }) if !["", "data"].contains(&name.as_str()) => {
             }
@@ -224,6 +225,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
     match task.task.as_ref().unwrap() {
         Task::Open(_) => "open",
         Task::Verify(_) => "verify",
+        Task::Survey(_) => "survey",
         Task::BackUp(_) => "backup",
         Task::Restore(_) => "restore",
         Task::ListBackups(_) => "list",

@@ -204,6 +204,7 @@ impl From<&PoolNode> for v1::PoolNode {
             phase_at: Some(timestamp_to_wire(node.phase_at)),
             reason: node.reason.clone(),
             outdated: node.retirement == Some(Retirement::Outdated),
+            unverified: node.unverified,
             replaces: node.replaces.clone().unwrap_or_default(),
         }
     }

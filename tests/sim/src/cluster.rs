@@ -23,6 +23,7 @@ mod pool;
 mod raft;
 mod reboots;
 mod reload;
+mod restore;
 mod rules;
 mod sizing;
 mod stacks;
@@ -36,7 +37,7 @@ use std::{
 
 use skein_common::{InstanceId, Resources, Timestamp};
 use skein_master_planner::volume_tasks::catalog::Snapshot;
-use skein_master_state::volume_tasks::VolumeTask;
+use skein_master_state::{ClusterState, volume_tasks::VolumeTask};
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{
@@ -178,6 +179,8 @@ pub struct SimCluster {
     stack_clients: Vec<StackClient>,
     /// Volume backups, oldest first.
     repository: Vec<(Snapshot, Rows)>,
+    /// The state before each step of the story.
+    state_backups: Vec<ClusterState>,
     data: DataLedger,
     interruptions: InterruptionLedger,
     symptoms: Symptoms,
@@ -223,6 +226,7 @@ impl SimCluster {
             apps: BTreeMap::new(),
             stack_clients: Vec::new(),
             repository: Vec::new(),
+            state_backups: Vec::new(),
             data: DataLedger::default(),
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),

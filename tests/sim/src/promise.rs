@@ -7,6 +7,12 @@ pub enum Promise {
     Invariants,
     /// No machine is deleted with data on it.
     DataIsKept,
+    /// No machine is deleted with a master on it.
+    MastersAreKept,
+    /// A service that the user has never run as several containers does not run twice, unless its node is lost.
+    SingletonsRunOnce,
+    /// An additional replica is not placed where the memory usage that was measured leaves no capacity for it.
+    ExtraReplicasFit,
     /// A replica finds what it wrote, unless its disk was lost or its kind of mount allows a new start.
     DataStaysWithReplica,
     /// Services that mount one volume see each other's data.
@@ -33,7 +39,7 @@ pub enum Promise {
     HealthyServicesAreReachable,
     /// Nothing that Skein chooses to do stops the last container of a service.
     NoChosenOutage,
-    /// A machine that the provider has reclaimed, or that hangs without data, leaves the cluster without an operator.
+    /// A machine without data or a master that hangs, or that the provider has reclaimed, leaves the cluster without an operator.
     LostMachinesAreReplaced,
     /// No machine is created that takes the cost above the limit.
     CostIsLimited,

@@ -12,8 +12,8 @@ use skein_common::service::ServiceSpec;
 
 pub use self::{
     app::{
-        AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, PORT, VERSION, VOLUME_IMAGE, listen_on, migration,
-        set_version,
+        AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, NETWORK_SHARE, PORT, VERSION, VOLUME_IMAGE,
+        listen_on, migration, set_version,
     },
     release::{Release, STACK, STACK_HOST},
 };
@@ -88,6 +88,12 @@ pub enum CloudAction {
     Check,
     /// Deploys a service that fits the pool's template, but none of its machines.
     DeployOversized,
+    /// The user starts a master on a machine of the pool.
+    AddMaster,
+    /// The provider omits a machine from its list for a while, during which that machine loses its network.
+    Omit,
+    /// The masters' state of this many steps ago is restored.
+    RestoreState(usize),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +143,9 @@ impl Story {
             CloudAction::Replace,
             CloudAction::Check,
             CloudAction::DeployOversized,
+            CloudAction::AddMaster,
+            CloudAction::Omit,
+            CloudAction::RestoreState(rng.index(30)),
         ] {
             if rng.percent(25) {
                 steps.insert(

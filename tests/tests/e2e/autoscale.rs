@@ -208,7 +208,7 @@ pub async fn services_without_probes_wake_scale_and_move() -> Result<()> {
     let explanation = cluster.skein(&["autoscale", "explain", RARE]).await?;
     ensure!(explanation.contains("0.5 cores per instance"), "{explanation}");
 
-    for (service, count, expected) in [("autoscale_worker", 2, "1000"), (RARE, 1, "800"), (WEB, 1, "0")] {
+    for (service, count, expected) in [("autoscale_worker", 2, "1000"), (RARE, 1, "0"), (WEB, 1, "0")] {
         cluster.ready(service, count, LIMIT).await?;
         let score =
             cluster.skein(&["exec", service, "--", "/skein-sample", "cat", "/proc/1/oom_score_adj"]).await?;

@@ -173,6 +173,7 @@ fn slow_tests() -> Vec<MachineTest> {
         outages::site::power_losses_behind_keepalived_lose_no_row,
         outages::site::postgres_replaces_a_member_and_restores_into_an_empty_stack,
         sizing::load_alone_grows_one_node_to_three_and_back,
+        sizing::autoscaling_without_reservations_grows_one_node_to_three_and_back,
         outages::clustered::etcd_survives_a_rollout_and_a_lost_node,
         outages::clustered::rabbitmq_survives_a_rollout_and_a_lost_node,
         outages::clustered::redis_cluster_survives_a_lost_node_and_a_rollout,

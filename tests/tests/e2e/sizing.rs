@@ -60,6 +60,16 @@ pub async fn containers_are_resized_in_place_and_overrides_deploy() -> Result<()
 }
 
 pub async fn load_alone_grows_one_node_to_three_and_back() -> Result<()> {
+    follow_load("deploy: { replicas: 3 }", 3).await
+}
+
+pub async fn autoscaling_without_reservations_grows_one_node_to_three_and_back() -> Result<()> {
+    follow_load("x-skein: { autoscale: { max: 3, targets: { cpu_cores: 0.1 }, down: { window: 10s } } }", 1)
+        .await
+}
+
+/// `scaling` is the key that gives the service three replicas under load, and `idle_replicas` without it.
+async fn follow_load(scaling: &str, idle_replicas: usize) -> Result<()> {
     // Test machines share the host's processors, so each offers only 0.2 cores.
     let reserve = format!("reserve-cpu = '{}.8'", std::thread::available_parallelism()?.get() - 1);
     let setup = DeploymentSetup {
@@ -69,18 +79,23 @@ pub async fn load_alone_grows_one_node_to_three_and_back() -> Result<()> {
     };
     let cluster = Deployment::start(1, 1, &setup).await?;
     let cloud = TestCloud::install(&cluster).await?.with_agent_settings(setup.agent);
-    cloud.serve_during(Box::pin(grow_and_shrink(&cluster, &cloud))).await?;
+    cloud.serve_during(Box::pin(grow_and_shrink(&cluster, &cloud, scaling, idle_replicas))).await?;
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
     cluster.finish(&[]).await
 }
 
-async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud<'_>) -> Result<()> {
+async fn grow_and_shrink(
+    cluster: &Deployment,
+    cloud: &TestCloud<'_>,
+    scaling: &str,
+    idle_replicas: usize,
+) -> Result<()> {
     cloud.create_pool(2).await?;
     cluster
         .deploy(
             "shop",
-            "services: { web: { image: 'skein-sample:v1', ports: ['8080:8080'], deploy: { replicas: 3 } } }",
+            &format!("services: {{ web: {{ image: 'skein-sample:v1', ports: ['8080:8080'], {scaling} }} }}"),
         )
         .await?;
     let addresses = cluster.published(8080).await?;
@@ -92,7 +107,10 @@ async fn grow_and_shrink(cluster: &Deployment, cloud: &TestCloud<'_>) -> Result<
     node.run(&format!("systemd-run --unit load {client} 'http://{address}/burn?ms=75&n=[1-5000]'")).await?;
     let until_on = async |count: usize| {
         wait::until(&format!("the replicas use {count} nodes"), SCALES_WITHIN, async || {
-            let ready = cluster.ready("shop_web", 3, LIMIT).await.map_err(|error| format!("{error:#}"))?;
+            let ready = cluster
+                .ready("shop_web", count.max(idle_replicas), LIMIT)
+                .await
+                .map_err(|error| format!("{error:#}"))?;
             let used = std::collections::BTreeSet::from_iter(ready.iter().map(|one| &one.node_name));
             let machines = 1 + cloud.machines().iter().filter(|machine| machine.is_on()).count();
             wait::expect(used.len() == count && machines == count, || {

@@ -88,7 +88,7 @@ fn sample_cgroup_v1(root: &Path, processes: &Path, group: &str) -> Option<(Conta
     let file = |controller: &str, name: &str| read(root.join(controller).join(group).join(name));
     let nanos = number(&file("cpuacct", "cpuacct.usage")?)?;
     // The `total_…` fields include child cgroups, as the usage does.
-    let parts = ["total_inactive_file", "total_cache", "total_rss"];
+    let parts = ["total_inactive_file", "total_active_file", "total_cache", "total_rss"];
     let members = file("cpuacct", "cgroup.procs")?;
     let sample = ContainerSample {
         cpu: Duration::from_nanos(nanos),
@@ -119,9 +119,10 @@ fn sample_cgroup_v2(root: &Path, processes: &Path, group: &str) -> Option<(Conta
         processes: Some(members.lines().count() as u64),
         throttling: throttling(&processor, "throttled_usec", 1_000),
         memory: match file("memory.current") {
-            Some(usage) => {
-                memory(number(&usage)?, fields(&file("memory.stat")?, ["inactive_file", "file", "anon"]))?
-            }
+            Some(usage) => memory(
+                number(&usage)?,
+                fields(&file("memory.stat")?, ["inactive_file", "active_file", "file", "anon"]),
+            )?,
             None => resident_memory(processes, &members)?,
         },
         disk: file("io.stat").map(|text| parse_disk_bytes_v2(&text)),
@@ -133,8 +134,13 @@ fn sample_cgroup_v2(root: &Path, processes: &Path, group: &str) -> Option<(Conta
     Some((sample, members))
 }
 
-fn memory(usage: u64, [inactive_file, file_cache, anonymous]: [Option<u64>; 3]) -> Option<MemoryGauges> {
-    Some(MemoryGauges { usage, working_set: usage.saturating_sub(inactive_file?), file_cache, anonymous })
+fn memory(
+    usage: u64,
+    [inactive_file, active_file, file_cache, anonymous]: [Option<u64>; 4],
+) -> Option<MemoryGauges> {
+    let working_set = usage.saturating_sub(inactive_file?);
+    let unreclaimable = active_file.map(|active| working_set.saturating_sub(active));
+    Some(MemoryGauges { usage, working_set, unreclaimable, file_cache, anonymous })
 }
 
 /// Estimates the usage on a kernel without the memory controller, such as that of Raspberry Pi OS. The processes of a
@@ -150,7 +156,13 @@ fn resident_memory(processes: &Path, members: &str) -> Option<MemoryGauges> {
     });
     let (anonymous, shared) = sizes.reduce(|all, one| (all.0 + one.0, all.1.max(one.1)))?;
     let usage = anonymous + shared;
-    Some(MemoryGauges { usage, working_set: usage, file_cache: None, anonymous: Some(anonymous) })
+    Some(MemoryGauges {
+        usage,
+        working_set: usage,
+        unreclaimable: None,
+        file_cache: None,
+        anonymous: Some(anonymous),
+    })
 }
 
 /// `time` is the name of the throttled time field, and `unit` is its unit in nanoseconds.
@@ -218,7 +230,7 @@ mod tests {
         ("memory/docker/ID/memory.usage_in_bytes", "1000\n"),
         (
             "memory/docker/ID/memory.stat",
-            "inactive_file 1\ntotal_cache 500\ntotal_rss 300\ntotal_inactive_file 400\n",
+            "inactive_file 1\ntotal_cache 500\ntotal_rss 300\ntotal_inactive_file 400\ntotal_active_file 70\n",
         ),
         ("cpu/docker/ID/cpu.stat", "nr_periods 10\nnr_throttled 3\nthrottled_time 2000000\n"),
         (
@@ -239,7 +251,10 @@ mod tests {
         ),
         ("system.slice/docker-ID.scope/cgroup.procs", "7929\n7930\n"),
         ("system.slice/docker-ID.scope/memory.current", "1000\n"),
-        ("system.slice/docker-ID.scope/memory.stat", "anon 300\nfile 500\ninactive_file 400\n"),
+        (
+            "system.slice/docker-ID.scope/memory.stat",
+            "anon 300\nfile 500\ninactive_file 400\nactive_file 70\n",
+        ),
         ("system.slice/docker-ID.scope/io.stat", "254:0 rbytes=5 wbytes=6 rios=1\n7:0 rbytes=7 wbytes=0\n"),
         ("system.slice/docker-ID.scope/pids.current", "4\n"),
         ("system.slice/docker-ID.scope/memory.events", "low 0\noom 9\noom_kill 2\n"),
@@ -265,6 +280,7 @@ mod tests {
                 memory: MemoryGauges {
                     usage: 1_000,
                     working_set: 600,
+                    unreclaimable: Some(530),
                     file_cache: Some(500),
                     anonymous: Some(300),
                 },

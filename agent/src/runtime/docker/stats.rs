@@ -49,6 +49,8 @@ fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
         memory: MemoryGauges {
             usage,
             working_set: usage.saturating_sub(inactive_file),
+            unreclaimable: part(["total_active_file", "active_file"])
+                .map(|active| usage.saturating_sub(inactive_file).saturating_sub(active)),
             file_cache: part(["total_cache", "file"]),
             anonymous: part(["total_rss", "anon"]),
         },

@@ -12,11 +12,12 @@ use skein_common::{
     metric::usage::InstanceUsage,
     node::{NodeDescription, Platform},
     placement::constraint::POOL_LABEL,
-    pool::{ExecProvider, MAX_POOL_NODES, NodeTemplate, PoolPhase, PoolSpec, ProviderSpec},
+    pool::{ExecProvider, MAX_POOL_NODES, NodeTemplate, PoolPhase, PoolSpec, ProviderSpec, VERIFIED_LABEL},
     service::{ContainerSpec, ServiceSpec},
 };
 use skein_master_autoscaler::sizing::{SizeLearner, UsageSamples};
 use skein_master_planner::{
+    disruption::MOVABLE_LABEL,
     node_pools::{Machine, MachineState, NodeOperation, PoolController, ProviderListing},
     orchestrator::dry_run::DryRun,
 };
@@ -62,7 +63,8 @@ impl ReplayedCluster {
         run.command(CommandKind::CreatePool { id: PoolId::from_random(1), spec: Arc::new(spec) })?;
         let services: Vec<_> = (1..=services as u64).map(ServiceId::from_random).collect();
         for id in services.iter().copied() {
-            let spec = ServiceSpec::new(format!("s{id}"), ContainerSpec::new("replay"));
+            let mut spec = ServiceSpec::new(format!("s{id}"), ContainerSpec::new("replay"));
+            spec.labels.insert(MOVABLE_LABEL.to_owned(), "true".to_owned());
             run.command(CommandKind::CreateService { id, spec: Arc::new(spec) })?;
         }
         let (learner, pools) =
@@ -177,7 +179,11 @@ impl ReplayedCluster {
             let description = Arc::new(NodeDescription {
                 name: name.clone(),
                 address: name.clone(),
-                labels: [(POOL_LABEL.to_owned(), POOL.to_owned())].into(),
+                labels: [
+                    (POOL_LABEL.to_owned(), POOL.to_owned()),
+                    (VERIFIED_LABEL.to_owned(), "true".to_owned()),
+                ]
+                .into(),
                 capacity: self.capacity,
                 reserved: Resources::ZERO,
                 platform: Platform::default(),

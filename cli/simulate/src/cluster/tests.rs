@@ -38,6 +38,20 @@ fn the_pool_follows_a_peak_without_foreseeing_it() {
 }
 
 #[test]
+fn an_hourly_task_moves_its_replicas_only_until_it_is_recognized() {
+    // Recurring CPU bursts pass on one machine, but the memory for recurring peaks stays available.
+    for (busy, most_moves, machines) in [("3,1e8", 4, 1.0), ("0.1,5e9", 6, 3.0)] {
+        let rows = (0..2 * STEPS_PER_DAY).map(|step| {
+            format!("{},{}\n", START + step * 300, if step % 12 == 6 { busy } else { "0.1,1e8" })
+        });
+        let report = run(&[read(&format!("timestamp,cpu,memory\n{}", String::from_iter(rows))).unwrap()]);
+        let moves = report.placements_csv().lines().count() - 4;
+        assert!(moves <= most_moves, "{busy}: {moves} moves");
+        assert_eq!(report.json()["machine_hours"], 24.0 * machines);
+    }
+}
+
+#[test]
 fn constant_usage_ends_in_no_further_moves_or_machines() {
     for seed in 0..20 {
         let mut random = SplitMix64::new(seed);

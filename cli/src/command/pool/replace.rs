@@ -28,7 +28,12 @@ pub struct ReplaceArgs {
 
 pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &ReplaceArgs) -> Result<(), Failure> {
     let mut shown = app.api.pool_history(name, 0).await?;
-    let mut pool = app.api.replace_pool_nodes(name, *cancel).await?;
+    let plan = app.api.replace_pool_nodes(name, *cancel).await?;
+    plan.restarts.iter().for_each(|restart| app.terminal.note(restart));
+    let mut pool = plan.pool.unwrap_or_default();
+    if let Some(kept) = pool.obstacles.get("unverified") {
+        app.terminal.note(kept);
+    }
     let count = pool.nodes.iter().filter(|node| node.outdated).count();
     let started = format!("pool {name}: machines to replace: {count}");
     if *cancel {
@@ -68,7 +73,10 @@ pub async fn run(app: &App, ReplaceArgs { pool: name, detach, cancel }: &Replace
 
 fn is_finished(pool: &Pool) -> bool {
     !is_below_minimum(pool)
-        && pool.nodes.iter().all(|node| !node.outdated && node.phase() >= PoolPhase::Joined)
+        && pool
+            .nodes
+            .iter()
+            .all(|node| node.unverified || !node.outdated && node.phase() >= PoolPhase::Joined)
 }
 
 fn is_below_minimum(pool: &Pool) -> bool {

@@ -27,18 +27,20 @@ pub(super) fn lacks_memory(host: &HostUsage) -> bool {
 pub(super) struct PressureWatch(Option<(ResourceKind, Timestamp)>);
 
 impl PressureWatch {
-    /// `used`: by the node's instances.
+    /// `used`: by the node's instances. `passing`: the millicores of that which are expected to end soon.
     pub(super) fn update(
         &mut self,
         stored: NodePressure,
         allocatable: Resources,
         used: Resources,
+        passing: u64,
         host: Option<&HostUsage>,
         now: Timestamp,
     ) -> NodePressure {
         let measured =
             host.map_or(stored.overhead, |host| overhead(stored.overhead, allocatable, used, host));
-        let (total, before) = (used.saturating_add(measured), stored.shortage.or(self.0));
+        let lasting = Resources { cpu_millis: used.cpu_millis.saturating_sub(passing), ..used };
+        let (total, before) = (lasting.saturating_add(measured), stored.shortage.or(self.0));
         let scarce = ResourceKind::ALL.into_iter().find(|kind| {
             let slack = if before.is_some_and(|(known, _)| known == *kind) { HYSTERESIS } else { 0 };
             total.get(*kind) > allocatable.percent(threshold(*kind) - slack).get(*kind)

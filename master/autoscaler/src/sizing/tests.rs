@@ -3,9 +3,12 @@
 use skein_common::{
     ClusterId,
     instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
-    service::{AutoscaleMetric, AutoscalePolicy, ServiceSpec, SizingPolicy},
+    service::{AutoscaleMetric, AutoscalePolicy, ServiceSpec, SizingPolicy, UpdateOrder},
 };
-use skein_master_planner::testing::{Cluster, GIB, Planning as _, node, replicated, reserving};
+use skein_master_planner::{
+    disruption::relief_blockers,
+    testing::{Cluster, GIB, Planning as _, node, replicated, reserving, with_image},
+};
 use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
 
 use super::*;
@@ -32,7 +35,9 @@ impl SizedCluster {
 
     fn add(&mut self, name: &'static str, replicas: u32, usage: (u64, u64)) -> ServiceId {
         self.usage.insert(name, usage);
-        let id = self.cluster.create(replicated(name, replicas));
+        let mut spec = replicated(name, replicas);
+        spec.update.order = UpdateOrder::StartFirst;
+        let id = self.cluster.create(spec);
         self.cluster.settle();
         id
     }
@@ -55,7 +60,9 @@ impl SizedCluster {
                 let &(cpu_millis, mib) = self.usage.iter().rfind(|(key, _)| name.starts_with(**key))?.1;
                 Some(InstanceUsage {
                     cpu_millis,
-                    memory_bytes: mib * MIB,
+                    // File cache affects nothing.
+                    memory_bytes: mib * MIB + 4 * GIB,
+                    unreclaimable_bytes: Some(mib * MIB),
                     ..InstanceUsage::idle(one.id, now)
                 })
             };
@@ -167,7 +174,7 @@ fn other_processes_overload_a_node_only_if_instances_compete_with_them() {
 }
 
 #[test]
-fn placement_prefers_a_node_with_capacity_but_never_waits_for_one() {
+fn placement_prefers_a_node_with_idle_cpu_but_never_waits_for_one() {
     let mut world = SizedCluster::new();
     world.add("db", 1, (3_000, 10));
     world.cluster.add_node(node("n2"));
@@ -250,4 +257,65 @@ fn each_oom_kill_raises_the_limit_once_up_to_the_maximum() {
     let found = world.recommendation(web);
     assert_eq!((found.reservation.memory_bytes, found.oom_kills), (300 * MIB, 4));
     assert!(found.notes.concat().contains("raise x-skein.sizing.max.memory"));
+}
+
+#[test]
+fn a_singleton_restarts_only_to_escape_a_kill_or_for_its_update() {
+    for (usage, restarts) in [((2_000, 10), 0), ((10, 3_800), 0), ((10, 4_050), 1)] {
+        let mut world = SizedCluster::new();
+        let ids = ["redis", "queue"].map(|name| world.add(name, 1, usage));
+        ids.into_iter().for_each(|id| world.change(id, |spec| spec.update.order = UpdateOrder::StopFirst));
+        world.cluster.add_node(node("n2"));
+        world.run(600);
+        let state = &world.cluster.state;
+        assert!(state.instances().all(|one| one.beside.is_none()));
+        assert_eq!(
+            (state.instance_count() - 2, relief_blockers(state, state.time()).count()),
+            (restarts, 1 - restarts)
+        );
+        world.change(ids[0], |spec| spec.container.image = "redis:2".to_owned());
+        assert_ne!(world.nodes_of(ids[0]), world.nodes_of(ids[1]));
+    }
+}
+
+#[test]
+fn measured_memory_holds_back_extra_replicas_but_no_update() {
+    let mut world = SizedCluster::new();
+    let web = world.add("web", 2, (10, 3_500));
+    world.run(5);
+    world.change(web, |spec| spec.container.image = "web:2".to_owned());
+    assert!(world.cluster.live(web).iter().all(|one| world.cluster.state.is_current(one) && one.is_ready()));
+    world.cluster.scale(web, 3);
+    world.run(5);
+    assert_eq!(world.cluster.state.pending().count(), 1);
+}
+
+#[test]
+fn a_paused_rollout_does_not_block_relief() {
+    let mut world = SizedCluster::new();
+    let web = world.add("web", 2, (2_000, 10));
+    let spec = ServiceSpec::clone(&world.cluster.state.service(web).unwrap().spec);
+    world.cluster.update(web, with_image(spec, "web:broken"));
+    world.cluster.plan_out();
+    let new = world.cluster.live(web).into_iter().find(|one| !one.is_ready()).unwrap();
+    world.cluster.report_exit(new.id, InstancePhase::Failed, Some(1), "");
+    world.cluster.add_node(node("n2"));
+    world.run(60);
+    assert_eq!(world.nodes_of(web), ["n1", "n2"]);
+    assert!(world.cluster.live(web).iter().all(|one| one.generation != new.generation));
+}
+
+#[test]
+fn a_start_first_rollout_keeps_the_spread() {
+    let mut world = SizedCluster::new();
+    world.cluster.create(reserving(replicated("db", 1), 1_000, 0));
+    world.cluster.settle();
+    ["n2", "n3"].into_iter().for_each(|name| _ = world.cluster.add_node(node(name)));
+    let web = world.add("web", 3, (10, 10));
+    for parallelism in [1, 2, 3] {
+        world.change(web, |spec| {
+            (spec.container.image, spec.update.parallelism) = (format!("web:{parallelism}"), parallelism)
+        });
+        assert_eq!(world.nodes_of(web), ["n1", "n2", "n3"]);
+    }
 }

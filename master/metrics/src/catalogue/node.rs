@@ -12,7 +12,7 @@ use skein_common::{
 };
 use skein_master_state::ClusterState;
 
-use super::{ClusterFacts, SampleCollector, cores, float, seconds_since};
+use super::{ClusterFacts, SampleCollector, cores, float, seconds_since, service_labels};
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     write_cluster(samples, facts);
@@ -125,6 +125,13 @@ fn write_capacity(
     {
         samples.put(name, &cpu, cores(of.cpu_millis));
         samples.count(name, &memory, of.memory_bytes);
+    }
+    if let Some((kind, _)) = facts.state.pressure(node.id).shortage {
+        samples.put("skein_node_overloaded", &labels.with("resource", kind.to_string()), 1.0);
+    }
+    if let Some(service) = facts.relief_blockers.get(&node.id) {
+        let labels = service_labels(facts.state, *service).with("node", &node.description.name);
+        samples.put("skein_node_relief_blocked", &labels, 1.0);
     }
     samples.count("skein_node_instances", labels, occupancy.instances.into());
     samples.put("skein_node_cpu_reserved_cores", labels, cores(occupancy.reserved.cpu_millis));

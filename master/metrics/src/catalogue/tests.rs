@@ -19,6 +19,7 @@ use skein_common::{
     },
     node::maintenance::MachineStatus,
     pool::{ExecProvider, NodeTemplate, PoolLimits, PoolPace, PoolSpec, ProviderSpec},
+    resources::ResourceKind,
     service::{
         AutoscaleMetric, AutoscalePolicy, BackupMethod, BackupPolicy, PortPublishing, RestartCondition,
         Route, RouteTls, ServiceMode,
@@ -30,6 +31,7 @@ use skein_master_state::{
     alerts::{AlertChange, AlertPass, AlertStep},
     certificates::{AcmeCertificate, CertificateCommand, HostChange, SealedKey},
     maintenance::MaintenanceCommand,
+    sizing::{NodePressure, SizingChange},
     volume_backups::{VolumeChange, VolumeCommand},
     volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
 };
@@ -234,6 +236,9 @@ fn samples() -> Vec<Sample> {
         ..LoadReport::default()
     };
     let node = cluster.node("n1");
+    let pressure =
+        NodePressure { shortage: Some((ResourceKind::Cpu, cluster.now)), ..NodePressure::default() };
+    cluster.accept(CommandKind::Sizing(vec![SizingChange::Pressure { node, pressure }]));
     let load = LoadSums::of([(node, [&report])]);
     let planner = DurationSummary { count: 1, seconds: 0.5, lately: latencies.clone() };
     let facts = ClusterFacts {
@@ -246,6 +251,7 @@ fn samples() -> Vec<Sample> {
         sessions: &BTreeSet::from([node]),
         held: &BTreeSet::new(),
         degraded: &[(node, "its disk is full".to_owned())].into(),
+        relief_blockers: &[(node, web)].into(),
         tally: &tally,
         planner: &planner,
         series: StoreFacts::default(),

@@ -5,16 +5,16 @@
 use std::time::Duration;
 
 use skein_common::{
-    NodeId, Timestamp,
-    node::{Availability, Liveness, Node},
+    Timestamp,
+    node::{Availability, Node},
     pool::{Pool, PoolNode, PoolPhase, Retirement},
 };
 use skein_master_state::{
     command::PoolChange,
-    state::{ClusterState, DataKind, NodeData},
+    state::{ClusterState, NodeData},
 };
 
-use crate::moves;
+use crate::disruption::{Obstacle, PLACEMENT_TIMEOUT, Purpose};
 
 /// Starts the reason of a record whose drain was canceled.
 const CANCELED: &str = "the drain was canceled: ";
@@ -28,14 +28,14 @@ pub(super) fn next(
     node: &Node,
     now: Timestamp,
 ) -> Option<(PoolChange, String)> {
-    if record.retirement != Some(Retirement::Interrupted) {
-        if node.availability == Availability::Active {
-            return Some((PoolChange::Keep, "reactivated by a user".to_owned()));
-        }
-        // A container may have written since the decision, or a replacement may have failed.
-        if let Some(why) = blocker(state, node.id, now) {
-            return Some((PoolChange::Keep, format!("{CANCELED}{why}")));
-        }
+    if record.retirement != Some(Retirement::Interrupted) && node.availability == Availability::Active {
+        return Some((PoolChange::Keep, "reactivated by a user".to_owned()));
+    }
+    // A container may have written since the decision, or a replacement may have failed.
+    let blockers = Purpose::of_removal(record).assess(state, now).node_blockers(node);
+    let may_find_room = now.since(record.phase_at) < PLACEMENT_TIMEOUT;
+    if let Some(found) = blockers.iter().find(|one| one.obstacle != Obstacle::NoRoom || !may_find_room) {
+        return Some((PoolChange::Keep, format!("{CANCELED}{}", found.reason)));
     }
     if !state.has_left_traffic(node.id, now) {
         return None;
@@ -43,10 +43,9 @@ pub(super) fn next(
     if record.phase == PoolPhase::Cordoned {
         return Some((PoolChange::Drain, String::new()));
     }
-    let is_down = node.liveness == Liveness::Down;
     let is_empty = node.availability == Availability::Drained
         && state.occupancy(node.id).instances == 0
-        && state.data_on(node.id, now).iter().all(|data| is_down && data.kind == DataKind::Image);
+        && Purpose::Deletion.assess(state, now).node_blockers(node).is_empty();
     is_empty.then(|| (PoolChange::Delete, String::new()))
 }
 
@@ -54,40 +53,39 @@ pub(super) fn next(
 pub(super) fn obstacle(
     state: &ClusterState,
     record: &PoolNode,
-    node: NodeId,
+    node: &Node,
     now: Timestamp,
 ) -> Option<String> {
-    let was_canceled = record.reason.starts_with(CANCELED) && now.since(record.phase_at) < RETRY_AFTER;
-    blocker(state, node, now).or_else(|| was_canceled.then(|| record.reason.clone()))
+    let blocker = Purpose::of_removal(record).assess(state, now).node_blockers(node).into_iter().next();
+    blocker.map(|found| found.reason).or_else(|| was_canceled(record, now).then(|| record.reason.clone()))
 }
 
-fn blocker(state: &ClusterState, node: NodeId, now: Timestamp) -> Option<String> {
-    let data = immovable_data(state, node, now);
-    (!data.is_empty())
-        .then(|| format!("it has {}", NodeData::list(&data, 1)))
-        .or_else(|| moves::drain_blocker(state, node, now))
-}
-
-/// Images are copied to other nodes during a drain.
-pub(super) fn immovable_data(state: &ClusterState, node: NodeId, now: Timestamp) -> Vec<NodeData> {
-    state.data_on(node, now).into_iter().filter(|data| data.kind != DataKind::Image).collect()
+pub(super) fn was_canceled(record: &PoolNode, now: Timestamp) -> bool {
+    record.reason.starts_with(CANCELED) && now.since(record.phase_at) < RETRY_AFTER
 }
 
 /// Describes a removal that is in progress.
 pub(super) fn note(state: &ClusterState, pool: &Pool) -> Option<String> {
-    oldest_removal(pool).map(|record| progress(state, record))
+    oldest_removal(pool).map(|record| progress(state, pool, record))
 }
 
 pub(super) fn overdue(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
     let record = oldest_removal(pool).filter(|record| now.since(record.phase_at) >= OVERDUE_AFTER)?;
-    Some(format!("after {} minutes, {}", OVERDUE_AFTER.as_secs() / 60, progress(state, record)))
+    Some(format!("after {} minutes, {}", OVERDUE_AFTER.as_secs() / 60, progress(state, pool, record)))
 }
 
 fn oldest_removal(pool: &Pool) -> Option<&PoolNode> {
     pool.nodes.values().filter(|record| !record.phase.is_staying()).min_by_key(|record| record.phase_at)
 }
 
-fn progress(state: &ClusterState, record: &PoolNode) -> String {
+fn progress(state: &ClusterState, pool: &Pool, record: &PoolNode) -> String {
+    let blocker = Purpose::Deletion.assess(state, state.time()).machine_blocker(pool, record);
+    let is_transient = |obstacle| matches!(obstacle, Obstacle::Occupied | Obstacle::LastImage);
+    if let Some(found) =
+        blocker.filter(|one| record.phase == PoolPhase::Deleting || !is_transient(one.obstacle))
+    {
+        return format!("node {} is not deleted, because {}", record.name, found.reason);
+    }
     let Some(node) = record.node.filter(|_| record.phase != PoolPhase::Deleting) else {
         return format!("node {} is waiting for the provider to delete it", record.name);
     };

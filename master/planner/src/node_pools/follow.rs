@@ -2,12 +2,15 @@
 //! joined.
 //!
 //! Invariant: no conclusion is drawn from a list that predates the decision. A node whose agent sends heartbeats is
-//! never considered gone, regardless of what the provider lists.
+//! never considered gone, regardless of what the provider lists. Nor is one with data or a master.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use skein_common::{
-    Timestamp,
+    NodeId, Timestamp,
     node::{Liveness, Node},
     placement::constraint::POOL_LABEL,
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPhase, Retirement},
@@ -21,12 +24,43 @@ use super::{
     CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, drain, fresh,
     inspect, is_machine, machine_of, provision_timeout,
 };
+use crate::disruption::{Purpose, is_unverified};
 
+const UNLISTED: &str = "no longer listed by the provider";
 /// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
 const MOOT_AFTER: Duration = Duration::from_secs(60);
 /// A node that is not marked as down must stay unresponsive for this long before its provider is believed. Otherwise a
 /// wrong list during a short network fault would remove it.
 const CONFIRM_AFTER: Duration = Duration::from_secs(10);
+/// A node that sends heartbeats for this long after its provider reported it as gone has disproved the provider.
+const DISPROVED_AFTER: Duration = Duration::from_secs(60);
+
+/// Since when the provider has reported each node as gone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Delistings(BTreeMap<NodeId, Timestamp>);
+
+impl Delistings {
+    pub(super) fn update(&mut self, state: &ClusterState, listings: &ProviderListings, now: Timestamp) {
+        self.0.retain(|node, _| state.node(*node).is_some());
+        for (pool, listing) in state.pools().filter_map(|pool| Some((pool, fresh(listings, pool, now)?))) {
+            for (node, record) in pool.nodes.values().filter_map(|record| Some((record.node?, record))) {
+                if machine_of(listing, record).is_none_or(|machine| machine.state == MachineState::Deleting) {
+                    self.0.entry(node).or_insert(listing.at);
+                } else {
+                    self.0.remove(&node);
+                }
+            }
+        }
+    }
+
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
+    fn is_disproved(&self, node: &Node) -> bool {
+        self.0.get(&node.id).is_some_and(|since| node.liveness_at.since(*since) >= DISPROVED_AFTER)
+    }
+}
 
 pub(super) fn steps(
     state: &ClusterState,
@@ -48,7 +82,9 @@ pub(super) fn steps(
             match_machines(pool, listing, &mut met, &mut add);
         }
         for record in pool.nodes.values().filter(|record| !met.contains(&record.name)) {
-            if let Some((change, reason)) = next(state, pool, record, listing, now, keeper) {
+            if let Some((change, reason)) = next(state, pool, record, listing, now, keeper)
+                && is_permitted(state, pool, record, &change, now)
+            {
                 add(&record.name, change, reason);
             }
         }
@@ -56,6 +92,30 @@ pub(super) fn steps(
     }
     steps.retain(|step| step.change.level() <= state.level());
     steps
+}
+
+fn is_permitted(
+    state: &ClusterState,
+    pool: &Pool,
+    record: &PoolNode,
+    change: &PoolChange,
+    now: Timestamp,
+) -> bool {
+    let purpose = match change {
+        PoolChange::GiveUp | PoolChange::Delete => Purpose::Deletion,
+        PoolChange::Gone | PoolChange::Discard => Purpose::Delisting,
+        _ => return true,
+    };
+    purpose.assess(state, now).machine_blocker(pool, record).is_none()
+}
+
+/// The machines that are expected to join. An unverified one keeps its phase after the timeout.
+pub(super) fn booting(pool: &Pool, now: Timestamp) -> impl Iterator<Item = &PoolNode> {
+    pool.nodes.values().filter(move |record| {
+        record.phase.is_provisioning()
+            && (now.since(record.asked_at) < pool.spec.pace.provision_timeout()
+                || !is_unverified(pool, record))
+    })
 }
 
 /// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).
@@ -69,8 +129,7 @@ fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> O
     }
     // If a node were still needed, it would have been requested again long before this.
     let is_moot = pool.retry_at.is_none_or(|at| now.since(at) >= MOOT_AFTER);
-    (is_moot && pool.count(PoolPhase::is_provisioning) == 0)
-        .then_some("the nodes that failed are no longer needed")
+    (is_moot && booting(pool, now).next().is_none()).then_some("the nodes that failed are no longer needed")
 }
 
 /// Matches the provider's machines with the pool's records.
@@ -125,6 +184,7 @@ fn next(
     let listed = listing.and_then(|listing| machine_of(listing, record));
     let unlisted = later.is_some() && listed.is_none();
     if let Some((node, listing)) = node.zip(later).filter(|_| record.phase != PoolPhase::Deleting)
+        && !keeper.delistings.is_disproved(node)
         && let Some(step) =
             reclamation(record, node, listing).filter(|(change, _)| change.level() <= state.level())
     {
@@ -134,7 +194,7 @@ fn next(
         PoolPhase::Asked | PoolPhase::Arriving => arrival(state, pool, record, listing, unlisted, now),
         PoolPhase::Joined if node.is_none() => {
             if unlisted {
-                return Some((PoolChange::Gone, "no longer listed by the provider".to_owned()));
+                return Some((PoolChange::Gone, UNLISTED.to_owned()));
             }
             arrival(
                 state,
@@ -148,6 +208,7 @@ fn next(
         PoolPhase::Joined => None,
         PoolPhase::Cordoned | PoolPhase::Draining => match node {
             Some(node) => drain::next(state, record, node, now),
+            None if unlisted => Some((PoolChange::Gone, UNLISTED.to_owned())),
             None if record.phase == PoolPhase::Draining => Some((PoolChange::Delete, String::new())),
             None => Some((PoolChange::Discard, "removed by a user".to_owned())),
         },
@@ -158,7 +219,8 @@ fn next(
                 return Some((PoolChange::Join { node: late.id }, String::new()));
             }
             let silent = node.is_none_or(|node| node.liveness != Liveness::Ready);
-            let gone = unlisted && silent && keeper.has_withdrawn_request(pool, record);
+            let gone =
+                unlisted && silent && (record.unverified || keeper.has_withdrawn_request(pool, record));
             if gone {
                 return Some((PoolChange::Gone, record.reason.clone()));
             }
@@ -190,8 +252,7 @@ fn reclamation(record: &PoolNode, node: &Node, listing: &ProviderListing) -> Opt
 
 /// Describes the machine that has been booting the longest.
 pub(super) fn arrival_note(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> Option<String> {
-    let booting = pool.nodes.values().filter(|record| record.phase.is_provisioning());
-    let record = booting.min_by_key(|record| record.asked_at)?;
+    let record = booting(pool, now).min_by_key(|record| record.asked_at)?;
     let left = provision_timeout(pool, fresh(listings, pool, now)).saturating_sub(now.since(record.asked_at));
     Some(format!("waiting up to {} s for {} to join", left.as_secs(), record.name))
 }
@@ -206,6 +267,9 @@ fn arrival(
 ) -> Option<(PoolChange, String)> {
     if let Some(node) = state.nodes().find(|node| matches_record(pool, record, node)) {
         return Some((PoolChange::Join { node: node.id }, String::new()));
+    }
+    if unlisted && is_unverified(pool, record) {
+        return Some((PoolChange::Gone, UNLISTED.to_owned()));
     }
     if let Some(MachineState::Failed(message)) =
         listing.and_then(|listing| machine_of(listing, record)).map(|machine| &machine.state)

@@ -18,7 +18,7 @@ use skein_master_state::{
 };
 
 use super::{
-    ProviderListing, ProviderListings, drain, repair, step,
+    ProviderListing, ProviderListings, drain, step,
     trial::{self, PlacementTrial, SETTLE_TIME},
 };
 
@@ -114,10 +114,7 @@ pub(super) fn suspects(
             let is_unused = (node.liveness, node.availability) == (Liveness::Ready, Availability::Active)
                 && replicas_on(&trial.dry_run.state, node.id) == 0
                 && (pool.is_representative(record) || fault(state, node).is_some());
-            if !is_unused
-                || repair::runs_master(node)
-                || drain::obstacle(state, record, node.id, now).is_some()
-            {
+            if !is_unused || drain::obstacle(state, record, node, now).is_some() {
                 continue;
             }
             let mut swapped = trial.clone();

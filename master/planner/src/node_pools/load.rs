@@ -20,6 +20,7 @@ pub(super) fn leaves_headroom(state: &ClusterState, node: NodeId, headroom: u32,
     let moving: Vec<&Instance> = state.instances_on(node).map(AsRef::as_ref).filter(moves).collect();
     let is_unknown = |one: &&Instance| {
         state.sizing(one.service).is_none()
+            && state.spec_of(one).is_some_and(|spec| !spec.mode.is_job())
             && state.reservation(one) == Resources::ZERO
             && now.since(one.created_at) < FIRST_SAMPLE
     };

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use skein_common::{
     Timestamp,
     node::Node,
-    pool::{Pool, PoolNode, PoolPhase, PoolSpec, Retirement},
+    pool::{Pool, PoolNode, PoolSpec, Retirement},
 };
 use skein_master_state::{
     ClusterState,
     command::{PoolChange, PoolStep},
 };
 
-use super::{NodeOperation, drain, grow, inspect, is_held, repair, shrink, step};
+use super::{NodeOperation, drain, follow, grow, inspect, is_held, shrink, step};
+use crate::disruption::overfilled_node;
 
 /// Returns the next step, or why none of the outdated machines can be replaced.
 pub(super) fn next(
@@ -29,7 +30,8 @@ pub(super) fn next(
     if outdated.is_empty()
         || state.nodes().any(|node| node.is_under_maintenance(now))
         || inspect::is_settling(state, pool, now)
-        || pool.count(|phase| phase != PoolPhase::Joined) > 0
+        || pool.staying() < pool.machines()
+        || follow::booting(pool, now).next().is_some()
         || is_held(pool, NodeOperation::Create, now)
     {
         return Ok(None);
@@ -52,8 +54,7 @@ pub(super) fn next(
     if let Some((record, node)) = latest
         && let Some(why) = inspect::fault(state, node)
     {
-        if inspect::replicas_on(state, node.id) > 0 || drain::obstacle(state, record, node.id, now).is_some()
-        {
+        if inspect::replicas_on(state, node.id) > 0 || drain::obstacle(state, record, node, now).is_some() {
             return Err(format!("the replacement waits for the new node {}: {why}", record.name));
         }
         return Ok(inspect::reject_if_settled(pool, record, why, now));
@@ -80,10 +81,7 @@ fn renew(
     now: Timestamp,
     bits: &mut dyn FnMut() -> u64,
 ) -> Result<PoolStep, String> {
-    if repair::runs_master(node) {
-        return Err("it runs a master".to_owned());
-    }
-    if let Some(why) = drain::obstacle(state, record, node.id, now) {
+    if let Some(why) = drain::obstacle(state, record, node, now) {
         return Err(why);
     }
     let has_successor = has_successor(pool, record);
@@ -100,7 +98,7 @@ fn renew(
     let before = trial.unplaced().len();
     trial.leave(node.id);
     trial.place();
-    if trial.unplaced().len() <= before {
+    if trial.unplaced().len() <= before && overfilled_node(state, &trial.dry_run.state).is_none() {
         let reason = if has_successor {
             "its successor has joined"
         } else {

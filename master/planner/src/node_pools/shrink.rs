@@ -1,7 +1,7 @@
 //! Finds nodes that can be removed because their instances fit elsewhere with headroom.
 //!
-//! Invariant: a node is not removed if that would leave a placed instance without a node, if it runs a job or holds
-//! data, or while a machine is being provisioned. Nor is it removed during the cooldown after a scale-up,
+//! Invariant: a node is not removed if that would leave a placed instance without a node, if `disruption` finds an
+//! obstacle, or while a machine is being provisioned. Nor is it removed during the cooldown after a scale-up,
 //! unless a user requests fewer nodes.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
@@ -11,12 +11,13 @@ use skein_common::{
     node::{Availability, Liveness},
     pool::{Pool, PoolNode, PoolPhase, Retirement},
 };
-use skein_master_state::state::{ClusterState, DataKind, DataNeed, NodeData};
+use skein_master_state::state::ClusterState;
 
 use super::{
-    NodeOperation, ProviderListings, drain, fresh, grow, inspect, is_held, load, quiet_period,
+    NodeOperation, ProviderListings, drain, follow, fresh, grow, inspect, is_held, load, quiet_period,
     trial::PlacementTrial,
 };
+use crate::disruption::{Blocker, Obstacle, Purpose};
 
 /// Maximum number of concurrent node removals per pool.
 const MOST_LEAVING: u32 = 5;
@@ -35,6 +36,8 @@ pub struct IdleNode {
     /// … or immediately, because a user requested fewer nodes.
     pub at_once: bool,
     pub reason: String,
+    /// A running job or a singleton keeps the node, although it would fit elsewhere. The quiet period continues.
+    pub kept_by: Option<Blocker>,
 }
 
 impl IdleNode {
@@ -65,6 +68,7 @@ struct RemovalCandidate<'a> {
     id: NodeId,
     instances: usize,
     at_once: bool,
+    kept_by: Option<Blocker>,
 }
 
 /// Nodes that are not needed, the emptiest first. All of them could be removed together.
@@ -76,7 +80,7 @@ pub(super) fn idle(
 ) -> Vec<IdleNode> {
     let arriving = state
         .pools()
-        .any(|pool| pool.count(PoolPhase::is_provisioning) > 0 || inspect::is_settling(state, pool, now));
+        .any(|pool| follow::booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now));
     let mut candidates: Vec<RemovalCandidate<'_>> = Vec::new();
     if !arriving {
         for pool in state.pools().filter(|pool| may_shrink(pool, listings, now)) {
@@ -89,6 +93,7 @@ pub(super) fn idle(
     candidates.sort_by_key(|one| {
         let known = since.contains_key(&(one.pool.id, one.record.name.clone()));
         (
+            one.kept_by.is_some(),
             Reverse(one.at_once),
             Reverse(known),
             one.instances,
@@ -133,7 +138,7 @@ fn to_idle_node(one: &RemovalCandidate<'_>, quiet: Duration, now: Timestamp) -> 
             format!("underutilized for {} s; its {count} instances fit on other nodes", quiet.as_secs())
         }
     };
-    IdleNode { pool, node, quiet, at_once: one.at_once, reason }
+    IdleNode { pool, node, quiet, at_once: one.at_once, reason, kept_by: one.kept_by.clone() }
 }
 
 /// The state once all leaving nodes have gone and all predicted demand has arrived.
@@ -179,10 +184,15 @@ fn of_pool<'a>(
     pool.nodes.values().filter(|record| record.phase == PoolPhase::Joined).filter_map(move |record| {
         let node = record.node.and_then(|id| state.node(id))?;
         let well = node.liveness == Liveness::Ready && node.availability == Availability::Active;
-        let movable =
-            well && drain::obstacle(state, record, node.id, now).is_none() && !is_taking_over(pool, record);
+        if !well || drain::was_canceled(record, now) || is_taking_over(pool, record) {
+            return None;
+        }
+        let blockers = Purpose::ScaleDown.assess(state, now).node_blockers(node);
+        let is_candidate =
+            blockers.iter().all(|one| matches!(one.obstacle, Obstacle::Singleton | Obstacle::Job));
+        let kept_by = blockers.into_iter().min_by_key(|one| one.obstacle == Obstacle::Job);
         let instances = inspect::replicas_on(state, node.id);
-        movable.then_some(RemovalCandidate { pool, record, id: node.id, instances, at_once })
+        is_candidate.then_some(RemovalCandidate { pool, record, id: node.id, instances, at_once, kept_by })
     })
 }
 
@@ -193,34 +203,4 @@ fn is_taking_over(pool: &Pool, record: &PoolNode) -> bool {
         .as_ref()
         .and_then(|name| pool.nodes.get(name))
         .is_some_and(|old| old.retirement == Some(Retirement::Outdated))
-}
-
-/// Explains what keeps a pool above its minimum, other than demand.
-pub(super) fn kept_note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
-    data_note(state, pool, now).or_else(|| {
-        inspect::joined(state, pool).filter(|_| pool.staying() > pool.spec.min).find_map(|(record, node)| {
-            let why = drain::obstacle(state, record, node.id, now)?;
-            Some(format!("node {} is kept: {why}", node.description.name))
-        })
-    })
-}
-
-/// Explains which data keeps a pool above its minimum, and how to release the node that is needed least.
-fn data_note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
-    let nodes =
-        pool.nodes.values().filter(|_| pool.staying() > pool.spec.min).filter_map(|record| record.node);
-    let kept = nodes.map(|node| (state.node_name(node), drain::immovable_data(state, node, now)));
-    let (name, data) = kept.max_by_key(|(_, data)| data.first().map(|first| first.need))?;
-    let first = data.first()?;
-    let remedy = match (first.need, first.kind) {
-        (DataNeed::InUse | DataNeed::Stopped, _) => {
-            "list the mount in x-skein.data.disposable, or run ".to_owned()
-        }
-        (_, DataKind::BindMount) => "run ".to_owned(),
-        _ => format!("run skein volume rm {} --node {name} or ", first.source),
-    };
-    Some(format!(
-        "node {name} is kept for {}; to give that up, {remedy}skein node rm {name} --force",
-        NodeData::list(&data, 1)
-    ))
 }

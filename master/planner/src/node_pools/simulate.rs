@@ -86,7 +86,11 @@ pub fn simulate(
             nodes: pool.staying(),
             asked: asks.iter().map(|ask| ask.nodes).sum(),
             reason: reasons.join("; "),
-            idle: idle.iter().filter(|one| one.pool == pool.id).map(|one| one.node.clone()).collect(),
+            idle: idle
+                .iter()
+                .filter(|one| one.pool == pool.id && one.kept_by.is_none())
+                .map(|one| one.node.clone())
+                .collect(),
             note: growth.notes.get(&pool.id).cloned().unwrap_or_default(),
         }
     });

@@ -11,12 +11,12 @@ use skein_common::{
     instance::{DesiredState, Slot},
     node::{Availability, NodeDescription, Platform},
     placement::constraint::POOL_LABEL,
-    pool::{NodeTemplate, Pool, PoolPhase},
+    pool::{NodeTemplate, Pool},
     routed::{NetworkStatus, TUNNEL_PORT, TunnelKey},
 };
 use skein_master_state::{command::CommandKind, networks::NetworkCommand, state::ClusterState};
 
-use super::{ProviderListings, fresh};
+use super::{ProviderListings, follow, fresh};
 use crate::orchestrator::{dry_run::DryRun, stranded_by_load};
 
 /// How long a new node may take to set up its network, and how long a fault must last.
@@ -52,7 +52,7 @@ impl PlacementTrial {
             }
         }
         for pool in state.pools() {
-            let coming = pool.count(PoolPhase::is_provisioning);
+            let coming = u32::try_from(follow::booting(pool, now).count()).unwrap_or(u32::MAX);
             if let Some(template) = template(pool, listings, now).filter(|_| coming > 0) {
                 self.join(pool, &template, coming);
             }

@@ -3,6 +3,7 @@
 //! Invariant: a plan has at most [`MAX_PARTS`] parts of each kind, so that its log entry stays small. The next pass
 //! plans the remainder.
 
+mod optional;
 mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
 //! Moves running instances to better nodes while a rebalancing run is active (`Settings::rebalance`).
 //!
-//! A move starts the replacement first (`moves`). Moves in progress are recorded in their instances
+//! `disruption` decides which instances may move. Moves in progress are recorded in their instances
 //! (`Instance::moves_to`), so a new leader neither loses nor duplicates a move. At most `parallelism` instances of a
 //! service move at a time, and `max_moves` across the cluster. A service is skipped while its rollout is in progress or
-//! any of its instances is not Ready.
+//! any of its instances is not Ready. Relief waits only for a rollout that is running.
 //!
 //! Invariant: each move gains at least the threshold and never undoes the gain of an earlier move. A run therefore
 //! terminates, and a second run immediately afterwards has nothing to do.
@@ -17,7 +17,7 @@ use std::time::Duration;
 use skein_common::{
     ServiceId, Timestamp,
     cluster::{RebalanceConfig, RebalanceRun},
-    instance::{Instance, InstancePhase},
+    instance::{DesiredState, Instance, InstancePhase},
     node::{Availability, Liveness, Node},
     service::rollout::RolloutPhase,
 };
@@ -26,9 +26,10 @@ use skein_master_state::{
     state::{ClusterState, Service},
 };
 
-use super::{PlanScope, draft::PlanDraft, retries};
-use crate::scheduler::{
-    BACKOFF_TRUST, MoveCandidate, MoveLimits, RebalanceMove, Scheduler, ServiceInstances,
+use super::{PlanScope, PullKey, draft::PlanDraft, retries};
+use crate::{
+    disruption::{self, Purpose, Ruling},
+    scheduler::{BACKOFF_TRUST, MoveCandidate, MoveLimits, RebalanceMove, Scheduler, ServiceInstances},
 };
 
 /// How long a run waits for services that are not settled, and for nodes that do not respond.
@@ -106,9 +107,17 @@ fn begin(draft: &mut PlanDraft<'_>, shift: &RebalanceMove) -> bool {
     let Some(instance) = state.instance(shift.instance) else { return false };
     let Some(service) = state.service(instance.service) else { return false };
     let explanation = format!("moves to node {}: {}", state.node_name(shift.to), shift.reason);
+    let starts_first = Purpose::Rebalance.assess(state, draft.now).ruling(instance) == Ruling::Allow;
+    if !starts_first {
+        let image = PullKey::new(service, service.generation_after(Some(instance)), shift.to);
+        if draft.pulls.as_mut().is_some_and(|pulls| !pulls.require(image)) {
+            return false;
+        }
+        draft.set_desired(instance, DesiredState::Stop, &explanation);
+    }
     let retry = retries::SlotRetry { explanation, moves_to: Some(shift.to), ..retries::SlotRetry::default() };
     let slot = (instance.slot, service.generation_after(Some(instance)));
-    draft.create(service, slot, retry, Some(instance.id));
+    draft.create(service, slot, retry, starts_first.then_some(instance.id));
     true
 }
 
@@ -118,12 +127,18 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
         moving: 0,
         unsettled: state.nodes().any(|node| is_late(node)),
     };
+    let victims: Vec<_> = state
+        .overloaded_nodes()
+        .filter_map(|(node, _)| disruption::next_memory_victim(state, node, now))
+        .collect();
     for service in state.services() {
+        let held = service.held_generation().and_then(|generation| state.spec(service.id, generation));
         let mut party = ServiceInstances {
             service: service.id,
-            spec: service.spec.as_ref(),
+            spec: held.unwrap_or(&service.spec),
             seats: Vec::new(),
             budget: 0,
+            relief_budget: 0,
         };
         let (mut ready, mut moving, mut homeless) = (0, 0, 0);
         let live: Vec<&Instance> = live(state, service);
@@ -135,14 +150,21 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
             // The node of the slot once all current changes are done.
             let Some(last) = slot.iter().max_by_key(|i| (i.created_revision, i.id)) else { continue };
             let Some(node) = last.node.or(last.moves_to) else { continue };
-            let movable = !underway && last.is_ready() && may_leave(state, now, last);
+            let purpose = if victims.contains(&last.id) { Purpose::OutOfMemory } else { Purpose::Rebalance };
+            let ruling = (!underway && last.is_ready() && may_leave(state, now, service, last))
+                .then(|| purpose.assess(state, now).ruling(last));
+            let (movable, may_restart) = (ruling == Some(Ruling::Allow), ruling == Some(Ruling::Restart));
             let is_sized = state.settings().config.sizing.enabled();
             let size = if is_sized { state.expected_size(last) } else { service.spec.resources.reservation };
-            party.seats.push(MoveCandidate { instance: last.id, node, movable, size });
+            party.seats.push(MoveCandidate { instance: last.id, node, movable, may_restart, size });
         }
         survey.moving += moving;
         if only.is_none_or(|only| only == service.id) {
-            party.budget = budget(service, ready, moving);
+            party.relief_budget = relief_budget(service, moving);
+            party.budget = if is_complete(service, ready) { party.relief_budget } else { 0 };
+            if ready < party.seats.len() + homeless {
+                party.seats.iter_mut().for_each(|seat| seat.may_restart = false);
+            }
             survey.unsettled |= is_unsettled(service, ready + homeless);
         }
         survey.parties.push(party);
@@ -174,7 +196,7 @@ fn is_late(node: &Node) -> bool {
 }
 
 /// Whether the instance may be moved: its node is reachable and active, and no move of its slot failed recently.
-fn may_leave(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool {
+fn may_leave(state: &ClusterState, now: Timestamp, service: &Service, instance: &Instance) -> bool {
     let node = instance.node.and_then(|node| state.node(node));
     let reachable = node.is_some_and(|n| n.takes_instances());
     let mut earlier = state.instances_in(instance.service, instance.slot).filter(|other| !other.is_live());
@@ -185,23 +207,25 @@ fn may_leave(state: &ClusterState, now: Timestamp, instance: &Instance) -> bool 
     });
     reachable
         && !failed
-        && state.is_current(instance)
-        && crate::moves::obstacle(state, instance, now).is_none()
+        && (state.is_current(instance) || service.held_generation() == Some(instance.generation))
 }
 
-/// How many more instances of the service may be moved now.
-fn budget(service: &Service, ready: usize, moving: usize) -> usize {
+/// How many more instances of the service may leave overloaded nodes now. A paused rollout can last indefinitely.
+fn relief_budget(service: &Service, moving: usize) -> usize {
     let spec = &service.spec;
     let Some(replicas) = spec.replicas() else { return 0 };
-    let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.is_in_progress());
+    let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
     if service.deleting || rolls {
         return 0;
     }
-    let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
-    let missing = count(replicas).saturating_sub(ready);
     let parallelism = if spec.update.parallelism == 0 { replicas } else { spec.update.parallelism };
-    let free = count(parallelism).saturating_sub(moving);
-    if missing == 0 { free } else { 0 }
+    (parallelism as usize).saturating_sub(moving)
+}
+
+/// Whether all replicas serve the latest version.
+fn is_complete(service: &Service, ready: usize) -> bool {
+    service.rollout.as_ref().is_none_or(|rollout| !rollout.is_in_progress())
+        && service.spec.replicas().is_some_and(|replicas| ready >= replicas as usize)
 }
 
 /// Whether the service may allow moves later, so that a run waits for it. `settled`: number of instances that serve or

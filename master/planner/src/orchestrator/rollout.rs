@@ -9,8 +9,8 @@
 //!
 //! Stop-first stops the old instance and creates the new one, which waits for the old one to exit. Start-first creates
 //! the new instance alongside the old one, which is stopped when the new one is Ready. A slot that had no instance
-//! before and cannot get one now (`stranded`) does not block an update. A drain that Skein has chosen (`moves`) is
-//! start-first for every service.
+//! before and cannot get one now (`stranded`) does not block an update. A drain that Skein has chosen follows the
+//! ruling of `disruption`.
 //!
 //! Invariant: a rollout never leaves fewer than desired − `max_unavailable` instances Ready. Its progress is derived
 //! from the instances, so a new leader resumes it. Only verdicts are stored.
@@ -31,7 +31,7 @@ use super::{
     slots::{InstanceWithNode, ServiceSlots, SlotHolder, misplaced},
     stranded,
 };
-use crate::moves;
+use crate::disruption::{Purpose, Ruling};
 
 /// What has to be done about a slot.
 enum SlotState {
@@ -151,11 +151,15 @@ fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
     policy.order == UpdateOrder::StartFirst && !exclusive
 }
 
-/// Whether the instance is replaced only because Skein drains its node. A change of version follows the update order.
+/// Whether the instance is interchangeable, and is replaced only because Skein drains its node. A change of version
+/// follows the update order.
 fn is_chosen_move(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, instance: &InstanceWithNode<'_>) -> bool {
-    instance.node.is_some_and(|node| moves::is_drained_by_skein(draft.state, node))
-        && slots.runs_target_generation(draft, instance)
-        && moves::inherent_obstacle(draft.state, instance).is_none()
+    drain_ruling(draft, instance) == Some(Ruling::Allow) && slots.runs_target_generation(draft, instance)
+}
+
+/// `None` = Skein does not drain the instance's node.
+fn drain_ruling(draft: &PlanDraft<'_>, instance: &InstanceWithNode<'_>) -> Option<Ruling> {
+    Some(Purpose::of_drain(draft.state, instance.node?)?.assess(draft.state, draft.now).ruling(instance))
 }
 
 /// Falls back to stop-first when the successor of a chosen move does not fit, for example because of an anti-affinity.
@@ -401,10 +405,7 @@ fn must_leave(
     let current = instance.generation == service.generation;
     let spec = if current { Some(&service.spec) } else { draft.state.spec_of(instance) };
     let node = instance.node?;
-    let stays = node.drain_by.is_none()
-        && moves::is_drained_by_skein(draft.state, node)
-        && moves::inherent_obstacle(draft.state, instance).is_some();
-    misplaced(node, spec?).filter(|_| !stays)
+    misplaced(node, spec?).filter(|_| drain_ruling(draft, instance) < Some(Ruling::Stay))
 }
 
 #[cfg(test)]

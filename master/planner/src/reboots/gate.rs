@@ -34,6 +34,7 @@ pub enum RebootVerdict {
 pub struct RebootAssessment {
     pub verdict: RebootVerdict,
     pub interruptions: Vec<String>,
+    pub restarts: Vec<String>,
 }
 
 impl MasterHealth {
@@ -47,7 +48,7 @@ impl RebootPlanner<'_> {
     pub fn assess(&self, node: &Node, options: RebootOptions) -> RebootAssessment {
         let impact = RebootImpact::of(self.state, node, self.now);
         let verdict = self.check_machines(node, options).unwrap_or_else(|| check_services(&impact, options));
-        RebootAssessment { verdict, interruptions: impact.interruptions }
+        RebootAssessment { verdict, interruptions: impact.interruptions, restarts: impact.restarts }
     }
 
     /// Like [`Self::assess`], but runs the planner only if the verdict depends on it.
@@ -65,14 +66,13 @@ impl RebootPlanner<'_> {
     fn refusal(&self, node: &Node, options: RebootOptions) -> Option<String> {
         let machine = &node.maintenance.machine;
         let guards_master = self.has_master(node) && !options.force;
-        let mut records = self.state.pools().flat_map(|pool| pool.nodes.values());
         let reason = if node.liveness == Liveness::Down && !machine.shutting_down {
             "it is down"
         } else if machine.boot.is_empty() {
             "its agent does not support reboots; upgrade it"
         } else if !machine.reboot_error.is_empty() {
             &machine.reboot_error
-        } else if records.any(|record| record.node == Some(node.id) && record.phase != PoolPhase::Joined) {
+        } else if self.state.pool_record(node.id).is_some_and(|record| record.phase != PoolPhase::Joined) {
             "its pool is removing it"
         } else if guards_master && self.state.access().unlock_key.is_some() {
             "its master is locked, and may not start unattended; use skein node reboot --force"

@@ -19,7 +19,10 @@ use skein_master_state::{
     state::Service,
 };
 
-use crate::orchestrator::dry_run::DryRun;
+use crate::{
+    disruption::{Purpose, Ruling, overfilled_node},
+    orchestrator::dry_run::DryRun,
+};
 
 const UNLIMITED: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 1 << 50 };
 
@@ -27,6 +30,8 @@ const UNLIMITED: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 1 <<
 pub(super) struct RebootImpact {
     /// What would happen even if all instances on other nodes were ready.
     pub(super) interruptions: Vec<String>,
+    /// The instances that stop before they start elsewhere, as in any drain.
+    pub(super) restarts: Vec<String>,
     /// A service that needs an instance on another node to become ready first.
     pub(super) unready: Option<String>,
 }
@@ -36,7 +41,10 @@ impl RebootImpact {
         let drained = drain(DryRun::new(state, now), node);
         // Distinguishes a lack of capacity from rules such as one replica per node.
         let unlimited = LazyCell::new(|| drain(with_unlimited_capacity(state, now), node));
-        let mut impact = Self::default();
+        let assessment = Purpose::Reboot.assess(state, now);
+        let restarts =
+            assessment.restarts(node.id, |id| drained.instance(id).is_none_or(|one| !one.is_live()));
+        let mut impact = Self { restarts, ..Self::default() };
         for service in state.services().filter(|service| !service.deleting && !service.spec.mode.is_job()) {
             let (id, name, wanted) = (service.id, &service.spec.name, wanted(state, service, node));
             let live = || state.instances_of(id).filter(|one| one.is_live() && one.node.is_some());
@@ -56,9 +64,13 @@ impl RebootImpact {
             } else if remaining < serving && remaining < unlimited.serving_replicas(id, Some(node.id)) {
                 impact.interruptions.push(reduced("because the other nodes lack capacity"));
             }
-            // Replicas with data may form a quorum without declaring it.
-            let needed =
-                budget.unwrap_or(if service.spec.has_local_volumes() { remaining } else { 1 }).max(1);
+            // Replicas that are not interchangeable, such as those with data, may form a quorum without declaring it.
+            let may_vote = if service.spec.mode.is_per_node() {
+                live().any(|one| !state.data_of(one).is_empty())
+            } else {
+                live().any(|one| assessment.ruling(one) != Ruling::Allow)
+            };
+            let needed = budget.unwrap_or(if may_vote { remaining } else { 1 }).max(1);
             let unready: Vec<_> =
                 live().filter(|one| one.node != Some(node.id) && !state.is_serving(one)).collect();
             if remaining > 0 && unready.len() > remaining.saturating_sub(needed) as usize {
@@ -66,6 +78,8 @@ impl RebootImpact {
                     unready.first().map(|one| format!("{} is not ready", state.instance_name(one)));
             }
         }
+        let overfilled = overfilled_node(state, &drained).map(|other| state.node_name(other));
+        impact.interruptions.extend(overfilled.map(|name| format!("node {name} would run out of memory")));
         impact
     }
 }

@@ -154,6 +154,23 @@ fn interruptions_are_named_and_need_permission() {
 }
 
 #[test]
+fn a_singleton_restarts_elsewhere_and_the_plan_names_that() {
+    let mut unwritten = db(1);
+    unwritten.container.mounts[0].options.files = Some(String::new());
+    for spec in [replicated("db", 1), unwritten] {
+        let mut site = Site::new([spec]);
+        let node = site.cluster.state.instances().find_map(|one| one.node).unwrap();
+        assert_eq!(
+            site.planner().assess(site.node(node), CAREFUL).restarts,
+            ["db.1 restarts on another node"]
+        );
+        site.queue(&[node], CAREFUL);
+        assert_eq!(site.finish(), [node]);
+        assert!(site.cluster.state.instances().all(|one| one.beside.is_none()));
+    }
+}
+
+#[test]
 fn no_option_overrides_the_wait_for_a_master_a_node_or_a_replica() {
     type Fault = fn(&mut Site);
     let faults: [(Fault, &str); 3] = [

@@ -22,6 +22,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FilterReason {
     Insufficient(ResourceKind),
+    MeasuredMemory,
     Pids,
     Generic(Rc<str>),
     PortInUse {
@@ -155,6 +156,7 @@ impl fmt::Display for FilterReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Insufficient(kind) => write!(f, "insufficient {kind}"),
+            Self::MeasuredMemory => f.write_str("insufficient memory (by measured usage)"),
             Self::Pids => f.write_str("insufficient pids"),
             Self::Generic(name) => write!(f, "insufficient {name}"),
             Self::PortInUse { port, protocol } => write!(f, "host port {port}/{protocol} in use"),

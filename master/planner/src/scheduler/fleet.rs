@@ -10,7 +10,7 @@ use std::{
     rc::Rc,
 };
 
-use skein_common::{NodeId, Resources, node::Node};
+use skein_common::{NodeId, Resources, node::Node, placement::constraint::POOL_LABEL};
 use skein_master_state::state::ClusterState;
 
 use super::device::{DeviceDemand, NameInterner, NodeDevices, banks};
@@ -30,6 +30,8 @@ pub(super) struct NodeCapacity<'a> {
     pub(super) banks: Vec<NodeDevices>,
     /// At the start of the pass, the node had a working tunnel and a free address.
     pub(super) routes: bool,
+    /// A pool may delete its machine.
+    pub(super) is_pooled: bool,
 }
 
 /// Nodes by the value of one label.
@@ -223,6 +225,10 @@ impl<'a> NodeCapacity<'a> {
         Self {
             node,
             routes: state.can_route_another(node),
+            is_pooled: node
+                .label(POOL_LABEL)
+                .and_then(|name| state.pool_by_name(name))
+                .is_some_and(|pool| !pool.spec.provider.is_static()),
             allocatable: node.allocatable(),
             reserved: occupancy.reserved,
             expected: state.settings().config.sizing.enabled().then(|| state.expected_load(node.id)),
@@ -239,6 +245,17 @@ impl<'a> NodeCapacity<'a> {
     /// Whether the measured load leaves enough capacity for an instance of this size.
     pub(super) fn fits(&self, size: Resources) -> bool {
         self.expected.is_none_or(|load| self.allocatable.lacking(load.saturating_add(size)).is_none())
+    }
+
+    /// Whether the measured load leaves this much memory.
+    pub(super) fn has_memory(&self, bytes: u64) -> bool {
+        self.missing_memory(bytes) == 0
+    }
+
+    pub(super) fn missing_memory(&self, bytes: u64) -> u64 {
+        let needed =
+            self.expected.filter(|_| bytes > 0).map_or(0, |load| load.memory_bytes.saturating_add(bytes));
+        needed.saturating_sub(self.allocatable.memory_bytes)
     }
 
     pub(super) fn bank(&self, name: u32) -> Option<&NodeDevices> {

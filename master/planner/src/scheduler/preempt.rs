@@ -163,7 +163,7 @@ impl<'a> Scheduler<'a> {
     ) -> Vec<Preemption> {
         let mut heap = BinaryHeap::new();
         for position in positions {
-            if let Some((key, _)) = self.victims(work, threshold, position) {
+            if let Some((key, _)) = self.helpful_victims(work, threshold, position) {
                 heap.push(Reverse(key));
             }
         }
@@ -172,7 +172,7 @@ impl<'a> Scheduler<'a> {
             let Some(Reverse(key)) = heap.pop() else { break };
             let (_, _, position) = key;
             // A budget may have been exhausted in the meantime. Then other victims must be chosen, if there are any.
-            match self.victims(work, threshold, position) {
+            match self.helpful_victims(work, threshold, position) {
                 Some((now, victims)) if now <= key => {
                     found.push(self.evict(position, &victims));
                     self.promise(position as usize, work.need.policy.priority);
@@ -250,6 +250,25 @@ impl<'a> Scheduler<'a> {
             }
         }
         need.asks.iter().all(|ask| banks.iter().any(|bank| bank.name == ask.name && bank.fits(ask)))
+    }
+
+    /// Measured memory alone preempts nothing, and nothing is preempted for an instance that it would still exclude.
+    fn helpful_victims(
+        &self,
+        work: &GroupContext<'_>,
+        threshold: u8,
+        position: u32,
+    ) -> Option<(VictimSetCost, Vec<VictimCandidate<'a>>)> {
+        let place = position as usize;
+        let missing = self.fleet.rooms[place].missing_memory(work.required_memory);
+        if missing > 0 && self.would_fit(&work.need, place, FreedResources::default(), std::iter::empty()) {
+            return None;
+        }
+        self.victims(work, threshold, position).filter(|(_, victims)| {
+            missing == 0
+                || victims.iter().map(|one| self.state.expected_size(one.instance).memory_bytes).sum::<u64>()
+                    >= missing
+        })
     }
 
     /// The smallest set of lowest-priority instances whose preemption frees enough capacity on this node.

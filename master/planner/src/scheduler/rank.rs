@@ -29,6 +29,10 @@ const MOST_TRIES: usize = 64;
 
 /// Added for a node whose measured load leaves too little capacity. It outweighs the strategy, but not a preference.
 const OVERLOAD_COST: f64 = 1_000.0;
+/// Replaces it if only CPU is missing, which slows instances down but does not kill them.
+const CPU_OVERLOAD_COST: f64 = 900.0;
+/// Added for a pool's machine that the instance would keep. It outweighs the strategy, but not an overload.
+const POOLED_COST: f64 = 50.0;
 
 pub(super) enum NodeRanking {
     Scan,
@@ -78,6 +82,7 @@ impl Scheduler<'_> {
         self.fleet.cpu[position] >= need.reservation.cpu_millis
             && self.fleet.memory[position] >= need.reservation.memory_bytes
             && !self.is_promised(position, need)
+            && (work.required_memory == 0 || self.fleet.rooms[position].has_memory(work.required_memory))
             && (need.asks.is_empty() && need.ports.is_empty() && need.pids == 0
                 || filter::has_room(&self.fleet.rooms[position], need, &self.ports))
     }
@@ -89,8 +94,16 @@ impl Scheduler<'_> {
 
     /// The cost of using the node, as it enters the score.
     pub(super) fn resources(&self, work: &GroupContext<'_>, price: StrategyCost<'_>, position: usize) -> f64 {
-        let overload = if self.fleet.rooms[position].fits(work.size) { 0.0 } else { OVERLOAD_COST };
-        self.weights.resources * (price.at(position) + overload + f64::from(work.failures_on(position)))
+        let room = &self.fleet.rooms[position];
+        let overload = match room.fits(work.size) {
+            true => 0.0,
+            false if room.has_memory(work.size.memory_bytes.max(1)) => CPU_OVERLOAD_COST,
+            false => OVERLOAD_COST,
+        };
+        let pooled = if work.prefers_permanent && room.is_pooled { POOLED_COST } else { 0.0 };
+        let leaving = work.leaving.get(&position).copied().unwrap_or(0);
+        let strategy = price.at(position) - f64::from(leaving);
+        self.weights.resources * (strategy + overload + pooled + f64::from(work.failures_on(position)))
     }
 
     /// The score of the node alone. Rules over labels are added for each bucket.
@@ -138,6 +151,7 @@ impl Scheduler<'_> {
             work.eligible.contains(*position)
                 && self.fleet.same[*position] == 0
                 && work.failures_on(*position) == 0
+                && !(work.prefers_permanent && self.fleet.rooms[*position].is_pooled)
                 && wanted(*position)
                 && self.fleet.rooms[*position].fits(work.size)
                 && self.has_room(work, *position)

@@ -36,6 +36,8 @@ pub struct ServiceInstances<'a> {
     pub seats: Vec<MoveCandidate>,
     /// How many instances may be moved now.
     pub budget: usize,
+    /// The same for moves off overloaded nodes.
+    pub relief_budget: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +45,8 @@ pub struct MoveCandidate {
     pub instance: InstanceId,
     pub node: NodeId,
     pub movable: bool,
+    /// It is not movable, but may stop first to escape a memory shortage.
+    pub may_restart: bool,
     /// Its reservation, or its expected size if the cluster places by measured load.
     pub size: Resources,
 }

@@ -21,6 +21,11 @@ pub(super) struct GroupContext<'a> {
     pub(super) need: NodeRequirements<'a>,
     /// The capacity that each instance is expected to need.
     pub(super) size: Resources,
+    /// See [`super::PlacementItem`].
+    pub(super) required_memory: u64,
+    pub(super) prefers_permanent: bool,
+    /// Instances of the service that are stopping or being replaced, by position. `spread` does not count them.
+    pub(super) leaving: BTreeMap<usize, u32>,
     pub(super) eligible: Rc<EligibleNodes>,
     pub(super) topology: TopologyRules,
     pub(super) class: ClassKey,
@@ -115,7 +120,38 @@ impl<'a> Scheduler<'a> {
         let warm = self.warm(group);
         let failures = self.failures(group.service);
         let size = self.state.typical_size(group.service, group.spec);
-        GroupContext { service: group.service, need, size, eligible, topology, class, warm, failures }
+        GroupContext {
+            service: group.service,
+            required_memory: group.items.iter().map(|item| item.required_memory).max().unwrap_or(0),
+            prefers_permanent: group.items.iter().any(|item| item.prefers_permanent),
+            leaving: if need.strategy == PlacementStrategy::Spread {
+                self.leaving(group)
+            } else {
+                BTreeMap::new()
+            },
+            need,
+            size,
+            eligible,
+            topology,
+            class,
+            warm,
+            failures,
+        }
+    }
+
+    fn leaving(&self, group: &PlacementGroup<'a>) -> BTreeMap<usize, u32> {
+        let mut leaving = BTreeMap::new();
+        let mut replaced: BTreeSet<_> = group.items.iter().filter_map(|item| item.replaces).collect();
+        if replaced.is_empty() {
+            return leaving;
+        }
+        let instances = || self.state.instances_of(group.service);
+        replaced.extend(instances().filter(|one| one.is_live()).filter_map(|one| one.beside));
+        let gone = instances().filter(|one| !one.is_live() || replaced.contains(&one.id));
+        for position in gone.filter_map(|one| self.fleet.position(one.occupies()?)) {
+            *leaving.entry(position).or_default() += 1;
+        }
+        leaving
     }
 
     fn failures(&self, service: ServiceId) -> BTreeMap<u32, u32> {

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Instant};
 
 use skein_master_state::{
-    ClusterState, CommandKind, Rejection,
-    command::Precondition,
+    ClusterState, Command, CommandKind, FeatureLevel, Rejection,
+    command::{Actor, Precondition},
     recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes},
 };
 use skein_proto::{
@@ -14,6 +14,7 @@ use skein_proto::{
 use tonic::{Request, Response};
 
 use crate::{
+    controllers::upgrade::common_level,
     grpc::{
         Api, RpcResult,
         request::{forward_to_leader::on_leader, read, write::RequestValidator},
@@ -58,6 +59,16 @@ impl Api {
         }
         let findings = findings(&state, &compared);
         let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
+        // The backup may be from a version that cannot record which machines are unverified.
+        let level = FeatureLevel::FIFTH;
+        if state.level() < level
+            && state.pools().any(|pool| !pool.spec.provider.is_static())
+            && common_level(&self.store.versions().await) >= level
+        {
+            let raise =
+                Command::by(Actor::Controller("upgrade".to_owned()), CommandKind::RaiseLevel { level });
+            self.store.propose(raise).await.map_err(CallError::from)?;
+        }
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))
     }

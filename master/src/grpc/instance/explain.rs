@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{NodeId, instance::Instance, placement::PlacementStrategy};
-use skein_master_planner::{orchestrator, scheduler::PlacementExplanation};
+use skein_master_planner::{disruption::Purpose, orchestrator, scheduler::PlacementExplanation};
 use skein_master_state::{ClusterState, Rejection};
 use skein_proto::v1;
 
@@ -21,11 +21,14 @@ pub fn explain(
     let instance = named(&read::visible(state.clone()), &request.instance)?;
     let wanted = usize::try_from(request.nodes).unwrap_or(MOST_NODES).min(MOST_NODES);
     let wanted = if wanted == 0 { DEFAULT_NODES } else { wanted };
+    let hindrance =
+        instance.occupies().and_then(|_| Purpose::Rebalance.assess(state, state.time()).hindrance(&instance));
     let answer = v1::ExplainResponse {
         instance_id: instance.id.to_string(),
         instance_name: state.instance_name(&instance),
         node_name: instance.node.map(|node| state.node_name(node)).unwrap_or_default(),
         explanation: instance.explanation.clone(),
+        move_obstacle: hindrance.map(|found| found.reason).unwrap_or_default(),
         ..v1::ExplainResponse::default()
     };
     let explained = orchestrator::explain(state, &instance, measured, wanted);

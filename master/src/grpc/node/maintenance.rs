@@ -76,12 +76,15 @@ fn select(state: &ClusterState, references: &[String]) -> Result<Vec<Arc<Node>>,
     references.iter().map(|reference| Ok(read::node(state, reference)?)).collect()
 }
 
-fn planned(node: &Node, RebootAssessment { verdict, interruptions }: RebootAssessment) -> v1::PlannedReboot {
+fn planned(
+    node: &Node,
+    RebootAssessment { verdict, interruptions, restarts }: RebootAssessment,
+) -> v1::PlannedReboot {
     let (wait_reason, skip_reason) = match verdict {
         RebootVerdict::Proceed => (String::new(), String::new()),
         RebootVerdict::Wait(reason) => (reason, String::new()),
         RebootVerdict::Skip(reason) => (String::new(), reason),
     };
     let (node_id, node_name) = (node.id.to_string(), node.description.name.clone());
-    v1::PlannedReboot { node_id, node_name, interruptions, wait_reason, skip_reason }
+    v1::PlannedReboot { node_id, node_name, interruptions, wait_reason, skip_reason, restarts }
 }

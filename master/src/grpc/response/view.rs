@@ -11,9 +11,12 @@ use skein_common::{
     service::{CronCalendar, JobPhase, ServiceMode},
 };
 use skein_master_consensus::store::{Member, Role};
-use skein_master_planner::orchestrator::{
-    dry_run::PredictedMove,
-    readiness::{self, DeploymentStatus, summary},
+use skein_master_planner::{
+    disruption::Purpose,
+    orchestrator::{
+        dry_run::PredictedMove,
+        readiness::{self, DeploymentStatus, summary},
+    },
 };
 use skein_master_state::{
     ClusterState,
@@ -306,6 +309,7 @@ pub fn node(state: &ClusterState, node: &Node) -> v1::Node {
         modified_revision: node.modified_revision.0,
         etag: etag(node.modified_revision),
         local_volumes: Vec::new(),
+        removal_obstacle: String::new(),
         data: Vec::new(),
     }
 }
@@ -319,9 +323,23 @@ fn maintenance(state: &ClusterState, node: &Node) -> Option<v1::NodeMaintenance>
         reboot_required_since: node.maintenance.required_since.map(timestamp_to_wire),
         reboot_step: reboot.map(|reboot| v1::RebootStep::from(reboot.step)).unwrap_or_default().into(),
         reboot_message: reboot.map(|reboot| reboot.message.clone()).unwrap_or_default(),
+        drained_by: state.drained_by(node).map(|by| by.name().to_owned()).unwrap_or_default(),
         reboot_stalled: reboot.is_some_and(|reboot| reboot.stalled),
     };
     (shown != v1::NodeMaintenance::default()).then_some(shown)
+}
+
+/// Why removing the node requires force, as the rest of a sentence about the node.
+#[must_use]
+pub fn removal_obstacle(state: &ClusterState, node: &Node) -> Option<String> {
+    let assessment = Purpose::Removal.assess(state, state.time());
+    let (blocker, data) =
+        (assessment.node_blockers(node).into_iter().next()?, assessment.blocking_data(node.id));
+    Some(if data.is_empty() {
+        format!("is protected, because {}", blocker.reason)
+    } else {
+        format!("has the only copy of this data: {}", NodeData::list(&data, 10))
+    })
 }
 
 /// The node, with the data that exists only there.
@@ -334,6 +352,7 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
         volumes.into_iter().map(named)
     };
     v1::Node {
+        removal_obstacle: removal_obstacle(state, one).unwrap_or_default(),
         local_volumes: state.volumes_on(one.id).into_iter().flat_map(wire).collect(),
         data: state.data_on(one.id, state.time()).into_iter().map(node_data).collect(),
         ..node(state, one)

@@ -46,6 +46,10 @@ fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
     (folder, exec)
 }
 
+fn permit(call: &ProviderCall) -> DeletionPermit {
+    DeletionPermit::unchecked(call.pool, call.nodes.clone(), call.wanted)
+}
+
 fn call(verb: NodeOperation, nodes: u32) -> ProviderCall {
     let node = |number| PoolNode {
         provider_id: (verb == NodeOperation::Delete).then(|| "id 1".to_owned()),
@@ -59,7 +63,7 @@ async fn the_executable_receives_json_input_and_environment_variables() {
     let (folder, exec) =
         exec("cat > \"$1.json\"; echo \"$SKEIN_POOL $SKEIN_ACTION $SKEIN_NODE $SKEIN_MASTERS\" > \"$1.env\"");
     assert_eq!(exec.create(&call(NodeOperation::Create, 1)).await, NodeFailures::new());
-    assert_eq!(exec.delete(&call(NodeOperation::Delete, 1)).await, NodeFailures::new());
+    assert_eq!(exec.delete(permit(&call(NodeOperation::Delete, 1))).await, NodeFailures::new());
     let wrote = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     let json: serde_json::Value = serde_json::from_str(&wrote("create.json")).unwrap();
     assert_eq!(
@@ -87,8 +91,11 @@ async fn failures_are_reported_per_node() {
     let (folder, exec) = exec(script);
     for verb in [NodeOperation::Create, NodeOperation::Delete] {
         let (call, word) = (call(verb, 9), if verb == NodeOperation::Create { "create" } else { "delete" });
-        let failures =
-            if verb == NodeOperation::Create { exec.create(&call).await } else { exec.delete(&call).await };
+        let failures = if verb == NodeOperation::Create {
+            exec.create(&call).await
+        } else {
+            exec.delete(permit(&call)).await
+        };
         assert_eq!(names(&failures), ["burst-2", "burst-6"]);
         assert!(failures["burst-2"].ends_with("exit status: 1: no quota"), "{failures:?}");
         assert!(folder.path().join(format!("{word}-burst-9")).exists(), "the others are done");

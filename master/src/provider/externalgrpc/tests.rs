@@ -235,6 +235,10 @@ fn instance(id: &str, state: InstanceState) -> wire::Instance {
     wire::Instance { id: id.to_owned(), status: Some(status) }
 }
 
+fn permit(call: &ProviderCall) -> DeletionPermit {
+    DeletionPermit::unchecked(call.pool, call.nodes.clone(), call.wanted)
+}
+
 fn call(verb: NodeOperation, ids: &[Option<&str>], wanted: u32) -> ProviderCall {
     let node = |(number, id): (usize, &Option<&str>)| PoolNode {
         provider_id: id.map(str::to_owned),
@@ -258,10 +262,13 @@ async fn resizing_a_node_group_is_idempotent() {
     }
     assert_eq!(server.with(|cloud| (cloud.target, cloud.asked.clone())), (3, vec!["+2".to_owned()]));
     // One machine never appeared: the target size is reduced, and existing machines stay.
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 2)).await, NodeFailures::new());
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 0)).await, NodeFailures::new());
+    assert_eq!(client.delete(permit(&call(NodeOperation::Delete, &[None], 2))).await, NodeFailures::new());
+    assert_eq!(client.delete(permit(&call(NodeOperation::Delete, &[None], 0))).await, NodeFailures::new());
     assert_eq!(server.with(|cloud| cloud.target), 1);
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[Some("a://1")], 0)).await, NodeFailures::new());
+    assert_eq!(
+        client.delete(permit(&call(NodeOperation::Delete, &[Some("a://1")], 0))).await,
+        NodeFailures::new()
+    );
     assert_eq!(server.with(|cloud| (cloud.target, cloud.instances.len())), (0, 0));
 }
 
@@ -273,7 +280,7 @@ async fn a_placeholder_is_not_a_machine() {
     assert_eq!(client.list().await.unwrap().machines, []);
     assert_eq!(client.create(&call(NodeOperation::Create, &[None], 1)).await, NodeFailures::new());
     assert_eq!(server.with(|cloud| cloud.target), 1);
-    assert_eq!(client.delete(&call(NodeOperation::Delete, &[None], 0)).await, NodeFailures::new());
+    assert_eq!(client.delete(permit(&call(NodeOperation::Delete, &[None], 0))).await, NodeFailures::new());
     assert_eq!(server.with(|cloud| (cloud.target, cloud.instances.len())), (0, 0));
 }
 

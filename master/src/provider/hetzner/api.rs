@@ -38,6 +38,20 @@ pub(super) struct ServerType {
     pub memory: f64,
     pub architecture: String,
     pub prices: Vec<LocationPrice>,
+    #[serde(default)]
+    pub locations: Vec<TypeLocation>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct TypeLocation {
+    pub name: String,
+    pub available: Option<bool>,
+    pub deprecation: Option<Deprecation>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Deprecation {
+    pub unavailable_after: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -141,6 +155,7 @@ impl HetznerApi {
     ) -> Result<Vec<T>, ProviderError> {
         let invalid =
             |reason: String| ProviderError::Garbage { who: "Hetzner".to_owned(), reason: cut(&reason) };
+        let field = collection.rsplit('/').next().unwrap_or(collection);
         let (mut items, mut page, mut total) = (Vec::new(), 1, Value::Null);
         for _ in 0..MAX_MACHINES / PAGE_SIZE {
             let path = format!("{collection}?{key}={}&per_page={PAGE_SIZE}&page={page}", escape(value));
@@ -152,9 +167,7 @@ impl HetznerApi {
                 (items, page) = (Vec::new(), 1);
                 continue;
             }
-            items.extend(
-                Vec::<T>::deserialize(&body[collection]).map_err(|error| invalid(error.to_string()))?,
-            );
+            items.extend(Vec::<T>::deserialize(&body[field]).map_err(|error| invalid(error.to_string()))?);
             if pagination["next_page"].is_null() {
                 return Ok(items);
             }

@@ -10,12 +10,13 @@ use skein_common::{
     event::EventSeverity::{Info, Warning},
     node::{
         Availability, Node,
-        maintenance::{MachineStatus, Reboot, RebootOptions, RebootStep},
+        maintenance::{DrainedBy, MachineStatus, Reboot, RebootOptions, RebootStep},
     },
 };
 
 use super::{ApplyCommandResult, ApplyContext, rebalance};
 use crate::{
+    FeatureLevel,
     command::CommandOutcome,
     maintenance::{MaintenanceCommand, RebootProgress},
 };
@@ -78,8 +79,19 @@ pub(super) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
     });
 }
 
+/// Records who has just set the node's availability, if that drains it.
+fn attribute(step: &ApplyContext<'_>, node: &mut Node, by: DrainedBy) {
+    let is_recorded = node.availability == Availability::Drained && step.state.level() >= FeatureLevel::FIFTH;
+    node.maintenance.drained_by = is_recorded.then_some(by);
+}
+
+pub(super) fn attribute_to_pool(step: &mut ApplyContext<'_>, id: NodeId) {
+    change(step, id, |step, node| attribute(step, node, DrainedBy::Pool));
+}
+
 /// An availability that a user or a pool sets takes precedence over a reboot.
 pub(super) fn on_availability_set(step: &mut ApplyContext<'_>, node: &mut Node) {
+    attribute(step, node, DrainedBy::User);
     if node.availability == Availability::Active {
         node.maintenance.leaving_since = None;
     }
@@ -163,7 +175,10 @@ fn enter(step: &mut ApplyContext<'_>, node: &mut Node, next: RebootStep, message
         RebootStep::Draining => reboot.restore.map(|_| Availability::Drained),
         _ => reboot.restore.take(),
     };
-    node.availability = availability.unwrap_or(node.availability);
+    if let Some(availability) = availability {
+        node.availability = availability;
+        attribute(step, node, DrainedBy::Reboot);
+    }
     if next.is_finished() {
         (reboot.serving_before, reboot.stalled) = (BTreeMap::new(), false);
     }

@@ -7,13 +7,14 @@
 //! See `master/planner` for when a pool scales up or down.
 
 pub(super) mod upkeep;
+pub(super) mod verification;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
     NodeId, PoolId, Revision,
     event::{EventSeverity, EventSubject},
-    node::{Availability, Liveness},
+    node::{Availability, Liveness, maintenance::DrainedBy},
     pool::{
         HourlyCost, MAX_POOL_HISTORY, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode,
         PoolPhase, PoolSpec, Retirement,
@@ -50,6 +51,7 @@ pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpe
         representative_from: None,
         unusable: None,
         obstacles: BTreeMap::new(),
+        restored: false,
     };
     put(step, pool);
     emit_pool_event(step, EventSeverity::Info, "PoolCreated", format!("pool {} created", spec.name));
@@ -223,6 +225,7 @@ fn adopt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_
     let node = PoolNode {
         provider_id: Some(provider_id.to_owned()),
         phase: PoolPhase::Arriving,
+        unverified: verification::is_needed_for_adopted(step.state, pool, &one.node),
         ..new_record(step, pool, one)
     };
     pool.nodes.insert(one.node.clone(), node);
@@ -245,7 +248,7 @@ fn seen(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_i
 }
 
 fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Option<()> {
-    step.state.node(id)?;
+    let is_verified = verification::has_label(step.state.node(id)?);
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node)?;
     let (took, again) = (now.since(record.asked_at), record.phase == PoolPhase::Joined);
@@ -261,6 +264,8 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     // late node is the exception, because it is the one that was reported as a failure.
     let is_proof = is_late || pool.retry_at.is_none_or(|at| record.asked_at >= at);
     (record.phase, record.phase_at, record.node) = (PoolPhase::Joined, now, Some(id));
+    // Joining proves nothing, because agents report only the data of the instances that they are assigned.
+    record.unverified &= !is_verified;
     // The start time of an adopted machine is unknown.
     if was_asked && !again {
         let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
@@ -309,11 +314,20 @@ fn start_removal(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, k
     let id = record.node?;
     (record.phase, record.phase_at) = (PoolPhase::Cordoned, now);
     record.reason.clone_from(&one.reason);
-    node::update(step, id, None, Some(Availability::Paused), None, None).ok()?;
+    set_availability(step, id, Availability::Paused)?;
     super::maintenance::leave_traffic(step, id);
     note(step, pool, kind, &one.node, &one.reason);
     let message = format!("pool {}: removing node {}: {}", pool.spec.name, one.node, one.reason);
     emit_pool_event(step, EventSeverity::Info, "PoolShrinks", message);
+    Some(())
+}
+
+/// A pool never undoes a user's drain.
+fn set_availability(step: &mut ApplyContext<'_>, id: NodeId, availability: Availability) -> Option<()> {
+    if step.state.node(id)?.maintenance.drained_by != Some(DrainedBy::User) {
+        node::update(step, id, None, Some(availability), None, None).ok()?;
+        super::maintenance::attribute_to_pool(step, id);
+    }
     Some(())
 }
 
@@ -325,7 +339,7 @@ fn keep(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
     (record.phase, record.phase_at) = (PoolPhase::Joined, now);
     record.retirement.take_if(|why| *why != Retirement::Outdated);
     record.reason.clone_from(&one.reason);
-    node::update(step, id, None, Some(Availability::Active), None, None).ok()?;
+    set_availability(step, id, Availability::Active)?;
     note(step, pool, Kind::Kept, &one.node, &one.reason);
     let message = format!("pool {}: keeping node {}: {}", pool.spec.name, one.node, one.reason);
     emit_pool_event(step, EventSeverity::Info, "PoolKeeps", message);
@@ -337,7 +351,7 @@ fn drain(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option
     let record = pool.nodes.get_mut(&one.node).filter(|node| node.phase == PoolPhase::Cordoned)?;
     let id = record.node?;
     (record.phase, record.phase_at) = (PoolPhase::Draining, now);
-    node::update(step, id, None, Some(Availability::Drained), None, None).ok()?;
+    set_availability(step, id, Availability::Drained)?;
     Some(())
 }
 

@@ -17,7 +17,7 @@ use skein_common::{
     cluster::{ClusterConfig, NetworkingConfig},
     config::ConfigMount,
     instance::ReportedStatus,
-    pool::{PoolSpec, ProviderSpec},
+    pool::{PoolObstacle, PoolSpec, ProviderSpec},
     service::{AutoscaleMetric, AutoscalePolicy, ContainerSpec, HealthTest, ServiceSpec},
 };
 
@@ -133,6 +133,9 @@ impl PoolChange {
             | Self::Gone
             | Self::Fail
             | Self::Recover => FeatureLevel::FIRST,
+            Self::Report { obstacle: PoolObstacle::Unverified | PoolObstacle::Service } => {
+                FeatureLevel::FIFTH
+            }
             _ => FeatureLevel::FOURTH,
         }
     }

@@ -1,13 +1,15 @@
 //! Queries about leaving and rebooting nodes, and the orders that follow for their agents.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId, Timestamp,
     node::{
-        Liveness, Node,
-        maintenance::{MachineOrders, OPEN_REQUESTS_LIMIT, RebootStep},
+        Availability, Liveness, Node,
+        maintenance::{DrainedBy, MachineOrders, OPEN_REQUESTS_LIMIT, RebootStep},
     },
+    placement::constraint::{MANAGER, POOL_LABEL, ROLE_LABEL},
+    pool::PoolPhase,
 };
 
 use super::ClusterState;
@@ -21,6 +23,35 @@ impl ClusterState {
     #[must_use]
     pub fn tracks_machines(&self) -> bool {
         self.level() >= FeatureLevel::FOURTH
+    }
+
+    /// `None` = the node is not drained.
+    #[must_use]
+    pub fn drained_by(&self, node: &Node) -> Option<DrainedBy> {
+        // Earlier versions did not record it.
+        let inferred = || match self.pool_record(node.id) {
+            _ if node.is_drained_for_reboot() => DrainedBy::Reboot,
+            Some(record) if record.phase == PoolPhase::Draining => DrainedBy::Pool,
+            _ => DrainedBy::User,
+        };
+        (node.availability == Availability::Drained)
+            .then(|| node.maintenance.drained_by.unwrap_or_else(inferred))
+    }
+
+    /// Whether deleting the node's machine would delete a master. A pool's "machine" can also be just another agent
+    /// process next to a master.
+    #[must_use]
+    pub fn is_master_machine(&self, node: &Node) -> bool {
+        let address = &node.description.address;
+        let owns_machine = |other: &Node| {
+            other.id != node.id
+                && other.description.address == *address
+                && other.liveness == Liveness::Ready
+                && other.label(POOL_LABEL).is_none()
+        };
+        (node.maintenance.machine.has_master || node.label(ROLE_LABEL) == Some(MANAGER))
+            && !address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+            && !self.nodes().any(|other| owns_machine(other))
     }
 
     /// The one node whose reboot is in progress.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     NodeId,
-    pool::{HourlyCost, Pool, PoolObstacle, PoolPhase},
+    pool::{HourlyCost, Pool, PoolNode, PoolObstacle, PoolPhase},
 };
 
 use super::ClusterState;
@@ -41,6 +41,12 @@ impl ClusterState {
     #[must_use]
     pub fn is_pool_budget_reached(&self) -> bool {
         self.pools().any(|pool| pool.obstacles.contains_key(&PoolObstacle::Budget))
+    }
+
+    /// The record of a node whose machine a pool can delete.
+    #[must_use]
+    pub fn pool_record(&self, node: NodeId) -> Option<&PoolNode> {
+        self.pools().flat_map(|pool| pool.nodes.values()).find(|record| record.node == Some(node))
     }
 
     /// The nodes whose machines are being deleted, so that their silence is expected.

@@ -2,7 +2,7 @@
 
 use skein_common::{
     NodeId, Resources, ServiceId,
-    instance::Instance,
+    instance::{Instance, Slot},
     resources::ResourceKind,
     service::{ResourceRequirements, ServiceSpec},
 };
@@ -38,11 +38,26 @@ impl ClusterState {
         instance.resized.or_else(|| Some(self.spec_of(instance)?.resources.reservation)).unwrap_or_default()
     }
 
+    /// What the replica was measured to use; zero = unknown.
+    #[must_use]
+    pub fn measured_size(&self, service: ServiceId, slot: Slot) -> Resources {
+        self.sizing(service).map(|sizing| sizing.load.of(slot)).unwrap_or_default()
+    }
+
+    /// What other processes and the selected live instances use on the node, without a margin.
+    pub fn measured_load(&self, node: NodeId, counts: impl Fn(&Instance) -> bool) -> Resources {
+        let instances = self.instances_on(node).filter(|one| one.is_live() && counts(one));
+        instances
+            .map(|one| self.measured_size(one.service, one.slot))
+            .chain([self.pressure(node).overhead])
+            .sum()
+    }
+
     /// The capacity that the instance needs: its measured load with a margin, and at least its reservation.
     #[must_use]
     pub fn expected_size(&self, instance: &Instance) -> Resources {
-        let load = self.sizing(instance.service).map(|sizing| sizing.load.of(instance.slot));
-        self.reservation(instance).max_each(load.unwrap_or_default().percent(EXPECTED_PERCENT))
+        let load = self.measured_size(instance.service, instance.slot);
+        self.reservation(instance).max_each(load.percent(EXPECTED_PERCENT))
     }
 
     /// Like [`Self::expected_size`], for an instance that does not exist yet.

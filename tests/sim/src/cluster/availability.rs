@@ -27,6 +27,7 @@ impl SimCluster {
     pub(super) fn observe(&mut self) {
         self.after(PERIOD, PERIOD + 1, SimEvent::Observe);
         self.read_and_write();
+        self.confirm_lost_machine();
         let before = std::mem::take(&mut self.symptoms);
         let services: Vec<_> =
             self.raft.state.services().filter(|one| one.owner.is_none()).cloned().collect();

@@ -238,6 +238,7 @@ impl SimEngine {
     pub fn directory(&self, id: &str) -> Option<Directory> {
         let assignment = self.assignments.get(id)?;
         let (kind, name) = match assignment.container.mounts.first() {
+            Some(mount) if mount.source == crate::story::NETWORK_SHARE => return None,
             Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
             Some(mount) => (DirectoryKind::Volume, mount.source.clone()),
             None => (DirectoryKind::ImageVolume, self.containers.get(id)?.volumes.first()?.name.clone()),

@@ -7,6 +7,9 @@ use skein_agent_core::EngineAction;
 use skein_common::{
     InstanceId, ServiceId,
     instance::{Instance, Slot, assignment::Assignment},
+    node::Availability,
+    pool::Retirement,
+    service::{ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
 
@@ -25,11 +28,27 @@ pub struct InterruptionLedger {
     /// Instances whose direct successor is on the same node.
     replaced_in_place: BTreeSet<InstanceId>,
     started_commands: BTreeSet<ServiceId>,
+    /// Services that the user has ever allowed to run as several containers.
+    replicated: BTreeSet<ServiceId>,
+}
+
+fn is_singleton(spec: &ServiceSpec) -> bool {
+    spec.replicas() <= Some(1) && spec.autoscale.is_none() && spec.update.order == UpdateOrder::StopFirst
+}
+
+/// A reboot or a replacement that the user has requested counts as a drain.
+fn is_drained_on_request(state: &ClusterState, instance: &Instance) -> bool {
+    instance.node.and_then(|node| state.node(node)).is_some_and(|node| {
+        let is_replaced =
+            state.pool_record(node.id).is_some_and(|one| one.retirement == Some(Retirement::Outdated));
+        node.availability == Availability::Drained && (node.reboot().is_some() || is_replaced)
+    })
 }
 
 impl SimCluster {
     pub(super) fn record_interruptions(&mut self, before: &ClusterState, applied: &AppliedCommand) {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
+        ledger.replicated.extend(after.services().filter(|one| !is_singleton(&one.spec)).map(|one| one.id));
         for change in &applied.changes {
             let StateChange::Instance { instance, .. } = change else { continue };
             if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {
@@ -63,6 +82,11 @@ impl SimCluster {
             || service.rolls_out_from().is_some()
             || state.stopped_for(service.id, instance.slot).is_some()
             || instance.node.is_some_and(|node| self.user.has_drained(node))
+            || (is_singleton(&service.spec)
+                || service.spec.has_local_volumes() && state.data_of(instance).is_empty())
+                && is_drained_on_request(state, instance)
+            || is_singleton(&service.spec)
+                && instance.node.is_some_and(|node| self.runs_out_of_memory(state, node))
     }
 
     pub(super) fn check_interruption(&mut self, node: usize, action: &EngineAction) {
@@ -73,11 +97,26 @@ impl SimCluster {
         let Some(process) = engine.assignments.get(container).cloned() else { return };
         let is_running = engine.running().any(|one| one.id == *container);
         match (action, is_running) {
-            (EngineAction::Start { .. }, false) => self.check_started(&process),
+            (EngineAction::Start { .. }, false) => {
+                self.check_started(&process);
+                self.check_runs_once(&process);
+            }
             (EngineAction::Stop { .. }, true) if !is_bad(&process.container.image) => {
                 self.check_stopped(&process);
             }
             _ => {}
+        }
+    }
+
+    fn check_runs_once(&mut self, process: &Assignment) {
+        let is_reachable = |id| self.raft.state.instance(id).is_some_and(|one| !one.lost);
+        let is_twin = |other: &Assignment| other.instance != process.instance && is_reachable(other.instance);
+        if self.settings.story
+            && !self.interruptions.replicated.contains(&process.service)
+            && is_reachable(process.instance)
+            && self.processes_of(process.service).any(is_twin)
+        {
+            self.violate(Promise::SingletonsRunOnce, format!("{} runs twice", process.service_name));
         }
     }
 

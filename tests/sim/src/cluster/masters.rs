@@ -248,6 +248,7 @@ impl SimCluster {
             .or_else(|| rules::released_too_early(&leader.state, &planned.plan))
             .or_else(|| rules::premature_rollout_step(&leader.state, &planned.plan, now));
         self.dice = dice;
+        self.check_extra_replicas(master, &planned.plan);
         if let Some(baseless) = baseless {
             self.fail(baseless);
         }

@@ -69,6 +69,8 @@ pub struct SimNode {
     /// Since when the machine has been dead, although its provider lists it.
     pub hung_at: Option<u64>,
     pub is_interrupted: bool,
+    /// Until when the provider omits the machine from its list.
+    pub omitted_until: u64,
 }
 
 #[derive(Debug)]
@@ -131,6 +133,7 @@ impl SimNode {
             destroyed_at: None,
             hung_at: None,
             is_interrupted: false,
+            omitted_until: 0,
         }
     }
 

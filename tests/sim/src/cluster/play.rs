@@ -33,6 +33,7 @@ impl SimCluster {
             while cluster.user.open.is_some() && !cluster.has_failed() {
                 cluster.step();
             }
+            cluster.state_backups.push(cluster.raft.state.clone());
             if let Some(line) = cluster.perform(step.action) {
                 cluster.narrate(&line);
             }
@@ -194,7 +195,7 @@ impl SimCluster {
         (line, UserCommand::Update(Arc::new(spec)))
     }
 
-    fn perform_on_node(&mut self, node: usize, action: NodeAction) -> Option<String> {
+    pub(super) fn perform_on_node(&mut self, node: usize, action: NodeAction) -> Option<String> {
         let name = self.nodes[node].name.clone();
         Some(match action {
             NodeAction::Drain => {

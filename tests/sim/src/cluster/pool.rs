@@ -6,11 +6,12 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{
-    Resources,
+    Resources, Timestamp,
     node::{Liveness, maintenance::RETURN_LIMIT},
     placement::constraint::POOL_LABEL,
     pool::{
-        ExecProvider, HourlyCost, NodeTemplate, PoolLimits, PoolObstacle, PoolPace, PoolSpec, ProviderSpec,
+        ExecProvider, HourlyCost, NodeTemplate, PoolLimits, PoolObstacle, PoolPace, PoolPhase, PoolSpec,
+        ProviderSpec,
     },
     service::{ContainerSpec, ServiceSpec},
 };
@@ -24,7 +25,10 @@ use super::{
     node::SimNode,
     user::{COST_LIMIT, UserCommand},
 };
-use crate::{promise::Promise, story::CloudAction};
+use crate::{
+    promise::Promise,
+    story::{CloudAction, NodeAction},
+};
 
 pub const NAME: &str = "cloud";
 pub const OVERSIZED: &str = "oversized";
@@ -95,6 +99,16 @@ impl SimCluster {
                 self.at(end, SimEvent::MachineReclaimed { node: victim? });
                 format!("the provider will reclaim {}", self.nodes[victim?].name)
             }
+            CloudAction::AddMaster => self.add_master(victim?)?,
+            CloudAction::Omit => {
+                self.nodes[victim?].omitted_until = self.now + 60_000;
+                *self.happened.entry("MachineOmitted".to_owned()).or_default() += 1;
+                format!(
+                    "{}, and the provider omits it",
+                    self.perform_on_node(victim?, NodeAction::Unplug { seconds: 25 })?
+                )
+            }
+            CloudAction::RestoreState(age) => self.restore_state(age).and(None)?,
             CloudAction::Replace => {
                 self.ask(UserCommand::ControlPool(PoolControl::Replace));
                 "replace the pool's machines".to_owned()
@@ -111,6 +125,33 @@ impl SimCluster {
                 "deploy a service that fits only the pool's template".to_owned()
             }
         })
+    }
+
+    fn add_master(&mut self, node: usize) -> Option<String> {
+        let record = self.raft.state.pool_record(self.nodes[node].id);
+        record.filter(|record| record.phase == PoolPhase::Joined && self.is_undisturbed())?;
+        self.nodes[node].agent.as_mut()?.machine.facts.has_master = true;
+        self.nodes[node].system.has_master = true;
+        // Joining takes a few heartbeats.
+        self.wait(10_000);
+        *self.happened.entry("MasterAdded".to_owned()).or_default() += 1;
+        Some(format!("{} becomes a master", self.nodes[node].name))
+    }
+
+    /// An operator who is alerted confirms that a machine with data or a master is gone.
+    pub(super) fn confirm_lost_machine(&mut self) -> Option<()> {
+        let state = &self.raft.state;
+        state.pool_by_name(NAME)?.obstacles.get(&PoolObstacle::Repair)?;
+        let mut destroyed =
+            self.nodes.iter().filter(|node| node.destroyed_at.is_some_and(|at| at + 30_000 <= self.now));
+        let lost = destroyed.find(|node| {
+            state.node(node.id).is_some()
+                && (node.system.has_master || !state.data_on(node.id, state.time()).is_empty())
+        })?;
+        let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
+        self.narrate(&format!("the user removes {}", lost.name));
+        self.propose_as("operator", self.raft.leader?, self.raft.term, removal, ProposalOrigin::Nobody);
+        Some(())
     }
 
     /// A machine that has hung for long, without an alert that explains why it is kept.
@@ -158,22 +199,28 @@ impl SimCluster {
         }
     }
 
-    fn reconcile_pool(&mut self, master: usize, term: u64) {
+    pub(super) fn listing(&self, at: Timestamp) -> ProviderListing {
         let machines = self
             .pool_machines()
             .into_iter()
+            .filter(|node| self.nodes[*node].omitted_until <= self.now)
             .map(|node| {
                 let SimNode { name, is_interrupted, .. } = &self.nodes[node];
                 let state = if *is_interrupted { MachineState::Interrupted } else { MachineState::Running };
                 Machine { provider_id: name.clone(), name: name.clone(), state }
             })
             .collect();
+        ProviderListing { at, machines, cost: Some(PRICE), ..ProviderListing::default() }
+    }
+
+    fn reconcile_pool(&mut self, master: usize, term: u64) {
         let now = self.master_time(master);
+        let listing = self.listing(now);
         let leader = self.masters[master].leads.as_deref_mut();
         let Some(leader) = leader.filter(|leader| !leader.is_scaling_pool) else { return };
         let Some(pool) = leader.state.pool_by_name(NAME) else { return };
         let now = now.max(leader.state.time() + Duration::from_millis(1));
-        let listing = ProviderListing { at: now, machines, cost: Some(PRICE), ..ProviderListing::default() };
+        let listing = ProviderListing { at: now, ..listing };
         let listings = ProviderListings::from([(pool.id, listing)]);
         let steps = leader.pools.next_steps(&leader.state, &listings, now, &mut || self.dice.bits());
         if !steps.is_empty() {
@@ -207,7 +254,17 @@ impl SimCluster {
         Arc::make_mut(&mut machine.description).labels.insert(POOL_LABEL.to_owned(), NAME.to_owned());
         self.nodes.push(SimNode { powered: false, ..machine });
         self.after(5_000, 25_000, SimEvent::NodeBoots { node });
-        let cost: HourlyCost = self.pool_machines().iter().map(|_| PRICE).sum();
+        // A machine that is neither listed nor a node cannot be counted.
+        let is_visible = |node: &&SimNode| {
+            node.omitted_until <= self.now || self.raft.state.pool_record(node.id).is_some()
+        };
+        let cost: HourlyCost = self
+            .pool_machines()
+            .iter()
+            .map(|node| &self.nodes[*node])
+            .filter(is_visible)
+            .map(|_| PRICE)
+            .sum();
         if cost > COST_LIMIT {
             self.violate(
                 Promise::CostIsLimited,
@@ -216,10 +273,19 @@ impl SimCluster {
         }
     }
 
+    /// Returns the machine, if it exists.
+    pub(super) fn check_deletion(&mut self, name: &str) -> Option<usize> {
+        let node = self.pool_machines().into_iter().find(|node| self.nodes[*node].name == name)?;
+        self.narrate(&format!("  the pool deletes {name}"));
+        self.check_disk_is_unused(node);
+        if self.nodes[node].system.has_master {
+            self.violate(Promise::MastersAreKept, format!("{name} ran a master"));
+        }
+        Some(node)
+    }
+
     fn delete_machine(&mut self, name: &str) {
-        if let Some(node) = self.pool_machines().into_iter().find(|node| self.nodes[*node].name == name) {
-            self.narrate(&format!("  the pool deletes {name}"));
-            self.check_disk_is_unused(node);
+        if let Some(node) = self.check_deletion(name) {
             self.check_logs_move(node);
             self.destroy(node);
         }

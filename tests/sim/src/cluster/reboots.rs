@@ -18,6 +18,7 @@ const PERIOD: u64 = 1_000;
 #[derive(Debug, Default)]
 pub struct SimSystem {
     boots: u64,
+    pub has_master: bool,
     shutdown_since: Option<u64>,
     /// The user has requested a reboot that has not happened yet.
     owes_reboot: bool,
@@ -38,7 +39,7 @@ impl SimSystem {
     pub fn new_agent(&self) -> MachineState {
         let (boot, shutting_down) = (self.boots.to_string(), self.is_shutting_down());
         MachineState::new(
-            MachineStatus { boot, shutting_down, ..MachineStatus::default() },
+            MachineStatus { boot, shutting_down, has_master: self.has_master, ..MachineStatus::default() },
             MachineOrders::default(),
             false,
         )

@@ -5,25 +5,64 @@
 
 use std::collections::BTreeMap;
 
-use skein_common::{InstanceId, Timestamp, instance::Instance, metric::usage::InstanceUsage};
+use skein_common::{
+    InstanceId, NodeId, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
+};
 use skein_master_autoscaler::sizing::UsageSamples;
 use skein_master_planner::{PlanScope, plan};
-use skein_master_state::{ClusterState, CommandKind};
+use skein_master_state::{ClusterState, CommandKind, command::Plan};
 
 use super::{ProposalOrigin, SimCluster, SimEvent};
-use crate::story::AUTOSCALED;
+use crate::{promise::Promise, story::AUTOSCALED};
 
 const PERIOD: u64 = 10_000;
 /// At its target, a replica uses over a third of a machine.
 const CPU_PER_DEMAND: u64 = 300;
 
-/// Whether a full pass at this time would move an instance.
+/// Whether a full pass at this time would move an instance, or place one that waits for measured memory.
 pub(super) fn has_moves(state: &ClusterState, at: Timestamp) -> bool {
     let planned = plan(state, &PlanScope::All, at, &mut || InstanceId::from_random(1));
+    let waits_for_memory = |id| state.instance(id).is_some_and(|one| one.explanation.contains("measured"));
     planned.plan.create.iter().any(|new| new.moves_to.is_some())
+        || planned.plan.place.iter().any(|one| waits_for_memory(one.instance))
+}
+
+/// Each replica of one service in four uses over a third of a machine.
+fn memory_of(service: ServiceId) -> u64 {
+    if service.get().is_multiple_of(4) { 3 << 30 } else { service.get() % (1 << 30) }
+}
+
+/// The memory usage on the node, of the services that the masters have had a sample of.
+fn known_memory(state: &ClusterState, node: NodeId) -> u64 {
+    let known = state.instances_on(node).filter(|one| one.is_live() && state.sizing(one.service).is_some());
+    known.map(|one| memory_of(one.service)).sum()
 }
 
 impl SimCluster {
+    pub(super) fn runs_out_of_memory(&self, state: &ClusterState, node: NodeId) -> bool {
+        known_memory(state, node) > self.settings.capacity.percent(95).memory_bytes
+    }
+
+    /// Checks a plan against the state that it was made for.
+    pub(super) fn check_extra_replicas(&mut self, master: usize, plan: &Plan) -> Option<()> {
+        let state = &self.masters[master].leads.as_ref()?.state;
+        let mut used = BTreeMap::new();
+        let (service, node) = plan.create.iter().find_map(|new| {
+            let (service, node) = (state.service(new.service)?, new.placed.as_ref()?.0);
+            state.sizing(service.id)?;
+            let total = used.entry(node).or_insert_with(|| known_memory(state, node));
+            let is_extra = state.instances_in(service.id, new.slot).next().is_none()
+                && state.serving_replicas(service.id, None) > 0
+                && !service.spec.has_local_volumes()
+                && state.data_records(service, new.slot).is_empty();
+            *total += is_extra.then(|| memory_of(service.id))?;
+            (*total > self.settings.capacity.memory_bytes).then_some((service, node))
+        })?;
+        let message = format!("another replica of {} overfills {}", service.spec.name, state.node_name(node));
+        self.violate(Promise::ExtraReplicasFit, message);
+        Some(())
+    }
+
     pub(super) fn learn_sizes(&mut self, master: usize, term: u64) {
         let (now, demand, is_story) = (self.master_time(master), self.scaling.demand, self.settings.story);
         let Some(leader) = self.masters[master].leads.as_deref_mut().filter(|leader| leader.term == term)
@@ -34,10 +73,11 @@ impl SimCluster {
         let instance = |one: &Instance| {
             leader.sessions.keys().find(|node| is_story && Some(self.nodes[**node].id) == one.node)?;
             let serving = state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
-            let (cpu_millis, memory_bytes) = match state.spec_of(one)?.name.as_str() {
-                AUTOSCALED => ((demand * CPU_PER_DEMAND / serving.max(1) as u64).min(8_000), 100 << 20),
-                _ => (one.service.get() % 1_000, one.service.get() % (1 << 30)),
+            let cpu_millis = match state.spec_of(one)?.name.as_str() {
+                AUTOSCALED => (demand * CPU_PER_DEMAND / serving.max(1) as u64).min(8_000),
+                _ => one.service.get() % 1_000,
             };
+            let memory_bytes = memory_of(one.service);
             Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
         };
         let changes =

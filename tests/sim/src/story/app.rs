@@ -3,8 +3,9 @@
 use std::fmt;
 
 use skein_common::service::{
-    BackupMethod, BackupPolicy, ContainerSpec, Mount, MountKind, MountOptions, PortPublishing, PortSpec,
-    PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceMode, ServiceSpec, UpdateOrder,
+    BackupMethod, BackupPolicy, ContainerSpec, DataPolicy, Mount, MountKind, MountOptions, PortPublishing,
+    PortSpec, PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceMode, ServiceSpec,
+    UpdateOrder,
 };
 
 use crate::rng::SimRng;
@@ -13,6 +14,8 @@ use crate::rng::SimRng;
 pub const AUTOSCALED: &str = "flex";
 /// An image that declares a `VOLUME`.
 pub const VOLUME_IMAGE: &str = "database:1";
+/// A directory that all machines share.
+pub const NETWORK_SHARE: &str = "/nfs";
 /// A command that exits with 1.
 pub const FAILING_COMMAND: &str = "false";
 /// An image whose process fails soon after its start.
@@ -43,6 +46,7 @@ enum Storage {
     /// A directory of a Compose project, which holds data only once it is written to.
     ProjectDirectory,
     ImageVolume,
+    NetworkShare,
 }
 
 impl App {
@@ -53,6 +57,7 @@ impl App {
             (2, Storage::BindMount),
             (2, Storage::ImageVolume),
             (2, Storage::ProjectDirectory),
+            (2, Storage::NetworkShare),
         ];
         let storage = rng.weighted(&kinds).filter(|_| rng.percent(65));
         let has_volume = matches!(storage, Some(Storage::OwnVolume | Storage::SharedVolume));
@@ -89,6 +94,10 @@ impl App {
         spec.mode = ServiceMode::Replicated { replicas: self.replicas };
         spec.container.mounts.extend(self.mount());
         spec.routes.extend(self.route.then(|| Route::new(format!("{}.example", self.name), "/", 80)));
+        if self.storage == Some(Storage::NetworkShare) {
+            spec.data =
+                Some(Box::new(DataPolicy { shared: ["/data".to_owned()].into(), ..DataPolicy::default() }));
+        }
         if self.reservation {
             spec.resources.reservation.memory_bytes = 2_560 << 20;
         }
@@ -107,6 +116,7 @@ impl App {
             Storage::SharedVolume => (MountKind::Volume, "media".to_owned()),
             Storage::BindMount => (MountKind::Bind, format!("/srv/{}", self.name)),
             Storage::ProjectDirectory => (MountKind::Volume, format!("{}_project.data", self.name)),
+            Storage::NetworkShare => (MountKind::Bind, NETWORK_SHARE.to_owned()),
             Storage::ImageVolume => return None,
         };
         Some(Mount {

@@ -81,6 +81,9 @@ fn passed(outcome: SimOutcome) {
 fn stories_keep_the_promises() {
     let survey = run_all(Workload::Story, 0..SEEDS / 2);
     for reason in [
+        "MachineOmitted",
+        "MasterAdded",
+        "StateRestored",
         "NodeAdmitted",
         "NodeDown",
         "NodeDrained",

@@ -129,6 +129,7 @@ impl World {
         let (state, now) = (&self.cluster.state, self.cluster.now);
         let usage = |id| InstanceUsage { oom_kills: Some(self.oom_kills), ..InstanceUsage::idle(id, now) };
         let facts = ClusterFacts {
+            relief_blockers: &BTreeMap::new(),
             now,
             state,
             tally,

@@ -27,7 +27,7 @@ fn started(spec: PoolSpec) -> (PoolTestCluster, PoolId) {
 }
 
 impl PoolTestCluster {
-    fn run(&mut self, minutes: u64) {
+    pub(super) fn run(&mut self, minutes: u64) {
         self.run_with(minutes, |_| {});
     }
 
@@ -45,15 +45,15 @@ impl PoolTestCluster {
         }
     }
 
-    fn nodes(&self, id: PoolId) -> Vec<NodeId> {
+    pub(super) fn nodes(&self, id: PoolId) -> Vec<NodeId> {
         self.pool(id).nodes.values().filter_map(|record| record.node).collect()
     }
 
-    fn judge_all(&mut self, id: PoolId, liveness: Liveness) {
+    pub(super) fn judge_all(&mut self, id: PoolId, liveness: Liveness) {
         self.nodes(id).into_iter().for_each(|node| self.cluster.judge(node, liveness));
     }
 
-    fn obstacle(&self, id: PoolId, kind: PoolObstacle) -> String {
+    pub(super) fn obstacle(&self, id: PoolId, kind: PoolObstacle) -> String {
         self.pool(id).obstacles.remove(&kind).unwrap_or_default()
     }
 
@@ -69,7 +69,7 @@ fn pinned(mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-fn database() -> ServiceSpec {
+pub(super) fn database() -> ServiceSpec {
     let mut spec = pinned(replicated("db", 1));
     let (source, target) = ("data".to_owned(), "/data".to_owned());
     spec.container.mounts.push(Mount {

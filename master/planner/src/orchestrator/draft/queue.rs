@@ -27,9 +27,11 @@ use super::{
         retry_pending::{RetryFilter, RetryProspect},
     },
     PlanDraft,
+    optional::OptionalWork,
 };
 use crate::{
     data_placement::{DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together},
+    disruption,
     scheduler::{
         BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
         PlacementItem, Preemption, Scheduler,
@@ -116,6 +118,9 @@ impl QueuedInstance {
             is_home,
             former_copies,
             failed_on,
+            prefers_permanent: state
+                .service(self.service)
+                .is_some_and(|one| disruption::prefers_permanent_node(one)),
             ..PlacementItem::new(self.instance)
         }
     }
@@ -131,7 +136,12 @@ pub fn explain(
 ) -> Option<PlacementExplanation> {
     let spec = state.spec_of(instance)?;
     let others = state.without(instance.id);
-    let items = vec![QueuedInstance::of(instance).item(&others, &PlannedNodes::new(), state.time())];
+    let mut item = QueuedInstance::of(instance).item(&others, &PlannedNodes::new(), state.time());
+    if instance.node.is_none() && item.pinned.is_none() {
+        item.required_memory =
+            OptionalWork::of(&others, instance.service).required_memory(instance.slot, false);
+    }
+    let items = vec![item];
     let group = PlacementGroup { service: instance.service, items, spec };
     Some(Scheduler::new(&others).with_measured(measured).explain(&group, nodes))
 }
@@ -283,12 +293,37 @@ impl<'a> PlanDraft<'a> {
 
     fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {
         let PendingGroup { service, spec, waiting: group, .. } = crowd;
-        let items = group.iter().map(|waiting| self.item(waiting)).collect();
-        let items = PlacementGroup { service: *service, items, spec };
+        let grouped = |items| PlacementGroup { service: *service, items, spec };
         if spec.job.gang && spec.mode.is_job() {
+            let items = grouped(group.iter().map(|waiting| self.item(waiting)).collect());
             return self.place_gang(scheduler, group, &items);
         }
-        let decisions = scheduler.place(&items);
+        let mut work = OptionalWork::of(self.state, *service);
+        let mut by_memory = BTreeMap::<u64, (Vec<_>, Vec<_>)>::new();
+        for waiting in group {
+            let (moves_to, replaces) = self.succession(waiting);
+            let item = self.item(waiting);
+            let required = work.required_memory(waiting.slot, moves_to.and(replaces).is_some());
+            // No other node could take a replica that returns to its data, unless the first one already serves it.
+            let is_extra = waiting.slot != Slot::Number(1) && keeps_replicas_together(spec);
+            let required_memory = if item.pinned.is_some() && !is_extra { 0 } else { required };
+            let (queued, items) = by_memory.entry(required_memory).or_default();
+            queued.push(*waiting);
+            items.push(PlacementItem { required_memory, replaces, ..item });
+        }
+        for (queued, items) in by_memory.into_values() {
+            self.place_each(scheduler, &queued, &grouped(items));
+        }
+    }
+
+    fn place_each(
+        &mut self,
+        scheduler: &mut Scheduler<'a>,
+        group: &[QueuedInstance],
+        items: &PlacementGroup<'a>,
+    ) {
+        let PlacementGroup { service, spec, .. } = items;
+        let decisions = scheduler.place(items);
         let (mut homeless, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
@@ -318,10 +353,10 @@ impl<'a> PlanDraft<'a> {
             }
         }
         if homeless > 0 {
-            self.evict_victims(scheduler.preempt(&items, homeless), items.spec);
+            self.evict_victims(scheduler.preempt(items, homeless), items.spec);
         }
         if !pinned.is_empty() {
-            self.evict_victims(scheduler.preempt_on(&items, &pinned), items.spec);
+            self.evict_victims(scheduler.preempt_on(items, &pinned), items.spec);
         }
     }
 
@@ -384,18 +419,19 @@ impl<'a> PlanDraft<'a> {
     }
 
     /// The target node of a move, and the instance that the new one starts alongside.
-    fn move_target(&self, waiting: &QueuedInstance) -> Option<(NodeId, Option<InstanceId>)> {
+    fn succession(&self, waiting: &QueuedInstance) -> (Option<NodeId>, Option<InstanceId>) {
         match waiting.source {
             QueueOrigin::State => self.state.instance(waiting.instance).map(|i| (i.moves_to, i.beside)),
             QueueOrigin::Created { position } => {
                 self.plan.create.get(position).map(|n| (n.moves_to, n.beside))
             }
         }
-        .and_then(|(to, beside)| to.map(|to| (to, beside)))
+        .unwrap_or_default()
     }
 
     fn item(&self, waiting: &QueuedInstance) -> PlacementItem {
-        let bound = self.move_target(waiting).map(|(to, beside)| {
+        let (moves_to, beside) = self.succession(waiting);
+        let bound = moves_to.map(|to| {
             let beside = beside.and_then(|beside| self.state.instance(beside));
             MoveTarget { to, from: beside.and_then(|beside| beside.node) }
         });

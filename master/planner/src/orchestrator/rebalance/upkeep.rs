@@ -45,7 +45,7 @@ pub(crate) fn stranded_by_load(state: &ClusterState) -> Vec<InstanceId> {
     // The pace determines when instances move, not whether they need a node.
     let mut services = survey(state, state.time(), None).parties;
     for service in services.iter_mut().filter(|service| service.spec.replicas().is_some()) {
-        service.budget = usize::MAX;
+        service.relief_budget = usize::MAX;
     }
     Scheduler::new(state).relieve_overloads(&services, usize::MAX).stranded
 }
@@ -54,7 +54,9 @@ fn rested(state: &ClusterState, now: Timestamp) -> RebalanceSurvey<'_> {
     let mut survey = survey(state, now, None);
     for seat in survey.parties.iter_mut().flat_map(|service| &mut service.seats) {
         let moved = state.instance(seat.instance).filter(|one| one.moves_to.is_some());
-        seat.movable &= moved.is_none_or(|one| now.since(one.created_at) >= REST);
+        if moved.is_some_and(|one| now.since(one.created_at) < REST) {
+            (seat.movable, seat.may_restart) = (false, false);
+        }
     }
     survey
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no move overloads its target, unless the instance wants more CPU than it has and gets nearly all of it.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use skein_common::{InstanceId, Resources, Timestamp, resources::ResourceKind};
 
@@ -28,15 +28,20 @@ impl<'a> Scheduler<'a> {
     pub fn relieve_overloads(&mut self, services: &[ServiceInstances<'a>], most: usize) -> Relief {
         let (state, mut field, mut relief) = (self.state, self.node_loads(services), Relief::default());
         let affected = services.iter().filter(|service| {
-            service.budget > 0
+            service.relief_budget > 0
                 && service.seats.iter().any(|seat| state.pressure(seat.node).shortage.is_some())
         });
-        let mut sides: Vec<_> = affected.map(|service| self.service_moves(service)).collect();
+        let seats = affected.clone().flat_map(|service| &service.seats);
+        let restartable: BTreeSet<_> =
+            seats.filter(|seat| seat.may_restart).map(|seat| seat.instance).collect();
+        let mut sides: Vec<_> = affected
+            .map(|service| ServiceMoves { budget: service.relief_budget, ..self.service_moves(service) })
+            .collect();
         for (node, kind) in state.overloaded_nodes() {
             let Some(from) = self.fleet.position(node) else { continue };
             let capacity = self.fleet.rooms[from].allocatable.get(kind);
             let mut staying = Vec::new();
-            for (side, seat) in self.eviction_order(&sides, &field, from, kind) {
+            for (side, seat) in self.eviction_order(&sides, &field, from, kind, &restartable) {
                 let side = &mut sides[side];
                 if field.sizes[from].get(kind) <= capacity || relief.moves.len() >= most || side.budget == 0 {
                     continue;
@@ -63,25 +68,33 @@ impl<'a> Scheduler<'a> {
         relief
     }
 
-    /// The service and seat of each instance worth moving: those above their reservation first, then by ascending
-    /// priority, then the largest.
+    /// The service and seat of each instance worth moving: those that need no restart first, then those above their
+    /// reservation, then by ascending priority, then the largest.
     fn eviction_order(
         &self,
         sides: &[ServiceMoves<'_>],
         field: &NodeLoads,
         from: usize,
         kind: ResourceKind,
+        restartable: &BTreeSet<InstanceId>,
     ) -> Vec<(usize, usize)> {
         let mean = field.sizes[from].get(kind) / u64::from(field.there[from].max(1));
         let smallest =
             self.fleet.rooms[from].allocatable.percent(SIGNIFICANT_PERCENT).get(kind).min(mean / 2);
         let mut found = Vec::new();
         for (number, side) in sides.iter().enumerate() {
-            for (seat, (_, at, movable)) in side.seats.iter().enumerate() {
+            for (seat, (instance, at, movable)) in side.seats.iter().enumerate() {
                 let size = side.sizes[seat].get(kind);
-                if *movable && *at == from && size > smallest {
+                if (*movable || restartable.contains(instance)) && *at == from && size > smallest {
                     let is_reserved = size <= side.spec.resources.reservation.get(kind);
-                    found.push((is_reserved, side.spec.placement.priority, Reverse(size), number, seat));
+                    found.push((
+                        !movable,
+                        is_reserved,
+                        side.spec.placement.priority,
+                        Reverse(size),
+                        number,
+                        seat,
+                    ));
                 }
             }
         }
@@ -135,6 +148,6 @@ impl<'a> Scheduler<'a> {
 }
 
 fn shares_a_node(service: &ServiceInstances<'_>) -> bool {
-    let mut nodes = std::collections::BTreeSet::new();
+    let mut nodes = BTreeSet::new();
     !service.seats.iter().all(|seat| nodes.insert(seat.node))
 }

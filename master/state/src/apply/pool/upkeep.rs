@@ -17,7 +17,7 @@ use skein_common::{
 
 use super::{clear_failures, emit_pool_event, known, note, put, request_machine, start_removal};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, node, precondition},
+    apply::{ApplyCommandResult, ApplyContext, maintenance, node, precondition},
     command::{CommandOutcome, PoolChange, PoolControl, PoolStep, Precondition},
 };
 
@@ -60,8 +60,10 @@ fn abandon_booting_machines(step: &ApplyContext<'_>, pool: &mut Pool) {
     let asked = pool.history.iter().filter(|past| past.kind == Kind::Asked);
     for name in asked.map(|past| past.node.clone()).collect::<Vec<_>>() {
         let has_registered = step.state.node_by_name(&name).is_some();
-        if let Some(record) =
-            pool.nodes.get_mut(&name).filter(|record| record.phase.is_provisioning() && !has_registered)
+        if let Some(record) = pool
+            .nodes
+            .get_mut(&name)
+            .filter(|record| record.phase.is_provisioning() && !has_registered && !record.unverified)
         {
             (record.phase, record.phase_at, record.reason) =
                 (PoolPhase::Deleting, step.state.time, reason.to_owned());
@@ -75,7 +77,8 @@ fn mark(pool: &mut Pool, from: Option<Retirement>, to: Option<Retirement>) {
     for record in
         pool.nodes.values_mut().filter(|record| record.phase.is_staying() && record.retirement == from)
     {
-        record.retirement = to;
+        // An unverified machine would never be replaced.
+        record.retirement = to.filter(|_| !record.unverified);
     }
 }
 
@@ -171,9 +174,9 @@ pub(super) fn interrupt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &Pool
         start_removal(step, pool, one, Kind::Interrupted)?;
     }
     pool.nodes.get_mut(&one.node)?.phase = PoolPhase::Draining;
-    node::update(step, id, None, Some(Availability::Drained), None, Some(INTERRUPTION_DEADLINE))
-        .ok()
-        .map(drop)
+    node::update(step, id, None, Some(Availability::Drained), None, Some(INTERRUPTION_DEADLINE)).ok()?;
+    maintenance::attribute_to_pool(step, id);
+    Some(())
 }
 
 pub(super) fn repair(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {

@@ -1,0 +1,176 @@
+//! Finds the obstacles to moving an instance.
+
+use std::{borrow::Cow, time::Duration};
+
+use skein_common::{
+    instance::Instance,
+    node::Availability,
+    service::{DATA_GROUP_LABEL, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
+};
+use skein_master_state::state::Service;
+
+use super::{Assessment, Blocker, Obstacle, Ruling};
+use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
+
+/// A service label. `true` declares that its containers are interchangeable, and `false` opts out of all moves.
+pub const MOVABLE_LABEL: &str = "io.skein.movable";
+/// How long a replacement may wait for a node. It can depend on other moves, for example through an affinity.
+pub(crate) const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A replacement that has failed this often is not expected to start.
+const MAX_FAILURES: u32 = 3;
+const SINGLETON: &str = "it is not known to be interchangeable; if it may restart and briefly run twice, add \
+                         io.skein.movable=true to its deploy.labels";
+
+type Finding = (Obstacle, Cow<'static, str>);
+
+impl Assessment<'_> {
+    /// Whether and how a placed instance moves. A replacement that is stuck does not change this, so it keeps trying.
+    #[must_use]
+    pub fn ruling(&self, instance: &Instance) -> Ruling {
+        self.ruling_on(self.obstacle(instance).as_ref())
+    }
+
+    /// Why the instance does not move, or why its move does not finish.
+    #[must_use]
+    pub fn hindrance(&self, instance: &Instance) -> Option<Blocker> {
+        let hinders = |found: &Finding| found.0.ruling(self.purpose) >= Ruling::Stay;
+        let stuck = || self.stuck_replacement(instance).filter(hinders);
+        let (obstacle, reason) = self.obstacle(instance).filter(hinders).or_else(stuck)?;
+        Some(Blocker { obstacle, reason: reason.into_owned() })
+    }
+
+    fn ruling_on(&self, found: Option<&Finding>) -> Ruling {
+        found.map_or(Ruling::Allow, |(obstacle, _)| obstacle.ruling(self.purpose))
+    }
+
+    /// The most serious obstacle.
+    fn obstacle(&self, instance: &Instance) -> Option<Finding> {
+        let (latest, own) = (&self.state.service(instance.service)?.spec, self.state.spec_of(instance)?);
+        let (obstacle, reason) = match declared_obstacle(latest, own) {
+            Some(found) => found,
+            None if self.has_data(instance, own) => (Obstacle::InstanceData, "it has data on its node"),
+            None if own.has_local_volumes() => {
+                (Obstacle::WritableFiles, "it can write to its project files; mount them with :ro")
+            }
+            None if is_interchangeable(latest) => return None,
+            None => (Obstacle::Singleton, SINGLETON),
+        };
+        let restarts = obstacle.ruling(self.purpose) == Ruling::Restart;
+        let worse = restarts.then(|| self.restart_obstacle(instance, latest, own)).flatten();
+        worse
+            .filter(|found| self.ruling_on(Some(found)) > Ruling::Restart)
+            .or(Some((obstacle, reason.into())))
+    }
+
+    /// Services that share a volume or a host path stay together, even while it is empty.
+    fn has_data(&self, instance: &Instance, spec: &ServiceSpec) -> bool {
+        let state = self.state;
+        let shares = |other: &Instance| {
+            other.service != instance.service
+                && state.spec_of(other).is_some_and(|other| other.shares_volume_with(spec))
+        };
+        let mut neighbors = instance.node.into_iter().flat_map(|node| state.instances_on(node));
+        !state.data_of(instance).is_empty()
+            || spec.labels.contains_key(DATA_GROUP_LABEL)
+            || spec.has_local_volumes()
+                && (state.home(instance.service, instance.slot).is_some() || neighbors.any(|one| shares(one)))
+    }
+
+    /// An instance stops first only if it can then start elsewhere.
+    fn restart_obstacle(
+        &self,
+        instance: &Instance,
+        latest: &ServiceSpec,
+        own: &ServiceSpec,
+    ) -> Option<Finding> {
+        if stops_first(latest) && latest.max_unavailable(latest.replicas()?) == 0 {
+            return Some((Obstacle::Budget, "its disruption budget does not allow it to stop first".into()));
+        }
+        self.state.node(instance.node?).filter(|node| node.availability == Availability::Drained)?;
+        let others = self.state.without(instance.id);
+        let required_memory = self.state.measured_size(instance.service, instance.slot).memory_bytes;
+        let items = vec![PlacementItem { required_memory, ..PlacementItem::new(instance.id) }];
+        match Scheduler::new(&others)
+            .place(&PlacementGroup { service: instance.service, items, spec: own })
+            .pop()?
+        {
+            PlacementDecision::Placed(_) => None,
+            PlacementDecision::Unplaced { explanation } => Some(no_room(&explanation)),
+        }
+    }
+
+    /// Replicas move a few at a time, so a stuck replacement also holds up the others on the node.
+    fn stuck_replacement(&self, instance: &Instance) -> Option<Finding> {
+        let state = self.state;
+        state.node(instance.node?).filter(|node| node.availability == Availability::Drained)?;
+        let deadline = state.service(instance.service)?.spec.update.progress_deadline;
+        state.instances_of(instance.service).filter(|new| new.is_live() && !new.is_ready()).find_map(|new| {
+            state.instance(new.beside?).filter(|old| old.is_live() && old.node == instance.node)?;
+            let waited = self.now.since(new.created_at.max(new.not_before));
+            let keeps_failing = new.failures + new.observed.failed_attempts() >= MAX_FAILURES;
+            match new.node {
+                None if keeps_failing => Some(not_ready(&new.explanation)),
+                None => (waited >= PLACEMENT_TIMEOUT).then(|| no_room(&new.explanation)),
+                Some(_) => (keeps_failing || (!deadline.is_zero() && waited >= deadline))
+                    .then(|| not_ready(&new.observed.message)),
+            }
+        })
+    }
+}
+
+/// Whether the service's only instance would keep a pool from deleting its machine.
+pub(crate) fn prefers_permanent_node(service: &Service) -> bool {
+    let spec = &service.spec;
+    match spec.mode {
+        ServiceMode::Replicated { replicas: 1 } => {
+            !is_interchangeable(spec) || declared_obstacle(spec, spec).is_some()
+        }
+        ServiceMode::Job { completions: 1, .. } => service.owner.is_some(),
+        _ => false,
+    }
+}
+
+/// `own` is the spec that the instance runs. Labels and replica counts change without replacing instances.
+fn declared_obstacle(latest: &ServiceSpec, own: &ServiceSpec) -> Option<(Obstacle, &'static str)> {
+    let has_host_port = own.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
+    Some(if own.mode.is_job() {
+        (Obstacle::Job, "its job would start over")
+    } else if own.mode.is_per_node() {
+        (Obstacle::Global, "it belongs to a global service")
+    } else if own.restart.condition == RestartCondition::None {
+        (Obstacle::RunsOnce, "it would start over, which its restart policy forbids")
+    } else if own.networking.uses_host() {
+        (Obstacle::HostAddress, "it uses the host's network")
+    } else if has_host_port && latest.replicas() == Some(1) {
+        (Obstacle::HostAddress, "it is the only replica, and publishes a port in host mode")
+    } else if latest.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "false") {
+        (Obstacle::OptedOut, "its service has the label io.skein.movable=false")
+    } else {
+        return None;
+    })
+}
+
+/// Whether a user's drain stops an instance before its replacement starts.
+pub(super) fn stops_first(spec: &ServiceSpec) -> bool {
+    spec.update.order != UpdateOrder::StartFirst || spec.has_local_volumes()
+}
+
+fn is_interchangeable(spec: &ServiceSpec) -> bool {
+    let runs_several =
+        spec.replicas() > Some(1) || spec.autoscale.as_ref().is_some_and(|policy| policy.max > 1);
+    // Replicas with a directory each, such as `/nfs/db-{{.Task.Slot}}`, have never shared one.
+    let has_own_directory =
+        spec.container.mounts.iter().any(|mount| !mount.read_only && mount.source.contains("{{"));
+    runs_several && !has_own_directory
+        || spec.update.order == UpdateOrder::StartFirst
+        || spec.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "true")
+}
+
+fn no_room(why: &str) -> Finding {
+    (Obstacle::NoRoom, format!("its replacement does not fit on any node ({why})").into())
+}
+
+fn not_ready(why: &str) -> Finding {
+    let detail = if why.is_empty() { String::new() } else { format!(" ({why})") };
+    (Obstacle::ReplacementFailed, format!("its replacement is not ready{detail}").into())
+}

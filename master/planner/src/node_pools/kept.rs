@@ -1,0 +1,67 @@
+//! Explains why a pool keeps a machine, or adds none for an overloaded node, and what the operator can do.
+
+use skein_common::{
+    Timestamp,
+    pool::{Pool, VERIFIED_LABEL},
+};
+use skein_master_state::state::{ClusterState, DataKind, DataNeed, NodeData};
+
+use super::{drain, inspect};
+use crate::disruption::{Purpose, is_unverified, relief_blockers};
+
+const MAX_LISTED: usize = 10;
+
+/// Lists the machines that only an operator can release.
+pub(super) fn unverified(pool: &Pool) -> Option<String> {
+    let records = pool.nodes.values().filter(|record| is_unverified(pool, record));
+    let mut names: Vec<_> = records.map(|record| record.name.clone()).collect();
+    if names.len() > MAX_LISTED {
+        let more = names.split_off(MAX_LISTED).len();
+        names.push(format!("{more} more"));
+    }
+    (!names.is_empty()).then(|| {
+        format!(
+            "these machines are kept, because they may have data or a master that the cluster has no record of: {}; \
+             check each, then delete it at the provider, or join it and run skein node label NODE {VERIFIED_LABEL}=true",
+            names.join(", ")
+        )
+    })
+}
+
+pub(super) fn relief_note(state: &ClusterState, now: Timestamp) -> Option<String> {
+    let (node, instance) = relief_blockers(state, now).next()?;
+    let reason = Purpose::Rebalance.assess(state, now).hindrance(instance)?.reason;
+    let (node, instance) = (state.node_name(node), state.instance_name(instance));
+    Some(format!("node {node} is overloaded, but {instance} cannot move: {reason}"))
+}
+
+/// Explains what keeps a pool above its minimum, other than demand.
+pub(super) fn note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
+    data_note(state, pool, now).or_else(|| {
+        inspect::joined(state, pool).filter(|_| pool.staying() > pool.spec.min).find_map(|(record, node)| {
+            let why = drain::obstacle(state, record, node, now)?;
+            Some(format!("node {} is kept: {why}", node.description.name))
+        })
+    })
+}
+
+/// Explains which data keeps a pool above its minimum, and how to release the node that is needed least.
+fn data_note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
+    let nodes =
+        pool.nodes.values().filter(|_| pool.staying() > pool.spec.min).filter_map(|record| record.node);
+    let kept =
+        nodes.map(|node| (state.node_name(node), Purpose::ScaleDown.assess(state, now).blocking_data(node)));
+    let (name, data) = kept.max_by_key(|(_, data)| data.first().map(|first| first.need))?;
+    let first = data.first()?;
+    let remedy = match (first.need, first.kind) {
+        (DataNeed::InUse | DataNeed::Stopped, _) => {
+            "list the mount in x-skein.data.disposable, or run ".to_owned()
+        }
+        (_, DataKind::BindMount) => "run ".to_owned(),
+        _ => format!("run skein volume rm {} --node {name} or ", first.source),
+    };
+    Some(format!(
+        "node {name} is kept for {}; to give that up, {remedy}skein node rm {name} --force",
+        NodeData::list(&data, 1)
+    ))
+}

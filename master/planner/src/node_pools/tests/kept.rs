@@ -1,0 +1,167 @@
+//! Tests the machines that a pool keeps, and the memory that it plans with.
+
+use skein_common::{
+    ClusterId, Resources,
+    pool::{PoolObstacle, VERIFIED_LABEL},
+};
+use skein_master_state::{
+    FeatureLevel,
+    command::PoolControl,
+    sizing::{ReplicaLoad, SizingChange},
+};
+
+use super::{unattended::database, *};
+use crate::disruption::MOVABLE_LABEL;
+
+/// One permanent node, and one of a pool.
+fn started(max: u32) -> (PoolTestCluster, PoolId) {
+    let mut test = PoolTestCluster::new(1);
+    let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
+    test.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+    let id = test.add(pool("burst", 1, max));
+    test.run(1);
+    (test, id)
+}
+
+impl PoolTestCluster {
+    fn drop_minimum(&mut self, id: PoolId) {
+        self.cluster.accept(CommandKind::UpdatePool { id, expected: None, spec: pool("burst", 0, 3).into() });
+    }
+
+    /// No machine boots.
+    fn wait(&mut self, minutes: u64) {
+        (0..minutes * 6).for_each(|_| self.pass(seconds(10)));
+    }
+
+    fn create_on_pool(&mut self, spec: ServiceSpec) -> ServiceId {
+        self.cluster.set_availability(self.cluster.node("n1"), Availability::Paused);
+        let id = self.cluster.create(spec);
+        self.cluster.settle();
+        self.cluster.set_availability(self.cluster.node("n1"), Availability::Active);
+        id
+    }
+
+    fn create_measured(&mut self, spec: ServiceSpec, memory_bytes: u64) -> ServiceId {
+        let service = self.cluster.create(spec);
+        self.cluster.settle();
+        let load = ReplicaLoad { typical: Resources { cpu_millis: 0, memory_bytes }, outliers: Vec::new() };
+        self.cluster.accept(CommandKind::Sizing(vec![SizingChange::Load { service, load }]));
+        service
+    }
+}
+
+#[test]
+fn a_singleton_avoids_pool_machines_and_keeps_one_until_it_is_labeled() {
+    let (mut test, id) = started(3);
+    ["a", "b", "c"].into_iter().for_each(|name| _ = test.cluster.create(replicated(name, 1)));
+    test.cluster.settle();
+    assert_eq!(test.cluster.state.occupancy(test.nodes(id)[0]).instances, 0);
+    let redis = test.create_on_pool(replicated("redis", 1));
+    test.drop_minimum(id);
+    test.wait(5);
+    assert_eq!(test.cluster.state.instances_of(redis).count(), 1);
+    assert!(test.obstacle(id, PoolObstacle::Service).contains("io.skein.movable=true"));
+    let labels = [(MOVABLE_LABEL.to_owned(), "true".to_owned())].into();
+    test.cluster.update(redis, ServiceSpec { labels, ..replicated("redis", 1) });
+    test.wait(2);
+    assert_eq!((test.phases(id), test.pool(id).obstacles.len()), (vec![], 0));
+}
+
+#[test]
+fn frequent_jobs_do_not_restart_the_quiet_period() {
+    let (mut test, id) = started(3);
+    test.drop_minimum(id);
+    for run in 0..6 {
+        let mut job = replicated(&format!("tick{run}"), 1);
+        (job.mode, job.restart.condition) =
+            (ServiceMode::Job { completions: 1, parallelism: 0 }, RestartCondition::OnFailure);
+        let job = test.create_on_pool(job);
+        test.pass(QUIET / 6);
+        test.cluster.accept(CommandKind::DeleteService { id: job, expected: None });
+        test.pass(QUIET / 6);
+    }
+    assert!(test.machines[&id].is_empty());
+}
+
+#[test]
+fn an_adopted_machine_is_listed_and_does_not_hold_up_the_pool() {
+    let (mut test, id) = started(3);
+    let found =
+        Machine { provider_id: "found".to_owned(), name: String::new(), state: MachineState::Running };
+    test.machines.get_mut(&id).unwrap().insert("found".to_owned(), found);
+    test.drop_minimum(id);
+    test.wait(20);
+    assert_eq!(Vec::from_iter(test.machines[&id].keys()), ["found"]);
+    assert!(test.obstacle(id, PoolObstacle::Unverified).contains(": found;"));
+    test.machines.clear();
+    test.wait(1);
+    assert_eq!((test.phases(id), test.pool(id).obstacles.len()), (vec![], 0));
+}
+
+#[test]
+fn after_a_restore_a_machine_stays_until_it_is_verified() {
+    let (mut test, id) = started(3);
+    test.cluster.finish_restore();
+    test.drop_minimum(id);
+    test.wait(5);
+    let labels = Some([(VERIFIED_LABEL.to_owned(), "true".to_owned())].into());
+    let node = test.nodes(id)[0];
+    test.cluster.accept(CommandKind::UpdateNode {
+        id: node,
+        expected: None,
+        availability: None,
+        labels,
+        drain_within: None,
+    });
+    test.wait(3);
+    assert_eq!(test.phases(id), []);
+}
+
+#[test]
+fn a_list_outweighs_neither_data_nor_later_heartbeats() {
+    for (has_data, minutes_alive, is_kept) in [(true, 0, true), (false, 2, true), (false, 0, false)] {
+        let (mut test, id) = started(3);
+        has_data.then(|| test.create_on_pool(database()));
+        let node = test.nodes(id)[0];
+        test.machines.clear();
+        test.wait(minutes_alive);
+        test.judge_all(id, Liveness::Down);
+        test.wait(2);
+        assert_eq!(test.cluster.state.node(node).is_some(), is_kept);
+        assert_eq!(test.obstacle(id, PoolObstacle::Repair).contains("no longer listed"), has_data);
+    }
+}
+
+#[test]
+fn waiting_and_predicted_replicas_grow_the_pool_by_their_measured_memory() {
+    for is_forecast in [false, true] {
+        let (mut test, id) = started(5);
+        let autoscale = Some(Box::new(AutoscalePolicy::new(9).with(AutoscaleMetric::Requests, 10)));
+        let web = test.create_measured(ServiceSpec { autoscale, ..replicated("web", 1) }, 5 * GIB);
+        if is_forecast {
+            foresee(&mut test, web, 4, seconds(130));
+        } else {
+            test.cluster.scale(web, 4);
+            test.cluster.settle();
+            assert_eq!(
+                test.cluster.state.pending().filter(|one| one.explanation.contains("measured")).count(),
+                2
+            );
+        }
+        test.run(1);
+        assert_eq!((test.nodes(id).len(), test.cluster.state.pending().count()), (3, 0));
+    }
+}
+
+#[test]
+fn a_replacement_at_the_maximum_does_not_overfill_a_node() {
+    let (mut test, id) = started(1);
+    test.create_measured(replicated("db", 1), 5 * GIB);
+    test.create_measured(
+        ServiceSpec { autoscale: Some(Box::new(AutoscalePolicy::new(2))), ..replicated("web", 1) },
+        5 * GIB,
+    );
+    test.cluster.accept(CommandKind::ControlPool { id, control: PoolControl::Replace });
+    test.run(2);
+    assert!(test.obstacle(id, PoolObstacle::Replacement).contains("do not fit"));
+}

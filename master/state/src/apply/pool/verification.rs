@@ -1,0 +1,65 @@
+//! Records which pool machines may have data or a master that this cluster state does not know.
+//!
+//! See `disruption` in `master/planner`, which keeps them.
+
+use skein_common::{
+    NodeId,
+    node::Node,
+    pool::{Pool, PoolActionKind, VERIFIED_LABEL},
+};
+
+use super::put;
+use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
+
+/// A machine can appear after its request has failed. If it never joined, it is still known to be empty.
+pub(super) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &str) -> bool {
+    let was = |kind| pool.history.iter().any(|past| past.kind == kind && past.node == name);
+    state.level() >= FeatureLevel::FIFTH
+        && (pool.restored || !was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
+}
+
+/// Any machine may have received data after the backup, and a recovery finds only that of running instances.
+pub(in crate::apply) fn on_restore(step: &mut ApplyContext<'_>) {
+    if step.state.level() < FeatureLevel::FIFTH {
+        return;
+    }
+    for mut pool in Vec::from_iter(step.state.pools().map(|pool| Pool::clone(pool))) {
+        pool.nodes.values_mut().for_each(|record| record.unverified = true);
+        put(step, Pool { restored: true, ..pool });
+    }
+    let verified = step.state.nodes().filter(|node| node.labels.contains_key(VERIFIED_LABEL));
+    for mut node in Vec::from_iter(verified.map(|node| Node::clone(node))) {
+        node.labels.remove(VERIFIED_LABEL);
+        step.put_node(node);
+    }
+}
+
+pub(super) fn has_label(node: &Node) -> bool {
+    node.label(VERIFIED_LABEL) == Some("true")
+}
+
+pub(in crate::apply) fn on_node_updated(step: &mut ApplyContext<'_>, node: &Node) {
+    if has_label(node) {
+        set_unverified(step, node.id, false);
+    }
+}
+
+/// Removing a node abandons its data, but not a master on its machine, which no agent reports afterward.
+pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) {
+    set_unverified(step, node.id, step.state.is_master_machine(node));
+}
+
+fn set_unverified(step: &mut ApplyContext<'_>, node: NodeId, unverified: bool) -> Option<()> {
+    if step.state.level() < FeatureLevel::FIFTH {
+        return None;
+    }
+    let (pool, name) = step.state.pools().find_map(|pool| {
+        let record =
+            pool.nodes.values().find(|one| one.node == Some(node) && one.unverified != unverified)?;
+        Some((pool, &record.name))
+    })?;
+    let mut pool = Pool::clone(pool);
+    pool.nodes.get_mut(name)?.unverified = unverified;
+    put(step, pool);
+    Some(())
+}
