@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_project_path_is_identified_by_its_project_and_target() {
         let found = [("shop", "/db/"), ("blog", "/db"), ("shop", "/files")]
-            .map(|(project, target)| writer("", "/root/shop/data").writes_to_project_path(project, target));
+            .map(|(project, target)| writer("", "/srv/shop/data").writes_to_project_path(project, target));
         assert_eq!(found, [true, false, false]);
     }
 }

@@ -116,6 +116,9 @@ async fn stack_deploy_manages_its_secrets() {
     assert!(ended.out.starts_with("secret shop_password updated to version 2\n"), "{ended:?}");
 
     write(folder.path(), "services: { db: { image: postgres } }", "");
+    run(folder.path(), &a, deploy).await;
+    assert_eq!(world.lock().unwrap().secrets.len(), 1, "the masters do not report who has set it");
+    world.lock().unwrap().secrets.values_mut().for_each(|(secret, _)| secret.deployed = true);
     let ended = run(folder.path(), &a, deploy).await;
     assert!(ended.out.ends_with("secret shop_password removed\n"), "{ended:?}");
     assert!(world.lock().unwrap().secrets.is_empty());
@@ -131,6 +134,7 @@ async fn removing_a_stack_removes_its_secrets_and_no_others() {
         let ended = run(folder.path(), &a, &format!("stack deploy -c compose.yaml {stack} --detach")).await;
         assert_eq!(ended.code, 0, "{ended:?}");
     }
+    world.lock().unwrap().secrets.values_mut().for_each(|(secret, _)| secret.deployed = true);
     let ended = run(folder.path(), &a, "stack rm shop --detach").await;
     assert!(ended.out.ends_with("secret shop_password removed\n"), "{ended:?}");
     assert_eq!(world.lock().unwrap().secrets.keys().collect::<Vec<_>>(), ["blog_password"]);

@@ -259,6 +259,7 @@ async fn a_restore_takes_a_time_or_an_id() {
     let ended = skein(&[&a], "volume restore db.1 --to n3 --at 2026-01-31T12:00:00Z").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 restored on n3\n"));
     let expected = "restoring db.1 from backup 4f1c2a9b taken at 2023-11-14T22:13:20Z\n\
+        Later writes are not included. To leave a healthy node, use skein volume move.\n\
         The replaced data is in volume data.before.\n\
         next: skein service ps db shows when the replica is ready\n";
     assert_eq!(ended.err, expected);

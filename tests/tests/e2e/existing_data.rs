@@ -70,5 +70,6 @@ pub async fn a_project_follows_its_volume_and_never_shares_it_with_docker_compos
     let other = format!("export VOLUME=other && {up}");
     rejects(server, &other, "would start with volume shop_other").await?;
     server.run(&format!("{other} --accept-storage-change")).await?;
+    server.run(&skein("compose down")).await?;
     cluster.finish(&[]).await
 }

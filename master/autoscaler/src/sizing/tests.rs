@@ -284,6 +284,7 @@ fn measured_memory_holds_back_extra_replicas_but_no_update() {
     let web = world.add("web", 2, (10, 3_500));
     world.run(5);
     world.change(web, |spec| spec.container.image = "web:2".to_owned());
+    world.run(60);
     assert!(world.cluster.live(web).iter().all(|one| world.cluster.state.is_current(one) && one.is_ready()));
     world.cluster.scale(web, 3);
     world.run(5);
@@ -316,6 +317,8 @@ fn a_start_first_rollout_keeps_the_spread() {
         world.change(web, |spec| {
             (spec.container.image, spec.update.parallelism) = (format!("web:{parallelism}"), parallelism)
         });
+        world.run(35);
+        assert!(world.cluster.live(web).iter().all(|one| world.cluster.state.is_current(one)));
         assert_eq!(world.nodes_of(web), ["n1", "n2", "n3"]);
     }
 }

@@ -43,7 +43,7 @@ fn mounting(mut spec: ServiceSpec, kind: MountKind, source: &str) -> ServiceSpec
 }
 
 fn pooled(spec: ServiceSpec, nodes: usize) -> (Cluster, ServiceId) {
-    let mut cluster = Cluster::new(nodes);
+    let mut cluster = if spec.networking.host { Cluster::routed(nodes) } else { Cluster::new(nodes) };
     let (id, routed) = (ClusterId::from_random(1), spec.networking.host);
     cluster.accept(CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed });
     let (service, node) = (cluster.create(spec), cluster.node("n1"));

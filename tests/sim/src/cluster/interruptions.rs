@@ -32,7 +32,7 @@ pub struct InterruptionLedger {
     replicated: BTreeSet<ServiceId>,
 }
 
-fn is_singleton(spec: &ServiceSpec) -> bool {
+pub(super) fn is_singleton(spec: &ServiceSpec) -> bool {
     spec.replicas() <= Some(1) && spec.autoscale.is_none() && spec.update.order == UpdateOrder::StopFirst
 }
 
@@ -86,7 +86,7 @@ impl SimCluster {
                 || service.spec.has_local_volumes() && state.data_of(instance).is_empty())
                 && is_drained_on_request(state, instance)
             || is_singleton(&service.spec)
-                && instance.node.is_some_and(|node| self.runs_out_of_memory(state, node))
+                && instance.node.is_some_and(|node| super::sizing::runs_out_of_memory(state, node))
     }
 
     pub(super) fn check_interruption(&mut self, node: usize, action: &EngineAction) {

@@ -38,11 +38,11 @@ fn known_memory(state: &ClusterState, node: NodeId) -> u64 {
     known.map(|one| memory_of(one.service)).sum()
 }
 
-impl SimCluster {
-    pub(super) fn runs_out_of_memory(&self, state: &ClusterState, node: NodeId) -> bool {
-        known_memory(state, node) > self.settings.capacity.percent(95).memory_bytes
-    }
+pub(super) fn runs_out_of_memory(state: &ClusterState, node: NodeId) -> bool {
+    state.node(node).is_some_and(|one| known_memory(state, node) > one.allocatable().percent(95).memory_bytes)
+}
 
+impl SimCluster {
     /// Checks a plan against the state that it was made for.
     pub(super) fn check_extra_replicas(&mut self, master: usize, plan: &Plan) -> Option<()> {
         let state = &self.masters[master].leads.as_ref()?.state;

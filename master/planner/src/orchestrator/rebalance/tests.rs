@@ -135,8 +135,8 @@ fn rebalancing_waits_for_an_unresponsive_node() {
 }
 
 #[test]
-fn single_replica_moves_start_first_whatever_its_update_order() {
-    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+fn a_single_replica_moves_only_if_it_updates_start_first() {
+    for (order, moves) in [(UpdateOrder::StopFirst, 0), (UpdateOrder::StartFirst, 2)] {
         let mut cluster = Cluster::new(1);
         let mut specs = vec![];
         for name in ["a", "b", "c", "d"] {
@@ -148,9 +148,9 @@ fn single_replica_moves_start_first_whatever_its_update_order() {
         cluster.add_node(node("n2"));
         ask(&mut cluster, RebalanceGoal::Even);
         let least: Vec<_> = specs.iter().map(|service| (*service, 1)).collect();
-        assert_eq!(finish_rebalancing(&mut cluster, &least), 2);
+        assert_eq!(finish_rebalancing(&mut cluster, &least), moves);
         let there = specs.iter().filter(|s| spread(&cluster, **s).contains_key("n2")).count();
-        assert_eq!(there, 2);
+        assert_eq!(there, moves as usize);
     }
 }
 

@@ -6,9 +6,10 @@ services:
       - sh
       - -c
       - |
-        echo "CREATE DATABASE IF NOT EXISTS blog; GRANT ALL ON blog.* TO blog IDENTIFIED BY 'blog';" >/tmp/init.sql
+        echo "CREATE DATABASE IF NOT EXISTS blog;" >/tmp/init.sql
+        echo "GRANT ALL ON blog.* TO blog IDENTIFIED BY 'blog';" >>/tmp/init.sql
         install -d -o mysql /run/mysqld
-        exec mariadbd --user mysql --bind-address 0.0.0.0 --skip-name-resolve --init-file /tmp/init.sql
+        exec mariadbd --user mysql --bind-address 0.0.0.0 --innodb-log-file-size 8M --skip-name-resolve --init-file /tmp/init.sql
     volumes: ["db:/var/lib/mysql"]
   web:
     image: skein-wordpress:v1
