@@ -48,7 +48,7 @@ pub use self::{
     shrink::IdleNode,
     simulate::{PoolForecast, SimulatedPool, simulate},
 };
-use crate::disruption::{DeletionPermit, Obstacle};
+use crate::disruption::{DeletionPermit, Obstacle, is_unverified};
 
 /// Prefixes of the error messages for failed provider calls.
 pub const LIST: &str = "list: ";
@@ -502,6 +502,15 @@ fn is_machine(machine: &Machine, node: &PoolNode) -> bool {
         Some(id) => *id == machine.provider_id,
         None => machine.name == node.name || machine.provider_id == node.name,
     }
+}
+
+/// The machines that are expected to join. An unverified one keeps its phase after the timeout.
+fn booting(pool: &Pool, now: Timestamp) -> impl Iterator<Item = &PoolNode> {
+    pool.nodes.values().filter(move |record| {
+        record.phase.is_provisioning()
+            && (now.since(record.asked_at) < pool.spec.pace.provision_timeout()
+                || !is_unverified(pool, record))
+    })
 }
 
 #[cfg(test)]

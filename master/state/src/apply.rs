@@ -32,6 +32,7 @@ mod node_data;
 mod observe;
 mod plan;
 mod pool;
+mod pool_verification;
 mod rebalance;
 mod recovery;
 mod restart;
@@ -49,6 +50,7 @@ use skein_common::{
     event::{Event, EventSeverity, EventSubject},
     instance::{Instance, InstanceTransition, TransitionAuthor},
     node::Node,
+    pool::Pool,
 };
 
 pub use self::observe::progress;
@@ -209,6 +211,14 @@ impl ApplyContext<'_> {
         let node = Arc::new(node);
         self.state.put_node(node.clone());
         self.changes.push(StateChange::Node { node, deleted: false });
+    }
+
+    fn put_pool(&mut self, mut pool: Pool) {
+        pool.modified_revision = self.state.revision;
+        if self.actor.is_user() {
+            pool.user_revision = self.state.revision;
+        }
+        self.state.pools.insert(pool.id, Arc::new(pool));
     }
 
     fn drop_node(&mut self, id: NodeId) {

@@ -5,7 +5,14 @@
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, Revision, ServiceId, Timestamp, instance::Slot};
 
-use crate::state::DataKind;
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DataKind {
+    Volume,
+    AnonymousVolume,
+    BindMount,
+    /// The last copy of a pushed image.
+    Image,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataCommand {

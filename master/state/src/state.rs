@@ -48,9 +48,10 @@ use skein_common::{
 pub use self::autoscale::{
     AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
 };
-pub use self::node_data::{DataKind, DataNeed, DataRecord, NodeData};
+pub use self::node_data::{DataNeed, DataRecord, NodeData};
 pub use self::volume_identity::VolumeRecord;
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
+pub use crate::data_locations::DataKind;
 pub use crate::scaling_decision::ForeseenNeed;
 use crate::{
     access::AccessState,

@@ -21,8 +21,8 @@ use skein_master_state::{
 };
 
 use super::{
-    CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, drain, fresh,
-    inspect, is_machine, machine_of, provision_timeout,
+    CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, booting, drain,
+    fresh, inspect, is_machine, machine_of, provision_timeout,
 };
 use crate::disruption::{Purpose, is_unverified};
 
@@ -107,15 +107,6 @@ fn is_permitted(
         _ => return true,
     };
     purpose.assess(state, now).machine_blocker(pool, record).is_none()
-}
-
-/// The machines that are expected to join. An unverified one keeps its phase after the timeout.
-pub(super) fn booting(pool: &Pool, now: Timestamp) -> impl Iterator<Item = &PoolNode> {
-    pool.nodes.values().filter(move |record| {
-        record.phase.is_provisioning()
-            && (now.since(record.asked_at) < pool.spec.pace.provision_timeout()
-                || !is_unverified(pool, record))
-    })
 }
 
 /// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).

@@ -17,7 +17,7 @@ use skein_master_state::{
 };
 
 use super::{
-    NodeOperation, Obstacles, ProviderListings, follow, fresh,
+    NodeOperation, Obstacles, ProviderListings, booting, fresh,
     inspect::{self, Suspects},
     is_held,
     trial::{self, PlacementTrial},
@@ -211,7 +211,7 @@ pub(super) fn room(state: &ClusterState, pool: &Pool, now: Timestamp, given: &BT
     }
     let mut room = pool.room_to_grow(now);
     if is_on_probation(pool) {
-        let is_trying = follow::booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now);
+        let is_trying = booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now);
         room = room.min((!is_trying).into());
     }
     let planned = given.iter().filter_map(|(id, nodes)| Some(state.pool(*id)?.price()?.times(*nodes))).sum();

@@ -15,7 +15,7 @@ use skein_master_state::{
     command::{PoolChange, PoolStep},
 };
 
-use super::{NodeOperation, drain, follow, grow, inspect, is_held, shrink, step};
+use super::{NodeOperation, booting, drain, grow, inspect, is_held, shrink, step};
 use crate::disruption::overfilled_node;
 
 /// Returns the next step, or why none of the outdated machines can be replaced.
@@ -31,7 +31,7 @@ pub(super) fn next(
         || state.nodes().any(|node| node.is_under_maintenance(now))
         || inspect::is_settling(state, pool, now)
         || pool.staying() < pool.machines()
-        || follow::booting(pool, now).next().is_some()
+        || booting(pool, now).next().is_some()
         || is_held(pool, NodeOperation::Create, now)
     {
         return Ok(None);

@@ -14,7 +14,7 @@ use skein_common::{
 use skein_master_state::state::ClusterState;
 
 use super::{
-    NodeOperation, ProviderListings, drain, follow, fresh, grow, inspect, is_held, load, quiet_period,
+    NodeOperation, ProviderListings, booting, drain, fresh, grow, inspect, is_held, load, quiet_period,
     trial::PlacementTrial,
 };
 use crate::disruption::{Blocker, Obstacle, Purpose};
@@ -80,7 +80,7 @@ pub(super) fn idle(
 ) -> Vec<IdleNode> {
     let arriving = state
         .pools()
-        .any(|pool| follow::booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now));
+        .any(|pool| booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now));
     let mut candidates: Vec<RemovalCandidate<'_>> = Vec::new();
     if !arriving {
         for pool in state.pools().filter(|pool| may_shrink(pool, listings, now)) {

@@ -16,7 +16,7 @@ use skein_common::{
 };
 use skein_master_state::{command::CommandKind, networks::NetworkCommand, state::ClusterState};
 
-use super::{ProviderListings, follow, fresh};
+use super::{ProviderListings, booting, fresh};
 use crate::orchestrator::{dry_run::DryRun, stranded_by_load};
 
 /// How long a new node may take to set up its network, and how long a fault must last.
@@ -52,7 +52,7 @@ impl PlacementTrial {
             }
         }
         for pool in state.pools() {
-            let coming = u32::try_from(follow::booting(pool, now).count()).unwrap_or(u32::MAX);
+            let coming = u32::try_from(booting(pool, now).count()).unwrap_or(u32::MAX);
             if let Some(template) = template(pool, listings, now).filter(|_| coming > 0) {
                 self.join(pool, &template, coming);
             }

@@ -20,8 +20,7 @@ use super::{
     access::node_keys,
     check_etag, job, maintenance, networks,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
-    pool::verification,
-    precondition, rebalance,
+    pool_verification, precondition, rebalance,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -175,7 +174,7 @@ pub(super) fn update(
         maintenance::on_availability_set(step, &mut node);
     }
     node.labels = labels.cloned().unwrap_or(node.labels);
-    verification::on_node_updated(step, &node);
+    pool_verification::on_node_updated(step, &node);
     if node == *before {
         return Ok(CommandOutcome::Node(id));
     }
@@ -212,7 +211,7 @@ pub(super) fn delete(
     if !force {
         check_idle(step.state, &node)?;
     }
-    verification::on_node_removed(step, &node);
+    pool_verification::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);
     let given_up = if volumes.is_empty() {

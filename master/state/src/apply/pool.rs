@@ -7,7 +7,6 @@
 //! See `master/planner` for when a pool scales up or down.
 
 pub(super) mod upkeep;
-pub(super) mod verification;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +20,7 @@ use skein_common::{
     },
 };
 
-use super::{ApplyCommandResult, ApplyContext, check_etag, node, precondition};
+use super::{ApplyCommandResult, ApplyContext, check_etag, node, pool_verification, precondition};
 use crate::command::{
     CommandOutcome, DELETE_FAILED, ObjectKind, PoolChange, PoolStep, Precondition, Rejection,
 };
@@ -53,7 +52,7 @@ pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpe
         obstacles: BTreeMap::new(),
         restored: false,
     };
-    put(step, pool);
+    step.put_pool(pool);
     emit_pool_event(step, EventSeverity::Info, "PoolCreated", format!("pool {} created", spec.name));
     Ok(CommandOutcome::Pool(id))
 }
@@ -88,7 +87,7 @@ pub(super) fn update(
     }
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
-    put(step, pool);
+    step.put_pool(pool);
     emit_pool_event(step, EventSeverity::Info, "PoolChanged", format!("pool {} updated", spec.name));
     Ok(CommandOutcome::Pool(id))
 }
@@ -128,7 +127,7 @@ pub(super) fn scale(
     };
     pool.manual = size;
     note(step, &mut pool, Kind::Scaled, "", &reason);
-    put(step, pool);
+    step.put_pool(pool);
     emit_pool_event(step, EventSeverity::Info, "PoolScaled", format!("pool {name}: {reason}"));
     Ok(CommandOutcome::Pool(id))
 }
@@ -161,7 +160,7 @@ pub(super) fn steps(step: &mut ApplyContext<'_>, steps: &[PoolStep]) -> ApplyCom
     for one in steps {
         let Some(mut pool) = step.state.pool(one.pool).map(|pool| Pool::clone(pool)) else { continue };
         if advance(step, &mut pool, one).is_some() {
-            put(step, pool);
+            step.put_pool(pool);
         }
     }
     Ok(CommandOutcome::Done)
@@ -225,7 +224,7 @@ fn adopt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_
     let node = PoolNode {
         provider_id: Some(provider_id.to_owned()),
         phase: PoolPhase::Arriving,
-        unverified: verification::is_needed_for_adopted(step.state, pool, &one.node),
+        unverified: pool_verification::is_needed_for_adopted(step.state, pool, &one.node),
         ..new_record(step, pool, one)
     };
     pool.nodes.insert(one.node.clone(), node);
@@ -248,7 +247,7 @@ fn seen(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, provider_i
 }
 
 fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId) -> Option<()> {
-    let is_verified = verification::has_label(step.state.node(id)?);
+    let is_verified = pool_verification::has_label(step.state.node(id)?);
     let now = step.state.time;
     let record = pool.nodes.get_mut(&one.node)?;
     let (took, again) = (now.since(record.asked_at), record.phase == PoolPhase::Joined);
@@ -439,14 +438,6 @@ fn clear_failures(pool: &mut Pool) {
 fn known(step: &ApplyContext<'_>, id: PoolId) -> Result<Pool, Rejection> {
     let pool = step.state.pool(id).map(|pool| Pool::clone(pool));
     pool.ok_or_else(|| Rejection::NotFound { kind: ObjectKind::Pool, id: id.to_string() })
-}
-
-fn put(step: &mut ApplyContext<'_>, mut pool: Pool) {
-    pool.modified_revision = step.state.revision;
-    if step.actor.is_user() {
-        pool.user_revision = step.state.revision;
-    }
-    step.state.pools.insert(pool.id, Arc::new(pool));
 }
 
 fn note(step: &ApplyContext<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) {

@@ -15,7 +15,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, maintenance, networks, node_data, pool::verification, volume_tasks,
+    ApplyCommandResult, ApplyContext, maintenance, networks, node_data, pool_verification, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
@@ -41,7 +41,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
-            verification::on_restore(step);
+            pool_verification::on_restore(step);
             step.put_settings(ClusterSettings { recovery: None, ..settings });
             let message = format!("recovery finished; instances adopted: {count}");
             step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);

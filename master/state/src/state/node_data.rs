@@ -15,19 +15,10 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::feature_level::FeatureLevel;
+use crate::{data_locations::DataKind, feature_level::FeatureLevel};
 
 /// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.
 pub(crate) type DataOwner = (String, u32);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum DataKind {
-    Volume,
-    AnonymousVolume,
-    BindMount,
-    /// The last copy of a pushed image.
-    Image,
-}
 
 /// A place where a replica has stored data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

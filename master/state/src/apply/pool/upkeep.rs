@@ -15,7 +15,7 @@ use skein_common::{
     },
 };
 
-use super::{clear_failures, emit_pool_event, known, note, put, request_machine, start_removal};
+use super::{clear_failures, emit_pool_event, known, note, request_machine, start_removal};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, maintenance, node, precondition},
     command::{CommandOutcome, PoolChange, PoolControl, PoolStep, Precondition},
@@ -46,7 +46,7 @@ pub(in crate::apply) fn control(
             precondition(Precondition::OutOfBounds, format!("pool {name} cannot add a machine: {why}"))
         })?,
     }
-    put(step, pool);
+    step.put_pool(pool);
     Ok(CommandOutcome::Pool(id))
 }
 

@@ -8,7 +8,6 @@ use skein_common::{
     pool::{Pool, PoolActionKind, VERIFIED_LABEL},
 };
 
-use super::put;
 use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
 
 /// A machine can appear after its request has failed. If it never joined, it is still known to be empty.
@@ -19,13 +18,13 @@ pub(super) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &st
 }
 
 /// Any machine may have received data after the backup, and a recovery finds only that of running instances.
-pub(in crate::apply) fn on_restore(step: &mut ApplyContext<'_>) {
+pub(super) fn on_restore(step: &mut ApplyContext<'_>) {
     if step.state.level() < FeatureLevel::FIFTH {
         return;
     }
     for mut pool in Vec::from_iter(step.state.pools().map(|pool| Pool::clone(pool))) {
         pool.nodes.values_mut().for_each(|record| record.unverified = true);
-        put(step, Pool { restored: true, ..pool });
+        step.put_pool(Pool { restored: true, ..pool });
     }
     let verified = step.state.nodes().filter(|node| node.labels.contains_key(VERIFIED_LABEL));
     for mut node in Vec::from_iter(verified.map(|node| Node::clone(node))) {
@@ -38,14 +37,14 @@ pub(super) fn has_label(node: &Node) -> bool {
     node.label(VERIFIED_LABEL) == Some("true")
 }
 
-pub(in crate::apply) fn on_node_updated(step: &mut ApplyContext<'_>, node: &Node) {
+pub(super) fn on_node_updated(step: &mut ApplyContext<'_>, node: &Node) {
     if has_label(node) {
         set_unverified(step, node.id, false);
     }
 }
 
 /// Removing a node abandons its data, but not a master on its machine, which no agent reports afterward.
-pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) {
+pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) {
     set_unverified(step, node.id, step.state.is_master_machine(node));
 }
 
@@ -60,6 +59,6 @@ fn set_unverified(step: &mut ApplyContext<'_>, node: NodeId, unverified: bool) -
     })?;
     let mut pool = Pool::clone(pool);
     pool.nodes.get_mut(name)?.unverified = unverified;
-    put(step, pool);
+    step.put_pool(pool);
     Some(())
 }
