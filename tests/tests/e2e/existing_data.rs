@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
     machines::Machine,
+    process::warnings,
     wait,
 };
 
@@ -71,5 +72,5 @@ pub async fn a_project_follows_its_volume_and_never_shares_it_with_docker_compos
     rejects(server, &other, "would start with volume shop_other").await?;
     server.run(&format!("{other} --accept-storage-change")).await?;
     server.run(&skein("compose down")).await?;
-    cluster.finish(&[]).await
+    cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
