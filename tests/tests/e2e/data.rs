@@ -42,7 +42,8 @@ volumes: { data: }
 
 /// Returns the services of the table's rows, each with its cell in this column.
 fn column(title: &str) -> Vec<(String, &'static str)> {
-    let lines = MANUAL.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| "));
+    let lines =
+        MANUAL.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| "));
     let rows: Vec<Vec<_>> = lines.map(|line| line.split('|').map(str::trim).collect()).collect();
     assert_eq!((rows.len(), rows[0].len()), (7, 8), "the test knows every row and column");
     let index = rows[0].iter().position(|cell| *cell == title).expect("the column exists");

@@ -315,7 +315,7 @@ fn a_start_first_rollout_keeps_the_spread() {
     let web = world.add("web", 3, (10, 10));
     for parallelism in [1, 2, 3] {
         world.change(web, |spec| {
-            (spec.container.image, spec.update.parallelism) = (format!("web:{parallelism}"), parallelism)
+            (spec.container.image, spec.update.parallelism) = (format!("web:{parallelism}"), parallelism);
         });
         world.run(35);
         assert!(world.cluster.live(web).iter().all(|one| world.cluster.state.is_current(one)));

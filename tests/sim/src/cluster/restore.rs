@@ -17,13 +17,13 @@ const MINUTES: u64 = 20;
 
 impl SimCluster {
     pub(super) fn restore_state(&mut self, age: usize) -> Option<()> {
-        let with_pool = self
+        let mut with_pool = self
             .state_backups
             .iter()
             .rev()
             .take(age + 1)
             .filter_map(|state| Some((state, state.pool_by_name(pool::NAME)?.id)));
-        let (backup, id) = with_pool.last()?;
+        let (backup, id) = with_pool.next_back()?;
         let start = self.raft.state.time();
         let (mut run, mut pools) = (DryRun::new(backup, start), PoolController::new(start, Duration::ZERO));
         run.command(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: backup.time() }))
