@@ -57,7 +57,7 @@ impl Delistings {
         self.0.contains_key(&node)
     }
 
-    fn is_disproved(&self, node: &Node) -> bool {
+    pub(super) fn is_disproved(&self, node: &Node) -> bool {
         self.0.get(&node.id).is_some_and(|since| node.liveness_at.since(*since) >= DISPROVED_AFTER)
     }
 }

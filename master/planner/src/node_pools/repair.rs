@@ -38,8 +38,11 @@ pub(super) fn next(
         let name = &node.description.name;
         let blocker =
             |purpose: Purpose| Some(purpose.assess(state, now).machine_blocker(pool, record)?.reason);
+        // A node that a mass loss keeps from being marked as down is never repaired either.
+        let is_stuck = node.liveness == Liveness::Unknown && delistings.is_disproved(node);
+        let disproof = is_stuck.then(|| "its heartbeats had contradicted that list".to_owned());
         if delistings.contains(node.id)
-            && let Some(why) = blocker(Purpose::Delisting)
+            && let Some(why) = blocker(Purpose::Delisting).or(disproof)
         {
             outcome = Err(format!(
                 "node {name} is unresponsive and no longer listed by the provider, but is kept because {why}; if the machine is gone, run skein node rm {name} --force"

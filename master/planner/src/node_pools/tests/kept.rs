@@ -133,6 +133,16 @@ fn a_list_outweighs_neither_data_nor_later_heartbeats() {
 }
 
 #[test]
+fn an_unlisted_node_that_is_neither_removed_nor_repaired_is_reported() {
+    let (mut test, id) = started(3);
+    test.machines.clear();
+    test.wait(2);
+    test.judge_all(id, Liveness::Unknown);
+    test.wait(2);
+    assert!(test.obstacle(id, PoolObstacle::Repair).contains("had contradicted that list"));
+}
+
+#[test]
 fn waiting_and_predicted_replicas_grow_the_pool_by_their_measured_memory() {
     for is_forecast in [false, true] {
         let (mut test, id) = started(5);
