@@ -79,7 +79,7 @@ fn passed(outcome: SimOutcome) {
 
 #[test]
 fn stories_keep_the_promises() {
-    let survey = run_all(Workload::Story, 0..SEEDS / 2);
+    let survey = run_all(Workload::Story, 0..SEEDS / 4);
     for reason in [
         "MachineOmitted",
         "MasterAdded",
@@ -95,6 +95,11 @@ fn stories_keep_the_promises() {
     ] {
         assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
     }
+}
+
+#[test]
+fn further_stories_keep_the_promises() {
+    run_all(Workload::Story, SEEDS / 4..SEEDS / 2);
 }
 
 #[test]
