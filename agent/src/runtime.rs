@@ -218,6 +218,10 @@ pub enum StreamTarget {
     WritePath(String),
     /// The main process, starting with its next output.
     MainProcess,
+    /// A table of the container's processes, with tabs between the columns.
+    Processes,
+    /// A new command that outlives the stream, and has no input or output.
+    Detached(ExecCommand),
 }
 
 /// An open stream to a port, to files or to the main process of a container.

@@ -8046,7 +8046,7 @@ pub struct RunJobResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RunOneOffRequest {
-    /// ID or name.
+    /// ID or name. Must be empty if spec is set.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
     /// Default: the service's command.
@@ -8072,6 +8072,20 @@ pub struct RunOneOffRequest {
     /// Validate the request without applying it.
     #[prost(bool, tag = "8")]
     pub validate_only: bool,
+    /// Runs the command with these settings instead of the deployed ones. The service with this name must exist, and does
+    /// not change. Requires the same permissions as an update to this spec. Its ports, depends_on and
+    /// job.ttl_after_finished also apply to the run. Masters before version 0.5 fail with INVALID_ARGUMENT for service.
+    #[prost(message, optional, tag = "9")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+    /// Names the run SERVICE-run-NAME, so that only one such run exists at a time. Requires spec. Default: a random name.
+    #[prost(string, tag = "10")]
+    pub name: ::prost::alloc::string::String,
+    /// See DeployStackRequest.accept_storage_change.
+    #[prost(bool, tag = "11")]
+    pub accept_storage_change: bool,
+    /// See DeployStackRequest.external_volumes.
+    #[prost(string, repeated, tag = "12")]
+    pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8080,6 +8094,9 @@ pub struct RunOneOffResponse {
     /// The job that runs the command.
     #[prost(message, optional, tag = "1")]
     pub run: ::core::option::Option<Service>,
+    /// Settings of the spec that the cluster ignores, and data that the run may lack.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControlScheduleRequest {
@@ -9850,6 +9867,9 @@ pub struct ResolveImageRequest {
     /// The service's placement constraints. Only nodes that satisfy them are queried.
     #[prost(string, repeated, tag = "4")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Records the registry's digest for the stack, as `docker pull` does for one machine. No service changes.
+    #[prost(bool, tag = "20")]
+    pub remember: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9865,6 +9885,10 @@ pub struct ResolveImageResponse {
     /// Whether a node has an image with this tag.
     #[prost(bool, tag = "3")]
     pub on_nodes: bool,
+    /// The reference that was recorded with remember, unless the stack has since deployed or pushed another image under
+    /// this name. Masters before version 0.5 record nothing.
+    #[prost(string, tag = "20")]
+    pub remembered: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10987,7 +11011,7 @@ pub struct ExecStart {
     pub check_access: bool,
     /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
     /// with EXEC_REFUSED.
-    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12")]
+    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14")]
     pub connect_to: ::core::option::Option<exec_start::ConnectTo>,
 }
 /// Nested message and enum types in `ExecStart`.
@@ -11010,6 +11034,14 @@ pub mod exec_start {
         /// exit code is the process's exit code if it exited, and 0 otherwise.
         #[prost(message, tag = "12")]
         MainProcess(super::MainProcess),
+        /// The container's processes, which are written to stdout: a line of titles, then a line for each process, with tabs
+        /// between the columns. Leave command unset. Requires version 0.5.
+        #[prost(message, tag = "13")]
+        Processes(super::ProcessList),
+        /// A command that keeps running after the call finishes. Its output is discarded. Leave command unset; user,
+        /// working_dir and environment apply. Requires version 0.5.
+        #[prost(message, tag = "14")]
+        Detached(super::DetachedCommand),
     }
 }
 /// The main process of a container.
@@ -11151,6 +11183,20 @@ pub struct InstanceEvent {
     /// `user`, `masters` or `node <name>`.
     #[prost(string, tag = "8")]
     pub actor: ::prost::alloc::string::String,
+}
+/// Requests the processes of a container.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ProcessList {}
+/// A command that runs in the background.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DetachedCommand {
+    /// Required. The command and its arguments, not interpreted by a shell.
+    #[prost(string, repeated, tag = "1")]
+    pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The desired state of an instance. The value only increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -607,6 +607,15 @@ impl ContainerRuntime for DockerRuntime {
             }
             StreamTarget::ReadPath(path) => container_stream::from_path(&self.connection, id, path).await,
             StreamTarget::WritePath(path) => container_stream::to_path(&self.connection, id, path).await,
+            StreamTarget::Processes => container_stream::processes(&self.connection, id).await,
+            StreamTarget::Detached(command) => {
+                let start = || async {
+                    let exec =
+                        self.paused.admit_exec(id, exec::create(&self.connection, id, command)).await?;
+                    exec::start_detached(&self.connection, id, &exec).await
+                };
+                pause::retry_if_paused(start).await.map(|()| container_stream::of_text(""))
+            }
             StreamTarget::MainProcess => {
                 let config = self.inspect_raw(id).await?.and_then(|container| container.config);
                 let config = config.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;

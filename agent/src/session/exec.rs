@@ -133,7 +133,7 @@ async fn run(
     let Some(container) = worker.containers(instance).await.into_iter().next() else {
         return Ok(Err("the instance has no container on this node".to_owned()));
     };
-    if let Some(to) = start.connect_to {
+    if let Some(to) = stream_target(&start) {
         let mut is_one_off = false;
         let attached = async { is_one_off = worker.attached(instance).await };
         let result = connect(runtime, &container, (to, attached), messages, orders).await;
@@ -183,16 +183,10 @@ async fn run(
 async fn connect(
     runtime: &dyn ContainerRuntime,
     container: &str,
-    (to, attached): (ConnectTo, impl Future<Output = ()>),
+    (to, attached): (StreamTarget, impl Future<Output = ()>),
     messages: &ExecOutbox,
     orders: &mut ExecInbound,
 ) -> Result<Result<i32, String>, ExecAbandoned> {
-    let to = match to {
-        ConnectTo::Port(port) => StreamTarget::Port(u16::try_from(port).unwrap_or_default()),
-        ConnectTo::ReadPath(path) => StreamTarget::ReadPath(path),
-        ConnectTo::WritePath(path) => StreamTarget::WritePath(path),
-        ConnectTo::MainProcess(_) => StreamTarget::MainProcess,
-    };
     let ContainerStream { path, main_process, output, input } = match runtime.connect(container, &to).await {
         Ok(stream) => stream,
         Err(error) => return Ok(Err(error.to_string())),
@@ -216,6 +210,22 @@ async fn connect(
         (Ok(()), Some(_)) => Ok(runtime.exit_code(container).await.map_err(|error| error.to_string())),
         (ended, _) => Ok(ended.map(|()| 0).map_err(|error| error.to_string())),
     }
+}
+
+fn stream_target(start: &v1::ExecStart) -> Option<StreamTarget> {
+    Some(match start.connect_to.clone()? {
+        ConnectTo::Port(port) => StreamTarget::Port(u16::try_from(port).unwrap_or_default()),
+        ConnectTo::ReadPath(path) => StreamTarget::ReadPath(path),
+        ConnectTo::WritePath(path) => StreamTarget::WritePath(path),
+        ConnectTo::MainProcess(_) => StreamTarget::MainProcess,
+        ConnectTo::Processes(_) => StreamTarget::Processes,
+        ConnectTo::Detached(detached) => StreamTarget::Detached(ExecCommand {
+            command: detached.command,
+            tty: false,
+            stdin: false,
+            ..command(start.clone())
+        }),
+    })
 }
 
 fn command(start: v1::ExecStart) -> ExecCommand {

@@ -3,7 +3,7 @@
 //! Invariant: the job that runs such a command receives no traffic and is never restarted. Masters derive it when they
 //! apply a command, so changing the result for an existing spec requires a feature level.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,12 @@ pub struct OneOff {
     pub stdin: bool,
     /// See [`ContainerSpec::attached`].
     pub attached: bool,
+    /// Replaces the service's settings for this command only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec: Option<Arc<ServiceSpec>>,
+    /// Replaces the random part of the run's name when not empty. Requires `spec`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
 }
 
 impl ProcessOverrides {
@@ -102,7 +108,27 @@ impl PreStartStep {
 }
 
 impl OneOff {
-    /// The job that runs this command.
+    /// The job that runs this command with its own spec, which also decides what a run never takes from a service.
+    #[must_use]
+    pub fn own_job(&self) -> Option<ServiceSpec> {
+        let own = self.spec.as_ref()?;
+        let mut spec =
+            ServiceSpec { ports: own.ports.clone(), depends_on: own.depends_on.clone(), ..self.job(own) };
+        spec.balance.loopback_ports.clone_from(&own.balance.loopback_ports);
+        spec.job.ttl_after_finished = own.job.ttl_after_finished.or(spec.job.ttl_after_finished);
+        Some(spec)
+    }
+
+    /// The name of the run, if the user has chosen it.
+    #[must_use]
+    pub fn run_name(&self) -> Option<String> {
+        self.spec
+            .as_ref()
+            .filter(|_| !self.name.is_empty())
+            .map(|spec| format!("{}-run-{}", spec.name, self.name))
+    }
+
+    /// The job that runs this command with the settings of a service.
     #[must_use]
     pub fn job(&self, service: &ServiceSpec) -> ServiceSpec {
         let mut spec = job_of(service);
@@ -118,7 +144,12 @@ impl OneOff {
 
     #[must_use]
     pub fn violations(&self) -> Violations {
-        let mut found = Violations::default();
+        let mut found = self.spec.as_ref().map(|spec| spec.violations()).unwrap_or_default();
+        if let Some(name) = self.run_name() {
+            super::validate::check_name(&name, &mut found);
+        } else if !self.name.is_empty() {
+            found.add("name", "requires spec");
+        }
         self.process.check("process", &self.entrypoint, &mut found);
         found
     }

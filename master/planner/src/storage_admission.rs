@@ -84,6 +84,9 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
         _ if !state.guards_data() => Vec::new(),
         CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
         CommandKind::DeployStack(deploy) => deploy.services.clone(),
+        CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
+            Vec::from_iter(one_off.spec.clone())
+        }
         CommandKind::RunOneOff { id, .. } | CommandKind::RunJob { id, .. } => {
             Vec::from_iter(state.service(*id).map(|service| service.spec.clone()))
         }
@@ -93,6 +96,11 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
         !spec.container.mounts.is_empty() || state.data_by_name(&spec.name).next().is_some()
     };
     specs.iter().filter(|spec| has_storage(spec)).map(|spec| spec.name.clone()).collect()
+}
+
+/// A run uses the data of the service that it belongs to.
+fn data_owner<'a>(state: &'a ClusterState, service: &'a Service) -> &'a Service {
+    service.owner.and_then(|id| state.service(id)).map_or(service, AsRef::as_ref)
 }
 
 fn conflict(message: String) -> Rejection {
@@ -112,7 +120,11 @@ fn describe(source: &str) -> String {
 impl<'a> StorageAdmission<'a> {
     fn services(self) -> impl Iterator<Item = &'a Service> {
         let names = affected_services(self.before, self.command).into_iter();
-        names.filter_map(move |name| self.after.service_by_name(&name)).map(AsRef::as_ref)
+        let started = move |name: String| match self.command {
+            CommandKind::RunOneOff { run, one_off, .. } if one_off.spec.is_some() => self.after.service(*run),
+            _ => self.after.service_by_name(&name),
+        };
+        names.filter_map(started).map(AsRef::as_ref)
     }
 
     /// The storage that the command may open, and that the nodes must report on.
@@ -122,12 +134,12 @@ impl<'a> StorageAdmission<'a> {
     }
 
     fn uses_of(self, service: &'a Service) -> Vec<StorageUse<'a>> {
-        let (spec, mut uses) = (&service.spec, Vec::new());
+        let (spec, owner, mut uses) = (&service.spec, data_owner(self.after, service), Vec::new());
         let replicas = spec.replicas().filter(|_| !keeps_replicas_together(&service.spec));
         for slot in 1..=replicas.unwrap_or(1).clamp(1, MAX_SLOTS) {
             let is_open = |mount: &Mount| {
-                let own = self.before.instances_of(service.id).filter(|one| one.occupies().is_some());
-                let own = own.filter(|one| spec.mode.is_per_node() || one.slot == Slot::Number(slot));
+                let own = self.before.instances_of(owner.id).filter(|one| one.occupies().is_some());
+                let own = own.filter(|one| owner.spec.mode.is_per_node() || one.slot == Slot::Number(slot));
                 let mut mounts =
                     own.filter_map(|one| self.before.spec_of(one)).flat_map(|spec| &spec.container.mounts);
                 mounts.any(|open| open.source == mount.source && (mount.read_only || !open.read_only))
@@ -183,11 +195,14 @@ impl<'a> StorageAdmission<'a> {
     pub fn decide(self, survey: &StorageSurvey) -> Result<AdmittedStorage, Rejection> {
         let mut admitted = AdmittedStorage::default();
         let changes = |service: &Service| {
-            let name = &service.spec.name;
-            changed_mounts::find(self.before, &service.spec)
-                .into_iter()
-                .map(|text| (name.clone(), text))
-                .collect::<Vec<_>>()
+            let name = &data_owner(self.after, service).spec.name;
+            changed_mounts::find(
+                self.before,
+                &ServiceSpec { name: name.clone(), ..ServiceSpec::clone(&service.spec) },
+            )
+            .into_iter()
+            .map(|text| (name.clone(), text))
+            .collect::<Vec<_>>()
         };
         admitted.warnings.extend(self.services().flat_map(changes));
         let changed = admitted.warnings.len();

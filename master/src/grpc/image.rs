@@ -55,15 +55,26 @@ impl ImageService for Api {
         let images = on_leader!(self, ImageServiceClient::resolve_image(&request)).images.clone();
         let request = request.into_inner();
         let constraints = decode_resolve(&request).map_err(CallError::from)?;
-        current_call::record(|details| details.is_preparatory = true);
+        current_call::record(|details| details.is_preparatory = !request.remember);
         let state = self.linearizable_state().await?;
-        Ok(Response::new(match state.image_by_name(&request.stack, &request.image) {
+        let mut response = match state.image_by_name(&request.stack, &request.image) {
             Some(pushed) => {
                 v1::ResolveImageResponse { reference: pushed.spec.reference.clone(), ..Default::default() }
             }
             None if request.pushed_only => v1::ResolveImageResponse::default(),
             None => images.resolve(&request.image, &constraints).await,
-        }))
+        };
+        let v1::ResolveImageRequest { stack, image, remember, .. } = request;
+        if remember && response.reference.contains('@') {
+            let command = ImageCommand::Remember { stack, reference: response.reference.clone() };
+            WriteOptions { request: None, validate_only: false }
+                .run(&self.store, CommandKind::Image(command))
+                .await?;
+            response.remembered.clone_from(&response.reference);
+        } else if authorize_images(&current_call::caller(), &stack).is_ok() {
+            state.pulled_image(&stack, &image).unwrap_or_default().clone_into(&mut response.remembered);
+        }
+        Ok(Response::new(response))
     }
 
     async fn push_image(&self, request: Request<v1::PushImageRequest>) -> RpcResult<v1::PushImageResponse> {
@@ -171,17 +182,24 @@ fn decode_resolve(request: &v1::ResolveImageRequest) -> Result<Vec<Constraint>, 
             Err(error) => found.add(format!("constraints[{position}]"), error.to_string()),
         }
     }
+    if request.remember {
+        check_stack(&request.stack, &mut found);
+    }
     found.into_result(constraints)
+}
+
+fn check_stack(stack: &str, found: &mut Violations) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    if !(1..=MAX_STACK).contains(&stack.len()) || !stack.bytes().all(is_allowed) {
+        found.add("stack", format!("must be 1 to {MAX_STACK} letters, digits, _, . or -"));
+    }
 }
 
 fn decode_push(
     v1::PushImageRequest { stack, name, manifest }: v1::PushImageRequest,
 ) -> Result<ImageSpec, Violations> {
     let mut found = name_violations("name", &name);
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-    if !(1..=MAX_STACK).contains(&stack.len()) || !stack.bytes().all(is_allowed) {
-        found.add("stack", format!("must be 1 to {MAX_STACK} letters, digits, _, . or -"));
-    }
+    check_stack(&stack, &mut found);
     let name = found.into_result(with_tag(&name))?;
     let manifest = ImageManifest::try_from(manifest.unwrap_or_default())?;
     Ok(ImageSpec { reference: reference(&stack, &name, &manifest.config.digest), stack, name, manifest })

@@ -163,23 +163,22 @@ impl ServiceService for Api {
     }
 
     async fn run_one_off(&self, request: Request<v1::RunOneOffRequest>) -> RpcResult<v1::RunOneOffResponse> {
-        let (reference, one_off, write) =
-            decode::run_one_off(request.into_inner()).map_err(CallError::from)?;
+        let request = request.into_inner();
+        let intent = StorageIntent {
+            accepts_change: request.accept_storage_change,
+            external: request.external_volumes.clone(),
+        };
+        let (reference, one_off, write) = decode::run_one_off(request).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
-        let run = ServiceId::from_random(rand::random());
-        let mut run = shown(
-            &self
-                .run_with_storage(
-                    &write,
-                    CommandKind::RunOneOff { id, run, one_off },
-                    StorageIntent::default(),
-                )
-                .await?,
-        )?;
+        let (run, own) = (ServiceId::from_random(rand::random()), one_off.own_job().map(Arc::new));
+        let written =
+            self.run_with_storage(&write, CommandKind::RunOneOff { id, run, one_off }, intent).await?;
+        let warnings = own.map(|spec| write_warnings(&self.store, &written, &spec)).unwrap_or_default();
+        let mut run = shown(&written)?;
         if write.validate_only {
             run.id.clear();
         }
-        Ok(Response::new(v1::RunOneOffResponse { run: Some(run) }))
+        Ok(Response::new(v1::RunOneOffResponse { run: Some(run), warnings }))
     }
 
     async fn restart_instance(

@@ -181,6 +181,7 @@ impl ApplyContext<'_> {
         generation::record_origin(self, &mut service);
         service.address = self.state.address_for(&service);
         access::owners::record(self.state, &service);
+        images::forget_superseded_pulls(self.state, &service);
         let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
         if self.state.tracks_volumes()
             && service.spec.has_local_volumes()

@@ -346,6 +346,7 @@ fn config_removal(state: &ClusterState, id: ConfigId) -> RequiredPermission<'_> 
 fn image<'a>(state: &'a ClusterState, command: &'a ImageCommand) -> RequiredPermission<'a> {
     match command {
         ImageCommand::Register { spec, .. } => RequiredPermission::Image { stack: &spec.stack },
+        ImageCommand::Remember { stack, .. } => RequiredPermission::Image { stack },
         ImageCommand::Delete { reference, .. } => match state.image(reference) {
             Some(image) => RequiredPermission::Image { stack: &image.spec.stack },
             // The command is rejected anyway.

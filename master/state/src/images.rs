@@ -53,4 +53,9 @@ pub enum ImageCommand {
         message: String,
         failed: bool,
     },
+    /// Records what a registry's tag means for the stack's next deployments. `reference` is `NAME:TAG@DIGEST`.
+    Remember {
+        stack: String,
+        reference: String,
+    },
 }

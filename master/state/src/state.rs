@@ -110,6 +110,8 @@ pub struct ClusterState {
     /// By the name of the service.
     pub(crate) removed_mounts: OrdMap<String, Vec<Mount>>,
     pub(crate) volume_tasks: VolumeTasks,
+    /// The result of the last pull, by stack and tagged name. Empty below [`FeatureLevel::FIFTH`].
+    pub(crate) pulled_images: OrdMap<(String, String), String>,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
     pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,

@@ -65,6 +65,23 @@ pub(super) async fn to_port(address: Option<IpAddr>, port: u16) -> Result<Contai
     Ok(stream(pieces_of(read), write))
 }
 
+/// The engine runs `ps` on the node, so the image does not need it.
+pub(super) async fn processes(
+    connection: &EngineConnection,
+    id: &str,
+) -> Result<ContainerStream, RuntimeError> {
+    let table = connection
+        .call(connection.limits.read, |docker| async move { docker.top_processes(id, None).await })
+        .await;
+    let table = table.map_err(|error| error.on_read(id))?;
+    let rows = table.titles.into_iter().chain(table.processes.into_iter().flatten());
+    Ok(of_text(&rows.map(|row| row.join("\t") + "\n").collect::<String>()))
+}
+
+pub(super) fn of_text(text: &str) -> ContainerStream {
+    stream(pieces_of(std::io::Cursor::new(text.to_owned())), sink())
+}
+
 fn stream(
     output: impl Stream<Item = Result<ExecOutput, RuntimeError>> + Send + 'static,
     input: impl AsyncWrite + Send + Unpin + 'static,

@@ -9,7 +9,10 @@
 
 use std::{fs, io, time::Duration};
 
-use bollard::{exec::ResizeExecOptions, models::ExecConfig};
+use bollard::{
+    exec::{ResizeExecOptions, StartExecOptions},
+    models::ExecConfig,
+};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{
     StreamExt,
@@ -60,6 +63,22 @@ pub(super) async fn start(
         .await
         .map_err(|error| error.on_change(container))?;
     Ok(RunningExec { id, output, input })
+}
+
+/// The engine discards the command's output, so the command does not depend on the agent.
+pub(super) async fn start_detached(
+    connection: &EngineConnection,
+    container: &str,
+    exec: &str,
+) -> Result<(), RuntimeError> {
+    let options = Some(StartExecOptions { detach: true, ..StartExecOptions::default() });
+    let started = connection
+        .call(
+            connection.limits.start,
+            |docker| async move { docker.start_exec(exec, options).await.map(drop) },
+        )
+        .await;
+    started.map_err(|error| error.on_change(container))
 }
 
 /// Connects to the main process.

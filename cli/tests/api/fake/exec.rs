@@ -56,6 +56,9 @@ impl FakeMasterServer {
                 return Err(status(Code::FailedPrecondition, "EXEC_REFUSED", "port 1: connection refused"));
             }
             ConnectTo::Port(_) | ConnectTo::MainProcess(_) | ConnectTo::WritePath(_) => Vec::new(),
+            ConnectTo::Processes(_) | ConnectTo::Detached(_) => {
+                return Err(Status::invalid_argument("start.command is required"));
+            }
             ConnectTo::ReadPath(path) => {
                 let kept = self.call("read_path", path)?.archives.get(path).cloned();
                 kept.ok_or_else(|| status(Code::FailedPrecondition, "EXEC_REFUSED", "no such file"))?
@@ -82,7 +85,7 @@ impl FakeMasterServer {
                 say(Said::StdinTaken(bytes.len() as u64)).await?;
                 match to {
                     ConnectTo::Port(_) | ConnectTo::MainProcess(_) => say(Said::Stdout(bytes)).await?,
-                    ConnectTo::ReadPath(_) | ConnectTo::WritePath(_) => written.extend_from_slice(&bytes),
+                    _ => written.extend_from_slice(&bytes),
                 }
             }
             if let ConnectTo::WritePath(path) = to {

@@ -126,7 +126,7 @@ impl ServiceService for FakeMasterServer {
     async fn run_one_off(&self, request: Request<v1::RunOneOffRequest>) -> FakeResult<v1::RunOneOffResponse> {
         let name = request.into_inner().service;
         let run = self.call("run_one_off", &name)?.service(&name)?;
-        Ok(Response::new(v1::RunOneOffResponse { run: Some(run) }))
+        Ok(Response::new(v1::RunOneOffResponse { run: Some(run), warnings: Vec::new() }))
     }
 
     async fn restart_instance(

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skein_common::{NodeId, instance::Slot, service::MountKind};
 use skein_master_state::{ClusterState, Rejection, data_locations::FoundData, state::DataKind};
 
-use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, describe};
+use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
 use crate::data_placement::{PlannedNodes, Replica, keeps_replicas_together};
 
 /// The nodes that have one volume or host path.
@@ -32,7 +32,11 @@ pub(super) fn locate(
     survey: &StorageSurvey,
     admitted: &mut AdmittedStorage,
 ) -> Result<(), Rejection> {
-    let Some(first) = uses.first().filter(|one| !one.service.spec.mode.is_per_node()) else { return Ok(()) };
+    let Some(first) =
+        uses.first().filter(|one| !data_owner(admission.after, one.service).spec.mode.is_per_node())
+    else {
+        return Ok(());
+    };
     let (state, spec) = (admission.after, &first.service.spec);
     let (name, mut found, mut doubts) = (&spec.name, Vec::new(), Vec::new());
     // Outside projects, a host path must exist on every node that may run the service.
@@ -214,7 +218,7 @@ fn adoptions(
         .iter()
         .filter(|one| one.evidence != CopyEvidence::Tracked || one.of.mount.kind == MountKind::Bind);
     let adopt = |KnownCopies { of, .. }: &KnownCopies<'_>| FoundData {
-        service: service.spec.name.clone(),
+        service: data_owner(state, service).spec.name.clone(),
         slot: *slot,
         node,
         kind: if of.mount.kind == MountKind::Bind { DataKind::BindMount } else { DataKind::Volume },

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::{Revision, ServiceId, node::Availability};
+use skein_common::{Revision, ServiceId, node::Availability, service::OneOff};
 use skein_master_state::{
     Command, FeatureLevel, command::Actor, data_locations::DataCommand, deployments::DeployStack,
 };
@@ -43,7 +43,22 @@ impl SurveyedCluster {
             id_seed,
             ..Default::default()
         };
-        let (command, mut after) = (CommandKind::DeployStack(Arc::new(deploy)), self.cluster.state.clone());
+        self.submit(CommandKind::DeployStack(Arc::new(deploy)))?;
+        Ok(self.cluster.state.service_by_name(&name).unwrap().id)
+    }
+
+    /// Runs a command with its own spec, and returns the name of its node.
+    fn run(&mut self, id: ServiceId, spec: ServiceSpec) -> Result<String, String> {
+        let run = ServiceId::from_random(self.cluster.bits());
+        let one_off = OneOff { spec: Some(spec.into()), ..OneOff::default() }.into();
+        self.submit(CommandKind::RunOneOff { id, run, one_off })?;
+        let node = node_of(&mut self.cluster, run).unwrap();
+        remove(&mut self.cluster, run);
+        Ok(self.cluster.state.node_name(node))
+    }
+
+    fn submit(&mut self, command: CommandKind) -> Result<(), String> {
+        let mut after = self.cluster.state.clone();
         after
             .apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, command.clone()))
             .outcome
@@ -66,7 +81,7 @@ impl SurveyedCluster {
         self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
         self.cluster.accept(command);
         self.cluster.settle();
-        Ok(self.cluster.state.service_by_name(&name).unwrap().id)
+        Ok(())
     }
 
     #[track_caller]
@@ -88,6 +103,32 @@ fn a_service_follows_existing_data() {
     for source in ["data", "/srv/data"] {
         for node in ["n1", "n2", "n3"] {
             SurveyedCluster::with_data(&[(node, source)]).runs_on(project("db", &["new", source]), node);
+        }
+    }
+}
+
+#[test]
+fn a_run_with_its_own_spec_has_the_data_of_its_service() {
+    let mut site = SurveyedCluster::with_data(&[("n2", "data"), ("n3", "other")]);
+    let db = site.runs_on(project("db", &["data"]), "n2");
+    let before = site.cluster.state.service(db).cloned();
+    assert_eq!(site.run(db, with_image(project("db", &["data", "new"]), "db:2")).unwrap(), "n2");
+    assert!(site.run(db, project("db", &[])).unwrap_err().contains("no mount there"));
+    assert!(site.run(db, project("db", &["data", "other"])).unwrap_err().contains("volume other is on n3"));
+    assert_eq!(site.cluster.state.service(db).cloned(), before);
+}
+
+#[test]
+fn a_service_finds_the_volume_that_its_run_has_added() {
+    for node in ["n1", "n2", "n3"] {
+        for (found, spec) in
+            [(&[(node, "data")][..], project("db", &["data"])), (&[], on(node, project("db", &["data"])))]
+        {
+            let mut site = SurveyedCluster::with_data(found);
+            let db = site.deploy(project("db", &[])).unwrap();
+            assert_eq!(site.run(db, spec).unwrap(), node);
+            site.disks = SurveyedCluster::with_data(&[(node, "data")]).disks;
+            site.runs_on(project("db", &["data"]), node);
         }
     }
 }

@@ -266,8 +266,14 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
     if start.target.is_empty() {
         found.add("start.target", "an id or a name is required");
     }
+    let command = match &start.connect_to {
+        Some(ConnectTo::Detached(detached)) => &detached.command,
+        _ => &start.command,
+    };
     match &start.connect_to {
-        None if !start.check_access && start.command.first().is_none_or(String::is_empty) => {
+        None | Some(ConnectTo::Detached(_))
+            if !start.check_access && command.first().is_none_or(String::is_empty) =>
+        {
             found.add("start.command", "is required");
         }
         Some(ConnectTo::Port(port)) if !(1..=u32::from(u16::MAX)).contains(port) => {
@@ -277,8 +283,8 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
         Some(ConnectTo::WritePath(path)) if path.is_empty() => found.add("start.write_path", "is required"),
         _ => {}
     }
-    let bytes: usize = start.command.iter().map(String::len).sum();
-    if start.command.len() > MAX_ARGUMENTS || bytes > MAX_COMMAND_BYTES {
+    let bytes: usize = command.iter().map(String::len).sum();
+    if command.len() > MAX_ARGUMENTS || bytes > MAX_COMMAND_BYTES {
         let limits =
             format!("must have at most {MAX_ARGUMENTS} arguments with a total of {MAX_COMMAND_BYTES} bytes");
         found.add("start.command", limits);
@@ -350,6 +356,15 @@ async fn start_command(
         let why = format!(
             "the agent on {node} does not support port forwarding: upgrade it to the masters' version"
         );
+        return Err(ExecError::Refused(why).into());
+    }
+    if matches!(start.connect_to, Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)))
+        && instance
+            .node
+            .and_then(|id| state.node(id))
+            .is_some_and(|one| one.description.agent_version.starts_with("0.4."))
+    {
+        let why = format!("the agent on {node} cannot list or detach processes: upgrade it to 0.5");
         return Err(ExecError::Refused(why).into());
     }
     let message = Some(exec_request::Message::Start(start));

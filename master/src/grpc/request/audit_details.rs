@@ -39,7 +39,10 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
             details.action = action.unwrap_or_else(|| "deploy".to_owned());
         }
         CommandKind::RunOneOff { one_off, .. } => {
-            details.command = [&one_off.entrypoint[..], &one_off.process.command].concat();
+            details.command = match one_off.own_job() {
+                Some(job) => [job.container.entrypoint, job.container.command].concat(),
+                None => [&one_off.entrypoint[..], &one_off.process.command].concat(),
+            };
         }
         CommandKind::SetOwner { stacks, .. } => {
             details.action = match stacks {
@@ -64,6 +67,8 @@ pub(crate) fn of_exec(details: &mut CallDetails, start: &v1::ExecStart) {
         Some(ConnectTo::ReadPath(path)) => details.action = format!("read {path}"),
         Some(ConnectTo::WritePath(path)) => details.action = format!("write {path}"),
         Some(ConnectTo::MainProcess(_)) => details.action = "attach".to_owned(),
+        Some(ConnectTo::Processes(_)) => details.action = "list processes".to_owned(),
+        Some(ConnectTo::Detached(detached)) => details.command.clone_from(&detached.command),
     }
 }
 
@@ -84,7 +89,9 @@ fn object(state: &ClusterState, kind: &CommandKind) -> Option<String> {
         CommandKind::DeployStack(deploy) => format!("stack {}", deploy.stack),
         CommandKind::CreateConfig { spec, .. } => format!("config {}", spec.name),
         CommandKind::Image(ImageCommand::Register { spec, .. }) => format!("image {}", spec.reference),
-        CommandKind::Image(ImageCommand::Delete { reference, .. }) => format!("image {reference}"),
+        CommandKind::Image(
+            ImageCommand::Delete { reference, .. } | ImageCommand::Remember { reference, .. },
+        ) => format!("image {reference}"),
         CommandKind::DeleteConfig { id } => format!("config {}", state.config(*id)?.spec.name),
         CommandKind::Maintenance(
             MaintenanceCommand::Queue { nodes, .. } | MaintenanceCommand::Cancel { nodes },

@@ -141,10 +141,22 @@ pub fn run_one_off(wire: v1::RunOneOffRequest) -> DecodeResult<(String, Arc<OneO
         attached,
         request_id,
         validate_only,
+        spec,
+        name,
+        ..
     } = wire;
     let mut checks = RequestValidator::default();
-    let reference = checks.reference("service", service);
-    let one_off = OneOff { process: process.unwrap_or_default().into(), entrypoint, tty, stdin, attached };
+    // An older master would ignore the spec, and run the command with the deployed one.
+    if spec.is_some() && !service.is_empty() {
+        checks.add("service", "must be empty if spec is set");
+    }
+    let reference = match &spec {
+        Some(spec) => spec.name.clone(),
+        None => checks.reference("service", service),
+    };
+    let spec = spec.and_then(|spec| checks.spec(Some(spec)));
+    let one_off =
+        OneOff { process: process.unwrap_or_default().into(), entrypoint, tty, stdin, attached, spec, name };
     checks.extend(one_off.violations());
     let write = checks.write(request_id, validate_only, &("run_one_off", &reference, &one_off))?;
     Ok((reference, Arc::new(one_off), write))

@@ -346,7 +346,12 @@ impl WriteOptions {
 
 /// Adapts the command to the cluster, and describes it for the audit log.
 async fn prepare(store: &Store, kind: &mut CommandKind) -> Result<(), CallError> {
-    if let CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } = kind
+    let spec = match kind {
+        CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } => Some(spec),
+        CommandKind::RunOneOff { one_off, .. } => Arc::make_mut(one_off).spec.as_mut(),
+        _ => None,
+    };
+    if let Some(spec) = spec
         && (spec.container.host_access.is_some()
             || (!spec.networking.is_default() && store.snapshot().network_mode() == NetworkMode::HostPorts))
     {

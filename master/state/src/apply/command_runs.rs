@@ -14,14 +14,16 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, precondition,
+    ApplyCommandResult, ApplyContext,
+    access::owners,
+    precondition,
     scheduled_jobs::{MOST_RUNS, new_run},
-    service::{changeable, check_free},
+    service::{changeable, check_free, check_published, resolve},
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection},
     command_runs::{PendingSteps, RunPurpose, StepLaunch},
-    state::Service,
+    state::{ClusterState, Service},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -34,7 +36,7 @@ pub(super) fn launch_step(step: &mut ApplyContext<'_>, launch: StepLaunch) {
     let next = owner.pending_steps.and_then(|steps| owner.spec.pre_start.get(usize::from(steps.next)));
     // If the name is taken, the next plan has another ID.
     if let Some(Ok(name)) =
-        next.map(|next| create(step, &owner, launch.run, launch.purpose, next.job(&owner.spec)))
+        next.map(|next| create(step, &owner, launch.run, launch.purpose, next.job(&owner.spec), None))
     {
         let message =
             format!("run {name} started for generation {} of {}", owner.generation, owner.spec.name);
@@ -60,7 +62,13 @@ pub(super) fn run_one_off(
             format!("{name} is already running {MOST_RUNS} one-off commands: wait for one to finish");
         return Err(precondition(Precondition::LimitReached, message));
     }
-    let created = create(step, &owner, run, RunPurpose::OneOff, one_off.job(&owner.spec))?;
+    let own = one_off.own_job().map(|job| admit(step.state, &owner, run, job)).transpose()?;
+    let job = own.as_deref().cloned().unwrap_or_else(|| one_off.job(&owner.spec));
+    let created = create(step, &owner, run, RunPurpose::OneOff, job, one_off.run_name())?;
+    if let Some(spec) = own {
+        // Volumes that only the run mounts also belong to the stack.
+        owners::record(step.state, &Service { spec, ..owner.clone() });
+    }
     step.service_event(
         EventSeverity::Info,
         "RunStarted",
@@ -70,6 +78,21 @@ pub(super) fn run_one_off(
     Ok(CommandOutcome::Service(run))
 }
 
+/// Checks and resolves a run's own spec, as an update of its owner would.
+fn admit(
+    state: &ClusterState,
+    owner: &Service,
+    run: ServiceId,
+    job: ServiceSpec,
+) -> Result<Arc<ServiceSpec>, Rejection> {
+    if (&job.name, job.stack()) != (&owner.spec.name, owner.spec.stack()) {
+        let message = format!("the spec of a run must have the name and the stack of {}", owner.spec.name);
+        return Err(precondition(Precondition::Immutable, message));
+    }
+    check_published(state, run, &job)?;
+    resolve(state, &Arc::new(job))
+}
+
 /// Returns the name of the run.
 fn create(
     step: &mut ApplyContext<'_>,
@@ -77,15 +100,22 @@ fn create(
     id: ServiceId,
     purpose: RunPurpose,
     mut spec: ServiceSpec,
+    name: Option<String>,
 ) -> Result<String, Rejection> {
     let kind = if purpose == RunPurpose::OneOff { "run" } else { "pre-start" };
     // At most 63 characters, like every service name.
-    let name = format!("{:.46}-{kind}-{:06x}", owner.spec.name, id.get() & 0xff_ffff);
+    let name = name.unwrap_or_else(|| format!("{:.46}-{kind}-{:06x}", owner.spec.name, id.get() & 0xff_ffff));
     check_free(step.state, id, &name)?;
     spec.name.clone_from(&name);
     placeholder::fill_service(&mut spec.container, owner.id, &owner.spec.name);
-    let has_volumes = uses_first_replica(owner);
-    let home = step.state.data_node(owner.id, FIRST).filter(|_| has_volumes);
+    let has_volumes = uses_first_replica(owner, &spec);
+    let home = if owner.spec.has_local_volumes() {
+        step.state.data_node(owner.id, FIRST)
+    } else {
+        // The run creates the owner's first volume, which must be next to its other data.
+        step.state.latest_data(owner, owner.generation, FIRST).map(|record| record.node)
+    };
+    let home = home.filter(|_| has_volumes);
     // The owner's instances must not keep the run from being placed. But a run that creates the volumes also chooses
     // the node of the first replica, so it needs a node that suits the replica.
     if home.is_some() || !has_volumes {
@@ -101,15 +131,15 @@ fn create(
     Ok(name)
 }
 
-fn uses_first_replica(owner: &Service) -> bool {
-    owner.spec.has_local_volumes() && !owner.spec.mode.is_per_node() && owner.spec.schedule.is_none()
+fn uses_first_replica(owner: &Service, run: &ServiceSpec) -> bool {
+    run.has_local_volumes() && !owner.spec.mode.is_per_node() && owner.spec.schedule.is_none()
 }
 
 /// Pins the owner to the volumes that a completed run created, and advances it to its next step.
 pub(super) fn completed(step: &mut ApplyContext<'_>, run: &Service) {
     let owner = run.purpose.and(run.owner).and_then(|id| step.state.service(id));
     let Some(owner) = owner.cloned() else { return };
-    if uses_first_replica(&owner) && step.state.data_node(owner.id, FIRST).is_none() {
+    if uses_first_replica(&owner, &owner.spec) && step.state.data_node(owner.id, FIRST).is_none() {
         let last = step.state.instances_of(run.id).max_by_key(|instance| instance.created_revision);
         let node = last
             .filter(|instance| step.state.has_volume_data(instance) || owner.spec.backup.is_some())

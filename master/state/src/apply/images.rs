@@ -17,6 +17,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &ImageCommand) -> Appl
     match command {
         ImageCommand::Register { spec, holders } => register(step.state, spec, holders.clone())?,
         ImageCommand::Delete { reference, expected } => delete(step.state, reference, *expected)?,
+        ImageCommand::Remember { stack, reference } => remember(step.state, stack, reference)?,
         ImageCommand::SetHolder { reference, node, holds } => {
             if let Some(image) = step.state.images.get_mut(reference).map(Arc::make_mut) {
                 image.holders.retain(|holder| holder != node && step.state.nodes.contains_key(holder));
@@ -52,6 +53,47 @@ pub(super) fn check_files(state: &ClusterState, spec: &ServiceSpec) -> Result<()
     validation::refuse(found)
 }
 
+fn pull_key(stack: &str, reference: &str) -> (String, String) {
+    (stack.to_owned(), reference.split('@').next().unwrap_or_default().to_owned())
+}
+
+fn remember(state: &mut ClusterState, stack: &str, reference: &str) -> Result<(), Rejection> {
+    let key = pull_key(stack, reference);
+    if state.pulled_images.keys().filter(|other| other.0 == stack && **other != key).count()
+        >= MAX_IMAGES_PER_STACK
+    {
+        let message = format!(
+            "stack {stack} has pulled {MAX_IMAGES_PER_STACK} tags: use skein compose up --pull always"
+        );
+        return Err(precondition(Precondition::LimitReached, message));
+    }
+    state.pulled_images.insert(key, reference.to_owned());
+    Ok(())
+}
+
+/// Forgets the pulls that a service's new image supersedes, so that a later deployment does not return to them.
+pub(super) fn forget_superseded_pulls(state: &mut ClusterState, service: &Service) {
+    if state.pulled_images.is_empty() || service.owner.is_some() {
+        return;
+    }
+    let (stack, image) = (service.spec.stack(), &service.spec.container.image);
+    let before = state.service(service.id).map(|known| known.spec.container.image.clone());
+    if before.as_ref() == Some(image) {
+        return;
+    }
+    let key = pull_key(stack, image);
+    if image.contains('@') && state.pulled_images.get(&key) != Some(image) {
+        state.pulled_images.remove(&key);
+    }
+    if let Some(abandoned) = before.map(|image| pull_key(stack, &image)).filter(|old| *old != key)
+        && state
+            .services_of_stack(stack)
+            .all(|one| one.id == service.id || pull_key(stack, &one.spec.container.image) != abandoned)
+    {
+        state.pulled_images.remove(&abandoned);
+    }
+}
+
 fn register(
     state: &mut ClusterState,
     spec: &Arc<ImageSpec>,
@@ -77,6 +119,7 @@ fn register(
     }
     let image =
         PushedImage { spec: spec.clone(), holders, pushed_at: state.time, pushed_revision: state.revision };
+    state.pulled_images.remove(&(stack.clone(), spec.name.clone()));
     state.images.insert(spec.reference.clone(), Arc::new(image));
     Ok(())
 }
@@ -105,5 +148,41 @@ fn report_pull(step: &mut ApplyContext<'_>, mut service: Service, message: &str,
     {
         message.clone_into(&mut rollout.pull);
         step.put_service(service);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::STACK_LABEL;
+
+    use super::*;
+    use crate::{
+        CommandKind,
+        testing::{Cluster, replicated, with_image},
+    };
+
+    #[test]
+    fn a_pull_lasts_until_the_stack_deploys_another_image() {
+        let [old, pulled, newer] = ["a", "b", "c"].map(|digit| format!("web:1@sha256:{}", digit.repeat(64)));
+        let spec = |image: &str, replicas| {
+            let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
+            ServiceSpec { labels, ..with_image(replicated("web", replicas), image) }
+        };
+        for (deployed, is_kept) in [(old.as_str(), true), (&pulled, true), (&newer, false), ("web:2", false)]
+        {
+            let mut cluster = Cluster::new(1);
+            let id = cluster.create(spec(&old, 1));
+            cluster.accept(CommandKind::Image(ImageCommand::Remember {
+                stack: "shop".to_owned(),
+                reference: pulled.clone(),
+            }));
+            cluster.accept(CommandKind::UpdateService { id, expected: None, spec: spec(deployed, 2).into() });
+            assert_eq!(
+                cluster.state.pulled_image("shop", "web:1"),
+                is_kept.then_some(pulled.as_str()),
+                "{deployed}"
+            );
+            assert_eq!(cluster.state.pulled_image("bank", "web:1"), None);
+        }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     owners::{NameKind, OwnerTable, claims},
 };
 
-/// The spec that a service has after the command; `None` if the command does not replace a spec.
+/// The spec that a service or its run has after the command; `None` if the command does not introduce a spec.
 #[must_use]
 pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<ServiceSpec>> {
     let with_mode = |spec: &ServiceSpec, mode| Some(Arc::new(ServiceSpec { mode, ..spec.clone() }));
@@ -29,6 +29,7 @@ pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<Se
         CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } => {
             Some(spec.clone())
         }
+        CommandKind::RunOneOff { one_off, .. } => one_off.own_job().map(Arc::new),
         CommandKind::ScaleService { id, replicas, .. } => {
             with_mode(&state.service(*id)?.spec, ServiceMode::Replicated { replicas: *replicas })
         }

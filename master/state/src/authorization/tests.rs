@@ -3,6 +3,7 @@
 mod boundaries;
 mod images;
 mod properties;
+mod runs;
 mod tenants;
 
 use std::{collections::BTreeSet, sync::Arc};

@@ -214,6 +214,8 @@ fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
+        CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => FeatureLevel::FIFTH,
+        CommandKind::Image(crate::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ }
         | CommandKind::Image(_)
         | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,

@@ -16,7 +16,7 @@ impl CommandKind {
             | Self::RunJob { .. }
             | Self::RunOneOff { .. }
             | Self::CreateConfig { .. }
-            | Self::Image(ImageCommand::Register { .. })
+            | Self::Image(ImageCommand::Register { .. } | ImageCommand::Remember { .. })
             | Self::ConfigureCluster { .. }
             | Self::Rebalance { .. }
             | Self::RecordDemand { .. }

@@ -12,6 +12,7 @@ use super::golden;
 use crate::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
+    images::ImageCommand,
     testing::spec,
 };
 
@@ -50,4 +51,19 @@ fn no_setting_is_dropped_during_an_upgrade() {
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
     let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
     assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [3; 6]);
+}
+
+#[test]
+fn a_pull_and_a_run_with_its_own_spec_require_the_fifth_level() {
+    let [id, run] = [1, 2].map(ServiceId::from_random);
+    let one_off = OneOff { spec: Some(spec("web").into()), name: "seed".to_owned(), ..Default::default() };
+    let pull = ImageCommand::Remember { stack: "shop".to_owned(), reference: "web:1@sha256:ab".to_owned() };
+    let commands = [CommandKind::RunOneOff { id, run, one_off: one_off.into() }, CommandKind::Image(pull)]
+        .map(|kind| Command::by(Actor::User, kind));
+    let bytes = golden("compose-commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    assert_eq!(
+        commands.map(|command| required_level(&command.for_level(FeatureLevel::FOURTH))),
+        [FeatureLevel::FIFTH; 2]
+    );
 }

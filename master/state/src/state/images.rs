@@ -11,6 +11,12 @@ use super::ClusterState;
 use crate::images::PushedImage;
 
 impl ClusterState {
+    /// The reference that the stack has last pulled under this name, unless it has used another image since.
+    #[must_use]
+    pub fn pulled_image(&self, stack: &str, name: &str) -> Option<&str> {
+        self.pulled_images.get(&(stack.to_owned(), with_tag(name))).map(String::as_str)
+    }
+
     pub fn images(&self) -> impl Iterator<Item = &Arc<PushedImage>> {
         self.images.values()
     }

@@ -90,6 +90,8 @@ pub(super) struct Stored {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pulled_images: Vec<((String, String), String)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     released_volumes: Vec<((NodeId, String), VolumeRelease)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_mounts: Vec<(String, Vec<Mount>)>,
@@ -140,6 +142,7 @@ impl From<ClusterState> for Stored {
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
             data: state.data.into_iter().collect(),
+            pulled_images: state.pulled_images.into_iter().collect(),
             released_volumes: state.released_volumes.into_iter().collect(),
             removed_mounts: state.removed_mounts.into_iter().collect(),
             deployments: state.deployments.values().flatten().cloned().collect(),
@@ -182,6 +185,7 @@ impl From<Stored> for ClusterState {
         state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
         state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
         state.data.extend(stored.data);
+        state.pulled_images.extend(stored.pulled_images);
         state.released_volumes.extend(stored.released_volumes);
         state.removed_mounts.extend(stored.removed_mounts);
         for deployment in stored.deployments {

@@ -38,6 +38,7 @@ impl ClusterState {
             events: filtered(&self.events, |_, event| self.shows_event(scope, event)),
             deployments: filtered(&self.deployments, |stack, _| scope.includes(stack)),
             images: filtered(&self.images, |_, image| scope.includes(&image.spec.stack)),
+            pulled_images: filtered(&self.pulled_images, |(stack, _), _| scope.includes(stack)),
             ..Self::default()
         };
         Arc::make_mut(&mut visible.settings).rebalance = None;

@@ -94,6 +94,9 @@ pub(crate) fn check_authorization_is_current(
         CommandKind::CreateService { id, spec } | CommandKind::UpdateService { id, spec, .. } => {
             was_taken(spec) || has_changed(id)
         }
+        CommandKind::RunOneOff { id, one_off, .. } => {
+            one_off.spec.as_ref().is_some_and(|spec| was_taken(spec) || has_changed(id))
+        }
         CommandKind::ControlRollout { id, .. } => has_changed(id),
         CommandKind::DeployStack(deploy) => {
             deploy.services.iter().any(was_taken) || state.has_stack_changed(deploy, authorized_at)

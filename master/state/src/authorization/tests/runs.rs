@@ -1,0 +1,43 @@
+//! Tests that a run's own spec grants nothing that an update of its service would not.
+
+use skein_common::service::OneOff;
+
+use super::*;
+
+fn run(id: ServiceId, spec: ServiceSpec) -> CommandKind {
+    let one_off = OneOff { spec: Some(spec.into()), ..OneOff::default() }.into();
+    CommandKind::RunOneOff { id, run: ServiceId::from_random(9), one_off }
+}
+
+fn mounting(stack: &str, kind: MountKind, source: &str) -> ServiceSpec {
+    let mut spec = spec(stack);
+    let (source, target) = (source.to_owned(), "/data".to_owned());
+    spec.container.mounts.push(Mount {
+        kind,
+        source,
+        target,
+        read_only: false,
+        options: MountOptions::default(),
+    });
+    spec
+}
+
+#[test]
+fn a_run_with_its_own_spec_is_authorized_like_an_update() {
+    let mut cluster = Cluster::new(1);
+    let own = created(&mut cluster, 1, spec("shop"));
+    let other = created(&mut cluster, 2, mounting("bank", MountKind::Volume, "bank_data"));
+    for (kind, expected) in [
+        (run(own, mounting("shop", MountKind::Volume, "shop_data")), true),
+        (run(own, mounting("shop", MountKind::Volume, "bank_data")), false),
+        (run(own, mounting("shop", MountKind::Bind, "/etc")), false),
+        (run(own, spec("bank")), false),
+        (run(other, spec("shop")), false),
+    ] {
+        assert_eq!(authorize(&caller(Role::Deployer), &cluster.state, &kind).is_ok(), expected, "{kind:?}");
+    }
+    assert!(
+        cluster.apply(run(own, spec("bank"))).outcome.is_err(),
+        "a run stays in the stack of its service"
+    );
+}
