@@ -441,7 +441,7 @@ fn create_request_servers(
     let (name, program) = (config.name.clone(), config.volumes_program.clone());
     let settings = NodeSettings { id, name, program, data_dir: config.data_dir.clone() };
     let (tracker, stop) = (|| tracker.clone(), || stop.clone());
-    let logs = NodeLogs { node: id, runtime: Arc::clone(runtime), worker: worker.clone(), archive };
+    let logs = NodeLogs::new(id, Arc::clone(runtime), worker.clone(), archive);
     let logs = LogPusher::new(logs, tracker(), stop());
     let exec = ExecServer::new(Arc::clone(runtime), worker.clone(), tracker(), stop());
     let volumes = VolumeTaskServer::new(Arc::clone(runtime), worker.clone(), settings, tracker(), stop());

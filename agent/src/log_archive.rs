@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use skein_agent_core::log_archive::{ArchiveName, LogOrigin, retain, size_within_disk_limit};
 use skein_common::{
@@ -33,13 +34,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{
-    container::ContainerLog,
+    container::{ContainerLog, Lines},
     search::{END_OF_TIME, LineFilter},
 };
 use self::{
     format::ArchiveReader,
     search::{Emit, LineReader, LogSource, Scan},
 };
+use crate::runtime::RuntimeError;
 
 const DIRECTORY: &str = "logs";
 /// The limits that a master last sent, so that the defaults delete nothing after a restart.
@@ -241,6 +243,23 @@ impl LogArchive {
         let (_, deleted) = retain(files, limits.keep(), max_bytes, now());
         deleted.iter().try_for_each(|(name, _)| directory.remove(&name.to_string()))
     }
+}
+
+/// Streams an archived log. It occupies no thread while its reader is stalled.
+pub(crate) fn archived_lines(path: PathBuf) -> Lines {
+    let read_batch = |(path, reader): (PathBuf, Option<Box<ArchiveReader<File>>>)| {
+        let mut reader = reader.map_or_else(|| ArchiveReader::new(File::open(&path)?).map(Box::new), Ok)?;
+        let lines = Some(reader.next_lines()?).filter(|lines| !lines.is_empty());
+        io::Result::Ok(lines.map(|lines| (lines, (path, Some(reader)))))
+    };
+    stream::try_unfold(
+        (path, None),
+        move |state| async move { spawn_blocking(move || read_batch(state)).await? },
+    )
+    .map_err(|error: io::Error| RuntimeError::Failed(error.to_string()))
+    .map_ok(|lines| stream::iter(lines).map(Ok))
+    .try_flatten()
+    .boxed()
 }
 
 #[cfg(test)]

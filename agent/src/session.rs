@@ -9,6 +9,7 @@
 mod applied_endpoints;
 mod dialer;
 pub(crate) mod exec;
+mod log_reader;
 pub(crate) mod log_tasks;
 pub(crate) mod logs;
 mod machine;
@@ -228,6 +229,7 @@ impl Session {
             runs_volume_tasks: true,
             extended_volume_tasks: true,
             surveys_storage: true,
+            serves_logs: true,
         }
     }
 

@@ -112,6 +112,15 @@ impl AgentService for ScriptedMaster {
         Err(Status::unimplemented("not here"))
     }
 
+    type ServeLogsStream = Streaming<v1::ServeLogsResponse>;
+
+    async fn serve_logs(
+        &self,
+        _: Request<Streaming<v1::ServeLogsRequest>>,
+    ) -> Result<Response<Self::ServeLogsStream>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     type ServeLogImportStream = Streaming<v1::ServeLogImportResponse>;
 
     async fn serve_log_import(

@@ -30,6 +30,7 @@ mod run;
 mod swarm;
 mod target;
 mod terminal;
+mod time_argument;
 mod watch;
 
 use std::{

@@ -109,11 +109,6 @@ impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
         }
     }
 
-    /// Returns the revision up to which everything has been delivered.
-    pub fn revision(&self) -> u64 {
-        self.revision
-    }
-
     /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned even after
     /// the deadline, so that a slow reader does not fall further and further behind.
     ///

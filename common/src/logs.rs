@@ -1,4 +1,4 @@
-//! The retention settings for container logs, and the selection of the last lines of a search.
+//! The retention settings for container logs, positions in a log, and the selection of the last lines of a search.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,6 +13,8 @@ const MIN_SIZE: u64 = 1 << 20;
 pub const MAX_RETENTION: Duration = Duration::from_hours(400 * 24);
 /// How long a node searches, excluding the time in which it waits for the reader.
 pub const SCAN_LIMIT: Duration = Duration::from_secs(30);
+/// How long a node or its engine may be unavailable before a reader is notified. A restart usually takes less.
+pub const OUTAGE_GRACE: Duration = Duration::from_secs(10);
 /// The memory that the last lines of one search may occupy.
 const MAX_TAIL_BYTES: usize = 16 << 20;
 /// The memory that a line occupies besides its text.
@@ -58,6 +60,30 @@ impl LogsConfig {
 pub(crate) fn check_retention(field: &str, keep: Option<Duration>, found: &mut Violations) {
     if keep > Some(MAX_RETENTION) {
         found.add(field, "must be at most 400 days");
+    }
+}
+
+/// The place after a line in an instance's log. It increases with every line, even if lines share a time or are out of
+/// time order. Unlike a line number, it stays valid when the log is rotated or archived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct LogPosition {
+    pub attempt: u32,
+    /// The latest time of the container's lines so far.
+    pub at: Timestamp,
+    /// The number of lines, counted from the first one with that time. 0 = before that line.
+    pub lines: u64,
+}
+
+impl LogPosition {
+    #[must_use]
+    pub fn start_of(attempt: u32) -> Self {
+        Self { attempt, ..Self::default() }
+    }
+
+    /// The position after the next line, which has this time.
+    #[must_use]
+    pub fn after(self, at: Timestamp) -> Self {
+        if at > self.at { Self { at, lines: 1, ..self } } else { Self { lines: self.lines + 1, ..self } }
     }
 }
 
@@ -129,6 +155,20 @@ mod tests {
             assert_eq!(latest.truncation().is_some(), is_truncated);
             assert_eq!(latest.into_lines().collect::<String>(), expected);
         }
+    }
+
+    #[test]
+    fn positions_increase_with_every_line_and_survive_rotation() {
+        let positions = |times: &[u64]| -> Vec<_> {
+            let advance = |position: &mut LogPosition, at: &u64| {
+                *position = position.after(Timestamp::from_unix_ms(*at));
+                Some(*position)
+            };
+            times.iter().scan(LogPosition::start_of(1), advance).collect()
+        };
+        let times = [3, 3, 5, 4, 5, 1, 6];
+        assert!(positions(&times).is_sorted_by(|a, b| a < b));
+        assert_eq!(positions(&times[2..]), positions(&times)[2..]);
     }
 
     #[test]

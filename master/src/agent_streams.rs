@@ -7,6 +7,7 @@
 //! See `grpc/instance/logs.rs`, `grpc/instance/exec.rs` and `volumes` for the content of the streams.
 
 pub mod exec;
+pub mod log_reads;
 pub mod log_transfer;
 pub mod logs;
 pub mod port;

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::controllers::liveness::NodeContacts;
 use crate::{
-    agent_streams::{exec::ExecStreams, log_transfer::LogTransfers, logs::LogStreams},
+    agent_streams::{exec::ExecStreams, log_reads::LogReads, log_transfer::LogTransfers, logs::LogStreams},
     backup::BackupManager,
     controllers::{
         alerts::{self, LeaderAlerts},
@@ -72,6 +72,7 @@ pub struct LeaderServices {
     pub sessions: Arc<SessionContext>,
     /// For the output of instances.
     pub logs: Arc<LogStreams>,
+    pub log_reads: Arc<LogReads>,
     pub log_transfers: Arc<LogTransfers>,
     /// For commands in containers.
     pub exec: Arc<ExecStreams>,
@@ -329,6 +330,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     LeaderServices {
         volumes: Arc::new(volumes),
         images: LeaderImages::new(&sessions),
+        log_reads: LogReads::new(config.store.clone(), logs.clone()),
         log_transfers: LogTransfers::new(config.store.clone(), logs.clone()),
         logs,
         stored_metrics: config.stored_metrics.clone(),

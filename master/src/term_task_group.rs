@@ -52,6 +52,11 @@ impl TermTaskGroup {
         self.stop.cancelled().await;
     }
 
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.stop.is_cancelled()
+    }
+
     /// Stops all tasks and waits for them to finish.
     pub async fn end(&self) {
         self.stop.cancel();

@@ -16,6 +16,7 @@
 ("/skein.v1.AgentService/ServeExec", 6, true, false),
 ("/skein.v1.AgentService/ServeImageTasks", 6, true, false),
 ("/skein.v1.AgentService/ServeLogImport", 6, true, false),
+("/skein.v1.AgentService/ServeLogs", 6, true, false),
 ("/skein.v1.AgentService/ServeVolumeTask", 6, true, false),
 ("/skein.v1.AgentService/Session", 6, true, false),
 ("/skein.v1.AlertService/CreateSilence", 4, false, false),

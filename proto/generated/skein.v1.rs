@@ -10868,7 +10868,7 @@ pub struct InstanceChange {
     #[prost(message, optional, tag = "2")]
     pub instance: ::core::option::Option<Instance>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamLogsRequest {
     /// Keep streaming new lines.
     #[prost(bool, tag = "3")]
@@ -10895,6 +10895,11 @@ pub struct StreamLogsRequest {
     /// with `all` are `until` and `pattern` applied before `tail`.
     #[prost(string, tag = "10")]
     pub pattern: ::prost::alloc::string::String,
+    /// Makes the stream resumable: it then also has messages without a line, which set `progress` or `mark`. Start with an
+    /// empty value. After a lost connection, repeat the request with the progress so far, and every line arrives once.
+    /// Ignored with `all` or `previous`, and before version 0.5.
+    #[prost(message, optional, tag = "11")]
+    pub resume: ::core::option::Option<LogProgress>,
     /// The source of the logs. Required.
     #[prost(oneof = "stream_logs_request::Source", tags = "1, 2, 7")]
     pub source: ::core::option::Option<stream_logs_request::Source>,
@@ -10916,7 +10921,7 @@ pub mod stream_logs_request {
         Stack(::prost::alloc::string::String),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamLogsResponse {
     /// ID of the instance that wrote the line.
     #[prost(string, tag = "1")]
@@ -10938,6 +10943,7 @@ pub struct StreamLogsResponse {
     pub line: ::prost::bytes::Bytes,
     /// Set in a final message without a line if this instance's logs cannot be read, for example because its node is
     /// unreachable. Logs from other instances continue. Without instance_id, the search of node_name is incomplete.
+    /// In a resumable stream, `mark` specifies whether the error is final.
     #[prost(string, tag = "7")]
     pub error: ::prost::alloc::string::String,
     /// The attempt (container) that wrote the line, starting at 1; 0 if unknown.
@@ -10946,6 +10952,64 @@ pub struct StreamLogsResponse {
     /// Name of the instance's service. Empty before version 0.4, whose masters ignore `all`, `until` and `pattern`.
     #[prost(string, tag = "9")]
     pub service_name: ::prost::alloc::string::String,
+    /// Set in the first message of a resumable stream, and for new instances. Store its revision, and add its cursors,
+    /// replacing those of the same instances.
+    #[prost(message, optional, tag = "10")]
+    pub progress: ::core::option::Option<LogProgress>,
+    /// If set, replaces the position in the instance's cursor.
+    #[prost(message, optional, tag = "11")]
+    pub position: ::core::option::Option<LogPosition>,
+    /// What a message without a line reports about the instance. Set only in a resumable stream.
+    #[prost(enumeration = "LogMark", tag = "12")]
+    pub mark: i32,
+}
+/// What a reader of logs has not received yet. A stream that closes while cursors remain is incomplete.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogProgress {
+    /// With `follow`, instances that were created after this revision are read from their first line.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// One for each instance whose log has not reached its end.
+    #[prost(message, repeated, tag = "2")]
+    pub cursors: ::prost::alloc::vec::Vec<LogCursor>,
+}
+/// Where the log of an instance continues, even after the instance has been deleted.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogCursor {
+    /// ID of the instance.
+    #[prost(string, tag = "1")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// As in StreamLogsResponse.
+    #[prost(string, tag = "2")]
+    pub instance_name: ::prost::alloc::string::String,
+    /// As in StreamLogsResponse.
+    #[prost(string, tag = "3")]
+    pub service_name: ::prost::alloc::string::String,
+    /// ID of the instance's node; empty until it has one.
+    #[prost(string, tag = "4")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Not set until the node has applied `tail` and `since`.
+    #[prost(message, optional, tag = "5")]
+    pub position: ::core::option::Option<LogPosition>,
+}
+/// The place after a line in the log of an instance.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogPosition {
+    /// The attempt (container).
+    #[prost(uint32, tag = "1")]
+    pub attempt: u32,
+    /// The latest time of its lines so far, in Unix milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub unix_ms: u64,
+    /// The number of lines, counted from the first one with that time.
+    #[prost(uint64, tag = "3")]
+    pub lines: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecRequest {
@@ -11302,6 +11366,50 @@ impl Phase {
             "PHASE_STOPPED" => Some(Self::Stopped),
             "PHASE_FAILED" => Some(Self::Failed),
             "PHASE_REJECTED" => Some(Self::Rejected),
+            _ => None,
+        }
+    }
+}
+/// An event in the log of an instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LogMark {
+    Unspecified = 0,
+    /// The log is being read, at `position`.
+    Reading = 1,
+    /// No more lines follow, so remove the cursor. The log is complete unless `error` is set.
+    End = 2,
+    /// The node or its container engine is unavailable, as `error` explains. The log continues when it returns.
+    Interrupted = 3,
+    /// Lines are missing, as `error` explains. The log continues after them.
+    Gap = 4,
+    /// The container's logging driver, such as `none`, keeps no log.
+    NoLog = 5,
+}
+impl LogMark {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LOG_MARK_UNSPECIFIED",
+            Self::Reading => "LOG_MARK_READING",
+            Self::End => "LOG_MARK_END",
+            Self::Interrupted => "LOG_MARK_INTERRUPTED",
+            Self::Gap => "LOG_MARK_GAP",
+            Self::NoLog => "LOG_MARK_NO_LOG",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LOG_MARK_UNSPECIFIED" => Some(Self::Unspecified),
+            "LOG_MARK_READING" => Some(Self::Reading),
+            "LOG_MARK_END" => Some(Self::End),
+            "LOG_MARK_INTERRUPTED" => Some(Self::Interrupted),
+            "LOG_MARK_GAP" => Some(Self::Gap),
+            "LOG_MARK_NO_LOG" => Some(Self::NoLog),
             _ => None,
         }
     }
@@ -13173,6 +13281,9 @@ pub struct Hello {
     /// would restore a whole volume instead of RestoreVolumes.path, for example.
     #[prost(bool, tag = "14")]
     pub extended_volume_tasks: bool,
+    /// Whether the agent supports StartLogs.serve.
+    #[prost(bool, tag = "20")]
+    pub serves_logs: bool,
     /// Whether the agent supports SurveyNodeStorage.
     #[prost(bool, tag = "15")]
     pub surveys_storage: bool,
@@ -13700,7 +13811,7 @@ pub struct StartLogs {
     #[prost(bool, tag = "6")]
     pub previous: bool,
     /// Set instead of instance_id. Agents before version 0.4 respond with an error.
-    #[prost(oneof = "start_logs::Task", tags = "7, 8, 9")]
+    #[prost(oneof = "start_logs::Task", tags = "7, 8, 9, 10")]
     pub task: ::core::option::Option<start_logs::Task>,
 }
 /// Nested message and enum types in `StartLogs`.
@@ -13717,7 +13828,59 @@ pub mod start_logs {
         /// Open ServeLogImport instead of PushLogs.
         #[prost(bool, tag = "9")]
         ImportArchives(bool),
+        /// Open ServeLogs instead of PushLogs.
+        #[prost(bool, tag = "10")]
+        Serve(bool),
     }
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ServeLogsRequest {
+    /// Set only in the first message.
+    #[prost(string, tag = "1")]
+    pub stream_id: ::prost::alloc::string::String,
+    /// Set in the first message if the node has too many readers.
+    #[prost(bool, tag = "2")]
+    pub is_busy: bool,
+    /// Lines in time order, and marks, without names. The last entry of each instance has LOG_MARK_END.
+    #[prost(message, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<StreamLogsResponse>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ServeLogsResponse {
+    /// Instances to add to the stream.
+    #[prost(message, repeated, tag = "1")]
+    pub reads: ::prost::alloc::vec::Vec<LogRead>,
+}
+/// Selects lines of one instance.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogRead {
+    /// ID of the instance.
+    #[prost(string, tag = "1")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// Continue until the instance has terminated.
+    #[prost(bool, tag = "2")]
+    pub follow: bool,
+    /// Start here. If set, `previous` and `since` are ignored.
+    #[prost(message, optional, tag = "3")]
+    pub position: ::core::option::Option<LogPosition>,
+    /// As in StreamLogsRequest.
+    #[prost(bool, tag = "4")]
+    pub previous: bool,
+    /// As in StreamLogsRequest.
+    #[prost(uint32, optional, tag = "5")]
+    pub tail: ::core::option::Option<u32>,
+    /// As in StreamLogsRequest.
+    #[prost(message, optional, tag = "6")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    /// As in LogSearch. Set if the master cannot check the stack, because the caller sees no such instance.
+    #[prost(string, repeated, tag = "7")]
+    pub readable_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Selects lines from all containers and archived logs of a node.
 #[derive(Debug)]
@@ -14034,8 +14197,33 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("skein.v1.AgentService", "Session"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Streams the logs of one instance to the master that requested them with StartLogs on the session. The stream stays
-        /// open until the master closes it.
+        /// Reads the logs of any number of instances for one reader. The agent opens this stream after StartLogs.serve.
+        pub async fn serve_logs(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ServeLogsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ServeLogsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.AgentService/ServeLogs",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.v1.AgentService", "ServeLogs"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Streams a search, an export or the logs of one instance to the master that requested it with StartLogs on the
+        /// session. The stream stays open until the master closes it.
         pub async fn push_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PushLogsRequest>,
@@ -14225,8 +14413,19 @@ pub mod agent_service_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
-        /// Streams the logs of one instance to the master that requested them with StartLogs on the session. The stream stays
-        /// open until the master closes it.
+        /// Server streaming response type for the ServeLogs method.
+        type ServeLogsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ServeLogsResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Reads the logs of any number of instances for one reader. The agent opens this stream after StartLogs.serve.
+        async fn serve_logs(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ServeLogsRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::ServeLogsStream>, tonic::Status>;
+        /// Streams a search, an export or the logs of one instance to the master that requested it with StartLogs on the
+        /// session. The stream stays open until the master closes it.
         async fn push_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PushLogsRequest>>,
@@ -14429,6 +14628,54 @@ pub mod agent_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SessionSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skein.v1.AgentService/ServeLogs" => {
+                    #[allow(non_camel_case_types)]
+                    struct ServeLogsSvc<T: AgentService>(pub Arc<T>);
+                    impl<
+                        T: AgentService,
+                    > tonic::server::StreamingService<super::ServeLogsRequest>
+                    for ServeLogsSvc<T> {
+                        type Response = super::ServeLogsResponse;
+                        type ResponseStream = T::ServeLogsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ServeLogsRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AgentService>::serve_logs(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ServeLogsSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -18,6 +18,7 @@ mod host_access;
 mod image;
 mod instance;
 mod load;
+mod logs;
 mod maintenance;
 mod monitoring;
 mod network_view;

@@ -698,6 +698,7 @@ fn hello_is_compatible_with_the_first_release() {
         runs_volume_tasks: false,
         extended_volume_tasks: true,
         surveys_storage: true,
+        serves_logs: true,
     };
     let wire = v1::Hello::from(&hello);
     assert_eq!(wire.protocol, 1, "they refuse every other number");

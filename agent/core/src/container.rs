@@ -71,6 +71,9 @@ pub enum RuntimeError {
     /// The container is gone.
     #[error("container {0} does not exist")]
     NotFound(String),
+    /// Only for reading a log.
+    #[error("the container's logging driver keeps no log")]
+    NoLog,
     /// Any other error of the engine. It counts as a failed attempt.
     #[error("{0}")]
     Failed(String),

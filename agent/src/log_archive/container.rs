@@ -34,12 +34,13 @@ const MEASURE_EVERY: usize = 64 << 10;
 /// A batch of lines is complete when it occupies this much memory.
 const BATCH_BYTES: usize = 32 << 10;
 
-type Lines = BoxStream<'static, Result<LogLine, RuntimeError>>;
+pub(crate) type Lines = BoxStream<'static, Result<LogLine, RuntimeError>>;
 
 /// The log of a container that has started.
 #[derive(Clone)]
 pub(crate) struct ContainerLog {
     pub(crate) origin: LogOrigin,
+    pub(crate) is_running: bool,
     id: String,
     runtime: Arc<dyn ContainerRuntime>,
 }
@@ -59,12 +60,21 @@ impl ContainerLog {
             instance: identity.instance,
             attempt: identity.attempt,
         };
-        (status != ContainerStatus::Created).then(|| Self { origin, id, runtime: Arc::clone(runtime) })
+        (status != ContainerStatus::Created).then(|| Self {
+            origin,
+            is_running: status.is_running(),
+            id,
+            runtime: Arc::clone(runtime),
+        })
+    }
+
+    pub(crate) fn lines(&self, query: LogQuery) -> Lines {
+        self.runtime.logs(&self.id, query)
     }
 
     fn open(&self, query: LogQuery, node: &str, stop: &CancellationToken) -> ContainerReader {
         ContainerReader {
-            lines: read_ahead(self.runtime.logs(&self.id, query)),
+            lines: read_ahead(self.lines(query)),
             node: node.to_owned(),
             deadline: None,
             stop: stop.clone(),
@@ -164,9 +174,10 @@ impl ContainerReader {
             Some(deadline) => Handle::current().block_on(timeout_at(deadline, next)).ok().flatten(),
             None => Handle::current().block_on(next),
         };
-        next.ok_or_else(|| io::Error::other("reading the log timed out"))?
-            .transpose()
-            .map_err(io::Error::other)
+        match next.ok_or_else(|| io::Error::other("reading the log timed out"))? {
+            Some(Err(RuntimeError::NoLog)) => Ok(None),
+            next => next.transpose().map_err(io::Error::other),
+        }
     }
 
     /// Returns why the copy is incomplete. Only a failed write is an error.

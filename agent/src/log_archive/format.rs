@@ -57,12 +57,30 @@ fn corrupt() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the archived log is corrupt")
 }
 
+fn parse_record(record: &[u8]) -> Option<LogLine> {
+    let (time, [stream, text @ ..]) = record.split_at_checked(TIME_DIGITS)? else { return None };
+    let at = Timestamp::from_unix_ms(str::from_utf8(time).ok()?.parse().ok()?);
+    Some(LogLine { stderr: *stream == b'!', at, line: Bytes::copy_from_slice(text) })
+}
+
 impl<R: Read> ArchiveReader<R> {
     pub(super) fn new(file: R) -> io::Result<Self> {
         let input = BufReader::with_capacity(BUFFER, GzDecoder::new(file));
         let mut this = Self { input, record: Vec::new(), node: String::new() };
         this.node = String::from_utf8_lossy(this.next_record()?.ok_or_else(corrupt)?).into_owned();
         Ok(this)
+    }
+
+    /// Returns about one buffer of lines; none at the end of the file.
+    pub(super) fn next_lines(&mut self) -> io::Result<Vec<LogLine>> {
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        while bytes < BUFFER
+            && let Some(record) = self.next_record()?
+        {
+            bytes += record.len();
+            lines.push(parse_record(record).ok_or_else(corrupt)?);
+        }
+        Ok(lines)
     }
 
     fn next_record(&mut self) -> io::Result<Option<&[u8]>> {
@@ -83,18 +101,10 @@ impl<R: Read> LineReader for ArchiveReader<R> {
         while let Some(record) = self.next_record()?
             && scan.advance(record.len())
         {
-            let Some((time, [stream, text @ ..])) = record.split_at_checked(TIME_DIGITS) else {
-                return Err(corrupt());
-            };
-            if scan.filter.pattern.matches(text) {
-                let time = str::from_utf8(time).ok().and_then(|digits| digits.parse().ok());
-                let at = Timestamp::from_unix_ms(time.ok_or_else(corrupt)?);
-                if scan.filter.times.contains(&at) {
-                    return Ok(Some(LogLine {
-                        stderr: *stream == b'!',
-                        at,
-                        line: Bytes::copy_from_slice(text),
-                    }));
+            if scan.filter.pattern.matches(record.get(TIME_DIGITS + 1..).ok_or_else(corrupt)?) {
+                let line = parse_record(record).ok_or_else(corrupt)?;
+                if scan.filter.times.contains(&line.at) {
+                    return Ok(Some(line));
                 }
             }
         }

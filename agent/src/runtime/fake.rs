@@ -225,6 +225,12 @@ impl FakeRuntime {
         said
     }
 
+    /// Deletes the log of an instance's running container, as rotation eventually does.
+    pub fn rotate_log(&self, instance: InstanceId) -> bool {
+        let Some(id) = self.engine().running_container(instance) else { return false };
+        self.change(&id, |container| container.lines.clear())
+    }
+
     /// Returns the number of running commands across all owners.
     #[must_use]
     pub fn commands(&self) -> usize {
@@ -518,17 +524,22 @@ impl ContainerRuntime for FakeRuntime {
         };
         let tail = query.tail.and_then(|tail| usize::try_from(tail).ok()).unwrap_or(usize::MAX);
         let first = written.saturating_sub(tail);
-        let reader = (self.clone(), self.changes(), id.to_owned(), first);
+        let reader = (self.clone(), self.changes(), id.to_owned(), Some(first));
         let lines = stream::unfold(reader, move |(fake, mut changes, id, next)| async move {
+            let next = next?;
             loop {
                 changes.borrow_and_update();
+                let outage = fake.engine().faults.unavailable.clone();
+                if let Some(reason) = outage {
+                    return Some((Err(RuntimeError::Unavailable(reason)), (fake, changes, id, None)));
+                }
                 let (line, runs) = {
                     let mut engine = fake.engine();
                     let container = engine.get_mut(&id)?;
                     (container.lines.get(next).cloned(), container.view.status.is_running())
                 };
                 if let Some(line) = line {
-                    return Some((Ok(line), (fake, changes, id, next + 1)));
+                    return Some((Ok(line), (fake, changes, id, Some(next + 1))));
                 }
                 if !query.follow || !runs {
                     return None;

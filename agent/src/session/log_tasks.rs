@@ -2,46 +2,68 @@
 //!
 //! Invariant: a task stops when its stream closes, and reads only as fast as the master does.
 
-use std::{io, mem, sync::Arc};
+use std::{io, mem, sync::Arc, time::Duration};
 
 use skein_agent_core::log_archive::LogOrigin;
-use skein_common::{NodeId, access::matches_stack};
+use skein_common::{InstanceId, NodeId, access::matches_stack};
 use skein_os::line_pattern::LinePattern;
 use skein_proto::{
     convert::{timestamp_from_wire, timestamp_to_wire},
     v1::{self, agent_service_client::AgentServiceClient},
 };
-use tokio::{fs::File, io::AsyncReadExt as _, sync::mpsc};
+use tokio::{
+    fs::File,
+    io::AsyncReadExt as _,
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::{
     log_archive::{ContainerLog, END_OF_TIME, LineFilter, LogArchive},
-    runtime::{ContainerRuntime, LogLine, Owner},
+    runtime::{ContainerRuntime, LogLine, Owner, RuntimeError},
     worker::WorkerHandle,
 };
 
 /// A message is sent when it reaches either of these sizes.
 const MESSAGE_BYTES: usize = 64 << 10;
 const MESSAGE_LINES: usize = 256;
+/// After an election, all readers resume together. They must not crowd out the worker's calls to the engine.
+const CONCURRENT_LISTINGS: usize = 4;
+const QUEUE_LIMIT: Duration = Duration::from_secs(20);
 
 type Messages = mpsc::Sender<v1::PushLogsRequest>;
 
 /// The places where a node has logs.
 #[derive(Clone)]
 pub(crate) struct NodeLogs {
-    pub(crate) node: NodeId,
-    pub(crate) runtime: Arc<dyn ContainerRuntime>,
-    pub(crate) worker: WorkerHandle,
-    pub(crate) archive: Arc<LogArchive>,
+    node: NodeId,
+    runtime: Arc<dyn ContainerRuntime>,
+    pub(super) worker: WorkerHandle,
+    pub(super) archive: Arc<LogArchive>,
+    listings: Arc<Semaphore>,
 }
 
 impl NodeLogs {
-    async fn containers(&self) -> io::Result<Vec<ContainerLog>> {
+    pub(crate) fn new(
+        node: NodeId,
+        runtime: Arc<dyn ContainerRuntime>,
+        worker: WorkerHandle,
+        archive: Arc<LogArchive>,
+    ) -> Self {
+        Self { node, runtime, worker, archive, listings: Arc::new(Semaphore::new(CONCURRENT_LISTINGS)) }
+    }
+
+    pub(super) async fn containers(
+        &self,
+        only: Option<InstanceId>,
+    ) -> Result<Vec<ContainerLog>, RuntimeError> {
         let Some(cluster) = self.worker.cluster() else { return Ok(Vec::new()) };
-        let views =
-            self.runtime.list(Owner { cluster, node: self.node }, None).await.map_err(io::Error::other)?;
+        let slow = |_| RuntimeError::Unavailable("listing containers timed out".to_owned());
+        let _permit = timeout(QUEUE_LIMIT, self.listings.acquire()).await.map_err(slow)?;
+        let views = self.runtime.list(Owner { cluster, node: self.node }, only).await?;
         let assignments = self.worker.assignments().await;
         Ok(views.into_iter().filter_map(|view| ContainerLog::of(view, &assignments, &self.runtime)).collect())
     }
@@ -55,7 +77,7 @@ impl NodeLogs {
     ) -> io::Result<()> {
         let filter = line_filter(start, &search)?;
         let mut containers = Vec::new();
-        let listed = self.containers().await.map(|found| containers = found);
+        let listed = self.containers(None).await.map(|found| containers = found).map_err(io::Error::other);
         containers
             .retain(|log| !search.archives_only_instance_ids.contains(&log.origin.instance.to_string()));
         let stop = CancellationToken::new();
@@ -87,7 +109,7 @@ impl NodeLogs {
             return Ok(());
         }
         let mut containers = Vec::new();
-        let listed = self.containers().await.map(|found| containers = found);
+        let listed = self.containers(None).await.map(|found| containers = found).map_err(io::Error::other);
         futures_util::future::join_all(containers.into_iter().map(|log| self.archive.save(log))).await;
         for name in self.archive.blocking(|archive| archive.list(|_| true)).await? {
             let mut file = match File::open(self.archive.path(&name)?).await {
@@ -153,26 +175,35 @@ fn line_filter(start: &v1::StartLogs, search: &v1::LogSearch) -> io::Result<Line
 }
 
 fn selects(search: &v1::LogSearch, origin: &LogOrigin) -> bool {
-    let is_readable = |pattern: &String| matches_stack(pattern, &origin.stack);
     (search.target.is_empty() || origin.belongs_to(&search.target))
         && (search.stack.is_empty() || search.stack == origin.stack)
-        && (search.readable_stacks.is_empty() || search.readable_stacks.iter().any(is_readable))
+        && is_readable(&search.readable_stacks, origin)
+}
+
+/// No patterns = the caller is not restricted.
+pub(super) fn is_readable(patterns: &[String], origin: &LogOrigin) -> bool {
+    patterns.is_empty() || patterns.iter().any(|pattern| matches_stack(pattern, &origin.stack))
+}
+
+pub(super) fn line_to_wire(LogLine { stderr, at, line }: LogLine) -> v1::StreamLogsResponse {
+    let stream = if stderr { v1::LogStream::Stderr } else { v1::LogStream::Stdout };
+    v1::StreamLogsResponse {
+        stream: stream.into(),
+        at: Some(timestamp_to_wire(at)),
+        line,
+        ..Default::default()
+    }
 }
 
 fn to_wire(origin: &LogOrigin, node: &str, line: io::Result<LogLine>) -> v1::StreamLogsResponse {
-    let label = v1::StreamLogsResponse {
+    let failure =
+        |error: io::Error| v1::StreamLogsResponse { error: error.to_string(), ..Default::default() };
+    v1::StreamLogsResponse {
         instance_id: origin.instance.to_string(),
         instance_name: origin.instance_name(node),
         service_name: origin.service.clone(),
         node_name: node.to_owned(),
         attempt: origin.attempt,
-        ..Default::default()
-    };
-    match line {
-        Ok(LogLine { stderr, at, line }) => {
-            let stream = if stderr { v1::LogStream::Stderr } else { v1::LogStream::Stdout };
-            v1::StreamLogsResponse { stream: stream.into(), at: Some(timestamp_to_wire(at)), line, ..label }
-        }
-        Err(error) => v1::StreamLogsResponse { error: error.to_string(), ..label },
+        ..line.map_or_else(failure, line_to_wire)
     }
 }

@@ -1,44 +1,43 @@
 //! Streams the output of instances to the master that requested it.
 //!
 //! Invariant: the number of streams is bounded, and so is the number of lines in flight for each. If a master stops
-//! reading, only its own stream stops reading from the engine. Either side can close a stream. A stream that follows an
-//! instance continues across the instance's restarts.
+//! reading, only its own stream stops reading from the engine. Either side can close a stream.
 //!
-//! See `session` for how requests arrive, and `runtime` for how output is split into lines.
+//! See `session` for how requests arrive, and `log_reader` for the lines of one instance.
 
-use futures_util::StreamExt;
-use skein_common::{
-    InstanceId,
-    instance::{InstancePhase, ReportedStatus},
-};
-use skein_proto::{
-    convert::{timestamp_from_wire, timestamp_to_wire},
-    v1::{self, agent_service_client::AgentServiceClient, start_logs::Task},
-};
-use tokio::sync::mpsc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use skein_os::log_merge::{LogMerge, MergeDelay};
+use skein_proto::v1::{self, agent_service_client::AgentServiceClient, start_logs::Task};
+use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
 
-use super::log_tasks::NodeLogs;
-use crate::{
-    connection::{
-        MasterTarget,
-        leader_streams::{Admission, LeaderStreams},
-    },
-    runtime::{LogLine, LogQuery, RuntimeError},
+use super::{log_reader, log_tasks::NodeLogs};
+use crate::connection::{
+    MasterTarget,
+    leader_streams::{Admission, LeaderStreams},
 };
 
-/// The maximum number of concurrent streams. Each holds a connection to the engine.
+/// The maximum number of concurrent readers, each of any number of instances.
+const READERS: usize = 128;
+/// The maximum number of other concurrent streams. A search occupies a thread.
 const STREAMS: usize = 32;
 /// The maximum number of lines per message. A line has up to 64 KiB, and a message is limited to 16 MiB.
 const LINES: usize = 128;
 /// The maximum number of messages in flight.
 const QUEUE: usize = 2;
+/// Both are shorter than the leader's delays, which include them.
+const WHEN_ENDING: MergeDelay = MergeDelay { first: Duration::from_secs(6), next: Duration::from_secs(6) };
+const WHEN_FOLLOWING: MergeDelay =
+    MergeDelay { first: Duration::from_millis(700), next: Duration::from_millis(100) };
 
 /// Serves log requests.
 pub(crate) struct LogPusher {
     logs: NodeLogs,
+    readers: LeaderStreams,
     streams: LeaderStreams,
 }
 
@@ -50,17 +49,52 @@ struct LogPushStream {
 
 impl LogPusher {
     pub(crate) fn new(logs: NodeLogs, tracker: TaskTracker, stop: CancellationToken) -> Self {
-        Self { logs, streams: LeaderStreams::new(STREAMS, tracker, stop) }
+        let readers = LeaderStreams::new(READERS, tracker.clone(), stop.clone());
+        Self { logs, readers, streams: LeaderStreams::new(STREAMS, tracker, stop) }
     }
 
     /// Starts streaming logs to this master.
     pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartLogs) {
+        if let Some(Task::Serve(_)) = start.task {
+            let logs = self.logs.clone();
+            return self.readers.open(master, async move |client, admission| {
+                serve_reader(logs, client, start, admission).await;
+            });
+        }
         let (messages, outgoing) = mpsc::channel(QUEUE);
         let push = LogPushStream { logs: self.logs.clone(), messages };
         self.streams.open(master, async move |client, admission| {
             push.serve(client, outgoing, start, admission).await;
         });
     }
+}
+
+/// Merges the logs that the leader adds to one stream. `None` = the stream broke, which the leader notices itself.
+async fn serve_reader(
+    logs: NodeLogs,
+    mut client: AgentServiceClient<Channel>,
+    start: v1::StartLogs,
+    admission: Admission,
+) -> Option<()> {
+    let delay = if start.follow { WHEN_FOLLOWING } else { WHEN_ENDING };
+    let (merge, merged) = LogMerge::start(delay, v1::StreamLogsResponse::line_time);
+    let opening = v1::ServeLogsRequest {
+        stream_id: start.stream_id,
+        is_busy: admission == Admission::TooMany,
+        entries: Vec::new(),
+    };
+    let batches = ReceiverStream::new(merged)
+        .ready_chunks(LINES)
+        .map(|entries| v1::ServeLogsRequest { entries, ..Default::default() });
+    let mut requests = client.serve_logs(stream::iter([opening]).chain(batches)).await.ok()?.into_inner();
+    let mut tasks = JoinSet::new();
+    while let Some(v1::ServeLogsResponse { reads }) = requests.message().await.ok()? {
+        while tasks.try_join_next().is_some() {}
+        for (entries, read) in merge.add(reads.len()).into_iter().zip(reads) {
+            tasks.spawn(log_reader::read(logs.clone(), read, entries));
+        }
+    }
+    Some(())
 }
 
 impl LogPushStream {
@@ -113,115 +147,39 @@ impl LogPushStream {
             self.messages.send(v1::PushLogsRequest { error, done: true, ..Default::default() }).await;
     }
 
-    /// Drops the sender on return, which closes the request stream.
+    /// Sends one instance's lines, without positions. Drops the sender on return, which closes the request stream.
     async fn run(self, start: v1::StartLogs) {
-        let (stream_id, follow) = (start.stream_id.clone(), start.follow && !start.previous);
-        let (age, missing) = match start.previous {
-            false => (0, "the instance has no container on this node"),
-            true => (1, "the instance has no previous container on this node"),
+        let v1::StartLogs { stream_id, instance_id, follow, tail, since, previous, .. } = start;
+        let read = v1::LogRead {
+            instance_id,
+            follow: follow && !previous,
+            previous,
+            tail,
+            since,
+            ..Default::default()
         };
-        let (instance, mut query) = match parse_log_request(start) {
-            Ok(read) => read,
-            Err(reason) => return self.send_error(stream_id, &reason).await,
-        };
-        // Sent immediately, even without any output, because the master is waiting for the stream.
-        let opening = v1::PushLogsRequest { stream_id: stream_id.clone(), ..Default::default() };
-        if self.messages.send(opening).await.is_err() {
-            return;
-        }
-        let containers = self.logs.worker.containers(instance).await;
-        let mut attempt = self.newest_attempt(instance, containers.first()).saturating_sub(age);
-        let Some(mut container) = containers.into_iter().nth(usize::try_from(age).unwrap_or(usize::MAX))
-        else {
-            return self.send_error(stream_id, missing).await;
-        };
-        loop {
-            match self.push(&container, attempt, query).await {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.send_error(stream_id, &error.to_string()).await,
-            }
-            if !follow {
-                return;
-            }
-            // Continues with the next attempt's container, from its first line.
-            query = LogQuery { follow, ..LogQuery::default() };
-            match self.next_container(instance, &container).await {
-                Some(next) => (container, attempt) = next,
-                None => return,
-            }
-        }
-    }
-
-    /// Returns the attempt of the latest container: the current attempt, or the previous one if the current attempt has
-    /// no container yet. 0 = unknown.
-    fn newest_attempt(&self, instance: InstanceId, newest: Option<&String>) -> u32 {
-        match self.logs.worker.holdings().borrow().news.get(&instance) {
-            Some(ReportedStatus::Observed(observed)) => {
-                let is_present = newest.is_some_and(|id| *id == observed.container_id);
-                observed.progress.attempt.saturating_sub(u32::from(!is_present))
-            }
-            Some(ReportedStatus::Gone) | None => 0,
-        }
-    }
-
-    /// Streams the output of one container. Returns whether the master is still connected.
-    async fn push(&self, container: &str, attempt: u32, query: LogQuery) -> Result<bool, RuntimeError> {
-        let mut lines = self.logs.runtime.logs(container, query).ready_chunks(LINES);
-        while let Some(chunk) = lines.next().await {
-            let mut failed = None;
-            let mut message = v1::PushLogsRequest { attempt, ..Default::default() };
-            for line in chunk {
-                match line {
-                    Ok(line) => message.lines.push(to_wire(line)),
-                    Err(error) => failed = Some(error),
+        let (sender, mut entries) = mpsc::channel(LINES);
+        let reading = log_reader::read(self.logs, read, sender);
+        let messages = self.messages;
+        let push = async move {
+            // Sent immediately, even without any output, because the master is waiting for the stream.
+            messages.send(v1::PushLogsRequest { stream_id, ..Default::default() }).await.ok()?;
+            loop {
+                let entry = entries.recv().await?;
+                if entry.is_line() {
+                    let lines = vec![v1::LogLine { stream: entry.stream, at: entry.at, line: entry.line }];
+                    messages
+                        .send(v1::PushLogsRequest { lines, attempt: entry.attempt, ..Default::default() })
+                        .await
+                        .ok()?;
+                } else if !entry.error.is_empty() {
+                    return messages
+                        .send(v1::PushLogsRequest { error: entry.error, ..Default::default() })
+                        .await
+                        .ok();
                 }
             }
-            if self.messages.send(message).await.is_err() {
-                return Ok(false);
-            }
-            if let Some(error) = failed {
-                return Err(error);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Waits for the next container, and returns it with its attempt; `None` = there will be no more containers.
-    async fn next_container(&self, instance: InstanceId, before: &str) -> Option<(String, u32)> {
-        let mut holdings = self.logs.worker.holdings();
-        let held = holdings.wait_for(|held| match held.news.get(&instance) {
-            Some(ReportedStatus::Observed(observed)) => {
-                // Wait until the container has started, because the engine may close the log stream of one that has
-                // not.
-                let is_other = !observed.container_id.is_empty() && observed.container_id != before;
-                is_other && observed.progress.phase >= InstancePhase::Running
-                    || observed.progress.phase.is_terminal()
-            }
-            Some(ReportedStatus::Gone) | None => true,
-        });
-        let held = tokio::select! {
-            held = held => held.ok()?,
-            () = self.messages.closed() => return None,
         };
-        match held.news.get(&instance)? {
-            ReportedStatus::Observed(observed) if observed.container_id != before => {
-                let id = Some(observed.container_id.clone()).filter(|id| !id.is_empty());
-                id.map(|id| (id, observed.progress.attempt))
-            }
-            ReportedStatus::Observed(_) | ReportedStatus::Gone => None,
-        }
+        tokio::join!(reading, push);
     }
-}
-
-fn parse_log_request(start: v1::StartLogs) -> Result<(InstanceId, LogQuery), String> {
-    let instance = start.instance_id.parse().map_err(|error| format!("{error}"))?;
-    let since = start.since.map(|since| timestamp_from_wire("since", since)).transpose();
-    let since = since.map_err(|error| error.to_string())?;
-    Ok((instance, LogQuery { follow: start.follow, tail: start.tail, since }))
-}
-
-fn to_wire(line: LogLine) -> v1::LogLine {
-    let stream = if line.stderr { v1::LogStream::Stderr } else { v1::LogStream::Stdout };
-    v1::LogLine { stream: stream.into(), at: Some(timestamp_to_wire(line.at)), line: line.line }
 }

@@ -150,6 +150,7 @@ fn outcome_of_engine_error(error: &RuntimeError) -> ProbeOutcome {
         | RuntimeError::MissingFile(_)
         | RuntimeError::NetworkPending(_)
         | RuntimeError::NotFound(_)
+        | RuntimeError::NoLog
         | RuntimeError::Image { .. } => ProbeOutcome::Unknown,
     }
 }

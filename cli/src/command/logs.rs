@@ -1,9 +1,11 @@
 //! `skein logs`: shows the output of containers on any node.
 //!
-//! Invariant: every line is shown once. If a connection breaks while following, the stream resumes from the same
-//! position on another master. Instances on unreachable nodes are retried, and new instances are added.
+//! Invariant: every line is shown once, or the command reports what is missing and fails.
 
+mod escapes;
+mod overlap;
 mod printer;
+mod problems;
 mod reader;
 
 use std::{num::ParseIntError, time::SystemTime};
@@ -15,7 +17,7 @@ use skein_proto::v1::{Service, stream_logs_request::Source};
 
 use self::reader::LogStreamReader;
 use super::job::order_of_runs;
-use crate::{app::App, completion, failure::Failure};
+use crate::{app::App, completion, failure::Failure, time_argument};
 
 /// Show the container logs of a service or an instance
 ///
@@ -44,7 +46,7 @@ pub struct LogsArgs {
     pub options: LogOptions,
 }
 
-#[derive(Debug, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct LogOptions {
     /// Follow log output
     #[arg(long, short)]
@@ -61,15 +63,18 @@ pub struct LogOptions {
     /// Number of lines to show from the end of each instance's log, or with --all, of the whole result
     #[arg(long, short = 'n', value_name = "LINES", value_parser = parse_tail)]
     pub tail: Option<u32>,
-    /// Show only logs since a relative time (10m) or a timestamp (2026-01-31T12:00:00Z)
-    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    /// Show only logs since a relative time (10m) or a timestamp (2026-01-31T12:00), which is local unless it has an offset
+    #[arg(long, value_name = "TIME", value_parser = time_argument::local)]
     pub since: Option<SystemTime>,
     /// Show only logs before a relative time or a timestamp. Implies --all, except with -p
-    #[arg(long, value_name = "TIME", value_parser = parse_since, conflicts_with = "follow")]
+    #[arg(long, value_name = "TIME", value_parser = time_argument::local, conflicts_with = "follow")]
     pub until: Option<SystemTime>,
     /// Omit the instance name and attempt number from each line
     #[arg(long, alias = "no-log-prefix")]
     pub no_prefix: bool,
+    /// Show no colors on a terminal
+    #[arg(long)]
+    pub no_color: bool,
     /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
@@ -93,15 +98,6 @@ impl LogOptions {
 
 fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
     if text == "all" { Ok(u32::MAX) } else { text.parse() }
-}
-
-pub fn parse_since(text: &str) -> Result<SystemTime, String> {
-    if let Ok(ago) = humantime::parse_duration(text) {
-        return SystemTime::now().checked_sub(ago).ok_or_else(|| format!("{text} is too far in the past"));
-    }
-    humantime::parse_rfc3339_weak(text).map_err(|_| {
-        format!("{text:?} is neither a duration such as 10m nor a time such as 2026-01-31T12:00:00Z")
-    })
 }
 
 /// # Errors

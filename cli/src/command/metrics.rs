@@ -12,8 +12,7 @@ use skein_proto::{
     v1::{MetricCurve, QueryMetricsRequest, QueryMetricsResponse},
 };
 
-use super::logs::parse_since;
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Failure, time_argument};
 
 const DEFAULT_RANGE: Duration = Duration::from_mins(15);
 
@@ -68,7 +67,7 @@ pub enum QueryTime {
 
 impl QueryTime {
     fn parse(text: &str) -> Result<Self, String> {
-        humantime::parse_duration(text).map(Self::Ago).or_else(|_| parse_since(text).map(Self::At))
+        humantime::parse_duration(text).map(Self::Ago).or_else(|_| time_argument::local(text).map(Self::At))
     }
 
     fn resolve(self, now: SystemTime) -> SystemTime {

@@ -6,11 +6,7 @@ use serde_json::Value;
 use skein_proto::v1::{self, Phase};
 use tonic::Status;
 
-use super::{
-    add_service,
-    fake::{changed, serve, snapshot, synced},
-    instance, node, service, skein, world,
-};
+use super::{add_service, fake::serve, instance, node, service, skein, world};
 
 #[tokio::test]
 async fn lists_support_every_output_format() {
@@ -163,39 +159,26 @@ async fn logs_resume_after_a_disconnect() {
 }
 
 #[tokio::test]
-async fn followed_logs_include_new_and_reconnected_instances() {
+async fn following_retries_unreachable_instances_for_a_master_of_0_4() {
     let world = world();
-    add_service(&world, service("web", 3));
+    add_service(&world, service("web", 2));
     let a = serve("a", &world).await;
-    let mut new = instance("web", 3, Phase::Ready);
-    new.created_revision = 6;
-    {
-        let mut world = world.lock().unwrap();
-        world.instance_watches = VecDeque::from([vec![
-            Ok(snapshot(instance("web", 1, Phase::Ready))),
-            Ok(synced(5)),
-            Ok(changed(6, new.clone())),
-            Ok(changed(7, new)),
-        ]]);
-        world.logs = VecDeque::from([
-            vec![
-                line("web-1", 10, "one"),
-                Ok(v1::StreamLogsResponse {
-                    instance_id: "web-2".to_owned(),
-                    instance_name: "web-2".to_owned(),
-                    error: "its node is away".to_owned(),
-                    ..Default::default()
-                }),
-            ],
-            vec![line("web-3", 11, "new here")],
-            vec![line("web-2", 12, "back again"), Err(Status::invalid_argument("enough"))],
-        ]);
-    }
+    let away = v1::StreamLogsResponse {
+        instance_name: "web-2".to_owned(),
+        error: "its node is away".to_owned(),
+        ..Default::default()
+    };
+    world.lock().unwrap().logs = VecDeque::from([
+        vec![line("web-1", 10, "one"), Ok(away)],
+        vec![
+            line("web-1", 10, "one"),
+            line("web-2", 12, "back again"),
+            Err(Status::invalid_argument("enough")),
+        ],
+    ]);
     let ended = skein(&[&a], "logs -f web").await;
-    assert_eq!(ended.out, "web-1 | one\nweb-3 | new here\nweb-2 | back again\n");
-    assert_eq!(ended.err, "skein: enough\n");
-    let asked = world.lock().unwrap().keys("stream_logs").join("\n").replace(" tail None since None", "");
-    assert_eq!(asked, "Some(Service(\"id-web\"))\nSome(Instance(\"web-3\"))\nSome(Instance(\"web-2\"))");
+    assert_eq!(ended.out, "web-1 | one\nweb-2 | back again\n");
+    assert_eq!(ended.err, "web-2: its node is away\nskein: enough\n");
 }
 
 #[tokio::test]

@@ -44,15 +44,13 @@
     ),
   );
   const running = $derived(instances.filter(isRunning));
-  const containers = $derived(running.map((instance) => instance.observed?.containerId).join());
   const tail = $derived(Math.min(1000, Math.ceil(KEPT_LINES / Math.max(1, running.length))));
   $effect(() => {
     const [own, signal] = [reader, getAbortSignal()];
     untrack(() => void own.search(signal));
   });
   $effect(() => {
-    void containers;
-    if (view.visible && follows && !reader.isSearching) return reader.follow(tail);
+    if (view.visible && follows && !reader.isSearching) return reader.follow(untrack(() => tail));
   });
 
   let held = $state.raw<{ reader: LogReader; lines: LogLine[] }>();

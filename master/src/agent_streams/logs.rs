@@ -1,4 +1,4 @@
-//! The output of one instance, as its agent sends it. `grpc/instance/logs.rs` merges such streams for the caller.
+//! `PushLogs` streams: a search, an export, or the output of one instance. See `log_reads` for the streams of readers.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use skein_proto::v1;
 use tokio::sync::oneshot;
 use tonic::Streaming;
 
-use super::{AgentStreams, AwaitedStream, StreamOpenError};
+use super::{AgentStreams, StreamOpenError};
 use crate::{
     sessions::registry::Mailbox,
     status::{CallError, end_of_stream},
@@ -18,11 +18,11 @@ use crate::{
 pub struct AgentLogs {
     pub first: v1::PushLogsRequest,
     pub rest: Streaming<v1::PushLogsRequest>,
-    /// Receives the response for the agent. Dropping it without a response means that the caller needs no more output.
-    pub end: oneshot::Sender<Result<(), CallError>>,
+    /// Dropping it closes the agent's call.
+    _end: oneshot::Sender<()>,
 }
 
-/// Why a search or an export is incomplete. The text follows the name of the node.
+/// Why a read, a search or an export is incomplete. The text follows the name of the node.
 #[derive(Debug, thiserror::Error)]
 pub enum LogTaskError {
     #[error("the node {0}")]
@@ -50,25 +50,16 @@ impl AgentLogs {
 pub type LogStreams = AgentStreams<AgentLogs>;
 
 impl LogStreams {
-    /// Requests the instance's output from its agent. The error is a message for the caller.
-    pub fn request_output(
+    /// Requests a stream from a node, and waits for it.
+    pub async fn start(
         self: &Arc<Self>,
-        instance: &Instance,
-        request: &v1::StreamLogsRequest,
-    ) -> Result<AwaitedStream<AgentLogs>, String> {
-        let node = instance.node.ok_or("the instance has not been scheduled yet")?;
-        let ask = |session: &Mailbox, stream_id| {
-            session.ask_logs(v1::StartLogs {
-                stream_id,
-                instance_id: instance.id.to_string(),
-                follow: request.follow,
-                tail: request.tail,
-                since: request.since,
-                previous: request.previous,
-                task: None,
-            })
-        };
-        self.request(Some(node), ask).map_err(|error| format!("its node {error}"))
+        node: NodeId,
+        start: &v1::StartLogs,
+    ) -> Result<AgentLogs, StreamOpenError> {
+        self.open(Some(node), |session: &Mailbox, stream_id| {
+            session.ask_logs(v1::StartLogs { stream_id, ..start.clone() })
+        })
+        .await
     }
 
     /// Starts a search or an export on a node.
@@ -77,9 +68,7 @@ impl LogStreams {
         node: NodeId,
         start: &v1::StartLogs,
     ) -> Result<AgentLogs, LogTaskError> {
-        let ask =
-            |session: &Mailbox, stream_id| session.ask_logs(v1::StartLogs { stream_id, ..start.clone() });
-        let stream = self.open(Some(node), ask).await?;
+        let stream = self.start(node, start).await?;
         match &stream.first {
             first if !first.runs_task => Err(LogTaskError::TooOld),
             first if !first.error.is_empty() => Err(LogTaskError::Failed(first.error.clone())),
@@ -94,8 +83,14 @@ impl LogStreams {
         lines: u32,
         previous: bool,
     ) -> Option<Vec<String>> {
-        let request = v1::StreamLogsRequest { tail: Some(lines), previous, ..Default::default() };
-        let mut stream = self.request_output(instance, &request).ok()?.opened().await.ok()?;
+        let node = instance.node.filter(|node| self.sessions.of(*node).is_some())?;
+        let start = v1::StartLogs {
+            instance_id: instance.id.to_string(),
+            tail: Some(lines),
+            previous,
+            ..Default::default()
+        };
+        let mut stream = self.start(node, &start).await.ok()?;
         let mut all = stream.first.lines;
         while let Some(push) = next_message(&mut stream.rest).await.ok()? {
             all.extend(push.lines);
@@ -109,18 +104,18 @@ impl LogStreams {
         let Some(first) = next_message(&mut pushed).await? else { return Ok(()) };
         let (end, ended) = oneshot::channel();
         let id = first.stream_id.clone();
-        self.deliver(&id, AgentLogs { first, rest: pushed, end })?;
+        self.deliver(&id, AgentLogs { first, rest: pushed, _end: end })?;
         tokio::select! {
             biased;
             () = self.tasks.stopped() => Err(CallError::Stopping),
             // The agent's stream closes with the call, even if the agent has more to send.
-            end = ended => end.unwrap_or(Ok(())),
+            _ = ended => Ok(()),
         }
     }
 }
 
 /// `None` at the end of the stream.
-pub async fn next_message(
+async fn next_message(
     pushed: &mut Streaming<v1::PushLogsRequest>,
 ) -> Result<Option<v1::PushLogsRequest>, CallError> {
     match pushed.message().await {

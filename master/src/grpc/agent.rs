@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, RpcResult};
 use crate::{
+    agent_streams::log_reads,
     certificates::CertificateReader,
     current_call,
     listener::{Peer, PeerKind},
@@ -88,6 +89,16 @@ impl AgentService for Api {
         let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
         leader.logs.receive(request.into_inner()).await?;
         Ok(Response::new(v1::PushLogsResponse {}))
+    }
+
+    type ServeLogsStream = log_reads::ReadsForAgent;
+
+    async fn serve_logs(
+        &self,
+        request: Request<Streaming<v1::ServeLogsRequest>>,
+    ) -> RpcResult<Self::ServeLogsStream> {
+        let leader = self.leader.services().await.ok_or(CallError::NoLeader)?;
+        Ok(Response::new(leader.log_reads.receive(request.into_inner()).await?))
     }
 
     type ServeLogImportStream = ReceiverStream<Result<v1::ServeLogImportResponse, Status>>;

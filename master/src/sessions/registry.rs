@@ -48,6 +48,8 @@ pub struct Mailbox {
     pub extended_volume_tasks: bool,
     /// The agent reports on storage before its first use.
     pub surveys_storage: bool,
+    /// The agent reads many logs over one stream.
+    pub serves_logs: bool,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -85,6 +87,7 @@ impl Mailbox {
             runs_volume_tasks: false,
             extended_volume_tasks: false,
             surveys_storage: false,
+            serves_logs: false,
             inbox,
             wake,
         }

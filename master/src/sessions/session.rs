@@ -139,6 +139,7 @@ impl<'a> Session<'a> {
         let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
         mailbox.runs_image_tasks = hello.runs_image_tasks;
         mailbox.surveys_storage = hello.surveys_storage;
+        mailbox.serves_logs = hello.serves_logs;
         let mailbox =
             Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks, hello.extended_volume_tasks));
         context.dispatch.registry.enter(mailbox.clone())?;

@@ -43,6 +43,7 @@ mod tests {
             runs_volume_tasks: true,
             extended_volume_tasks: true,
             surveys_storage: true,
+            serves_logs: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,
             node_id: new,

@@ -49,6 +49,7 @@ pub fn hello(number: u64) -> Hello {
         runs_volume_tasks: true,
         extended_volume_tasks: true,
         surveys_storage: false,
+        serves_logs: false,
     }
 }
 

@@ -35,6 +35,7 @@ pub struct Hello {
     /// The agent supports the volume tasks and fields of version 0.3.
     pub extended_volume_tasks: bool,
     pub surveys_storage: bool,
+    pub serves_logs: bool,
 }
 
 impl From<&Hello> for v1::Hello {
@@ -58,6 +59,7 @@ impl From<&Hello> for v1::Hello {
             runs_volume_tasks: hello.runs_volume_tasks,
             extended_volume_tasks: hello.extended_volume_tasks,
             surveys_storage: hello.surveys_storage,
+            serves_logs: hello.serves_logs,
         }
     }
 }
@@ -90,6 +92,7 @@ impl TryFrom<v1::Hello> for Hello {
             runs_volume_tasks: wire.runs_volume_tasks,
             extended_volume_tasks: wire.extended_volume_tasks,
             surveys_storage: wire.surveys_storage,
+            serves_logs: wire.serves_logs,
         })
     }
 }

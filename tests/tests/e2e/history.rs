@@ -88,6 +88,32 @@ pub async fn logs_outlive_their_containers_and_match_docker_and_grep() -> Result
     cluster.finish(&[]).await
 }
 
+pub async fn followed_lines_appear_once_across_restarts_of_all_daemons() -> Result<()> {
+    let setup = DeploymentSetup { master: "node-down-after = '5m'", ..DeploymentSetup::default() };
+    let cluster = Deployment::start(1, 1, &setup).await?;
+    let node = cluster.node("n1")?;
+    let quiet = "quiet: { image: 'skein-sample:v1', logging: { driver: none } }";
+    cluster.deploy("shop", &format!("services: {{ web: {{ image: 'skein-sample:v1' }}, {quiet} }}")).await?;
+    node.run("skein stack logs shop --all && skein stack logs shop 2>errors && grep 'shop_quiet keeps no log' errors").await?;
+    node.run("skein stack logs shop -f --no-prefix >followed 2>errors </dev/null &").await?;
+    succeeds(node, "grep listening followed").await?;
+    let pid = "$(docker inspect -f '{{.State.Pid}}' $(docker ps -qf name=shop_web))";
+    for unit in ["skein-agent", "docker", "skein-master", "skein-agent"] {
+        succeeds(node, "docker ps | grep shop_web").await?;
+        node.run(&format!(
+            "pid={pid}; seq -f 'line %g before {unit}' 20000 | tee -a written >/proc/$pid/fd/1"
+        ))
+        .await?;
+        node.run(&format!("systemctl restart {unit}")).await?;
+        succeeds(node, "grep ^line followed | cmp - written").await?;
+    }
+    succeeds(node, "skein logs shop_web --no-prefix --tail 7 >last && tail -n 7 written | cmp - last")
+        .await?;
+    node.run("grep ^line followed | cmp - written && ! grep shop_web errors").await?;
+    cluster.machines.passed();
+    Ok(())
+}
+
 pub async fn a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers() -> Result<()> {
     let setup = DeploymentSetup { master: "node-down-after = '5m'", ..DeploymentSetup::default() };
     let cluster = Deployment::start(1, 1, &setup).await?;

@@ -193,6 +193,7 @@ fn slow_tests() -> Vec<MachineTest> {
         pools::clouds::aws_machines_follow_the_load_despite_faults,
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
         projects::docker_compose_prints_the_recorded_session,
+        history::followed_lines_appear_once_across_restarts_of_all_daemons,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,
         install::packages::lintian_accepts_the_package,

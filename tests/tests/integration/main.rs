@@ -12,6 +12,7 @@ mod clients;
 mod exec;
 mod failover;
 mod jobs;
+mod logs;
 mod nodes;
 mod rebalance;
 mod recovery;

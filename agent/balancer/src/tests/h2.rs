@@ -74,6 +74,15 @@ impl AgentService for EchoService {
         Err(Status::unimplemented("not here"))
     }
 
+    type ServeLogsStream = Streaming<v1::ServeLogsResponse>;
+
+    async fn serve_logs(
+        &self,
+        _: Call<Streaming<v1::ServeLogsRequest>>,
+    ) -> Result<Response<Self::ServeLogsStream>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     type ServeLogImportStream = Streaming<v1::ServeLogImportResponse>;
 
     async fn serve_log_import(

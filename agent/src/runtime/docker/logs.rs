@@ -26,6 +26,8 @@ use super::{
 const PIECE: usize = 16 * 1024;
 /// Chunks are reassembled into lines up to this length.
 const LONGEST_LINE: usize = 64 * 1024;
+/// The status for a logging driver that cannot be read.
+const NOT_IMPLEMENTED: u16 = 501;
 
 type Frames = BoxStream<'static, Result<LogOutput, BollardError>>;
 
@@ -110,7 +112,11 @@ impl ContainerLogReader {
                 Some(Ok(frame)) => self.lines.take(frame),
                 Some(Err(error)) => {
                     self.ended = true;
-                    return Some(Err(error.on_read(&self.id)));
+                    return Some(Err(if error.is(NOT_IMPLEMENTED) {
+                        RuntimeError::NoLog
+                    } else {
+                        error.on_read(&self.id)
+                    }));
                 }
                 None => {
                     self.ended = true;
@@ -128,8 +134,19 @@ impl ContainerLogReader {
                 Err(_) => return Some(Err(CallError::NoAnswer(format!("no output within {limit:?}")))),
             },
         };
-        frame.map(|frame| frame.map_err(CallError::from))
+        frame.map(|frame| frame.map_err(CallError::from).and_then(reject_error_frame))
     }
+}
+
+/// An engine that fails in the middle of a log reports this on stream 3, which bollard mistakes for terminal output.
+/// Real terminal output starts with a timestamp.
+fn reject_error_frame(frame: LogOutput) -> Result<LogOutput, CallError> {
+    if let LogOutput::Console { message } = &frame
+        && let [3, 0, 0, 0, _, _, _, _, text @ ..] = &message[..]
+    {
+        return Err(CallError::Unreadable(String::from_utf8_lossy(text).trim().to_owned()));
+    }
+    Ok(frame)
 }
 
 impl Default for LogLineSplitter {
@@ -276,6 +293,13 @@ mod tests {
             let texts: Vec<_> = written.iter().map(|(_, _, text)| text.trim_end()).collect();
             assert_eq!(texts, [text.as_str()], "{length} bytes");
         }
+    }
+
+    #[test]
+    fn an_error_of_the_engine_is_not_a_line() {
+        let frame = |text: &'static str| reject_error_frame(LogOutput::Console { message: text.into() });
+        assert_eq!(frame("\x03\0\0\0\0\0\0\x08corrupt\n"), Err(CallError::Unreadable("corrupt".to_owned())));
+        assert!(frame("1970-01-01T00:00:00.001Z \x03\0\0\0\n").is_ok());
     }
 
     #[test]

@@ -13,12 +13,7 @@ use skein_proto::v1::{
 };
 
 use super::{ProgressMeter, ended_early};
-use crate::{
-    app::App,
-    command::{each, logs::parse_since},
-    completion,
-    failure::Failure,
-};
+use crate::{app::App, command::each, completion, failure::Failure, time_argument};
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
@@ -47,8 +42,8 @@ pub struct RestoreArgs {
     /// Node to restore the volumes on; the replica moves with them
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     pub to: Option<String>,
-    /// Use the latest backup as of a timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
-    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    /// Use the latest backup as of a UTC timestamp (2026-01-31T12:00:00Z) or a relative time (2h)
+    #[arg(long, value_name = "TIME", value_parser = time_argument::utc)]
     pub at: Option<SystemTime>,
     /// Use the backup with this ID or ID prefix
     #[arg(long, value_name = "ID", conflicts_with = "at")]

@@ -1,8 +1,8 @@
 //! Selects the instances of a service whose logs are shown.
 //!
 //! Invariant: the selection is pure. The default is the output of running instances, and `previous` selects the output
-//! of containers that have exited. The two never overlap. Only a slot without a newer running instance also shows its
-//! last output by default, so that the cause of a crash is never hidden.
+//! of containers that have exited. A slot in which nothing runs shows its last output in both while it waits for a
+//! restart, so that the cause of a crash is never hidden.
 
 use std::collections::BTreeMap;
 
@@ -33,10 +33,15 @@ impl From<&Instance> for Candidate {
 
 impl Candidate {
     /// How many of its containers have started. The current attempt's container may not have started yet.
-    fn containers(&self) -> u32 {
+    pub fn containers(&self) -> u32 {
         let phase = self.progress.phase;
         let has_started = phase >= InstancePhase::Starting && phase != InstancePhase::Rejected;
         if self.is_placed { self.progress.attempt.saturating_sub(u32::from(!has_started)) } else { 0 }
+    }
+
+    /// Whether its first container has yet to start.
+    pub fn is_upcoming(&self) -> bool {
+        !self.progress.phase.is_terminal() && self.containers() == 0
     }
 
     fn is_running(&self) -> bool {
@@ -49,7 +54,7 @@ impl Candidate {
 pub struct LogSelection {
     /// Position among the candidates.
     pub position: usize,
-    /// Read the container before the latest one.
+    /// Read the container before the current attempt.
     pub previous: bool,
 }
 
@@ -66,12 +71,19 @@ pub fn choose(candidates: &[Candidate], previous: bool) -> Vec<LogSelection> {
         let last_with_output = slot.iter().rfind(|position| candidates[**position].containers() > 0);
         // If no instance has output, select the latest one so that it reports why.
         let last = last_with_output.or(slot.last()).copied();
+        let latest = slot.last().copied();
         for position in slot {
             let candidate = &candidates[position];
             let is_present = if runs { candidate.is_running() } else { Some(position) == last };
-            let least = u32::from(previous) + u32::from(previous && is_present);
-            if (previous || is_present) && candidate.containers() >= least {
-                chosen.push(LogSelection { position, previous: previous && is_present });
+            let is_replaced = !candidate.is_running()
+                && (runs || Some(position) != latest || candidate.progress.phase == InstancePhase::Rejected);
+            let is_chosen = match (previous, is_replaced) {
+                (false, _) => is_present,
+                (true, true) => candidate.containers() > 0,
+                (true, false) => candidate.progress.attempt > 1,
+            };
+            if is_chosen {
+                chosen.push(LogSelection { position, previous: previous && !is_replaced });
             }
         }
     }
@@ -102,10 +114,10 @@ mod tests {
         for (what, instances, present, ended) in [
             ("a replaced one", vec![(1, Stopped, 1), (1, Ready, 1)], "1", "0"),
             ("a restarted one", vec![(1, Ready, 3)], "0", "0p"),
-            ("a first crash, before the restart", vec![(1, Assigned, 2)], "0", ""),
+            ("a first crash, before the restart", vec![(1, Assigned, 2)], "0", "0p"),
             ("a second crash, before the restart", vec![(1, Assigned, 3)], "0", "0p"),
             ("two during a rollout", vec![(1, Ready, 1), (1, Ready, 1)], "0 1", ""),
-            ("a crash, and no room since", vec![(1, Failed, 1), (1, Pending, 1)], "0", ""),
+            ("a crash, and no room since", vec![(1, Failed, 1), (1, Pending, 1)], "0", "0"),
             ("a job that is done", vec![(1, Stopped, 1)], "0", ""),
             ("an image that is missing", vec![(1, Rejected, 1)], "0", ""),
             ("a slot that waits for a node", vec![(1, Pending, 1)], "0", ""),

@@ -14,23 +14,16 @@ use skein_common::{
     node::Liveness,
 };
 use skein_master_state::ClusterState;
-use skein_proto::{
-    convert::timestamp_from_wire,
-    v1::{self, start_logs::Task, stream_logs_request::Source},
-};
+use skein_os::log_merge::{LogMerge, MergeDelay};
+use skein_proto::v1::{self, StreamLogsResponse, start_logs::Task, stream_logs_request::Source};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{
-    LogResponseItem, SOURCE_QUEUE,
-    merge::{self, MergeDelay},
-};
 use crate::{
     agent_streams::{
         StreamOpenError,
         logs::{LogStreams, LogTaskError},
     },
     grpc::request::read,
-    status::CallError,
 };
 
 /// A node may scan until its limit without finding a line.
@@ -40,28 +33,26 @@ pub(super) const PATIENCE: MergeDelay = MergeDelay { first: SILENCE_LIMIT, next:
 /// For each container, the node that sent its first line.
 type Senders = Arc<Mutex<BTreeMap<(String, u32), NodeId>>>;
 
-/// Returns the lines of all nodes in time order. With `previous`, the search only adds to the streams of the instances
+/// Sends the lines of all nodes in time order. With `previous`, the search only adds to the streams of the instances
 /// that still exist, and skips nodes that are down or too old.
 pub(super) fn start(
     state: &ClusterState,
     agents: &Arc<LogStreams>,
     request: &v1::StreamLogsRequest,
     scope: &ReadScope,
-) -> mpsc::Receiver<LogResponseItem> {
-    let (merged, lines) = mpsc::channel(SOURCE_QUEUE);
-    let Some(selection) = selection(state, request, scope) else { return lines };
+    caller: mpsc::Sender<StreamLogsResponse>,
+) {
+    let Some(selection) = selection(state, request, scope) else { return };
     let tail = request.tail.filter(|tail| *tail < u32::MAX);
-    let (sources, added) = mpsc::unbounded_channel();
+    let (merge, lines) = LogMerge::start(PATIENCE, StreamLogsResponse::line_time);
     let (senders, released) = (Senders::default(), state.released_nodes());
-    for node in state.nodes() {
+    for (node, caller) in state.nodes().zip(merge.add(state.node_count())) {
         let is_optional = request.previous || released.contains(&node.id);
         let kept =
             state.instances_on(node.id).filter(|one| request.previous && one.desired != DesiredState::Remove);
         let archives_only_instance_ids = kept.map(|instance| instance.id.to_string()).collect();
         let task = Some(Task::Search(v1::LogSearch { archives_only_instance_ids, ..selection.clone() }));
         let start = v1::StartLogs { tail, since: request.since, task, ..Default::default() };
-        let (caller, found) = mpsc::channel(SOURCE_QUEUE);
-        let _ = sources.send(found);
         let search = NodeSearch {
             agents: agents.clone(),
             node: node.id,
@@ -69,14 +60,9 @@ pub(super) fn start(
             senders: senders.clone(),
             caller,
         };
-        agents.tasks.spawn(search.run(start, node.description.name.clone(), is_optional));
+        agents.tasks.spawn_until_end(search.run(start, node.description.name.clone(), is_optional));
     }
-    // These tasks exit with their caller. The end of the term must not wait for a caller that has stopped reading.
-    tokio::spawn(merge::run(added, merged, PATIENCE));
-    let Some(count) = tail else { return lines };
-    let (caller, latest) = mpsc::channel(SOURCE_QUEUE);
-    tokio::spawn(keep_latest(lines, count, caller));
-    latest
+    tokio::spawn(keep_latest(lines, tail, caller));
 }
 
 /// `None` = nothing can match. On the wire, an empty value would select everything.
@@ -111,23 +97,20 @@ struct NodeSearch {
     node: NodeId,
     is_down: bool,
     senders: Senders,
-    caller: mpsc::Sender<LogResponseItem>,
+    caller: mpsc::Sender<StreamLogsResponse>,
 }
 
 impl NodeSearch {
     async fn run(self, start: v1::StartLogs, node_name: String, is_optional: bool) {
-        // Reserved, so that a full queue cannot make an incomplete result look complete.
-        let Ok(last) = self.caller.reserve().await else { return };
         tokio::select! {
-            biased;
-            () = self.agents.tasks.stopped() => last.send(Err(CallError::Stopping.into())),
             () = self.caller.closed() => {}
             relayed = self.relay(&start) => match relayed {
                 Ok(()) => {}
                 Err(LogTaskError::Unreachable(_) | LogTaskError::TooOld) if is_optional => {}
                 Err(error) => {
                     let error = error.to_string();
-                    last.send(Ok(v1::StreamLogsResponse { node_name, error, ..Default::default() }));
+                    let failure = StreamLogsResponse { node_name, error, ..Default::default() };
+                    let _caller_is_gone = self.caller.send(failure).await;
                 }
             },
         }
@@ -143,7 +126,7 @@ impl NodeSearch {
             for line in message.found {
                 let container = (line.instance_id.clone(), line.attempt);
                 let is_first_copy = *self.senders.lock().entry(container).or_insert(self.node) == self.node;
-                if is_first_copy && self.caller.send(Ok(line)).await.is_err() {
+                if is_first_copy && self.caller.send(line).await.is_err() {
                     return Ok(());
                 }
             }
@@ -152,30 +135,27 @@ impl NodeSearch {
     }
 }
 
-/// Each node sends its own last lines, of which these are the last. `None` = the caller is gone.
+/// With a `count`, each node sends its own last lines, of which these are the last. `None` = the caller is gone.
 async fn keep_latest(
-    mut lines: mpsc::Receiver<LogResponseItem>,
-    count: u32,
-    caller: mpsc::Sender<LogResponseItem>,
+    mut lines: mpsc::Receiver<StreamLogsResponse>,
+    count: Option<u32>,
+    caller: mpsc::Sender<StreamLogsResponse>,
 ) -> Option<()> {
-    let mut latest = LatestLines::new(count);
+    let mut latest = LatestLines::new(count.unwrap_or_default());
     loop {
         let next = tokio::select! {
             next = lines.recv() => next,
             () = caller.closed() => return None,
         };
-        match next {
-            Some(Ok(line)) if line.error.is_empty() => {
-                let at = line.at.and_then(|at| timestamp_from_wire("at", at).ok());
-                latest.add(at.unwrap_or_default(), line.line.len(), line);
-            }
-            Some(failure) => caller.send(failure).await.ok()?,
-            None => break,
+        let Some(entry) = next else { break };
+        match entry.line_time().filter(|_| count.is_some()) {
+            Some(at) => latest.add(at, entry.line.len(), entry),
+            None => caller.send(entry).await.ok()?,
         }
     }
-    let truncation = latest.truncation().map(|error| v1::StreamLogsResponse { error, ..Default::default() });
+    let truncation = latest.truncation().map(|error| StreamLogsResponse { error, ..Default::default() });
     for line in latest.into_lines().chain(truncation) {
-        caller.send(Ok(line)).await.ok()?;
+        caller.send(line).await.ok()?;
     }
     Some(())
 }

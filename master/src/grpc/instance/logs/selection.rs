@@ -1,0 +1,220 @@
+//! Tracks the instances of one call: which are read, which wait for a container, and which are new.
+//!
+//! Invariant: every selected instance up to the announced revision has a cursor or has finished, so a new leader
+//! continues from the caller's progress alone. That progress is not trusted: it grants no access.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{
+    NodeId, Revision, ServiceId,
+    access::ReadScope,
+    instance::{DesiredState, Instance},
+    logs::LogPosition,
+};
+use skein_master_state::ClusterState;
+use skein_proto::v1::{self, LogMark, StreamLogsResponse, stream_logs_request::Source};
+
+use super::choice::{self, Candidate};
+use crate::{grpc::request::read, status::CallError};
+
+/// Maximum number of instances at the start of a call.
+const MAX_SOURCES: usize = 1000;
+
+/// The services that a call reads.
+enum Services {
+    One(ServiceId),
+    Stack(String),
+}
+
+impl Services {
+    fn ids(&self, state: &ClusterState) -> Vec<ServiceId> {
+        match self {
+            Self::One(id) => vec![*id],
+            Self::Stack(name) => state.services_of_stack(name).map(|service| service.id).collect(),
+        }
+    }
+}
+
+#[derive(Default)]
+struct SelectedInstance {
+    cursor: v1::LogCursor,
+    node_name: String,
+    previous: bool,
+    is_announced: bool,
+    is_requested: bool,
+}
+
+/// What a change of the state means for a call.
+#[derive(Default)]
+pub(super) struct SelectionUpdate {
+    /// For the caller, before any line of the new reads.
+    pub(super) messages: Vec<StreamLogsResponse>,
+    pub(super) reads: BTreeMap<NodeId, Vec<v1::LogRead>>,
+}
+
+pub(super) struct Selection {
+    /// The part of a read that all instances share.
+    template: v1::LogRead,
+    scope: ReadScope,
+    /// The services whose new instances are added.
+    followed: Option<Services>,
+    revision: Revision,
+    is_announced: bool,
+    instances: BTreeMap<String, SelectedInstance>,
+}
+
+/// A service that has changed its stack may still have instances of the old one.
+fn may_read(scope: &ReadScope, state: &ClusterState, instance: &Instance) -> bool {
+    scope.includes(state.spec_of(instance).map_or("", |spec| spec.stack()))
+}
+
+impl Selection {
+    pub(super) fn new(
+        state: &ClusterState,
+        request: &v1::StreamLogsRequest,
+        scope: ReadScope,
+    ) -> Result<Self, CallError> {
+        let resumed = request.resume.as_ref().filter(|progress| progress.revision > 0);
+        let services = match &request.source {
+            Some(Source::Service(name)) => match read::service(state, name) {
+                Err(_) if resumed.is_some() => None,
+                service => Some(Services::One(service?.id)),
+            },
+            Some(Source::Stack(name)) if !name.is_empty() => Some(Services::Stack(name.clone())),
+            _ => None,
+        };
+        let v1::StreamLogsRequest { follow, tail, since, previous, .. } = *request;
+        let mut this = Self {
+            template: v1::LogRead { follow, tail, since, ..Default::default() },
+            scope,
+            followed: None,
+            revision: resumed.map_or(state.revision(), |progress| Revision(progress.revision)),
+            is_announced: false,
+            instances: BTreeMap::new(),
+        };
+        if let Some(progress) = resumed {
+            for cursor in progress.cursors.iter().take(MAX_SOURCES + 1).cloned() {
+                this.instances
+                    .insert(cursor.instance_id.clone(), SelectedInstance { cursor, ..Default::default() });
+            }
+        } else if let Some(Source::Instance(id)) = &request.source {
+            this.add(state, &*read::instance(state, id)?, previous);
+        } else {
+            for service in services.iter().flat_map(|services| services.ids(state)) {
+                this.add_service(state, service, previous);
+            }
+        }
+        if this.instances.len() > MAX_SOURCES {
+            return Err(CallError::TooMany { what: "instances per log request", limit: MAX_SOURCES });
+        }
+        Ok(Self { followed: services.filter(|_| follow), ..this })
+    }
+
+    fn add_service(&mut self, state: &ClusterState, service: ServiceId, previous: bool) {
+        let kept: Vec<_> =
+            state.instances_of(service).filter(|instance| instance.desired != DesiredState::Remove).collect();
+        let candidates: Vec<Candidate> = kept.iter().map(|instance| instance.as_ref().into()).collect();
+        for choice in choice::choose(&candidates, previous) {
+            self.add(state, kept[choice.position], choice.previous);
+        }
+        for (instance, candidate) in kept.into_iter().zip(candidates) {
+            if self.template.follow && candidate.is_upcoming() {
+                self.add(state, instance, false);
+            }
+        }
+    }
+
+    fn add(&mut self, state: &ClusterState, instance: &Instance, previous: bool) {
+        if !may_read(&self.scope, state, instance) {
+            return;
+        }
+        let is_new = instance.created_revision > self.revision || Candidate::from(instance).containers() == 0;
+        let cursor = v1::LogCursor {
+            instance_id: instance.id.to_string(),
+            instance_name: state.instance_name(instance),
+            service_name: state
+                .spec_of(instance)
+                .map_or_else(|| instance.service.to_string(), |spec| spec.name.clone()),
+            node_id: String::new(),
+            position: (self.template.follow && is_new).then(|| LogPosition::start_of(1).into()),
+        };
+        self.instances.entry(cursor.instance_id.clone()).or_insert(SelectedInstance {
+            cursor,
+            previous,
+            ..Default::default()
+        });
+    }
+
+    fn add_new_instances(&mut self, state: &ClusterState) {
+        for service in self.followed.as_ref().map(|services| services.ids(state)).unwrap_or_default() {
+            for instance in state.instances_of(service) {
+                if instance.created_revision > self.revision {
+                    self.add(state, instance, false);
+                }
+            }
+        }
+        self.revision = state.revision();
+        self.followed
+            .take_if(|services| matches!(services, Services::One(id) if state.service(*id).is_none()));
+    }
+
+    pub(super) fn update(&mut self, state: &ClusterState) -> SelectionUpdate {
+        self.add_new_instances(state);
+        let (mut update, mut cursors, mut ends) = (SelectionUpdate::default(), Vec::new(), Vec::new());
+        for (id, selected) in self.instances.iter_mut().filter(|(_, selected)| !selected.is_requested) {
+            let instance = id.parse().ok().and_then(|id| state.instance(id)).map(Arc::as_ref);
+            let instance = instance.filter(|instance| may_read(&self.scope, state, instance));
+            let node =
+                instance.map_or_else(|| selected.cursor.node_id.parse().ok(), |instance| instance.node);
+            let node_id = node.map(|node| node.to_string()).unwrap_or_default();
+            if !selected.is_announced || selected.cursor.node_id != node_id {
+                (selected.is_announced, selected.cursor.node_id) = (true, node_id);
+                cursors.push(selected.cursor.clone());
+            }
+            if self.template.follow
+                && instance.is_some_and(|instance| Candidate::from(instance).is_upcoming())
+            {
+                continue;
+            }
+            // On the wire, no patterns would mean no restriction.
+            let patterns = self.scope.patterns().filter(|_| instance.is_none());
+            let Some(node) = node.filter(|_| patterns.is_none_or(|patterns| !patterns.is_empty())) else {
+                let error = if self.template.follow { "" } else { "the instance has not been scheduled yet" };
+                ends.push(StreamLogsResponse::marked(id, LogMark::End, error.to_owned()));
+                continue;
+            };
+            (selected.is_requested, selected.node_name) = (true, state.node_name(node));
+            update.reads.entry(node).or_default().push(v1::LogRead {
+                instance_id: id.clone(),
+                position: selected.cursor.position,
+                previous: selected.previous,
+                readable_stacks: patterns.into_iter().flatten().cloned().collect(),
+                ..self.template.clone()
+            });
+        }
+        if !std::mem::replace(&mut self.is_announced, true) || !cursors.is_empty() {
+            let progress = Some(v1::LogProgress { revision: self.revision.0, cursors });
+            update.messages.push(StreamLogsResponse { progress, ..Default::default() });
+        }
+        update.messages.extend(ends.into_iter().map(|end| self.label(end)));
+        update
+    }
+
+    /// Whether a later update can add reads.
+    pub(super) fn may_grow(&self) -> bool {
+        self.followed.is_some() || self.instances.values().any(|selected| !selected.is_requested)
+    }
+
+    /// Adds the instance's names to an entry, and forgets the instance after its last one.
+    pub(super) fn label(&mut self, mut entry: StreamLogsResponse) -> StreamLogsResponse {
+        if let Some(selected) = self.instances.get(&entry.instance_id) {
+            entry.instance_name.clone_from(&selected.cursor.instance_name);
+            entry.service_name.clone_from(&selected.cursor.service_name);
+            entry.node_name.clone_from(&selected.node_name);
+        }
+        if entry.mark() == LogMark::End {
+            self.instances.remove(&entry.instance_id);
+        }
+        entry
+    }
+}
