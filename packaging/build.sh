@@ -85,7 +85,7 @@ fill() {
     done
     install -m 644 "$here/skein-volumes.1" "$prefix/share/man/man1/"
     gzip -9n "$prefix"/share/man/man1/*
-    install -m 644 "$here"/skein*.{service,socket,slice} "$prefix/lib/systemd/system/"
+    install -m 644 "$here"/skein*.{service,socket,slice,timer} "$prefix/lib/systemd/system/"
     install -D -m 755 -t "$prefix/share/skein/providers" "$here"/providers/*
     install -m 644 "$here/sysusers.conf" "$prefix/lib/sysusers.d/skein.conf"
     "$binaries/skein" completions bash >"$prefix/share/bash-completion/completions/skein"
@@ -117,8 +117,10 @@ skein ($version) unstable; urgency=medium
 
  -- $maintainer  $(LC_ALL=C date --utc --date="@$SOURCE_DATE_EPOCH" '+%a, %d %b %Y %T %z')
 END
-    install -m 755 "$here"/debian/{postinst,prerm,postrm} "$tree/DEBIAN/"
+    install -m 755 "$here"/debian/{preinst,postinst,prerm,postrm} "$tree/DEBIAN/"
     printf '/etc/skein/%s.toml\n' master agent >"$tree/DEBIAN/conffiles"
+    install -D -m 644 "$here/needrestart.conf" "$tree/etc/needrestart/conf.d/skein.conf"
+    echo /etc/needrestart/conf.d/skein.conf >>"$tree/DEBIAN/conffiles"
     (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$tree/DEBIAN/md5sums"
     sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@MAINTAINER@/$maintainer/" \
         -e "s/@SIZE@/$(du -sk --exclude=DEBIAN "$tree" | cut -f1)/" \
@@ -150,7 +152,7 @@ build_dist() {
     name="skein-$version-linux-$(uname -m)"
     cp -al "$work/prefix" "$work/$name"
     mkdir "$work/$name/settings"
-    install -m 644 "$here"/{master,agent}.toml "$work/$name/settings/"
+    install -m 644 "$here"/{master,agent}.toml "$here/needrestart.conf" "$work/$name/settings/"
     install -m 755 "$here/install.sh" "$work/$name/"
     install -m 644 "$root"/LICENSE-* "$work/$name/"
     file="$output/$name.tar.gz"

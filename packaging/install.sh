@@ -34,6 +34,7 @@ if [ "${1:-}" = --uninstall ]; then
     fi
     (cd "$here" && find bin lib share -type f) | while read -r file; do rm -f "$root$prefix/$file"; done
     rm -rf "$root$prefix/share/doc/skein"
+    rm -f "$root/etc/needrestart/conf.d/skein.conf"
     rmdir "$root$prefix/share/skein/providers" "$root$prefix/share/skein" 2>/dev/null || true
     if has_systemd; then systemctl daemon-reload; fi
     echo "Skein is removed. Settings are still in /etc/skein, data in /var/lib/skein."
@@ -66,6 +67,9 @@ for file in master.toml agent.toml; do
     # Changed settings are the administrator's.
     [ -e "$root/etc/skein/$file" ] || install -D -g "$group" -m 644 "$here/settings/$file" "$root/etc/skein/$file"
 done
+if [ -d "$root/etc/needrestart" ] && [ ! -e "$root/etc/needrestart/conf.d/skein.conf" ]; then
+    install -D -g "$group" -m 644 "$here/settings/needrestart.conf" "$root/etc/needrestart/conf.d/skein.conf"
+fi
 
 if command -v systemd-sysusers >/dev/null; then
     systemd-sysusers ${root:+--root="$root"} "$here/lib/sysusers.d/skein.conf"
@@ -75,6 +79,15 @@ if has_systemd; then
     for unit in $units; do systemctl try-restart "$unit"; done
 fi
 echo "Installed: $programs in $prefix/bin, settings in /etc/skein."
+is_member=
+for role in master agent; do
+    [ -e "$root/var/lib/skein/$role/identity" ] || continue
+    is_member=yes
+    if has_systemd && ! systemctl --quiet is-active "skein-$role"; then
+        echo "skein-$role has data, but is stopped. To resume, run as root: systemctl enable --now skein-$role"
+    fi
+done
+[ -z "$is_member" ] || exit 0
 # On RHEL and its derivatives, sudo does not search /usr/local/bin.
 echo "To create a cluster, run as root: $prefix/bin/skein init"
 echo "To join one, run the 'skein join' command that 'skein init' or 'skein cluster join-token' prints."

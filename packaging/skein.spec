@@ -59,7 +59,15 @@ if [ -d /run/systemd/system ]; then
         for unit in skein-master skein-network skein-agent; do systemctl try-restart "$unit.service" || true; done
     fi
 fi
-if [ "$1" = 1 ]; then
+if [ "$1" = 1 ] && { [ -e /var/lib/skein/master/identity ] || [ -e /var/lib/skein/agent/identity ]; }; then
+    echo "This machine belongs to a cluster, but its services are stopped. To resume, run as root:"
+    for role in master agent; do
+        [ -e "/var/lib/skein/$role/identity" ] || continue
+        settings="/etc/skein/$role.toml"
+        [ ! -e "$settings.rpmsave" ] || echo "  mv $settings.rpmsave $settings"
+        echo "  systemctl enable --now skein-$role"
+    done
+elif [ "$1" = 1 ]; then
     echo "To create a cluster, run as root: skein init"
     echo "To join one, run the 'skein join' command that 'skein init' or 'skein cluster join-token' prints."
 fi

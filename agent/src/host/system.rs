@@ -15,7 +15,7 @@ use skein_os::systemd::ServiceManager;
 use tokio::{process::Command, time::timeout};
 
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Debian and Ubuntu create the first file, and SUSE the second.
+/// Debian and Ubuntu create the first file, and SUSE the second. On RHEL, `skein-reboot-check.service` creates the first.
 const REBOOT_MARKERS: [&str; 2] = ["/run/reboot-required", "/run/reboot-needed"];
 
 /// Identifies this boot. A system container shares the kernel's boot ID, but its first process has a new start time.

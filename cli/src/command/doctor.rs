@@ -2,7 +2,7 @@
 //!
 //! Invariant: it changes nothing, and a check that could not run is reported as skipped, never as passed.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, path::Path, time::Duration};
 
 use skein_output::{
     OutputFormat,
@@ -130,6 +130,7 @@ async fn machine() -> Vec<CheckResult> {
     }
     if roles.node {
         results.push(name_check::check(&host).await);
+        results.extend(checks::kernel_and_updates(Path::new("/")));
     } else {
         let remedy = "unless it is a dedicated master, repeat skein init or skein join";
         results.push(Skipped.of("units", "this machine has no agent and runs no containers", remedy));

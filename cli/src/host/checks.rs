@@ -63,6 +63,27 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
     results
 }
 
+/// Warns of features that silently do nothing with the defaults of RHEL and its derivatives.
+pub fn kernel_and_updates(root: &Path) -> Vec<CheckResult> {
+    let mut results = Vec::new();
+    // The file can exist although reading it fails.
+    if std::fs::read(root.join("proc/pressure/memory")).is_err() {
+        results.push(Warning.of(
+            "kernel",
+            "pressure stall information is off, so the agent cannot relieve a node that is thrashing",
+            "add psi=1 to the kernel command line, and reboot",
+        ));
+    }
+    if root.join("usr/bin/dnf").exists() && !root.join("usr/bin/needs-restarting").exists() {
+        results.push(Warning.of(
+            "updates",
+            "updates that require a reboot are not detected",
+            "dnf install yum-utils",
+        ));
+    }
+    results
+}
+
 fn docker(info: &Value) -> Vec<CheckResult> {
     let field = |name: &str| info[name].as_str().unwrap_or("unknown");
     let mut numbers = field("ServerVersion").split('.').map(|number| number.parse::<u32>().ok());
@@ -206,6 +227,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn missing_pressure_files_and_reboot_detection_are_reported() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, warnings) in
+            [("usr/bin/dnf", 2), ("proc/pressure/memory", 1), ("usr/bin/needs-restarting", 0)]
+        {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, "").unwrap();
+            assert_eq!(kernel_and_updates(root.path()).len(), warnings);
+        }
+    }
 
     #[test]
     fn only_engines_that_cannot_work_fail() {

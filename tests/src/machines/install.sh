@@ -3,7 +3,7 @@
 # instead of copying them, and sets the machine's name and address.
 
 ln -sf /opt/skein/skein{,-master,-agent,-volumes} /usr/bin/
-cp /opt/packaging/*.{service,socket,slice} /usr/lib/systemd/system/
+cp /opt/packaging/*.{service,socket,slice,timer} /usr/lib/systemd/system/
 systemd-sysusers /opt/packaging/sysusers.conf
 mkdir -p /etc/skein /etc/systemd/system/skein-.service.d
 sed -e "s/^name = .*/name = \"$HOSTNAME\"/" -e "s/^#address = .*/address = \"$address\"/" \

@@ -46,7 +46,7 @@ files >"$work/before"
 step "install"
 dpkg --install "/mnt/$old" >/dev/null
 if is_running skein-master || is_running skein-agent; then fail "a new installation starts a service"; fi
-said="$(systemd-analyze verify skein-{master,agent,network,tunnel}.service skein-probe.socket 2>&1)" || fail "systemd-analyze: $said"
+said="$(systemd-analyze verify skein-{master,agent,network,tunnel}.service skein-probe.socket skein-reboot-check.timer 2>&1)" || fail "systemd-analyze: $said"
 [ -z "$said" ] || fail "systemd-analyze: $said"
 man --where skein-service-ps skein-master-run skein-agent-run skein-volumes >/dev/null || fail "manual pages are missing"
 bash -c '. /usr/share/bash-completion/completions/skein && complete -p skein' >/dev/null || fail "bash completion"
@@ -130,6 +130,27 @@ systemctl restart skein-master
 until_ok "systemd unlocks the master" node_is_ready
 systemctl revert skein-master 2>/dev/null
 rm /etc/skein/unlock-key.cred
+
+step "updates of the system"
+# shellcheck disable=SC2016
+perl -e 'do "/etc/needrestart/conf.d/skein.conf"; my $rules = $nrconf{override_rc};
+    exit !grep { "skein-master.service" =~ $_ && !$rules->{$_} } keys %$rules' || fail "needrestart restarts the master"
+dnf_reports() {
+    printf '#!/bin/sh\necho "%s"\nexit 1\n' "$1" | install /dev/stdin /usr/bin/needs-restarting
+    systemctl start skein-reboot-check.service
+}
+dnf_reports "Error: no database"
+test ! -e /run/reboot-required || fail "an error of dnf requires a reboot"
+dnf_reports "Reboot is required"
+rm /run/reboot-required /usr/bin/needs-restarting || fail "a required reboot is not noticed"
+
+step "remove, then reinstall"
+dpkg --remove skein >/dev/null
+dpkg --install "/mnt/$old" >/dev/null
+for service in skein-master skein-agent; do
+    is_running "$service" || fail "$service does not run after the reinstallation"
+done
+until_ok "the node is back" node_is_ready
 
 step "remove, then purge"
 dpkg --remove skein >/dev/null

@@ -27,3 +27,7 @@ rpm --erase skein
 [[ "$(ip rule; nft list tables; docker network ls)" != *@(skein|10.248.)* ]]
 [ -z "$(find /usr /etc/systemd -xdev -name '*skein*')" ]
 ls /var/lib/skein/master/cluster.key /etc/skein/master.toml.rpmsave
+
+# The scriptlet prints the commands that bring the machine back.
+rpm --install --nodeps "${package[@]}" | grep '^  ' | sh -e
+curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1/
