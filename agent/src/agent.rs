@@ -6,6 +6,7 @@
 //!
 //! See `config` for flags and `main` for signal handling.
 
+mod duplicate;
 mod errors;
 mod persisted;
 
@@ -43,7 +44,7 @@ use tokio_util::{
 use tracing::Instrument;
 
 pub use self::errors::{AgentFailure, StartAgentError};
-use self::persisted::PersistedState;
+use self::{duplicate::DuplicateFence, persisted::PersistedState};
 pub use crate::connection::LeaderSessionStatus;
 use crate::{
     configs_and_secrets::{MountedFiles, secrets_directory::SecretsDirectory},
@@ -60,7 +61,8 @@ use crate::{
     },
     runtime::{ContainerResolver, ContainerRuntime, disk_health, engine_health},
     session::{
-        Session, SessionComponents, SessionConfig, exec::ExecServer, log_tasks::NodeLogs, logs::LogPusher,
+        FinalRejection, Session, SessionComponents, SessionConfig, exec::ExecServer, log_tasks::NodeLogs,
+        logs::LogPusher,
     },
     usage::{HostSampler, UsageReport, UsageSampler},
     volume_tasks::{NodeSettings, VolumeTaskServer},
@@ -115,12 +117,12 @@ pub struct AgentConfig {
 /// A running agent. Dropping it leaves the tasks running; call [`AgentHandle::stop`].
 #[derive(Debug)]
 pub struct AgentHandle {
-    node: NodeId,
+    fence: DuplicateFence,
     stop: CancellationToken,
     tracker: TaskTracker,
     worker: WorkerHandle,
     connection: watch::Receiver<LeaderSessionStatus>,
-    refusal: Arc<OnceLock<String>>,
+    refusal: Arc<OnceLock<FinalRejection>>,
     machine: Option<Arc<Machine>>,
 }
 
@@ -165,6 +167,14 @@ impl Agent {
                 )
             }
         };
+        let fence = DuplicateFence {
+            node: identity.node,
+            directory: config.data_dir.clone(),
+            runtime: Arc::new(runtime),
+        };
+        if fence.was_engaged() {
+            return Err(StartAgentError::Duplicate(fence.engage(identity.cluster).await));
+        }
         let network = config.network.clone().map(|network| NetworkController::open(network, identity.node));
         let kept =
             PersistedState { network: network.transpose().map_err(StartAgentError::Checkpoint)?, ..kept };
@@ -172,7 +182,7 @@ impl Agent {
         let target = config.access_log.clone().filter(|_| config.proxy.is_some());
         let log = target.map(|target| AccessLog::open(target, &tracker));
         let log = log.transpose().map_err(StartAgentError::AccessLog)?;
-        Ok(spawn_components(config, Arc::new(runtime), identity, kept, (log, sockets, stop, tracker)))
+        Ok(spawn_components(config, fence, identity, kept, (log, sockets, stop, tracker)))
     }
 }
 
@@ -287,12 +297,12 @@ fn close_unserved(sockets: &SocketStore, has_balancer: bool, has_names: bool) {
 
 fn spawn_components(
     config: AgentConfig,
-    runtime: Arc<dyn ContainerRuntime>,
+    fence: DuplicateFence,
     identity: PersistentIdentity,
-    PersistedState { checkpoint, memory, pulled, credentials, network, machine }: PersistedState,
+    PersistedState { checkpoint, memory, pulled, credentials, network, machine, revision }: PersistedState,
     (log, sockets, stop, tracker): (Option<AccessLog>, SocketStore, CancellationToken, TaskTracker),
 ) -> AgentHandle {
-    let (node, incarnation) = (identity.node, identity.incarnation);
+    let (node, incarnation, runtime) = (identity.node, identity.incarnation, Arc::clone(&fence.runtime));
     let span = tracing::info_span!("agent", node = config.name);
     span.in_scope(|| tracing::info!(%node, incarnation, cluster = ?identity.cluster, "agent started"));
     let tasks = (&tracker, &stop, &span);
@@ -347,6 +357,7 @@ fn spawn_components(
         network,
         machine: None,
         routing: RoutingDecoder::default(),
+        revision,
     };
     spawn_metrics(&config, &parts, tasks);
     let machine = spawn_machine(config.machine.zip(machine), node, &parts, sockets, tasks);
@@ -359,7 +370,7 @@ fn spawn_components(
         tracker.spawn(run_critical_task(task, stop.clone().drop_guard()).instrument(span.clone()).boxed());
     }
     tracker.close();
-    AgentHandle { node, stop, tracker, worker: handle, connection: connected, refusal, machine }
+    AgentHandle { fence, stop, tracker, worker: handle, connection: connected, refusal, machine }
 }
 
 fn spawn_log_archive(
@@ -534,7 +545,7 @@ impl AgentHandle {
 
     #[must_use]
     pub const fn node(&self) -> NodeId {
-        self.node
+        self.fence.node
     }
 
     /// Returns a receiver for the instances on this node.
@@ -555,9 +566,17 @@ impl AgentHandle {
         self.worker.term()
     }
 
-    /// Waits until the agent stops on its own.
+    /// Waits until the agent stops on its own. A duplicate also stops its containers.
     pub async fn failed(&self) -> AgentFailure {
         self.stop.cancelled().await;
-        self.refusal.get().map_or(AgentFailure::TaskDied, |reason| AgentFailure::TokenRefused(reason.clone()))
+        match self.refusal.get() {
+            None => AgentFailure::TaskDied,
+            Some(FinalRejection::Token(reason)) => AgentFailure::TokenRefused(reason.clone()),
+            Some(FinalRejection::Duplicate) => {
+                // The worker would restart the containers.
+                self.tracker.wait().await;
+                AgentFailure::Duplicate(self.fence.engage(self.worker.cluster()).await)
+            }
+        }
     }
 }

@@ -109,7 +109,7 @@ async fn run(mut config: AgentRunConfig, sockets: SocketStore) -> Result<(), (u8
     };
     if system::is_shutting_down().await {
         agent.shut_down().await;
-    } else {
+    } else if outcome.is_ok() {
         tracing::info!("agent stopping; containers keep running");
     }
     agent.stop().await;

@@ -14,10 +14,12 @@ pub(crate) mod log_tasks;
 pub(crate) mod logs;
 mod machine;
 mod orphans;
+pub(crate) mod seen_revision;
 mod sent_reports;
 mod stream;
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -50,6 +52,13 @@ const VERSION_LIMIT: Duration = Duration::from_secs(1);
 /// soon as the original reconnects. A single rejection can result from late messages of this agent's previous run.
 const DUPLICATE_REJECTIONS: u32 = 3;
 
+/// A rejection after which the agent exits.
+#[derive(Debug)]
+pub(crate) enum FinalRejection {
+    Token(String),
+    Duplicate,
+}
+
 /// The node's identity and settings, as a session needs them.
 pub(crate) struct SessionConfig {
     /// The addresses that the user configured.
@@ -67,8 +76,7 @@ pub(crate) struct Session {
     dialer: Dialer,
     credentials: Credentials,
     connection: watch::Sender<LeaderSessionStatus>,
-    /// Set when the agent must exit because the cluster rejected its token.
-    refusal: Arc<OnceLock<String>>,
+    refusal: Arc<OnceLock<FinalRejection>>,
     /// Why there is no session, kept so that it is logged only once.
     condition: String,
 }
@@ -87,8 +95,8 @@ impl Session {
         Self { config, runtime, parts, dialer, credentials, connection, refusal, condition }
     }
 
-    /// Why the cluster rejected the token, once it has. The session then stops.
-    pub(crate) fn refusal(&self) -> Arc<OnceLock<String>> {
+    /// Why the cluster rejected the agent, once it has. The session then stops.
+    pub(crate) fn refusal(&self) -> Arc<OnceLock<FinalRejection>> {
         Arc::clone(&self.refusal)
     }
 
@@ -134,13 +142,13 @@ impl Session {
                 // Reconnect to the same leader immediately.
                 DisconnectReason::NewKey => self.dialer.redirected(&address, Vec::new()),
                 DisconnectReason::Credentials(error @ CredentialsError::Token(_)) => {
-                    let _is_first = self.refusal.set(error.to_string());
+                    let _is_first = self.refusal.set(FinalRejection::Token(error.to_string()));
                     return;
                 }
                 DisconnectReason::Refused(status) if is_duplicate(status) => {
                     duplicates += 1;
                     if duplicates == DUPLICATE_REJECTIONS {
-                        let _is_first = self.refusal.set(status.message().to_owned());
+                        let _is_first = self.refusal.set(FinalRejection::Duplicate);
                         return;
                     }
                     self.dialer.redirected(&address, Vec::new());
@@ -233,13 +241,19 @@ impl Session {
         }
     }
 
-    /// Returns the other nodes that have containers on this engine. If the engine is unresponsive, the next Hello lists
-    /// them.
+    /// Returns the other nodes that have containers or volumes on this engine. If the engine is unresponsive, the next
+    /// Hello lists them.
     async fn neighbours(&self) -> Vec<(ClusterId, NodeId)> {
         let owners = time::timeout(VERSION_LIMIT, self.runtime.owners()).await;
-        let owners = owners.ok().and_then(Result::ok).unwrap_or_default();
+        let mut owners = owners.ok().and_then(Result::ok).unwrap_or_default();
+        // Only a new node looks for a predecessor, whose services may all have been stopped.
+        if self.parts.worker.cluster().is_none()
+            && let Ok(Ok(more)) = time::timeout(VERSION_LIMIT, self.runtime.volume_owners()).await
+        {
+            owners.extend(more);
+        }
         let others = owners.into_iter().filter(|owner| owner.node != self.config.node);
-        others.map(|owner| (owner.cluster, owner.node)).collect()
+        others.map(|owner| (owner.cluster, owner.node)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// If the engine is unresponsive, the session starts without its version.

@@ -14,6 +14,7 @@ use std::{
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use serde::Deserialize;
+use skein_master_consensus::raft::recover::RecoverCause;
 use skein_master_consensus::store::RaftTiming;
 use skein_os::{
     logs::LogFormat,
@@ -59,6 +60,13 @@ enum MasterSubcommand {
         /// Data directory of the surviving master.
         #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]
         data_dir: PathBuf,
+        /// The data is older than what the nodes run, as after restoring a snapshot: change no containers until skein
+        /// recovery finish.
+        #[arg(long)]
+        outdated: bool,
+        /// Set cluster time back to this machine's clock.
+        #[arg(long, conflicts_with = "outdated")]
+        reset_time: bool,
     },
     /// Create a single-master cluster from a backup after all masters have lost their data.
     ///
@@ -235,7 +243,7 @@ pub struct MasterRunConfig {
 #[derive(Debug)]
 pub enum MasterInvocation {
     Run(Box<MasterRunConfig>),
-    Recover { data_dir: PathBuf },
+    Recover { data_dir: PathBuf, cause: RecoverCause },
     Restore(Box<RestoreOptions>),
     NewKey { file: PathBuf },
 }
@@ -250,7 +258,14 @@ impl MasterInvocation {
     ) -> Result<Self, ConfigError> {
         let run = match CommandLine::try_parse_from(arguments)?.command {
             MasterSubcommand::Run(run) => run,
-            MasterSubcommand::Recover { data_dir } => return Ok(Self::Recover { data_dir }),
+            MasterSubcommand::Recover { data_dir, outdated, reset_time } => {
+                let cause = match (outdated, reset_time) {
+                    (true, _) => RecoverCause::OutdatedState,
+                    (_, true) => RecoverCause::WrongTime,
+                    _ => RecoverCause::LostQuorum,
+                };
+                return Ok(Self::Recover { data_dir, cause });
+            }
             MasterSubcommand::Restore(options) => return Ok(Self::Restore(options)),
             MasterSubcommand::NewKey { file } => return Ok(Self::NewKey { file }),
             MasterSubcommand::Manual { folder } => {

@@ -8,6 +8,7 @@
 
 mod deployments;
 mod sources;
+mod time_reset;
 
 use std::{collections::BTreeSet, error::Error, path::PathBuf, sync::Arc, time::Duration};
 
@@ -232,6 +233,11 @@ impl LeadershipSupervisor {
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = leadership.changed() => if changed.is_err() { break },
+                () = time_reset::until_due(&self.config.store), if is_self => {
+                    // The leader's tasks hold times in memory, so they start over.
+                    role = role.follow(&self.config, None).await;
+                    stop.run_until_cancelled(time_reset::propose(&self.config.store)).await;
+                }
             }
         }
         role.follow(&self.config, None).await;
@@ -290,6 +296,7 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
     let sessions = SessionContext {
         cluster_id,
         term,
+        first_revision: config.store.snapshot().revision(),
         store: config.store.clone(),
         security: config.security.clone(),
         liveness: config.liveness.clone(),

@@ -43,9 +43,9 @@ fn main() -> ExitCode {
             open_files::raise_limit();
             run(*config)
         }
-        Ok(MasterInvocation::Recover { data_dir }) => {
+        Ok(MasterInvocation::Recover { data_dir, cause }) => {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
-            recover(&data_dir)
+            recover(&data_dir, cause)
         }
         Ok(MasterInvocation::Restore(options)) => {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
@@ -64,8 +64,8 @@ fn main() -> ExitCode {
 }
 
 #[tokio::main]
-async fn recover(data_dir: &Path) -> Result<(), (u8, Box<dyn Error>)> {
-    let recovered = recover::recover(data_dir).await.map_err(|error| (74, error.into()))?;
+async fn recover(data_dir: &Path, cause: recover::RecoverCause) -> Result<(), (u8, Box<dyn Error>)> {
+    let recovered = recover::recover(data_dir, cause).await.map_err(|error| (74, error.into()))?;
     print_summary(&recovered);
     Ok(())
 }

@@ -324,12 +324,19 @@ impl BoundMaster {
         tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()).boxed());
         self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
         let watches = self.watch_spawner(&store, &tracker, &stop_servers);
-        let api =
-            Api::new(ApiParts::new(store.clone(), leader, watches, security.clone(), backups, credentials));
+        let api = Api::new(ApiParts::new(
+            store.clone(),
+            leader.clone(),
+            watches,
+            security.clone(),
+            backups,
+            credentials,
+        ));
         let (health, health_service) = tonic_health::server::health_reporter();
         let routes = api_routes(&Arc::new(api), self.config.limits.request_bytes, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = ServerContext {
+            leader,
             routes,
             store: store.clone(),
             audit: self.audit(&security)?,

@@ -14,6 +14,7 @@ mod handshake;
 pub mod held_instances;
 mod machine;
 mod network;
+mod outdated_masters;
 mod protocol;
 pub mod registry;
 mod routing;
@@ -25,7 +26,7 @@ mod transfer_turns;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use skein_common::{ClusterId, NodeId, monitoring::SamplingSettings};
+use skein_common::{ClusterId, NodeId, Revision, monitoring::SamplingSettings};
 use skein_master_consensus::store::Store;
 use skein_master_planner::{liveness::LivenessConfig, monitored::MonitoredInstance};
 use skein_master_state::networks::NetworkBook;
@@ -80,6 +81,8 @@ pub struct ReportSinks {
 pub struct SessionContext {
     pub cluster_id: ClusterId,
     pub term: u64,
+    /// No leader of an earlier term has had a later revision.
+    pub first_revision: Revision,
     pub store: Store,
     pub security: Security,
     pub liveness: LivenessConfig,

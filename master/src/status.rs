@@ -159,6 +159,11 @@ pub enum SessionError {
     DuplicateNode,
     #[error("the agent has seen a leader in term {theirs}, which is later than {ours}")]
     OldTerm { theirs: u64, ours: u64 },
+    #[error(
+        "this node runs changes that the masters have lost, as after restoring their snapshot: run skein node ls on a \
+         master"
+    )]
+    OutdatedMasters,
     #[error("a newer session for this node took over")]
     Replaced,
     #[error("the node was removed from the cluster")]
@@ -446,6 +451,7 @@ fn session(error: &SessionError) -> ErrorParts {
         SessionError::OtherCluster { .. } => (Code::FailedPrecondition, "OTHER_CLUSTER"),
         SessionError::OldIncarnation { .. } => (Code::FailedPrecondition, "OLD_INCARNATION"),
         SessionError::DuplicateNode => (Code::FailedPrecondition, "DUPLICATE_NODE"),
+        SessionError::OutdatedMasters => (Code::FailedPrecondition, "OUTDATED_MASTERS"),
         SessionError::OldTerm { .. } => (Code::Unavailable, "OLD_TERM"),
         SessionError::Replaced => (Code::Aborted, "SESSION_REPLACED"),
         SessionError::NodeRemoved => (Code::NotFound, "NODE_REMOVED"),

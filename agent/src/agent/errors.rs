@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::duplicate::DuplicateNode;
 use crate::{credentials::OpenCredentialsError, identity::OpenIdentityError};
 
 /// `EX_IOERR`: the agent's data is unusable.
@@ -21,14 +22,18 @@ pub enum StartAgentError {
     Checkpoint(#[source] io::Error),
     #[error("failed to open the access log")]
     AccessLog(#[source] io::Error),
+    #[error(transparent)]
+    Duplicate(DuplicateNode),
 }
 
 impl StartAgentError {
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
-            // Another --data-dir or --access-log solves the problem.
-            Self::Identity(OpenIdentityError::InUse(_)) | Self::AccessLog(_) => EXIT_USAGE,
+            // A restart would not help.
+            Self::Identity(OpenIdentityError::InUse(_)) | Self::AccessLog(_) | Self::Duplicate(_) => {
+                EXIT_USAGE
+            }
             Self::Identity(_) | Self::Credentials(_) | Self::Checkpoint(_) => EXIT_DATA,
         }
     }
@@ -39,9 +44,11 @@ impl StartAgentError {
 pub enum AgentFailure {
     #[error("an agent task exited unexpectedly; see the log for the panic")]
     TaskDied,
-    /// The cluster rejected the token or the identity, so the agent cannot join.
+    /// The cluster rejected the token, so the agent cannot join.
     #[error("{0}")]
     TokenRefused(String),
+    #[error(transparent)]
+    Duplicate(DuplicateNode),
 }
 
 impl AgentFailure {
@@ -49,7 +56,7 @@ impl AgentFailure {
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::TaskDied => EXIT_INTERNAL,
-            Self::TokenRefused(_) => EXIT_USAGE,
+            Self::TokenRefused(_) | Self::Duplicate(_) => EXIT_USAGE,
         }
     }
 }

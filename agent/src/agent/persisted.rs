@@ -14,6 +14,7 @@ use crate::{
     identity::PersistentIdentity,
     images::PulledImageTracker,
     machine::{SavedMachine, StartKind},
+    session::seen_revision::SeenRevision,
     volume_tasks::complete_interrupted_restore,
     worker::checkpoint::{self, LoadedCheckpoint},
 };
@@ -29,6 +30,7 @@ pub(super) struct PersistedState {
     pub(super) credentials: Credentials,
     pub(super) network: Option<NetworkController>,
     pub(super) machine: Option<SavedMachine>,
+    pub(super) revision: SeenRevision,
 }
 
 pub(super) fn open(
@@ -69,6 +71,7 @@ pub(super) fn open(
             credentials,
             network: None,
             machine: Some(machine),
+            revision: SeenRevision::load(folder.to_owned()),
         },
     ))
 }

@@ -47,6 +47,9 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns all volumes, with their users.
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError>;
 
+    /// Returns the owner of each volume that an agent has created.
+    async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError>;
+
     /// Returns the containers outside the owner's cluster that can write to a volume or a host path.
     async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError>;
 

@@ -31,7 +31,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use super::{
     applied_endpoints::AppliedReports, exec::ExecServer, logs::LogPusher, machine::MachineReports,
-    sent_reports::SentReports,
+    seen_revision::SeenRevision, sent_reports::SentReports,
 };
 use crate::{
     connection::MasterTarget,
@@ -131,6 +131,7 @@ pub(crate) struct SessionComponents {
     pub(crate) network: Option<NetworkHandle>,
     pub(crate) machine: Option<Arc<Machine>>,
     pub(crate) routing: RoutingDecoder,
+    pub(crate) revision: SeenRevision,
 }
 
 impl SessionComponents {
@@ -188,6 +189,7 @@ pub(crate) async fn open<'a>(
     let (told, instances) = SentReports::everything(&held.news);
     let (outbox, messages) = mpsc::channel(OUTBOX);
     let mut hello = v1::Hello::from(&Hello { instances, ..hello });
+    hello.revision = parts.revision.latest();
     hello.routing_digest = parts.network.as_ref().map(|network| network.routing_digest().into());
     let hello = session_request::Message::Hello(hello);
     outbox.try_send(v1::SessionRequest { message: Some(hello) }).map_err(|_| DisconnectReason::Ending)?;
@@ -448,6 +450,7 @@ impl SessionLoop<'_> {
         match wire.message.ok_or(InvalidMessage::Missing { field: "message" })? {
             Message::Heartbeat(answer) => {
                 self.check_term(answer.term)?;
+                self.parts.revision.record(answer.revision);
                 self.machine.receive(&answer, &self.parts.worker).await?;
                 self.parts.checks.request_probes(answer.probes);
                 self.parts.checks.machines.set(answer.watch);
@@ -503,6 +506,7 @@ impl SessionLoop<'_> {
     }
 
     async fn assign(&mut self, update: AssignmentUpdate) -> Result<(), DisconnectReason> {
+        self.parts.revision.note_assignments();
         self.check_term(update.term)?;
         let verdict = self.parts.worker.assign(update).await.ok_or(DisconnectReason::Ending)?;
         self.handle_update_outcome(verdict)

@@ -207,9 +207,10 @@ async fn check_name(
     if !setup.roles.node || offer.node_id.is_empty() || host.node_id().as_ref() == Some(&offer.node_id) {
         return Ok(());
     }
-    // An agent that has lost its data directory replaces the node whose containers it finds.
-    let containers = DockerEndpoint::of(&host.agent.settings).containers(&offer.node_id, true).await;
-    if address::is_local(&offer.node_address) && containers.is_ok_and(|found| !found.is_empty()) {
+    // An agent that has lost its data directory replaces the node whose containers or volumes it finds.
+    let docker = DockerEndpoint::of(&host.agent.settings);
+    let found = [docker.containers(&offer.node_id, true).await, docker.volumes(&offer.node_id).await];
+    if address::is_local(&offer.node_address) && found.iter().flatten().any(|found| !found.is_empty()) {
         return Ok(());
     }
     Err(format!(

@@ -173,7 +173,7 @@ fn lost_volumes(node: &Node) -> String {
     if volumes.is_empty() {
         return String::new();
     }
-    format!("; these instances will start without their local volume data: {}", volumes.join(", "))
+    format!("; its services have lost this data: {}", volumes.join(", "))
 }
 
 /// # Errors

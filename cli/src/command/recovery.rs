@@ -57,8 +57,15 @@ async fn list(app: &App) -> Result<(), Failure> {
         app.terminal.note(NOT_OPEN);
         return Ok(());
     };
-    for image in app.api.images(None).await.unwrap_or_default() {
-        if image.nodes.is_empty() && !image.services.is_empty() {
+    let mut images = app.api.images(None).await.unwrap_or_default();
+    images.retain(|image| !image.services.is_empty());
+    for image in &images {
+        // After a rebuild, only a rollback would use the lost version.
+        let mut versions =
+            images.iter().filter(|other| other.name == image.name && other.stack == image.stack);
+        let pushed = text::instant(image.pushed_at.as_ref());
+        if !versions.any(|other| !other.nodes.is_empty() && text::instant(other.pushed_at.as_ref()) >= pushed)
+        {
             app.terminal.print_stderr(&format!(
                 "warning: no node has the pushed image {} of {}: deploy stack {} again with --build",
                 image.name,

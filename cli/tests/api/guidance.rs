@@ -48,7 +48,7 @@ async fn node_removal_lists_lost_volumes() {
     world.lock().unwrap().nodes = vec![broken];
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "node rm n3 --force").await;
-    let said = "n3 removed; these instances will start without their local volume data: shop_db.1 (volume shop_data)\n";
+    let said = "n3 removed; its services have lost this data: shop_db.1 (volume shop_data)\n";
     assert_eq!((ended.code, ended.out.as_str()), (0, said), "{}", ended.err);
     assert_eq!(world.lock().unwrap().keys("delete_node"), ["n3 force true"]);
 }

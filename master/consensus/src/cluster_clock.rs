@@ -49,6 +49,11 @@ fn median_clocks(own: Timestamp, others: &[Timestamp]) -> (Timestamp, Timestamp)
     (all[(all.len() - 1) / 2], all[all.len() / 2])
 }
 
+/// The time that no majority of the known clocks exceeds.
+pub fn wall_time(others: &[Timestamp]) -> Timestamp {
+    median_clocks(now(), others).1
+}
+
 impl ClockState {
     fn accept_wall_time(
         &mut self,
@@ -102,6 +107,8 @@ impl ClusterClock {
     fn at(&self, applied: Timestamp, own: Timestamp, others: &[Timestamp], instant: Instant) -> Timestamp {
         let mut reading = self.0.lock();
         let wall = reading.accept_wall_time(applied, own, others, instant);
+        // The state's time was reset. A small difference only means that the caller has read an earlier state.
+        reading.ahead = reading.ahead.filter(|(time, _)| time.since(applied) < SET);
         let slow = reading.ahead.map(|(time, since)| time + instant.duration_since(since) * 9 / 10);
         if wall >= slow.map_or(applied, |slow| slow.max(applied)) {
             reading.ahead = None;
@@ -141,6 +148,9 @@ mod tests {
             (9_000, 80_310, 81_000),
             (9_000, 87_210, 87_210),
             (87_210, 87_211, 87_211),
+            // A reset.
+            (99_000, 87_212, 99_000),
+            (87_212, 87_213, 87_213),
         ] {
             assert_eq!(at(applied, wall), start + after(expected), "{applied} applied at {wall}");
         }

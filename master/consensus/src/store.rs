@@ -407,6 +407,12 @@ impl Store {
         self.0.clock.now(self.0.published.state.load().time(), &self.0.peers.clocks())
     }
 
+    /// The median of the masters' wall clocks. Cluster time is ahead of it after a clock was set back.
+    #[must_use]
+    pub fn wall_time(&self) -> Timestamp {
+        crate::cluster_clock::wall_time(&self.0.peers.clocks())
+    }
+
     /// Index of the last entry applied on this master.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<Revision> {

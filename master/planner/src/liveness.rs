@@ -19,6 +19,7 @@
 //!
 //! Heartbeats arrive through the agents' sessions. See `orchestrator` for what happens when a node is lost.
 
+pub mod rejection;
 mod witnesses;
 
 use std::{
@@ -136,6 +137,7 @@ pub struct FailureDetector {
     /// Nodes whose agent is connected but whose container engine is unresponsive. They are treated as missing
     /// heartbeats, with a distinct reason.
     silent_engines: BTreeSet<NodeId>,
+    rejections: BTreeMap<NodeId, rejection::AgentRejection>,
     reports: WitnessReports,
 }
 
@@ -185,6 +187,7 @@ impl FailureDetector {
             nodes,
             held: BTreeSet::new(),
             silent_engines: BTreeSet::new(),
+            rejections: BTreeMap::new(),
             reports: WitnessReports::default(),
         }
     }
@@ -219,6 +222,11 @@ impl FailureDetector {
         self.silent_engines = nodes;
     }
 
+    /// Sets the nodes whose agents were rejected since their last heartbeat.
+    pub fn set_rejections(&mut self, rejections: BTreeMap<NodeId, rejection::AgentRejection>) {
+        self.rejections = rejections;
+    }
+
     /// Evaluates all nodes against the heartbeats received so far. Nodes that joined since the last call count as
     /// having just sent one.
     pub fn judge(&mut self, state: &ClusterState, now: Duration) -> LivenessEvaluation {
@@ -229,7 +237,12 @@ impl FailureDetector {
             LivenessEvaluation { held: self.held.iter().copied().collect(), ..LivenessEvaluation::default() };
         for (id, watched) in &self.nodes {
             let Some(node) = state.node(*id) else { continue };
-            let (liveness, reason) = self.conclude(node, *watched, now);
+            let (liveness, reason) = match (self.conclude(node, *watched, now), self.rejections.get(id)) {
+                ((verdict, _), Some(rejection)) if verdict != Liveness::Ready => {
+                    rejection.explain(node, verdict)
+                }
+                (concluded, _) => concluded,
+            };
             let same = node.liveness == liveness && node.liveness_reason == reason;
             if !same {
                 let drawn_from = node.modified_revision;

@@ -24,6 +24,8 @@ const OPEN_PORTS: &str = "allow TCP and UDP ports 20000 to 32000, and 32768 and 
 #[derive(Debug, Clone, Default)]
 pub struct NodeChecks {
     pub skew: Duration,
+    /// How far cluster time was ahead of the masters' own clocks.
+    pub cluster_ahead: Duration,
     pub name_server_error: String,
     pub shared_network_uses: Vec<(ServiceId, ServiceId)>,
     /// Another machine recently tried to connect with this node's identity.
@@ -75,7 +77,13 @@ pub fn conditions(
         for message in latest.shared_network_uses.iter().filter_map(|pair| shared_use(state, *pair)) {
             add(node, "SharedNetworkInUse", false, message, "deploy both with a common network");
         }
-        if latest.skew > MAX_SKEW {
+        if latest.skew.min(latest.cluster_ahead) > MAX_SKEW {
+            let message =
+                format!("cluster time is {} s ahead of the masters' clocks", latest.cluster_ahead.as_secs());
+            let remedy = "if their clocks are right, wait ten times as long, or stop the masters and on one run \
+                skein-master recover --reset-time --data-dir /var/lib/skein/master";
+            add(node, "ClockSkew", false, message, remedy);
+        } else if latest.skew > MAX_SKEW {
             let message = format!("its clock differs from the cluster's by {} s", latest.skew.as_secs());
             let remedy = "run timedatectl set-ntp true on the node and the masters";
             add(node, "ClockSkew", false, message, remedy);

@@ -6,9 +6,10 @@
 //! See `skein_master_planner::liveness` for the rules for late, down and held nodes.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     error::Error,
     mem,
+    net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,7 +17,9 @@ use std::{
 use parking_lot::Mutex;
 use skein_common::NodeId;
 use skein_master_consensus::store::Store;
-use skein_master_planner::liveness::{FailureDetector, LivenessConfig, WITNESSES, watched_by};
+use skein_master_planner::liveness::{
+    FailureDetector, LivenessConfig, WITNESSES, rejection::AgentRejection, watched_by,
+};
 use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
 use skein_proto::v1;
 use tokio::time::{MissedTickBehavior, interval};
@@ -40,6 +43,7 @@ pub struct NodeContacts {
     /// Unresponsive nodes whose instances are not replaced because too many nodes failed together, as of the last
     /// check.
     held: Mutex<BTreeSet<NodeId>>,
+    rejections: Mutex<BTreeMap<NodeId, AgentRejection>>,
 }
 
 impl Default for NodeContacts {
@@ -50,6 +54,7 @@ impl Default for NodeContacts {
             silent_machines: Mutex::default(),
             silent_engines: Mutex::default(),
             held: Mutex::default(),
+            rejections: Mutex::default(),
         }
     }
 }
@@ -64,6 +69,27 @@ impl NodeContacts {
         let now = self.now();
         self.nodes.lock().insert(node, now);
         self.silent_engines.lock().remove(&node);
+        self.rejections.lock().remove(&node);
+    }
+
+    /// Records why the node's agent has no session, until its next message. An unauthenticated hint replaces nothing.
+    pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
+        let mut rejections = self.rejections.lock();
+        if rejection != AgentRejection::UnknownKey || !rejections.contains_key(&node) {
+            rejections.insert(node, rejection);
+        }
+    }
+
+    pub fn reject_key_from(&self, source: IpAddr, state: &ClusterState) {
+        let source = source.to_canonical().to_string();
+        for node in state.nodes().filter(|node| node.description.address == source) {
+            self.reject(node.id, AgentRejection::UnknownKey);
+        }
+    }
+
+    #[must_use]
+    pub fn rejection(&self, node: NodeId) -> Option<AgentRejection> {
+        self.rejections.lock().get(&node).copied()
     }
 
     /// Records a message from a node that cannot run anything because its container engine is unresponsive.
@@ -130,6 +156,7 @@ async fn detect_failures(store: Store, heard: &NodeContacts, config: LivenessCon
         }
         let silent_engines = heard.silent_engines.lock().clone();
         liveness.set_unresponsive_engines(silent_engines);
+        liveness.set_rejections(heard.rejections.lock().clone());
         let judgement = liveness.judge(&store.snapshot(), heard.now());
         if mem::replace(&mut held, judgement.held.len()) != held {
             heard.hold(&judgement.held);

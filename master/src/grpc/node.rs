@@ -109,6 +109,7 @@ impl NodeService for Api {
                 if !force {
                     check_no_data(&self.store.snapshot(), &node)?;
                 }
+                self.enable_recovery_safeguards().await?;
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
                 write.run(&self.store, kind).await?;
             }

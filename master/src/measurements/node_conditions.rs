@@ -2,7 +2,11 @@
 //!
 //! See `node_conditions` in `skein-master-planner` for the verdicts, and `reachability` for the probe schedule.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use skein_common::{NodeId, ServiceId, Timestamp, cluster::NetworkMode, routed::HostFault};
@@ -19,6 +23,13 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 const MAX_PAIRS_PER_NODE: usize = 256;
 const MAX_ERROR_CHARS: usize = 200;
 
+/// Distinguishes agents with the same node ID. A VM and its clone have the same incarnation if both have booted once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AgentProcess {
+    pub incarnation: u64,
+    pub source: Option<IpAddr>,
+}
+
 #[derive(Debug, Default)]
 pub struct NodeConditions {
     reachability: Mutex<Reachability>,
@@ -28,7 +39,7 @@ pub struct NodeConditions {
 #[derive(Debug)]
 struct LatestChecks {
     received: Instant,
-    incarnation: u64,
+    process: AgentProcess,
     checks: NodeChecks,
     /// The node's address in the tunnel.
     tunnel: Option<Ipv4Addr>,
@@ -41,10 +52,11 @@ impl NodeConditions {
     /// Records the checks of one heartbeat, and returns the node's next probes.
     pub fn record(
         &self,
-        (node, incarnation): (NodeId, u64),
+        (node, process): (NodeId, AgentProcess),
         checks: &v1::NodeChecks,
         state: &ClusterState,
         now: Timestamp,
+        wall: Timestamp,
     ) -> Vec<v1::PeerProbe> {
         let sent = checks.sent_at.and_then(|at| timestamp_from_wire("sent_at", at).ok()).unwrap_or(now);
         let tunnel = state.node(node).and_then(|node| node.network.address());
@@ -61,12 +73,13 @@ impl NodeConditions {
         let is_own = |address: &Ipv4Addr| blocks.iter().any(|block| block.contains(*address));
         let latest = LatestChecks {
             received: Instant::now(),
-            incarnation,
+            process,
             tunnel,
             tunnel_implementation: sanitized(&checks.tunnel),
             container: checks.container_address.parse().ok().filter(is_own),
             checks: NodeChecks {
                 skew: now.since(sent).max(sent.since(now)),
+                cluster_ahead: now.since(wall),
                 name_server_error: sanitized(&checks.name_server_error),
                 shared_network_uses: service_pairs(&checks.shared_network_uses),
                 has_duplicate: false,
@@ -116,10 +129,10 @@ impl NodeConditions {
 
     /// Whether another agent with this node's identity is still sending heartbeats. Waits for its next one, because the
     /// session of a machine that has lost power also stays open for a while.
-    pub async fn detect_duplicate(&self, node: NodeId, incarnation: u64, heartbeat: Duration) -> bool {
+    pub async fn detect_duplicate(&self, node: NodeId, process: AgentProcess, heartbeat: Duration) -> bool {
         let started = Instant::now();
         loop {
-            match self.reports.lock().get_mut(&node).filter(|other| other.incarnation != incarnation) {
+            match self.reports.lock().get_mut(&node).filter(|other| other.process != process) {
                 Some(other) if other.received > started => {
                     other.duplicate_seen = Some(started);
                     return true;
@@ -203,6 +216,9 @@ mod tests {
 
     use super::*;
 
+    const FIRST: AgentProcess = AgentProcess { incarnation: 1, source: None };
+    const SECOND: AgentProcess = AgentProcess { incarnation: 2, source: None };
+
     #[test]
     fn only_conditions_that_break_traffic_degrade_a_node() {
         let (cluster, conditions) = (Cluster::new(2), NodeConditions::default());
@@ -211,8 +227,8 @@ mod tests {
             ..Default::default()
         };
         let no_names = v1::NodeChecks { name_server_error: "in use".to_owned(), ..Default::default() };
-        conditions.record((cluster.node("n1"), 1), &skewed, &cluster.state, cluster.now);
-        conditions.record((cluster.node("n2"), 1), &no_names, &cluster.state, cluster.now);
+        conditions.record((cluster.node("n1"), FIRST), &skewed, &cluster.state, cluster.now, cluster.now);
+        conditions.record((cluster.node("n2"), FIRST), &no_names, &cluster.state, cluster.now, cluster.now);
         assert_eq!(Vec::from_iter(conditions.degraded(&cluster.state).into_keys()), [cluster.node("n2")]);
         conditions.forget(cluster.node("n2"));
         let left = conditions.list(&cluster.state).conditions;
@@ -225,15 +241,23 @@ mod tests {
         let (node, interval) = (cluster.node("n1"), Duration::from_secs(2));
         let heartbeat = async || {
             sleep(interval).await;
-            conditions.record((node, 1), &v1::NodeChecks::default(), &cluster.state, cluster.now);
+            conditions.record(
+                (node, FIRST),
+                &v1::NodeChecks::default(),
+                &cluster.state,
+                cluster.now,
+                cluster.now,
+            );
         };
         heartbeat().await;
         assert!(
-            !tokio::join!(conditions.detect_duplicate(node, 1, interval), heartbeat()).0,
+            !tokio::join!(conditions.detect_duplicate(node, FIRST, interval), heartbeat()).0,
             "a reconnection"
         );
-        assert!(tokio::join!(conditions.detect_duplicate(node, 2, interval), heartbeat()).0);
+        assert!(tokio::join!(conditions.detect_duplicate(node, SECOND, interval), heartbeat()).0);
+        let clone = AgentProcess { source: Some([10, 0, 0, 2].into()), ..FIRST };
+        assert!(tokio::join!(conditions.detect_duplicate(node, clone, interval), heartbeat()).0);
         assert_eq!(conditions.list(&cluster.state).conditions[0].r#type, "Duplicate");
-        assert!(!conditions.detect_duplicate(node, 2, interval).await, "a restart after a power loss");
+        assert!(!conditions.detect_duplicate(node, SECOND, interval).await, "a restart after a power loss");
     }
 }

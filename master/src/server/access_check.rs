@@ -36,6 +36,7 @@ use super::{
 use crate::{
     current_call::{self, CallContext, CallOrigin},
     grpc::request::forward_to_leader,
+    leadership::LeaderHandle,
     listener::{
         Peer, PeerKind,
         anonymous::{self, ConnectionAccount},
@@ -68,6 +69,7 @@ pub(super) struct AccessCheck {
     security: Security,
     access: watch::Receiver<Arc<AccessState>>,
     audit: AuditLog,
+    leader: LeaderHandle,
     lookups: Semaphore,
 }
 
@@ -149,8 +151,9 @@ impl AccessCheck {
         security: Security,
         access: watch::Receiver<Arc<AccessState>>,
         audit: AuditLog,
+        leader: LeaderHandle,
     ) -> Self {
-        Self { store, security, access, audit, lookups: Semaphore::new(LOOKUPS) }
+        Self { store, security, access, audit, leader, lookups: Semaphore::new(LOOKUPS) }
     }
 
     pub(super) fn wrap_handler(self, services: Handler) -> Handler {
@@ -169,6 +172,11 @@ impl AccessCheck {
         let mut origin = CallOrigin { address, ..CallOrigin::default() };
         let deny = |origin: CallOrigin, error: AccessError| {
             self.audit.log_denied(method, origin, &error);
+            if let (AccessError::UnknownNode, Some(source), Some(leader)) =
+                (&error, address, self.leader.try_services())
+            {
+                leader.sessions.receivers.heard.reject_key_from(source, &self.store.snapshot());
+            }
             Status::from(CallError::from(error)).into_http()
         };
         let (caller, credentials) =

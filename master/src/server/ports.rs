@@ -38,6 +38,7 @@ use super::{
     status_codes,
 };
 use crate::{
+    leadership::LeaderHandle,
     listener::{
         self, AcceptedConnection, Incoming, PortKind, anonymous::ConnectionAccount,
         coalescing_stream::WriteCoalescingStream,
@@ -76,6 +77,7 @@ pub(super) struct ServerContext {
     pub(super) store: Store,
     pub(super) security: Security,
     pub(super) audit: AuditLog,
+    pub(super) leader: LeaderHandle,
     pub(super) tracker: TaskTracker,
     pub(super) stop: CancellationToken,
 }
@@ -105,7 +107,8 @@ impl ServerContext {
 
     fn checked(&self, access: &AccessStateWatch, routes: Routes) -> Handler {
         let (store, security) = (self.store.clone(), self.security.clone());
-        let check = AccessCheck::new(store, security, access.0.clone(), self.audit.clone());
+        let check =
+            AccessCheck::new(store, security, access.0.clone(), self.audit.clone(), self.leader.clone());
         check.wrap_handler(status_codes::corrected(routes.into_handler()))
     }
 

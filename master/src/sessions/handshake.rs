@@ -1,16 +1,22 @@
 //! The start of a session: checks the agent's Hello and registers its node.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use skein_common::{NodeId, node::Liveness};
+use skein_common::{NodeId, Revision, node::Liveness};
+use skein_master_consensus::store::ProposeError;
+use skein_master_planner::liveness::rejection::AgentRejection;
 use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
 use tokio::time::timeout;
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, protocol, routing::SessionRouting, succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, outdated_masters, protocol,
+    routing::SessionRouting, succession,
 };
-use crate::status::{AccessError, CallError, SessionError, end_of_stream};
+use crate::{
+    measurements::node_conditions::AgentProcess,
+    status::{AccessError, CallError, SessionError, end_of_stream},
+};
 
 /// Timeout for the agent's Hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
@@ -20,14 +26,17 @@ pub(super) async fn accept(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
     node: Option<NodeId>,
+    source: Option<IpAddr>,
 ) -> Result<(Hello, SessionRouting), SessionCloseReason> {
-    let (hello, routing) = receive_hello(context, inbound).await?;
+    let (hello, routing, revision) = receive_hello(context, inbound).await?;
     if let Some(node) = node.filter(|node| *node != hello.node_id) {
         return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
     }
+    outdated_masters::check(context, &hello, revision).await?;
+    let process = AgentProcess { incarnation: hello.incarnation, source };
     let heartbeat = context.liveness.heartbeat(context.store.snapshot().node_count());
     let conditions = &context.receivers.measurements.conditions;
-    if conditions.detect_duplicate(hello.node_id, hello.incarnation, heartbeat).await {
+    if conditions.detect_duplicate(hello.node_id, process, heartbeat).await {
         return Err(SessionError::DuplicateNode.into());
     }
     register(context, &hello).await?;
@@ -38,7 +47,7 @@ pub(super) async fn accept(
 async fn receive_hello(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
-) -> Result<(Hello, SessionRouting), SessionCloseReason> {
+) -> Result<(Hello, SessionRouting, Revision), SessionCloseReason> {
     let late = |_| SessionError::NoHello { within: HELLO_WITHIN };
     let first = timeout(HELLO_WITHIN, inbound.message()).await.map_err(late)?;
     let first = first.map_err(|status| {
@@ -48,6 +57,7 @@ async fn receive_hello(
         return Err(SessionError::NoHello { within: HELLO_WITHIN }.into());
     };
     let digest = wire.routing_digest.as_deref().map(<[u8]>::to_vec);
+    let revision = Revision(wire.revision);
     let mut hello = Hello::try_from(wire)?;
     let masters = context.store.api_addresses();
     hello.description.mark_manager(masters.iter().map(String::as_str));
@@ -56,11 +66,8 @@ async fn receive_hello(
         let (ours, theirs) = (context.cluster_id.to_string(), theirs.to_string());
         return Err(SessionError::OtherCluster { ours, theirs }.into());
     }
-    if hello.term > context.term {
-        return Err(SessionError::OldTerm { theirs: hello.term, ours: context.term }.into());
-    }
     let routing = SessionRouting::new(hello.node_id, digest.filter(|_| hello.description.balances));
-    Ok((hello, routing))
+    Ok((hello, routing, revision))
 }
 
 /// Registers the agent's description of its machine, unless the state already has it. After a change of leader all
@@ -84,7 +91,22 @@ async fn register(context: &SessionContext, hello: &Hello) -> Result<(), CallErr
         return Ok(());
     }
     let replaces = succession::predecessor(&state, context.cluster_id, hello);
+    let contacts = &context.receivers.heard;
+    if let Some(owner) = state.node_by_name(name).filter(|owner| {
+        state.node(hello.node_id).is_none() && !hello.neighbours.contains(&(context.cluster_id, owner.id))
+    }) {
+        contacts.reject(owner.id, AgentRejection::NameTaken);
+    }
+    let connected = |node| context.dispatch.registry.of(node).is_some();
+    let preparation = succession::preparation(&state, hello, replaces, connected);
     drop(state);
+    if let Some(kind) = preparation {
+        let proposed = context.store.propose(Command::by(Actor::Agent(hello.node_id), kind)).await;
+        if matches!(proposed, Err(ProposeError::NeedsUpgrade { .. })) {
+            contacts.reject(hello.node_id, AgentRejection::OutdatedAgent);
+        }
+        proposed?.outcome?;
+    }
     let kind = CommandKind::RegisterNode {
         id: hello.node_id,
         description: Arc::new(hello.description.clone()),

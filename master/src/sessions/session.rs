@@ -44,6 +44,7 @@ use super::{
     redirect, registry::Mailbox, routing::SessionRouting, succession,
 };
 use crate::{
+    measurements::node_conditions::AgentProcess,
     outbox::{NotQueued, Outbox},
     security::pool_join_tokens::PoolJoinTokens,
     status::{SessionError, end_of_stream},
@@ -83,6 +84,7 @@ struct Session<'a> {
     heard_number: u64,
     interval: Duration,
     last_heard: Instant,
+    process: AgentProcess,
     /// The agent's last heartbeat reported an unresponsive container engine.
     engine_silent: bool,
     /// A recovery is open: the agent receives no assignments or endpoints, and keeps using the ones it has.
@@ -118,12 +120,13 @@ pub async fn serve(
     node: Option<NodeId>,
     source: Option<IpAddr>,
 ) -> Result<(), SessionCloseReason> {
-    let (hello, routing) = handshake::accept(&context, &mut inbound, node).await?;
+    let (hello, routing) = handshake::accept(&context, &mut inbound, node, source).await?;
+    let process = AgentProcess { incarnation: hello.incarnation, source };
     let source = source.filter(|source| hello.description.address.parse() != Ok(*source));
     if source.is_some_and(|source| context.dispatch.network.lock().record_source(hello.node_id, source)) {
         context.dispatch.routing.outdated.notify_one();
     }
-    let mut session = Session::enter(context, outbox, &hello, routing)?;
+    let mut session = Session::enter(context, outbox, &hello, routing, process)?;
     session.open(hello).await?;
     session.run_message_loop(&mut inbound).await
 }
@@ -134,6 +137,7 @@ impl<'a> Session<'a> {
         outbox: &'a Outbox<v1::SessionResponse>,
         hello: &Hello,
         routing: SessionRouting,
+        process: AgentProcess,
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
         let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
@@ -156,6 +160,7 @@ impl<'a> Session<'a> {
             heard_number: 0,
             entry: SessionRegistration { context: context.clone(), mailbox },
             last_heard: Instant::now(),
+            process,
             engine_silent: false,
             recovers: context.store.snapshot().recovery().is_some(),
             assigned: Joiner::default(),
@@ -361,9 +366,11 @@ impl<'a> Session<'a> {
                 &self.context.store.snapshot(),
             );
         }
-        let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.entry.mailbox.incarnation));
+        let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.process));
         let measurements = &self.context.receivers.measurements;
-        let record = |checks| measurements.conditions.record(agent, checks, &store.snapshot(), store.now());
+        let record = |checks| {
+            measurements.conditions.record(agent, checks, &store.snapshot(), store.now(), store.wall_time())
+        };
         if let Some(served) = wire.checks.as_ref().and_then(|checks| checks.certificates.as_ref()) {
             measurements.certificates.record(agent.0, served);
         }
@@ -378,6 +385,7 @@ impl<'a> Session<'a> {
         let orders = machine::exchange(&self.context, &self.entry.mailbox, status).await?;
         self.send(Message::Heartbeat(v1::HeartbeatAnswer {
             term: self.context.term,
+            revision: store.snapshot().revision().0,
             probes,
             watch,
             ..orders

@@ -1,22 +1,51 @@
-//! Handles an agent that has lost its data directory: finds its previous node, and the containers that it orphaned.
+//! Handles an agent whose data directory was lost or restored from a copy: finds its previous node, and the containers
+//! that it orphaned.
 //!
-//! Invariant: a node replaces another only if that node is down, had the same name, and has its containers on the
-//! connecting agent's engine. Only then are its local volumes also there.
+//! Invariant: a node replaces another only if that node misses heartbeats, had the same name, and has its containers or
+//! volumes on the connecting agent's engine.
 //!
 //! See `RegisterNode` in `skein-master-state` for what happens to the previous node.
 
 use skein_common::{ClusterId, NodeId, node::Liveness};
-use skein_master_state::ClusterState;
+use skein_master_state::{
+    ClusterState, CommandKind,
+    command::{LivenessChange, RecoveryCommand},
+};
 use skein_proto::convert::Hello;
 
 /// The node that the new one replaces.
 pub(super) fn predecessor(state: &ClusterState, cluster: ClusterId, hello: &Hello) -> Option<NodeId> {
     let owner = state.node_by_name(&hello.description.name)?;
     let is_replaced = owner.id != hello.node_id
-        && owner.liveness == Liveness::Down
+        && owner.liveness != Liveness::Ready
         && state.node(hello.node_id).is_none()
         && hello.neighbours.contains(&(cluster, owner.id));
     is_replaced.then_some(owner.id)
+}
+
+/// The command that lets the agent take the place of an earlier one, which must be unresponsive and disconnected.
+pub(super) fn preparation(
+    state: &ClusterState,
+    hello: &Hello,
+    predecessor: Option<NodeId>,
+    is_connected: impl Fn(NodeId) -> bool,
+) -> Option<CommandKind> {
+    let known = state.node(predecessor.unwrap_or(hello.node_id))?;
+    let (node, drawn_from) = (known.id, known.modified_revision);
+    if known.liveness == Liveness::Ready || is_connected(node) {
+        return None;
+    }
+    if predecessor.is_some() {
+        // The failure detector withholds this verdict if the instances have nowhere to go, as on the only node.
+        let reason = "a new agent runs on its machine".to_owned();
+        let verdicts = vec![LivenessChange { node, liveness: Liveness::Down, reason, drawn_from }];
+        return (known.liveness != Liveness::Down).then_some(CommandKind::JudgeNodes { verdicts });
+    }
+    let (before, now) = (&known.description, &hello.description);
+    let has_moved = (&before.name, &before.address) != (&now.name, &now.address);
+    let is_restored =
+        hello.incarnation < known.incarnation || (hello.incarnation == known.incarnation && has_moved);
+    is_restored.then_some(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }))
 }
 
 /// The agent's neighbours on the same engine that are no longer nodes of this cluster.
@@ -32,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_replaces_a_down_node_with_the_same_name_and_engine() {
+    fn an_agent_takes_only_the_place_of_its_unresponsive_predecessor() {
         let mut cluster = Cluster::new(2);
         let (ours, n1, n2) = (ClusterId::from_random(1), cluster.node("n1"), cluster.node("n2"));
         let new = NodeId::from_random(99);
@@ -57,12 +86,31 @@ mod tests {
         };
         let found = |cluster: &Cluster, hello: &Hello| predecessor(&cluster.state, ours, hello);
         assert_eq!(found(&cluster, &hello), None, "it may be alive");
-        cluster.judge(n1, Liveness::Down);
+        cluster.judge(n1, Liveness::Unknown);
+        assert!(preparation(&cluster.state, &hello, Some(n1), |_| true).is_none(), "only its engine hangs");
+        cluster.accept(preparation(&cluster.state, &hello, Some(n1), |_| false).unwrap());
+        assert_eq!(cluster.state.node(n1).unwrap().liveness, Liveness::Down);
         assert_eq!(found(&cluster, &hello), Some(n1));
         let elsewhere = Hello { neighbours: vec![(ours, n2)], ..hello.clone() };
         assert_eq!(found(&cluster, &elsewhere), None, "another machine has none of its data");
         let renamed = Hello { description: testing::node("n3"), ..hello.clone() };
         assert_eq!(found(&cluster, &renamed), None);
         assert_eq!(removed(&cluster.state, ours, &hello), [gone]);
+
+        let restored = Hello { node_id: n2, description: testing::node("n2"), ..hello };
+        let register = |incarnation| CommandKind::RegisterNode {
+            id: n2,
+            description: testing::node("n2").into(),
+            incarnation,
+            replaces: None,
+        };
+        cluster.accept(register(4));
+        assert!(
+            preparation(&cluster.state, &restored, None, |_| false).is_none(),
+            "the original may reconnect"
+        );
+        cluster.judge(n2, Liveness::Unknown);
+        cluster.accept(preparation(&cluster.state, &restored, None, |_| false).unwrap());
+        cluster.accept(register(restored.incarnation));
     }
 }

@@ -37,7 +37,7 @@ pub enum AccessError {
     )]
     CodeNeedsLogin,
     #[error(
-        "the masters do not recognize this node's key: join with a token from skein cluster join-token node"
+        "the masters do not recognize this node's key: join with a token from skein cluster join-token node --node NAME"
     )]
     UnknownNode,
     #[error("this node's key has expired: the agent must renew it")]

@@ -76,7 +76,7 @@ impl ClusterState {
     /// on every master.
     pub fn apply(&mut self, revision: Revision, command: &Command) -> AppliedCommand {
         self.revision = revision;
-        self.time = self.time.max(command.at);
+        self.advance_time(command.at);
         idempotent_requests::evict(self);
         if let Some(outcome) = idempotent_requests::recorded_response(self, command.request.as_ref()) {
             return AppliedCommand { outcome, changes: Vec::new() };

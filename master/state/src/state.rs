@@ -22,6 +22,7 @@ mod pools;
 mod read;
 mod sizing;
 mod snapshot_format;
+mod time_reset;
 pub mod volume;
 mod volume_identity;
 pub(crate) mod written_objects;
@@ -76,8 +77,10 @@ pub struct ClusterState {
     /// `None` until the first command has been applied.
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) revision: Revision,
-    /// The latest time in an applied command. It never decreases.
+    /// The latest time in an applied command. Only a reset decreases it.
     pub(crate) time: Timestamp,
+    /// `None` below [`FeatureLevel::FIFTH`].
+    pub(crate) time_gap: Option<time_reset::TimeGap>,
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,

@@ -70,7 +70,7 @@ impl BackupFailure {
 pub enum StopCause {
     Backup,
     Restore {
-        /// Id of the backup.
+        /// Id of the backup; empty = the volumes are lost, and no restore has been requested.
         backup: String,
         /// The volumes to write; empty = the replica only moves, because a command will read the backup.
         volumes: Vec<String>,
@@ -103,6 +103,10 @@ impl fmt::Display for StopCause {
             Self::Restore { problem, .. } if problem.is_empty() => {
                 f.write_str("waiting for its volumes to be restored")
             }
+            Self::Restore { backup, problem, .. } if backup.is_empty() => write!(
+                f,
+                "waiting for its volumes: {problem}; run skein volume restore with --to NODE, or with --cancel to start empty"
+            ),
             Self::Restore { problem, .. } => write!(
                 f,
                 "its volumes were not restored: {problem}; run skein volume restore again, or add --cancel"

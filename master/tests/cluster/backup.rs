@@ -15,7 +15,10 @@ use skein_master::{
     server::{Master, MasterConfig, MasterHandle, joining::KeySource},
 };
 use skein_master_backup::Backup;
-use skein_master_consensus::{raft::recover::recover, store::FatalHandler};
+use skein_master_consensus::{
+    raft::recover::{RecoverCause, recover},
+    store::FatalHandler,
+};
 use skein_master_planner::testing::replicated;
 use skein_proto::v1::{
     self, Consistency, backup_service_client::BackupServiceClient,
@@ -187,7 +190,7 @@ async fn a_recovered_master_keeps_its_cluster_key() {
     let machine = BackupTestHost { folder: tempfile::tempdir().unwrap() };
     machine.start(true).await.halt().await;
     let key = ClusterKey::load(&machine.path("data/cluster.key")).unwrap();
-    let recovered = recover(&machine.path("data")).await.unwrap();
+    let recovered = recover(&machine.path("data"), RecoverCause::LostQuorum).await.unwrap();
     assert!(recovered.kept.join("cluster.key").exists());
     assert_eq!(ClusterKey::load(&machine.path("data/cluster.key")).unwrap(), key);
     assert!(machine.path("data/audit.jsonl").exists());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_master_consensus::raft::{
     codec::{self, AppendMessage, EncodedMembership, LogPosition, StoredEntry, StoredPayload, StoredVote},
-    recover::recover,
+    recover::{RecoverCause, recover},
 };
 use skein_proto::v1;
 use tempfile::TempDir;
@@ -65,7 +65,7 @@ async fn committed_entries_survive_a_leader_that_lacks_them() {
     for node in 0..3 {
         cluster.kill(node).await;
     }
-    let recovered = recover(cluster.data(complete)).await.unwrap();
+    let recovered = recover(cluster.data(complete), RecoverCause::LostQuorum).await.unwrap();
     std::fs::remove_dir_all(recovered.kept).unwrap();
     cluster.restart(complete).await;
     cluster.linearize(complete).await;

@@ -8,7 +8,7 @@ use skein_master_consensus::{
     raft::{
         Entry, Payload, Proposal, log_id,
         log_store::{LogOptions, LogStore},
-        recover::{RecoverError, recover},
+        recover::{RecoverCause, RecoverError, recover},
         term_of,
     },
     store::{Compacted, FatalHandler},
@@ -43,7 +43,7 @@ async fn sole_survivor_is_recovered_as_a_new_cluster() {
     let leader = cluster.leader().await;
     let (survivor, other) = cluster.two_others(leader);
     cluster.acknowledged(leader, survivor).await;
-    let refused = recover(cluster.data(survivor)).await.unwrap_err();
+    let refused = recover(cluster.data(survivor), RecoverCause::LostQuorum).await.unwrap_err();
     assert!(
         matches!(&refused, RecoverError::Running { folder } if folder == cluster.data(survivor)),
         "{refused}"
@@ -53,7 +53,7 @@ async fn sole_survivor_is_recovered_as_a_new_cluster() {
     }
     append(cluster.data(survivor), 50).await;
 
-    let recovered = recover(cluster.data(survivor)).await.unwrap();
+    let recovered = recover(cluster.data(survivor), RecoverCause::LostQuorum).await.unwrap();
     let text = recovered.to_string();
     let next = format!("skein cluster add-master {} --api-address", cluster.name(other));
     assert!(text.contains(&next) && text.contains(recovered.kept.to_str().unwrap()), "{text}");
@@ -95,14 +95,14 @@ async fn sole_survivor_is_recovered_as_a_new_cluster() {
 async fn without_data_there_is_nothing_to_recover() {
     let folder = tempfile::tempdir().unwrap();
     for data in [folder.path().to_owned(), folder.path().join("missing")] {
-        let refused = recover(&data).await.unwrap_err();
+        let refused = recover(&data, RecoverCause::LostQuorum).await.unwrap_err();
         assert!(matches!(refused, RecoverError::NoData { .. }), "{refused}");
     }
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "nothing was written");
     let mut cluster = StoreTestCluster::start(1).await;
     let waiting = cluster.add_waiting().await;
     cluster.kill(waiting).await;
-    let refused = recover(cluster.data(waiting)).await.unwrap_err();
+    let refused = recover(cluster.data(waiting), RecoverCause::LostQuorum).await.unwrap_err();
     assert!(matches!(refused, RecoverError::NoData { .. }), "{refused}");
     cluster.stop().await;
 }

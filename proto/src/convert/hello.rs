@@ -47,6 +47,7 @@ impl From<&Hello> for v1::Hello {
             cluster_id: hello.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
             node_id: hello.node_id.to_string(),
             incarnation: hello.incarnation,
+            revision: 0,
             term: hello.term,
             description: Some((&hello.description).into()),
             instances: hello.instances.iter().map(v1::InstanceReport::from).collect(),

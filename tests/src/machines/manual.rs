@@ -69,6 +69,17 @@ impl ManualPage {
         self.next(heading)?.run(machine).await.with_context(|| format!("docs/{}", self.name))
     }
 
+    /// Writes each block to `directory/HEADING/NUMBER`, counting from 1, for a test that is a shell script.
+    pub fn export(self, directory: &Path) -> Result<()> {
+        for block in self.unused {
+            let section = directory.join(block.heading);
+            fs::create_dir_all(&section)?;
+            let number = fs::read_dir(&section)?.count() + 1;
+            fs::write(section.join(number.to_string()), block.text)?;
+        }
+        Ok(())
+    }
+
     /// Checks that the test has used every block.
     pub fn finish(self) -> Result<()> {
         let Self { name, unused } = self;

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod lost_masters;
 pub mod migration;
 pub mod nodes;
+pub mod project_recovery;
 pub mod rebuild;
 pub mod tutorial;
 

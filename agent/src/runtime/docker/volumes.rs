@@ -59,6 +59,14 @@ impl DockerRuntime {
 
 #[async_trait]
 impl VolumeRuntime for DockerRuntime {
+    async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError> {
+        let list =
+            |docker: bollard::Docker| async move { docker.list_volumes(None::<ListVolumesOptions>).await };
+        let listed = self.connection.call(self.connection.limits.read, list).await;
+        let volumes = listed.map_err(|error| error.on_read("volumes"))?.volumes.unwrap_or_default();
+        Ok(volumes.iter().filter_map(|volume| labels::owner(&volume.labels)).collect())
+    }
+
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError> {
         let limit = self.connection.limits.read;
         let listed = self

@@ -67,6 +67,10 @@ impl FakeRuntime {
 
 #[async_trait]
 impl VolumeRuntime for FakeRuntime {
+    async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError> {
+        Ok(self.engine().volumes.known.values().filter_map(|volume| volume.owner).collect())
+    }
+
     async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError> {
         let engine = self.engine();
         let foreign = engine

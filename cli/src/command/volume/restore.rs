@@ -147,7 +147,9 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
         )));
     }
     let args = &RestoreArgs { to: args.to.clone().or_else(|| Some(node.to_owned())), ..args.clone() };
-    let names: Vec<_> = latest.into_keys().collect();
+    let mut names: Vec<_> = latest.keys().cloned().collect();
+    // A dump needs a running container, which may depend on one of the other replicas.
+    names.sort_by_key(|name| latest[name].volumes.is_empty());
     each(app, &names, |name| async move { restore(app, args, &name).await }).await.map(drop)
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{future::BoxFuture, stream};
 use openraft::{RaftLogReader as _, storage::RaftStateMachine as _};
-use skein_master_state::{ClusterState, CommandKind};
+use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand};
 
 use super::{
     LogId, MemberNode, StoredMembership,
@@ -60,9 +60,20 @@ impl From<OpenLogError> for RecoverError {
     }
 }
 
+/// Why a master is recovered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecoverCause {
+    LostQuorum,
+    /// The agents run what a later state has assigned.
+    OutdatedState,
+    /// Cluster time is ahead of this machine's correct clock.
+    WrongTime,
+}
+
 /// The result of a recovery. It displays as a description of what was done and what to do next.
 #[derive(Debug)]
 pub struct RecoveredMaster {
+    pub cause: RecoverCause,
     pub me: MemberNode,
     /// The masters that are no longer members.
     pub others: Vec<MemberNode>,
@@ -80,6 +91,12 @@ impl fmt::Display for RecoveredMaster {
         writeln!(f, "It has all changes up to revision {last} (term {term}).")?;
         writeln!(f, "Its old data is in {}; delete it once the cluster is healthy.\n", self.kept.display())?;
         writeln!(f, "next: start {name} as before")?;
+        if self.cause == RecoverCause::OutdatedState {
+            writeln!(
+                f,
+                "It changes no containers until you run skein recovery ls, then skein recovery finish."
+            )?;
+        }
         write_rejoin_instructions(f, &self.others)
     }
 }
@@ -93,7 +110,7 @@ struct ReplayedState {
 }
 
 /// Recovers the master whose data is in `data_dir`.
-pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<RecoveredMaster, RecoverError>> {
+pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<RecoveredMaster, RecoverError>> {
     Box::pin(async move {
         let no_data = || RecoverError::NoData { folder: data_dir.to_owned() };
         let folder = match fs::canonicalize(data_dir) {
@@ -112,12 +129,20 @@ pub fn recover(data_dir: &Path) -> BoxFuture<'_, Result<RecoveredMaster, Recover
         };
 
         let (me, others) = (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
-        // This is the previous cluster's own state, so nothing has to be adopted. This command changes only the
-        // revision.
-        let first = CommandKind::Observe { reports: Vec::new() };
+        let first = match cause {
+            // Nothing has to be adopted. This command changes only the revision.
+            RecoverCause::LostQuorum => CommandKind::Observe { reports: Vec::new() },
+            RecoverCause::OutdatedState => {
+                CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
+            }
+            RecoverCause::WrongTime => {
+                CommandKind::Recovery(RecoveryCommand::ResetTime { to: skein_os::clock::now() })
+            }
+        };
         let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
         Ok(RecoveredMaster {
+            cause,
             me,
             others,
             last: last.index,

@@ -38,6 +38,9 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
         return Some(format!("{name}, which does not exist"));
     };
     match dependency.condition {
+        _ if current(state, service).any(|one| state.lacks_data(one.service, one.slot)) => {
+            Some(format!("the data of {name} to be restored"))
+        }
         _ if has_failed_step(state, service) => Some(format!("{name}, whose pre_start step has failed")),
         DependencyCondition::Started if is_started(state, service) => None,
         DependencyCondition::Started => Some(format!("{name} to start")),

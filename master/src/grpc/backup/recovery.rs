@@ -60,17 +60,25 @@ impl Api {
         let findings = findings(&state, &compared);
         let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
         // The backup may be from a version that cannot record which machines are unverified.
-        let level = FeatureLevel::FIFTH;
-        if state.level() < level
-            && state.pools().any(|pool| !pool.spec.provider.is_static())
+        if state.pools().any(|pool| !pool.spec.provider.is_static()) {
+            self.enable_recovery_safeguards().await?;
+        }
+        write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
+        Ok(Response::new(v1::FinishRecoveryResponse { findings }))
+    }
+
+    /// During a recovery from an earlier version's backup, raises the feature level without the usual delay.
+    pub(in crate::grpc) async fn enable_recovery_safeguards(&self) -> Result<(), CallError> {
+        let (state, level) = (self.store.snapshot(), FeatureLevel::FIFTH);
+        if state.recovery().is_some()
+            && state.level() < level
             && common_level(&self.store.versions().await) >= level
         {
             let raise =
                 Command::by(Actor::Controller("upgrade".to_owned()), CommandKind::RaiseLevel { level });
-            self.store.propose(raise).await.map_err(CallError::from)?;
+            self.store.propose(raise).await?;
         }
-        write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
-        Ok(Response::new(v1::FinishRecoveryResponse { findings }))
+        Ok(())
     }
 
     /// Compares the latest state with the agents' instances. Unless a recovery is open, there are no differences.

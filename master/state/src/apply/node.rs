@@ -1,6 +1,6 @@
 //! Applies the node descriptions that agents send in Hello, and users' changes to nodes.
 //!
-//! Invariant: a name belongs to one node id until that node is deleted. An incarnation never decreases. A Hello counts
+//! Invariant: a name belongs to one node id until that node is deleted. A Hello never lowers the incarnation. It counts
 //! as a heartbeat, so it makes the node Ready.
 
 pub(super) mod liveness;
@@ -214,6 +214,9 @@ pub(super) fn delete(
     pool_verification::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);
+    if step.state.guards_data() && step.state.recovery().is_some() {
+        super::volume_backups::await_restore(step, &node);
+    }
     let given_up = if volumes.is_empty() {
         String::new()
     } else {

@@ -8,9 +8,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    Revision, ServiceId,
+    NodeId, Revision, ServiceId,
     event::{EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
+    node::Node,
     service::{ServiceMode, ServiceSpec},
 };
 
@@ -35,6 +36,16 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let recovery = Some(recovery);
             step.put_settings(ClusterSettings { recovery, ..settings });
         }
+        RecoveryCommand::ResetIncarnation { node, drawn_from } => reset_incarnation(step, *node, *drawn_from),
+        RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
+        RecoveryCommand::ResetTime { to } => {
+            let message = format!(
+                "cluster time was reset from {} to {to}, because a master's clock had been ahead",
+                step.state.time
+            );
+            step.state.reset_time(*to);
+            step.event(EventSeverity::Warning, "ClusterTimeReset", EventSubject::Cluster, message);
+        }
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
         RecoveryCommand::Finish { adopt: adopted, specs, forget } => {
             forget.iter().for_each(|id| step.drop_instance(*id));
@@ -48,6 +59,17 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         }
     }
     Ok(CommandOutcome::Done)
+}
+
+fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revision) {
+    let Some(known) = step.state.node(id).filter(|node| node.modified_revision == drawn_from) else { return };
+    let node = Node { incarnation: 0, ..Node::clone(known) };
+    let message = format!(
+        "node {} has returned from a snapshot or copy, so its volumes may be outdated; see skein volume backups",
+        node.description.name
+    );
+    step.put_node(node.clone());
+    step.node_event(EventSeverity::Warning, "NodeRolledBack", &node, message);
 }
 
 /// Returns whether the instance was adopted.

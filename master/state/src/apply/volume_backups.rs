@@ -10,6 +10,7 @@ use skein_common::{
     NodeId, ServiceId,
     event::EventSeverity,
     instance::{DesiredState, Instance, InstancePhase, Slot},
+    node::Node,
 };
 
 use super::{ApplyCommandResult, ApplyContext, job, plan, precondition};
@@ -36,6 +37,25 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> App
         step.put_service(Service::clone(&service));
     }
     Ok(CommandOutcome::Service(id))
+}
+
+/// Keeps the replicas of a lost node from starting with empty volumes, as after a failed restore. This includes those
+/// without a recorded backup, because a restored state may be older than their first one.
+pub(super) fn await_restore(step: &mut ApplyContext<'_>, lost: &Node) {
+    for (id, slot) in step.state.slots_at_home(lost.id) {
+        let Some(service) = step.state.service(id).filter(|one| one.spec.has_local_volumes()) else {
+            continue;
+        };
+        let cause = StopCause::Restore {
+            backup: String::new(),
+            volumes: step.state.volume_names(service, slot),
+            node: lost.id,
+            lost: None,
+            problem: format!("they were lost with {}", lost.description.name),
+        };
+        let known = step.state.backups_of(id, slot);
+        put(step, id, slot, ReplicaBackups { stopped_for: Some(cause), incomplete: true, ..known });
+    }
 }
 
 /// Returns the updated backup record.
@@ -269,6 +289,38 @@ mod tests {
             cluster.accept(change(service, VolumeChange::Loaded { problem: problem.to_owned() }));
             let known = cluster.state.backups_of(service, SLOT);
             assert_eq!((known.unread.as_deref(), known.lacks_data()), (None, lacks_data));
+        }
+    }
+
+    #[test]
+    fn a_replica_whose_node_is_removed_during_a_recovery_waits_for_its_data() {
+        use skein_common::service::{Mount, MountKind};
+
+        use crate::{FeatureLevel, command::RecoveryCommand};
+
+        for (level, is_recovery, waits) in [
+            (FeatureLevel::FIFTH, true, true),
+            (FeatureLevel::FIFTH, false, false),
+            (FeatureLevel::FOURTH, true, false),
+        ] {
+            let (mut cluster, mut db) = (Cluster::new(1), spec("db"));
+            cluster.state.level = level;
+            let (source, target) = ("data".to_owned(), "/data".to_owned());
+            db.container.mounts.push(Mount {
+                kind: MountKind::Volume,
+                source,
+                target,
+                read_only: false,
+                options: Default::default(),
+            });
+            let service = cluster.create(db);
+            cluster.settle();
+            if is_recovery {
+                cluster.accept(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: EPOCH }));
+            }
+            cluster.accept(CommandKind::DeleteNode { id: cluster.node("n1"), expected: None, force: true });
+            let known = cluster.state.backups_of(service, SLOT);
+            assert_eq!((known.stopped_for.is_some(), known.lacks_data()), (waits, waits), "{level:?}");
         }
     }
 

@@ -233,6 +233,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::Access(AccessCommand::SetUser { user }) => {
             user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
         }
+        CommandKind::Recovery(
+            RecoveryCommand::ResetIncarnation { .. } | RecoveryCommand::ResetTime { .. },
+        ) => FeatureLevel::FIFTH,
         CommandKind::Access(_)
         | CommandKind::Recovery(_)
         | CommandKind::Volumes(_)

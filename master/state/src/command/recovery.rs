@@ -1,11 +1,11 @@
 //! Commands that start and finish a recovery: the period after a restore during which the masters do not start, stop or
-//! move anything.
+//! move anything. Also the only commands that turn back a value which otherwise never decreases.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    InstanceId, NodeId, ServiceId, Timestamp,
+    InstanceId, NodeId, Revision, ServiceId, Timestamp,
     instance::{ObservedState, PortBinding, Slot},
     placement::DeviceShare,
     service::{Generation, ServiceSpec},
@@ -18,7 +18,7 @@ pub const UNKNOWN_VERSION: Generation = Generation(0);
 /// A step of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryCommand {
-    /// `skein-master restore` applies this to the state of the backup. It is never proposed.
+    /// `skein-master restore` and `recover --outdated` apply this to the old state. It is never proposed.
     Open { backup_created_at: Timestamp },
     /// Finishes the recovery. Idempotent.
     Finish {
@@ -28,6 +28,11 @@ pub enum RecoveryCommand {
         /// Recorded instances that run nowhere, or whose slot an adopted one takes.
         forget: Vec<InstanceId>,
     },
+    /// Lets an agent register whose data directory was restored from a copy. Skipped if the node has changed since
+    /// `drawn_from`.
+    ResetIncarnation { node: NodeId, drawn_from: Revision },
+    /// Returns cluster time to a corrected clock. Skipped unless `to` is earlier.
+    ResetTime { to: Timestamp },
 }
 
 /// An instance that runs on a node and that the restored state does not know.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skein_common::{
-    InstanceId, NodeId, ServiceId,
+    InstanceId, NodeId, Revision, ServiceId,
     instance::{AttemptProgress, InstancePhase, ObservedState, Slot},
     service::Generation,
 };
@@ -51,4 +51,15 @@ fn a_state_with_an_open_recovery_loads() {
     let bytes = golden("recovery_state", 1, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(loaded.recovery().map(|recovery| recovery.backup_created_at), Some(EPOCH));
+}
+
+#[test]
+fn resets_load() {
+    let commands = [
+        RecoveryCommand::ResetIncarnation { node: NodeId::from_random(11), drawn_from: Revision(4) },
+        RecoveryCommand::ResetTime { to: EPOCH },
+    ]
+    .map(|command| Command::by(Actor::User, CommandKind::Recovery(command)));
+    let bytes = golden("reset_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }

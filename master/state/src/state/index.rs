@@ -238,7 +238,7 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn slots_at_home(&self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+    pub(crate) fn slots_at_home(&self, node: NodeId) -> Vec<(ServiceId, Slot)> {
         self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
     }
 

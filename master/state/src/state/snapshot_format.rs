@@ -41,6 +41,8 @@ pub(super) struct Stored {
     cluster_id: Option<ClusterId>,
     revision: Revision,
     time: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    time_gap: Option<super::time_reset::TimeGap>,
     services: Vec<Arc<Service>>,
     /// Includes specs that instances still run and their service no longer stores.
     specs: Vec<StoredSpec>,
@@ -119,6 +121,7 @@ impl From<ClusterState> for Stored {
             cluster_id: state.cluster_id,
             revision: state.revision,
             time: state.time,
+            time_gap: state.time_gap,
             services: state.services.values().cloned().collect(),
             specs: specs.collect(),
             nodes: state.nodes.values().cloned().collect(),
@@ -161,6 +164,7 @@ impl From<Stored> for ClusterState {
             cluster_id: stored.cluster_id,
             revision: stored.revision,
             time: stored.time,
+            time_gap: stored.time_gap,
             last_event: stored.last_event,
             settings: stored.settings,
             alerts: stored.alerts,

@@ -93,13 +93,13 @@ pub async fn a_cluster_is_rebuilt_from_backups_alone() -> Result<()> {
     ensure!(told.contains("shop_db.1 (volume shop_data)"), "{told}");
     join(&node, &new).await?;
     volumes.follow("When a node is lost", &new).await?;
-    page.follow(STEPS, &new).await?;
+    // `project_recovery` follows the steps for projects and dumps.
+    new.run("skein recovery finish").await?;
     ready(&new, "shop_web", 1).await?;
     reads(&new, "one").await?;
     tokio::try_join!(new.reboot(), node.reboot())?;
     reads(&new, "one").await?;
     volumes.finish()?;
-    page.finish()?;
 
     machines.passed();
     Ok(())

@@ -1,0 +1,71 @@
+//! Takes a machine out of service that the masters have rejected as a copy of a running node.
+//!
+//! Invariant: containers are stopped, but nothing is deleted. The rejection outlasts a reboot, so the copy neither
+//! restarts them from its checkpoint nor takes the node over while the original is disconnected.
+
+use std::{
+    error::Error,
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures_util::future::join_all;
+use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
+use skein_os::durable_file;
+
+use crate::runtime::{ContainerRuntime, Owner, RuntimeError};
+
+const MARKER: &str = "duplicate";
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another machine runs this node with a copy of this agent's data directory, as after cloning a VM: run skein \
+     leave --force, then skein join. If this is the original, shut the copy down, delete {}, and start the agent",
+    marker.display()
+)]
+pub struct DuplicateNode {
+    marker: PathBuf,
+}
+
+pub(super) struct DuplicateFence {
+    pub(super) node: NodeId,
+    pub(super) directory: Option<PathBuf>,
+    pub(super) runtime: Arc<dyn ContainerRuntime>,
+}
+
+impl fmt::Debug for DuplicateFence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DuplicateFence").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+impl DuplicateFence {
+    pub(super) fn was_engaged(&self) -> bool {
+        self.directory.as_ref().is_some_and(|directory| directory.join(MARKER).exists())
+    }
+
+    /// Idempotent. No other task of the agent may be running.
+    pub(super) async fn engage(&self, cluster: Option<ClusterId>) -> DuplicateNode {
+        let directory = self.directory.as_deref();
+        if let Some(Err(error)) = directory.map(|directory| durable_file::replace(directory, MARKER, b"")) {
+            tracing::warn!(error = &error as &dyn Error, "failed to record that this node is a duplicate");
+        }
+        if let Some(cluster) = cluster
+            && let Err(error) = self.stop_containers(Owner { cluster, node: self.node }).await
+        {
+            tracing::error!(
+                error = &error as &dyn Error,
+                "failed to stop the containers of this duplicate node"
+            );
+        }
+        DuplicateNode { marker: directory.unwrap_or(Path::new("")).join(MARKER) }
+    }
+
+    async fn stop_containers(&self, owner: Owner) -> Result<(), RuntimeError> {
+        let containers = self.runtime.list(owner, None).await?;
+        tracing::info!(containers = containers.len(), "stopping the containers of this duplicate node");
+        let stops = containers.iter().map(|one| self.runtime.stop(&one.id, DEFAULT_STOP_GRACE));
+        join_all(stops).await.into_iter().collect()
+    }
+}

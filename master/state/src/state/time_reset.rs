@@ -1,0 +1,261 @@
+//! Returns cluster time to a clock that was corrected after it had been ahead.
+//!
+//! Invariant: an automatic reset only returns to a time that the cluster has skipped. A clock that is behind therefore
+//! never repeats a scheduled run, or revives a token that had expired before the gap.
+//!
+//! Times that decisions depend on move with the reset. Histories, such as events, keep theirs.
+
+use std::{sync::Arc, time::Duration};
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use skein_common::{Timestamp, node::Node, pool::Pool};
+
+use super::{ClusterState, DemandHistory, Service, snapshot_format::Stored};
+use crate::{access::AccessState, alerts::AlertingState};
+
+/// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
+const MIN_ERROR: Duration = Duration::from_mins(10);
+
+/// The time between two consecutive commands. The cluster was off or idle, or its clock has jumped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TimeGap {
+    from: Timestamp,
+    to: Timestamp,
+}
+
+impl TimeGap {
+    const fn length(self) -> Duration {
+        self.to.since(self.from)
+    }
+
+    /// Whether the real time can still be inside the gap at this cluster time.
+    fn is_recent(self, time: Timestamp) -> bool {
+        time < self.to + self.length()
+    }
+}
+
+impl ClusterState {
+    /// Also remembers the longest recent gap.
+    pub(crate) fn advance_time(&mut self, to: Timestamp) {
+        let gap = TimeGap { from: self.time, to };
+        let longest =
+            self.time_gap.filter(|known| known.is_recent(self.time)).map_or(MIN_ERROR, TimeGap::length);
+        if self.guards_data() && gap.length() > longest {
+            self.time_gap = Some(gap);
+        }
+        self.time = self.time.max(to);
+    }
+
+    /// Whether the masters' clocks show that a recent jump of cluster time was an error.
+    #[must_use]
+    pub fn has_skipped(&self, wall: Timestamp) -> bool {
+        self.time.since(wall) > MIN_ERROR
+            && self.time_gap.is_some_and(|gap| gap.is_recent(self.time) && (gap.from..gap.to).contains(&wall))
+    }
+
+    pub(crate) fn reset_time(&mut self, now: Timestamp) {
+        let reset = TimeReset { now, error: self.time.since(now) };
+        (self.time, self.time_gap) = (now, None);
+        edit_shared(&mut self.services, |service| reset.service(service));
+        edit_shared(&mut self.nodes, |node| reset.node(node));
+        edit_shared(&mut self.pools, |pool| reset.pool(pool));
+        edit_shared(&mut self.instances, |one| {
+            reset.past([&mut one.created_at, &mut one.observed.at]);
+            reset.past(one.ready_since.iter_mut().chain(&mut one.observed.restarts.recent));
+            reset.deadlines([&mut one.not_before, &mut one.observed.restarts.not_before]);
+        });
+        edit(&mut self.deployments, |history| {
+            for one in history.iter_mut().map(Arc::make_mut) {
+                reset.past(one.finished_at.iter_mut().chain([&mut one.created_at]));
+            }
+        });
+        edit_shared(&mut self.backups, |known| {
+            reset.past(&mut known.last);
+            for failure in known.failure.iter_mut().chain(&mut known.failed_restore) {
+                reset.past([&mut failure.since, &mut failure.at]);
+            }
+        });
+        edit_shared(&mut self.volume_tasks.tasks, |task| {
+            reset.period(&mut task.created_at, [&mut task.deadline])
+        });
+        edit_shared(&mut self.acme.hosts, |host| {
+            reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at))
+        });
+        edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
+        edit(&mut self.data, |records| reset.past(records.iter_mut().map(|one| &mut one.used_at)));
+        edit(&mut self.pressures, |one| reset.past(one.shortage.as_mut().map(|(_, since)| since)));
+        edit(&mut self.requests, |request| reset.past([&mut request.at]));
+        // A forecast depends on the time of day of each bucket.
+        let bucket = DemandHistory::bucket(now);
+        self.demand = self.demand.clone().into_iter().filter(|(_, one)| one.newest <= bucket).collect();
+        let settings = Arc::make_mut(&mut self.settings);
+        reset.past([&mut settings.rebalanced_at]);
+        reset.past(settings.rebalance.as_mut().map(|run| &mut run.started_at));
+        reset.alerts(Arc::make_mut(&mut self.alerts));
+        reset.access(Arc::make_mut(&mut self.access));
+        // Rebuilds the indexes.
+        *self = Stored::from(self.clone()).into();
+    }
+}
+
+#[derive(Clone, Copy)]
+struct TimeReset {
+    now: Timestamp,
+    error: Duration,
+}
+
+impl TimeReset {
+    /// What has already happened cannot be in the future.
+    fn past<'a>(self, times: impl IntoIterator<Item = &'a mut Timestamp>) {
+        times.into_iter().for_each(|time| *time = self.now.min(*time));
+    }
+
+    /// A deadline keeps its remaining time.
+    fn deadlines<'a>(self, times: impl IntoIterator<Item = &'a mut Timestamp>) {
+        for time in times.into_iter().filter(|time| **time > self.now) {
+            *time = self.now.max(*time - self.error);
+        }
+    }
+
+    /// A period that started before the clock was wrong keeps its end.
+    fn period<'a>(self, start: &mut Timestamp, end: impl IntoIterator<Item = &'a mut Timestamp>) {
+        if *start > self.now {
+            *start = self.now;
+            self.deadlines(end);
+        }
+    }
+
+    fn service(self, service: &mut Service) {
+        self.past([&mut service.created_at, &mut service.updated_at]);
+        self.past(&mut service.scheduled_for);
+        if let Some(rollout) = &mut service.rollout {
+            self.past([&mut rollout.started_at, &mut rollout.changed_at]);
+        }
+        if let Some(run) = &mut service.job {
+            self.past(run.finished_at.iter_mut().chain([&mut run.started_at]));
+        }
+        if let Some(schedule) = &mut service.schedule {
+            self.past(schedule.last.iter_mut().chain([&mut schedule.since]));
+        }
+        if let Some(scaling) = service.autoscale.as_mut().map(Arc::make_mut) {
+            self.past(scaling.steps.iter_mut().map(|step| &mut step.at));
+            self.past(scaling.burst.as_mut().map(|burst| &mut burst.seen));
+            self.past(scaling.last.as_mut().map(|last| &mut Arc::make_mut(last).at));
+            self.deadlines(scaling.floor.as_mut().map(|floor| &mut floor.until));
+            scaling.foreseen = None;
+        }
+    }
+
+    fn node(self, node: &mut Node) {
+        self.past([&mut node.created_at, &mut node.liveness_at]);
+        self.past(&mut node.maintenance.required_since);
+        self.deadlines(&mut node.drain_by);
+        if let Some(reboot) = &mut node.maintenance.reboot {
+            self.past([&mut reboot.requested_at, &mut reboot.step_at]);
+            self.past(reboot.started_at.iter_mut().chain(&mut reboot.rebooted_at));
+        }
+    }
+
+    fn pool(self, pool: &mut Pool) {
+        self.past(
+            [&mut pool.last_grown_at, &mut pool.last_shrunk_at, &mut pool.representative_from]
+                .into_iter()
+                .flatten(),
+        );
+        self.past(pool.nodes.values_mut().flat_map(|node| [&mut node.asked_at, &mut node.phase_at]));
+        self.past(pool.history.iter_mut().map(|action| &mut action.at));
+        self.past(pool.unusable.as_mut().map(|unusable| &mut unusable.at));
+        self.deadlines(pool.retry_at.iter_mut().chain(pool.manual.as_mut().map(|size| &mut size.until)));
+    }
+
+    fn alerts(self, state: &mut AlertingState) {
+        edit_shared(&mut state.alerts, |alert| {
+            self.past([&mut alert.since]);
+            self.past(
+                [&mut alert.fired_at, &mut alert.resolved_at, &mut alert.quiet_since].into_iter().flatten(),
+            );
+        });
+        edit_shared(&mut state.told, |notified| self.past([&mut notified.at]));
+        // The others were planned for a date.
+        let wrong = self.now + self.error;
+        edit_shared(&mut state.silences, |one| {
+            if (one.starts_at..one.ends_at).contains(&wrong) {
+                self.period(&mut one.starts_at, [&mut one.ends_at]);
+            }
+        });
+    }
+
+    fn access(self, access: &mut AccessState) {
+        for mut shared in access.tokens.clone().values().cloned() {
+            access.tokens.remove(shared.digest);
+            let token = Arc::make_mut(&mut shared);
+            self.period(&mut token.created_at, &mut token.expires_at);
+            access.tokens.insert(shared);
+        }
+    }
+}
+
+fn edit<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, change: impl Fn(&mut V)) {
+    for (key, mut value) in map.clone() {
+        change(&mut value);
+        map.insert(key, value);
+    }
+}
+
+fn edit_shared<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, Arc<V>>, change: impl Fn(&mut V)) {
+    edit(map, |value| change(Arc::make_mut(value)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        CommandKind, FeatureLevel,
+        command::RecoveryCommand,
+        invariant,
+        testing::{Cluster, EPOCH, spec},
+    };
+
+    const HOUR: Duration = Duration::from_hours(1);
+    const MONTH: Duration = Duration::from_hours(720);
+
+    fn a_month_ahead(level: FeatureLevel) -> Cluster {
+        let mut cluster = Cluster::new(1);
+        cluster.state.level = level;
+        cluster.pass(MONTH);
+        cluster.create(spec("web"));
+        cluster.settle();
+        cluster
+    }
+
+    #[test]
+    fn only_a_clock_inside_a_recent_gap_justifies_a_reset() {
+        assert_eq!(a_month_ahead(FeatureLevel::FOURTH).state.time_gap, None);
+        let mut state = a_month_ahead(FeatureLevel::FIFTH).state;
+        assert!(!state.has_skipped(EPOCH - HOUR), "this time has passed");
+        assert!(!state.has_skipped(EPOCH + MONTH - MIN_ERROR / 2), "a small error");
+        state.advance_time(state.time + HOUR);
+        assert!(state.has_skipped(EPOCH + HOUR), "an idle hour does not hide the jump");
+        while state.time < EPOCH + 2 * MONTH {
+            state.advance_time(state.time + MIN_ERROR);
+        }
+        assert!(!state.has_skipped(EPOCH + HOUR), "the cluster has run for longer than the gap");
+    }
+
+    #[test]
+    fn a_reset_moves_past_times_and_keeps_the_rest_of_deadlines() {
+        let mut cluster = a_month_ahead(FeatureLevel::FIFTH);
+        let (node, to) = (cluster.node("n1"), EPOCH + HOUR);
+        cluster.drain(node, HOUR);
+        cluster.accept(CommandKind::Recovery(RecoveryCommand::ResetTime { to }));
+        let state = &cluster.state;
+        assert_eq!(state.time(), to);
+        assert_eq!(
+            state.node(node).map(|node| (node.created_at, node.drain_by)),
+            Some((EPOCH, Some(to + HOUR)))
+        );
+        assert_eq!(Vec::from_iter(state.instances().map(|one| one.ready_since)), [Some(to)]);
+        assert_eq!(invariant::check(state), []);
+    }
+}

@@ -1,0 +1,128 @@
+# shellcheck shell=bash
+# The vocabulary of the .steps files. All machines share /mnt.
+
+cd /mnt/shop || exit
+trap '[ $? = 0 ] || describe' EXIT
+
+describe() {
+    set +e
+    for command in 'node ls' 'compose ps' 'recovery ls' events; do
+        # shellcheck disable=SC2086
+        skein --timeout 3s $command | tail -n 20
+    done
+}
+
+# follow PAGE HEADING [NUMBER [SED_SCRIPT]]: runs a block of the manual, with its example values replaced.
+follow() {
+    local block="/mnt/docs/$1.md/$2/${3:-1}" commands
+    commands="$(sed "${4:-}" "$block")" || return
+    echo "$block" >>/mnt/followed
+    bash -ex -c "$commands"
+}
+
+# followed_all PAGE...
+followed_all() {
+    for page in "$@"; do
+        test -d "/mnt/docs/$page.md"
+        if find "/mnt/docs/$page.md" -type f | grep -vxFf /mnt/followed; then return 1; fi
+    done
+}
+
+eventually() {
+    local deadline=$((SECONDS + 120))
+    until "$@" >/tmp/output 2>&1; do
+        [ "$SECONDS" -lt "$deadline" ] || { cat /tmp/output; return 1; }
+        sleep 1
+    done
+}
+
+# prints PATTERN COMMAND..., whatever its exit code is
+prints() {
+    local output
+    output="$("${@:2}" 2>&1)" || true
+    echo "$output"
+    grep -qE -- "$1" <<<"$output"
+}
+
+load_images() { docker load --quiet --input /opt/images/postgres.tar; }
+invite() { skein cluster join-token "$@" | save_token; }
+save_token() { grep -oE 'skj_[^ ]+' | tail -n 1 >/mnt/token; }
+join_cluster() { skein join "$(cat /mnt/token)" "$@"; }
+unset_bootstrap() { sed -i -E '/^(new|initial-masters|join) /d' /etc/skein/master.toml; }
+is_ready() { prints "^$1 .* ready " skein node ls; }
+has_voters() { [ "$(skein cluster status -o json | grep -c MEMBER_ROLE_VOTER)" = "$1" ]; }
+sql() { skein compose exec -T db psql shop -c "$1"; }
+
+open_shop() {
+    mkdir /mnt/backup
+    follow operate/volume-backups 'Choose a backup location'
+    skein compose up -d db
+    sql 'CREATE TABLE orders (name text)'
+    skein compose up -d
+    order a
+}
+
+# Stores a row and an upload.
+order() {
+    sql "INSERT INTO orders VALUES ('$1')"
+    skein compose exec -T web touch "/uploads/$1"
+}
+
+release() {
+    echo "release-$1" >app/release
+    echo "banner-$1" >banner.txt
+    skein compose up -d --build
+}
+
+back_up() {
+    skein volume backup shop_db "$@"
+    skein volume backup shop_web "$@"
+    rm -f cluster.backup
+    skein backup save cluster.backup
+    cp /var/lib/skein/master/cluster.key .
+}
+
+page() { curl -sS --max-time 10 "http://10.0.0.${HOSTNAME#n}:8080/" | xargs; }
+
+# serves RELEASE ORDER...: `orders` must be the only table.
+serves() { eventually prints "^release-$1 banner-$1 orders ${*:2} uploads ${*:2}\$" page; }
+
+containers() { docker ps --quiet | sort | xargs -r docker inspect --format '{{.Name}} {{.State.StartedAt}}'; }
+note_containers() { containers >/root/containers; }
+kept_containers() { containers | diff /root/containers -; }
+
+restore_master() {
+    unset_bootstrap
+    follow recover/restore-cluster Restore 1 "s/--data-dir/--name $HOSTNAME &/"
+    follow recover/restore-cluster Restore 2
+}
+
+nodes_have_reported() { skein recovery ls >/tmp/findings && ! grep 'give up' /tmp/findings; }
+
+finish_recovery() {
+    eventually nodes_have_reported
+    prints 'a recovery is in progress' skein compose up -d
+    follow recover/restore-cluster 'Finish the recovery'
+}
+
+add_master() {
+    follow recover/lost-masters 'Add the other masters' 2
+    unset_bootstrap
+    echo "join = \"$(cat /mnt/token)\"" >>/etc/skein/master.toml
+    follow recover/lost-masters 'Add the other masters' 3
+}
+
+# snapshot ROLE, roll_back ROLE: of a stopped master or agent
+snapshot() { cp -a "/var/lib/skein/$1" "/root/$1.snapshot"; }
+roll_back() {
+    rm -r "/var/lib/skein/$1"
+    cp -a "/root/$1.snapshot" "/var/lib/skein/$1"
+    # It would reveal the copy, which it cannot do after a snapshot of the disk.
+    rm -f "/var/lib/skein/$1/stamp"
+}
+
+# restart_master [VARIABLE=VALUE...]
+restart_master() {
+    printf '%s\n' "$@" >/etc/default/skein-master
+    systemctl restart skein-master
+}
