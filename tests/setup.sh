@@ -35,7 +35,7 @@
 #   tests/setup.sh compose     Docker Compose from conda-forge, which a test compares with skein compose
 #   tests/setup.sh faketime    the library that fakes the clock of a test's processes, unpacked there too
 #   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
-#                               packages, unpacked there too
+#                               packages, unpacked there too; and grpcurl from conda-forge
 #   tests/setup.sh rivals       HAProxy, nginx, wrk and h2load, installed when root, otherwise only reported; their
 #                               services are not started
 #
@@ -675,6 +675,14 @@ ensure_busybox() { [ -n "$(find "$(target_folder)"/tools/{,usr/}bin/busybox 2>/d
 
 ensure_nginx() { [ -x "$(target_folder)/tools/usr/sbin/nginx" ] || unpack nginx; }
 
+ensure_grpcurl() {
+    local folder
+    folder="$(target_folder)/tools/grpcurl"
+    [ ! -x "$folder/bin/grpcurl" ] || return 0
+    have micromamba || die "please install micromamba, or put grpcurl at $folder/bin/grpcurl"
+    install_from_conda "$folder" grpcurl
+}
+
 # Debian 12 has only version 1.
 ensure_compose() {
     local folder
@@ -807,7 +815,7 @@ case "${1:-all}" in
     alertmanager) ensure_alertmanager ;;
     prometheus) ensure_prometheus ;;
     faketime) ensure_faketime ;;
-    clients) ensure_python_client; ensure_go_client ;;
+    clients) ensure_python_client; ensure_go_client; ensure_grpcurl ;;
     machines) ensure_machines ;;
     servers) ensure_servers ;;
     wordpress) ensure_wordpress ;;

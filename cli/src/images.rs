@@ -168,8 +168,9 @@ pub fn spec_of(service: &v1::Service) -> Option<ServiceSpec> {
 }
 
 async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage), Failure> {
-    let ImageQuery { image, stack, pushed_only, constraints } = query.clone();
-    let request = v1::ResolveImageRequest { image, stack, pushed_only, constraints, remember: false };
+    let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
+    let request =
+        v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
     let v1::ResolveImageResponse { reference, error, on_nodes, .. } = app.api.resolve_image(request).await?;
     Ok((query, ResolvedImage { reference, error, on_nodes }))
 }

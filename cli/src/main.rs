@@ -27,6 +27,7 @@ mod meter;
 mod names;
 mod progress;
 mod run;
+mod stop_timeout;
 mod swarm;
 mod target;
 mod terminal;

@@ -16,7 +16,7 @@ use crate::{
     failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
     formation,
     masters::{FailoverClient, NoticeCallback},
-    target,
+    stop_timeout, target,
     terminal::Terminal,
 };
 
@@ -32,7 +32,7 @@ pub async fn run() -> u8 {
     let environment: BTreeMap<String, String> = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let mut cli = match Cli::try_parse_from(&arguments) {
+    let mut cli = match parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return explain(&error, &arguments, &Terminal::new(false)),
     };
@@ -127,6 +127,14 @@ async fn ctrl_c() {
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
     }
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    use ComposeCommand::{Down, Restart, Stop, Up};
+    let stops_containers = |cli: &Cli| matches!(&cli.command, Some(Command::Compose(args)) if matches!(args.command, Stop(_) | Restart(_) | Down(_) | Up(_)));
+    let rewritten =
+        stop_timeout::with_short_flag(arguments).and_then(|words| Cli::try_parse_from(words).ok());
+    rewritten.filter(stops_containers).map_or_else(|| Cli::try_parse_from(arguments), Ok)
 }
 
 /// Explains a command line that cannot be parsed. For a Docker command it suggests the Skein equivalent instead of a

@@ -102,4 +102,13 @@ impl Terminal {
     pub fn print_stderr_raw(&self, text: &str) {
         let _ = io::stderr().write_all(text.as_bytes());
     }
+
+    /// Asks a question, and reads the answer from standard input. The default is no.
+    pub async fn confirm(&self, question: &str) -> bool {
+        self.print_stderr_raw(&format!("{question} [y/N] "));
+        // A detached thread, so that Ctrl-C does not wait for the input.
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+        matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+    }
 }

@@ -6,6 +6,7 @@
 mod agent_task;
 mod driver;
 mod locations;
+mod removals;
 mod repository;
 mod step;
 

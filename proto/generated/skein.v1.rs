@@ -6519,6 +6519,12 @@ pub struct Service {
     /// The service's instances are being removed. The service is deleted along with the last one.
     #[prost(bool, tag = "4")]
     pub deleting: bool,
+    /// A user has stopped the service. It keeps its spec, and gets no instances until it is started, deployed or scaled.
+    #[prost(bool, tag = "80")]
+    pub stopped: bool,
+    /// Its processes have exited on their own, successfully or not, and only a user's command runs them again.
+    #[prost(bool, tag = "81")]
+    pub exited: bool,
     /// Current instance counts.
     #[prost(message, optional, tag = "5")]
     pub status: ::core::option::Option<ServiceStatus>,
@@ -9864,6 +9870,9 @@ pub struct ResolveImageRequest {
     /// Do not query the registry.
     #[prost(bool, tag = "3")]
     pub pushed_only: bool,
+    /// If a removed service of the project ran an image of this name, return its digest instead of querying the registry.
+    #[prost(bool, tag = "30")]
+    pub reuse_removed: bool,
     /// The service's placement constraints. Only nodes that satisfy them are queried.
     #[prost(string, repeated, tag = "4")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -13795,6 +13804,9 @@ pub struct Known {
     /// As in Observed.
     #[prost(message, optional, tag = "3")]
     pub restarts: ::core::option::Option<Restarts>,
+    /// Whether the process has completed, rather than being stopped. Unset before 0.5.
+    #[prost(bool, optional, tag = "30")]
+    pub completed: ::core::option::Option<bool>,
 }
 /// Instructs the agent to open PushLogs with this stream ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -22569,6 +22581,198 @@ pub mod raft_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StopStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
+    /// stop_grace of each container.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StopStackResponse {
+    /// The selected services.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+/// How services start.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartOptions {
+    /// Also runs the jobs and one-shot services again that have completed or failed.
+    #[prost(bool, tag = "1")]
+    pub rerun: bool,
+    /// New versions of a project's files: the reference of each pushed version, by the source of the mount.
+    #[prost(map = "string, string", tag = "2")]
+    pub files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Names of services whose restart condition changes from none to on-failure, as after up --exit-code-from.
+    #[prost(string, repeated, tag = "3")]
+    pub restart_on_failure: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Their dependencies start too. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Applies to the services that are not running.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<StartOptions>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StartStackResponse {
+    /// The services that were started.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Applies to all selected services.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<StartOptions>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. Default: the stop_grace of each container.
+    #[prost(message, optional, tag = "4")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartStackResponse {
+    /// The services that were restarted or started.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemoveStackRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web; those that do not exist are skipped. Default: all, and then the configs
+    /// and secrets that deployments have created.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL, up to 24 hours. With 0, no service waits for its dependents. Default: the
+    /// stop_grace of each container.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Removes only the services that are stopped or have exited.
+    #[prost(bool, tag = "4")]
+    pub only_stopped: bool,
+    /// Names of volumes to delete from all nodes once the services are gone. Requires the role operator. A volume is kept
+    /// if another service uses it or its node is unreachable.
+    #[prost(string, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of images that the next deployment must build or resolve again.
+    #[prost(string, repeated, tag = "6")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "7")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "8")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemoveStackResponse {
+    /// The selected services that are being removed.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetStackProgressRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Delays the response until the stack has settled, by at most this long, up to an hour.
+    #[prost(message, optional, tag = "2")]
+    pub wait: ::core::option::Option<::prost_types::Duration>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetStackProgressResponse {
+    /// No service is starting or stopping, and no removal is in progress. Check failures too.
+    #[prost(bool, tag = "1")]
+    pub settled: bool,
+    /// What the masters are waiting for.
+    #[prost(string, repeated, tag = "2")]
+    pub pending: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The services that need a user, each with the cause.
+    #[prost(string, repeated, tag = "3")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The latest removal. It is reported for an hour, or until the next deployment.
+    #[prost(message, optional, tag = "4")]
+    pub removal: ::core::option::Option<StackRemoval>,
+}
+/// What a removal has done besides removing services.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackRemoval {
+    /// The services are gone, and the lists are complete.
+    #[prost(bool, tag = "1")]
+    pub finished: bool,
+    /// One line for each config, secret, image and volume that was deleted.
+    #[prost(string, repeated, tag = "2")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One line for each config, secret and image that is still in use.
+    #[prost(string, repeated, tag = "3")]
+    pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why requested volumes may remain. Repeat the removal to try again.
+    #[prost(string, repeated, tag = "4")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// One change to a whole stack.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Deployment {
@@ -22726,6 +22930,12 @@ pub struct DeployStackRequest {
     /// Names of services, configs and secrets that are not listed, but must not be removed.
     #[prost(string, repeated, tag = "7")]
     pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of listed services that are deployed as stopped. The other listed services start. Masters before 0.5 ignore it.
+    #[prost(string, repeated, tag = "30")]
+    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time from the stop signal to SIGKILL for the containers that are replaced or pruned. Default: their stop_grace.
+    #[prost(message, optional, tag = "31")]
+    pub stop_timeout: ::core::option::Option<::prost_types::Duration>,
     /// A Compose file for GetDeployment to return. Every viewer can read it.
     #[prost(string, tag = "8")]
     pub compose_file: ::prost::alloc::string::String,
@@ -23057,6 +23267,58 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/RollBackStack", request.into_request()).await
         }
+        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
+        /// RemoveStack, it requires masters of 0.5 and returns once it is committed; use GetStackProgress to wait.
+        pub async fn stop_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StopStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
+        }
+        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
+        /// deployment. Fails with NOT_FOUND if the stack has no services.
+        pub async fn start_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request()).await
+        }
+        /// Replaces the containers of services with rolling updates, each after its dependencies, and starts stopped ones.
+        pub async fn restart_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RestartStack", request.into_request()).await
+        }
+        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
+        pub async fn remove_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
+        }
+        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
+        pub async fn get_stack_progress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
+        }
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
         pub async fn get_deployment(
             &mut self,
@@ -23108,6 +23370,48 @@ pub mod stack_service_server {
             request: tonic::Request<super::RollBackStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RollBackStackResponse>,
+            tonic::Status,
+        >;
+        /// Stops services, each after those that depend on it, and keeps their specs. Like StartStack, RestartStack and
+        /// RemoveStack, it requires masters of 0.5 and returns once it is committed; use GetStackProgress to wait.
+        async fn stop_stack(
+            &self,
+            request: tonic::Request<super::StopStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        >;
+        /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
+        /// deployment. Fails with NOT_FOUND if the stack has no services.
+        async fn start_stack(
+            &self,
+            request: tonic::Request<super::StartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartStackResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the containers of services with rolling updates, each after its dependencies, and starts stopped ones.
+        async fn restart_stack(
+            &self,
+            request: tonic::Request<super::RestartStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestartStackResponse>,
+            tonic::Status,
+        >;
+        /// Stops services as StopStack does, and removes them. The history is deleted with the last one. Idempotent.
+        async fn remove_stack(
+            &self,
+            request: tonic::Request<super::RemoveStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        >;
+        /// Reports which services of a stack are still starting or stopping, and the result of its removal.
+        async fn get_stack_progress(
+            &self,
+            request: tonic::Request<super::GetStackProgressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackProgressResponse>,
             tonic::Status,
         >;
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
@@ -23215,6 +23519,21 @@ pub mod stack_service_server {
                 }
                 "/skein.v1.StackService/RollBackStack" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::roll_back_stack(it, req)))
+                }
+                "/skein.v1.StackService/StopStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req)))
+                }
+                "/skein.v1.StackService/StartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req)))
+                }
+                "/skein.v1.StackService/RestartStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restart_stack(it, req)))
+                }
+                "/skein.v1.StackService/RemoveStack" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req)))
+                }
+                "/skein.v1.StackService/GetStackProgress" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
                 }
                 "/skein.v1.StackService/GetDeployment" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))

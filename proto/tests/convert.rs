@@ -569,7 +569,7 @@ proptest! {
             fenced: !delta, exclusive_sources: vec!["data".to_owned()],
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
             attempt,
-            known: ReportedFacts { was_ready: delta, readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },
+            known: ReportedFacts { was_ready: delta, completed: Some(delta), readiness: ReadinessCounter(attempt), restarts: restarts(attempt) },
         };
         let removals = vec![InstanceId::from_random(7)];
         let content = if delta {

@@ -210,6 +210,7 @@ fn probe_state_is_restored_from_the_masters_after_data_loss() {
         let restarts = ReportedRestarts { total: 7, streak: 6, ..ReportedRestarts::default() };
         let known = ReportedFacts {
             was_ready: true,
+            completed: None,
             readiness: ReadinessCounter(readiness),
             restarts: restarts.clone(),
         };

@@ -1,8 +1,9 @@
-//! API calls for the deployments of stacks.
+//! API calls that deploy, stop, start and remove stacks.
 
 use std::time::Duration;
 
 use skein_proto::{convert::duration_to_wire, v1};
+use tonic::Code;
 
 use super::{ApiClient, missing, request_id, stacks};
 use crate::{failure::Failure, masters::RetrySafety};
@@ -22,6 +23,52 @@ impl ApiClient {
     ) -> Result<v1::Deployment, Failure> {
         let request = v1::RollBackStackRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
+    }
+
+    /// `None` = not all masters run 0.5, as for the next three calls.
+    pub async fn stop_stack(
+        &self,
+        request: v1::StopStackRequest,
+    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+        let request = v1::StopStackRequest { request_id: request_id(), ..request };
+        if_supported(
+            call!(self, RetrySafety::Write, stacks.stop_stack(request)).map(|response| response.services),
+        )
+    }
+
+    pub async fn start_stack(
+        &self,
+        request: v1::StartStackRequest,
+    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+        let request = v1::StartStackRequest { request_id: request_id(), ..request };
+        if_supported(
+            call!(self, RetrySafety::Write, stacks.start_stack(request)).map(|response| response.services),
+        )
+    }
+
+    pub async fn restart_stack(
+        &self,
+        request: v1::RestartStackRequest,
+    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+        let request = v1::RestartStackRequest { request_id: request_id(), ..request };
+        if_supported(
+            call!(self, RetrySafety::Write, stacks.restart_stack(request)).map(|response| response.services),
+        )
+    }
+
+    pub async fn remove_stack(
+        &self,
+        request: v1::RemoveStackRequest,
+    ) -> Result<Option<Vec<v1::Service>>, Failure> {
+        let request = v1::RemoveStackRequest { request_id: request_id(), ..request };
+        if_supported(
+            call!(self, RetrySafety::Write, stacks.remove_stack(request)).map(|response| response.services),
+        )
+    }
+
+    pub async fn stack_removal(&self, stack: &str) -> Result<Option<v1::StackRemoval>, Failure> {
+        let request = v1::GetStackProgressRequest { stack: stack.to_owned(), wait: None };
+        Ok(call!(self, RetrySafety::Read, stacks.get_stack_progress(request))?.removal)
     }
 
     /// Returns a deployment once it has an outcome, or after `wait`.
@@ -52,5 +99,16 @@ impl ApiClient {
     pub async fn deployments(&self, stack: &str) -> Result<v1::ListDeploymentsResponse, Failure> {
         let request = v1::ListDeploymentsRequest { stack: stack.to_owned(), consistency: self.consistency };
         call!(self, RetrySafety::Read, stacks.list_deployments(request))
+    }
+}
+
+fn if_supported<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(Failure::Refused(why))
+            if why.code == Code::Unimplemented || why.reason == "UPGRADE_INCOMPLETE" =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some),
     }
 }

@@ -107,8 +107,19 @@ pub(super) async fn start(
     if !options.dry_run {
         https::agree_to_terms(app, stack, options.acme_agree).await?;
     }
+    // Older masters would ignore both fields, and start the services.
+    let probe = v1::StopStackRequest { stack: stack.name.clone(), validate_only: true, ..Default::default() };
+    let controls_stops = !options.stopped.is_empty() || options.stop_timeout.is_some();
+    if controls_stops && app.api.stop_stack(probe).await?.is_none() {
+        return Err(Failure::Failed(
+            "create, --no-start and --timeout require all masters to run 0.5\nnext: skein cluster status"
+                .to_owned(),
+        ));
+    }
     let request = v1::DeployStackRequest {
         prune: options.prune,
+        stopped: options.stopped.clone(),
+        stop_timeout: options.stop_timeout.map(duration_to_wire),
         accept_storage_change: options.accept_storage_change,
         message: options.message.clone(),
         rollback_on_failure: options.rollback_on_failure,
@@ -119,6 +130,7 @@ pub(super) async fn start(
     };
     let response = match Box::pin(transaction::submit(app, stack, request)).await? {
         Submission::Accepted(response) => response,
+        Submission::Unsupported(why) if controls_stops => return Err(Failure::Failed(why)),
         Submission::Unsupported(why) => {
             return Box::pin(per_service::deploy(app, stack, known, options, &why)).await.map(|()| None);
         }

@@ -49,15 +49,11 @@ pub enum ComposeCommand {
     Logs(LogsArgs),
     Exec(ExecArgs),
     Run(RunArgs),
-    /// Send the project's files again, and replace the containers
-    #[command(after_help = "Example:\n  skein compose restart proxy")]
-    Restart(lifecycle::ServicesArgs),
-    /// Stop services without removing them
-    #[command(after_help = "Example:\n  skein compose stop worker")]
-    Stop(lifecycle::ServicesArgs),
-    /// Start services that were stopped or have exited
-    #[command(after_help = "Example:\n  skein compose start")]
-    Start(lifecycle::ServicesArgs),
+    Restart(lifecycle::RestartArgs),
+    Stop(lifecycle::StopArgs),
+    Start(lifecycle::StartArgs),
+    Kill(lifecycle::KillArgs),
+    Rm(lifecycle::RmArgs),
     Build(BuildArgs),
     Config(ConfigArgs),
     /// List projects
@@ -183,10 +179,14 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
     let project = async || Box::pin(earlier_name::settle(app, Project::find(app, &selection)?, effect)).await;
     match command {
         ComposeCommand::Up(up) => Box::pin(up::run(app, &project().await?, &up)).await,
-        ComposeCommand::Down(down) => lifecycle::down(app, &project().await?, &down).await,
-        ComposeCommand::Restart(of) => Box::pin(lifecycle::start(app, &project().await?, &of, true)).await,
-        ComposeCommand::Start(of) => Box::pin(lifecycle::start(app, &project().await?, &of, false)).await,
-        ComposeCommand::Stop(of) => lifecycle::stop(app, &project().await?, &of.names).await,
+        ComposeCommand::Down(args) => Box::pin(lifecycle::down(app, &project().await?, &args)).await,
+        ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(app, &project().await?, &args)).await,
+        ComposeCommand::Start(args) => Box::pin(lifecycle::start(app, &project().await?, &args)).await,
+        ComposeCommand::Kill(args) => Box::pin(lifecycle::kill(app, &project().await?, &args)).await,
+        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(app, &project().await?, &args)).await,
+        ComposeCommand::Stop(args) => {
+            Box::pin(lifecycle::stop(app, &project().await?, &args.names, args.timeout)).await
+        }
         ComposeCommand::Ps(args) => ps(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => show_logs(app, &project().await?, &args.names, &args.options).await,
         ComposeCommand::Exec(ExecArgs { service, command, index, mut process, terminal }) => {

@@ -2,18 +2,19 @@
 
 mod history;
 mod import;
+mod removal;
 
-use std::{collections::VecDeque, path::PathBuf};
+use std::path::PathBuf;
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::STACK_LABEL;
 use skein_output::{
     self as output, OutputFormat,
-    service::{StackSummary, is_run, name},
+    service::{StackSummary, is_run},
 };
-use skein_proto::v1::{Instance, Service, stream_logs_request::Source};
-use tonic::Code;
+use skein_proto::v1::{Instance, RemoveStackRequest, Service, stream_logs_request::Source};
 
+pub(super) use self::removal::{remove_services, remove_stack};
 use super::{apply, logs};
 use crate::{
     app::App,
@@ -21,7 +22,7 @@ use crate::{
     failure::Failure,
     live::{self, RefreshTrigger},
     names::NameKind,
-    progress::{self, WaitArgs, WaitGoal},
+    progress::WaitArgs,
 };
 
 /// Manage stacks (groups of services deployed from a Compose file)
@@ -125,8 +126,8 @@ pub struct StackLogsArgs {
 
 /// Remove stacks and all their services
 ///
-/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept, but the stack's history
-/// is deleted.
+/// Each service stops after those that depend on it. Volumes are kept, but the stack's history is deleted, with the
+/// configs and secrets that its deployments created.
 #[derive(Debug, clap::Args)]
 #[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
 pub struct RmArgs {
@@ -209,32 +210,10 @@ async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
 async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
     let mut found = Vec::new();
     for stack in &args.names {
-        found.extend(services(app, stack).await?);
+        found.push((stack.clone(), services(app, stack).await?));
     }
-    remove_services(app, &found, &args.wait).await?;
-    for stack in &args.names {
-        apply::files::prune(app, stack, &[], &[]).await?;
+    for (stack, services) in found {
+        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, &services, &args.wait).await?;
     }
     Ok(())
-}
-
-pub(super) async fn remove_services(app: &App, services: &[Service], wait: &WaitArgs) -> Result<(), Failure> {
-    if services.is_empty() {
-        return Ok(());
-    }
-    let (mut goals, mut queue) =
-        (Vec::new(), services.iter().map(|one| (one, true)).collect::<VecDeque<_>>());
-    while let Some((service, is_first_try)) = queue.pop_front() {
-        let deleted = match app.api.delete_service(&service.id).await {
-            // Another service may still serve its port, and must go first.
-            Err(Failure::Refused(why)) if why.code == Code::FailedPrecondition && is_first_try => {
-                queue.push_back((service, false));
-                continue;
-            }
-            result => result?,
-        };
-        app.print_done(&deleted, &format!("{} being removed", name(service)))?;
-        goals.push(WaitGoal::Removed { id: service.id.clone(), name: name(service).to_owned() });
-    }
-    progress::wait(app, goals, wait).await
 }

@@ -70,6 +70,10 @@ pub struct ReportedFacts {
     pub was_ready: bool,
     pub readiness: ReadinessCounter,
     pub restarts: ReportedRestarts,
+    /// Whether the process has completed, rather than being stopped. A recovery cannot tell from its exit code. `None` =
+    /// the master or the agent is older than version 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub completed: Option<bool>,
 }
 
 /// A message from the leader to an agent: all assignments, or only the changes.

@@ -1,9 +1,11 @@
-// Removes a stack with the same calls as `skein stack rm`: first its services, then the files that they used.
+// Removes a stack with one call, which the masters finish. Masters before 0.5 need a call for each object.
 import { Code, ConnectError } from '@connectrpc/connect';
 import { SecretService } from '$proto/access_pb';
 import { ConfigService } from '$proto/config_pb';
 import { type Service, ServiceService } from '$proto/service_pb';
+import { StackService } from '$proto/stack_pb';
 import { cluster } from '../api/cluster.svelte';
+import { preconditionOf } from '../api/errors';
 import { call, codeOf, delay, messageOf, newRequestId } from '../api/rpc.svelte';
 import { count, skein } from '../model/format';
 import { STACK_LABEL, entrancesOf, serviceName, stackOf, volumesOf } from '../model/objects';
@@ -22,8 +24,13 @@ function ignore(code: Code): (error: unknown) => undefined {
   };
 }
 
+interface StackFile {
+  name: string;
+  remove(): Promise<unknown>;
+}
+
 /** Only those that deployments have created. The cluster may have the only copy of the others. */
-async function filesOf(stack: string): Promise<{ name: string; remove(): Promise<unknown> }[]> {
+async function filesOf(stack: string): Promise<StackFile[]> {
   const files = [];
   let pageToken = '';
   do {
@@ -43,7 +50,27 @@ async function filesOf(stack: string): Promise<{ name: string; remove(): Promise
   return files;
 }
 
-async function removeServices(services: Service[], progress: (text: string) => void): Promise<void> {
+/** Returns what was kept, or nothing if the masters are too old. */
+async function removeAll(
+  stack: string,
+  requestId: string,
+  progress: (text: string) => void,
+): Promise<string[] | undefined> {
+  try {
+    await call(StackService.method.removeStack, { stack, requestId });
+  } catch (error) {
+    if (codeOf(error) === Code.Unimplemented || preconditionOf(error) === 'UPGRADE_INCOMPLETE') return undefined;
+    throw error;
+  }
+  for (;;) {
+    const { removal, pending } = await call(StackService.method.getStackProgress, { stack });
+    if (!removal || removal.finished) return removal?.kept ?? [];
+    progress(pending[0] ?? 'Waiting for the masters…');
+    await delay(500);
+  }
+}
+
+async function removeEach(services: Service[], files: StackFile[], progress: (text: string) => void): Promise<string[]> {
   const remove = ({ id }: Service): Promise<unknown> =>
     call(deleteService, { service: id, requestId: newRequestId() }).catch(ignore(Code.NotFound));
   // A service is rejected while another one still serves its port, so it is retried after the others.
@@ -54,6 +81,12 @@ async function removeServices(services: Service[], progress: (text: string) => v
     progress(`Waiting for ${serviceName(service)} to stop…`);
     while (await call(getService, { service: service.id }).catch(ignore(Code.NotFound))) await delay(500);
   }
+  const kept: string[] = [];
+  for (const { name, remove } of files)
+    await remove()
+      .catch(ignore(Code.NotFound))
+      .catch((error: unknown) => kept.push(`${name} was kept: ${messageOf(error)}`));
+  return kept;
 }
 
 async function plan(stack: string): Promise<Plan> {
@@ -70,14 +103,9 @@ async function plan(stack: string): Promise<Plan> {
     ],
     command: skein('stack', 'rm', stack),
     confirm: stack,
-    async apply(_, progress, show) {
+    async apply(requestId, progress, show) {
       if (!servicesOf(stack).every(isPlanned)) throw new ConnectError(`stack ${stack} has changed`, Code.Aborted);
-      await removeServices(services, progress);
-      const kept: string[] = [];
-      for (const { name, remove } of files)
-        await remove()
-          .catch(ignore(Code.NotFound))
-          .catch((error: unknown) => kept.push(`${name} was kept: ${messageOf(error)}`));
+      const kept = (await removeAll(stack, requestId, progress)) ?? (await removeEach(services, files, progress));
       if (kept.length > 0) show({ text: kept.join('\n') });
       if (route.screen === 'stacks' && route.id === stack) location.hash = link('');
     },
@@ -88,6 +116,6 @@ export const removeStack = (stack: string): Action => ({
   label: 'Remove',
   subject: stack,
   stack,
-  method: deleteService,
+  method: StackService.method.removeStack,
   plan: () => plan(stack),
 });

@@ -29,6 +29,7 @@ mod rollout_survey;
 mod scheduled_jobs;
 mod scope;
 mod slots;
+mod stopped;
 mod stranded;
 
 use std::collections::BTreeMap;
@@ -124,6 +125,9 @@ fn complete(mut draft: PlanDraft<'_>, scope: &PlanScope, upkeep: bool) -> Planne
 fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     if draft.state.is_retired(service) {
         return history::delete(draft, service);
+    }
+    if let Some(phase) = service.stop_phase() {
+        return stopped::advance(draft, service, phase);
     }
     handovers::advance(draft, service);
     draft.assign_address(service);

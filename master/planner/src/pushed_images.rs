@@ -17,6 +17,8 @@ pub const COPIES: usize = 2;
 const UNUSED_KEPT_FOR: Duration = Duration::from_hours(24);
 /// The same for an image whose name has been pushed again.
 const SUPERSEDED_KEPT_FOR: Duration = Duration::from_hours(1);
+/// Time to deploy a project again after `down`, without building its images.
+const REMOVED_KEPT_FOR: Duration = Duration::from_hours(7 * 24);
 
 /// A complete or partial blob on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +64,9 @@ pub fn repair_targets(state: &ClusterState, image: &PushedImage) -> Vec<NodeId> 
 #[must_use]
 pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<ImageCommand> {
     let users = state.image_users();
-    let deployed: BTreeSet<_> = state.deployed_specs().flat_map(ServiceSpec::pushed_references).collect();
+    let mut deployed: BTreeSet<_> = state.deployed_specs().flat_map(ServiceSpec::pushed_references).collect();
+    let removed = state.removed_images().filter(|image| now.since(image.removed_at) < REMOVED_KEPT_FOR);
+    deployed.extend(removed.map(|image| image.reference.as_str()));
     let is_used = |reference| users.contains_key(reference) || deployed.contains(reference);
     let unused = state.images().filter(|image| !is_used(image.spec.reference.as_str()));
     let expired = unused.filter(|image| {

@@ -83,6 +83,9 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
     let specs = match command {
         _ if !state.guards_data() => Vec::new(),
         CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
+        CommandKind::ControlStack(command) => {
+            state.started_by(command).into_iter().map(|(_, spec)| spec).collect()
+        }
         CommandKind::DeployStack(deploy) => deploy.services.clone(),
         CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
             Vec::from_iter(one_off.spec.clone())

@@ -61,6 +61,11 @@ impl ImageService for Api {
             Some(pushed) => {
                 v1::ResolveImageResponse { reference: pushed.spec.reference.clone(), ..Default::default() }
             }
+            None if request.reuse_removed
+                && let Some(reference) = state.removed_digest(&request.stack, &request.image) =>
+            {
+                v1::ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
+            }
             None if request.pushed_only => v1::ResolveImageResponse::default(),
             None => images.resolve(&request.image, &constraints).await,
         };

@@ -1,14 +1,12 @@
 //! The StackService handlers.
 
+mod lifecycle;
 mod request;
 mod view;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use skein_common::{
-    Violations,
-    service::{Route, RouteKey, ServiceSpec},
-};
+use skein_common::service::{Route, RouteKey, ServiceSpec};
 use skein_master_planner::{
     deployments::rollback, orchestrator::dry_run::changes::predict_deployment,
     storage_admission::StorageIntent,
@@ -17,10 +15,7 @@ use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
     deployments::Deployment,
 };
-use skein_proto::{
-    convert::duration_from_wire,
-    v1::{self, stack_service_server::StackService},
-};
+use skein_proto::v1::{self, stack_service_server::StackService};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response};
 
@@ -34,10 +29,6 @@ use super::{
     service::{plan, write_warnings},
 };
 use crate::{blocking, current_call, status::CallError};
-
-const MAX_WAIT: Duration = Duration::from_hours(1);
-/// Minimum time between two checks of a deployment for which a caller waits.
-const WAIT_PAUSE: Duration = Duration::from_millis(20);
 
 #[tonic::async_trait]
 impl StackService for Api {
@@ -80,21 +71,49 @@ impl StackService for Api {
         Ok(Response::new(v1::RollBackStackResponse { deployment: Some(deployment) }))
     }
 
+    async fn stop_stack(&self, request: Request<v1::StopStackRequest>) -> RpcResult<v1::StopStackResponse> {
+        let services = self.control_stack(request.into_inner().into()).await?;
+        Ok(Response::new(v1::StopStackResponse { services }))
+    }
+
+    async fn start_stack(
+        &self,
+        request: Request<v1::StartStackRequest>,
+    ) -> RpcResult<v1::StartStackResponse> {
+        let services = self.control_stack(request.into_inner().into()).await?;
+        Ok(Response::new(v1::StartStackResponse { services }))
+    }
+
+    async fn restart_stack(
+        &self,
+        request: Request<v1::RestartStackRequest>,
+    ) -> RpcResult<v1::RestartStackResponse> {
+        let services = self.control_stack(request.into_inner().into()).await?;
+        Ok(Response::new(v1::RestartStackResponse { services }))
+    }
+
+    async fn remove_stack(
+        &self,
+        request: Request<v1::RemoveStackRequest>,
+    ) -> RpcResult<v1::RemoveStackResponse> {
+        let services = self.control_stack(request.into_inner().into()).await?;
+        Ok(Response::new(v1::RemoveStackResponse { services }))
+    }
+
+    async fn get_stack_progress(
+        &self,
+        request: Request<v1::GetStackProgressRequest>,
+    ) -> RpcResult<v1::GetStackProgressResponse> {
+        Ok(Response::new(self.stack_progress(request.into_inner()).await?))
+    }
+
     async fn get_deployment(
         &self,
         request: Request<v1::GetDeploymentRequest>,
     ) -> RpcResult<v1::GetDeploymentResponse> {
         let v1::GetDeploymentRequest { stack, mut number, wait, include_definition, consistency } =
             request.into_inner();
-        let mut found = Violations::default();
-        let wait = wait
-            .map_or(Some(Duration::ZERO), |wait| duration_from_wire("wait", wait).ok())
-            .filter(|wait| *wait <= MAX_WAIT);
-        if wait.is_none() {
-            found.add("wait", "must be between 0 and 1 h");
-        }
-        let deadline =
-            Instant::now() + found.into_result(wait.unwrap_or_default()).map_err(CallError::from)?;
+        let deadline = lifecycle::deadline(wait)?;
         let mut changed = self.store.changed();
         let mut state = read::state(&self.store, consistency).await?;
         loop {
@@ -108,7 +127,7 @@ impl StackService for Api {
             if !response.deployment.as_ref().is_some_and(is_open) || Instant::now() >= deadline {
                 return Ok(Response::new(response));
             }
-            sleep(WAIT_PAUSE.max(began.elapsed() * 4)).await;
+            sleep(lifecycle::WAIT_PAUSE.max(began.elapsed() * 4)).await;
             if let Ok(Err(_)) = timeout_at(deadline, changed.changed()).await {
                 return Err(CallError::Stopping.into());
             }

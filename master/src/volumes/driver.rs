@@ -89,7 +89,12 @@ impl LeaderVolumes {
                 }
             }
         };
-        stop.run_until_cancelled(futures_util::future::join(driving, self.delete_expired())).await;
+        stop.run_until_cancelled(futures_util::future::join3(
+            driving,
+            self.delete_expired(),
+            Box::pin(self.finish_removals()),
+        ))
+        .await;
     }
 
     async fn advance(self: &Arc<Self>, schedules: bool) -> Result<(), VolumeError> {

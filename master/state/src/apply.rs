@@ -17,6 +17,7 @@ mod autoscale;
 mod certificates;
 mod cluster;
 mod command_runs;
+mod completions;
 mod config;
 mod data_locations;
 mod deployment;
@@ -35,11 +36,14 @@ mod pool;
 mod pool_verification;
 mod rebalance;
 mod recovery;
+mod removals;
 mod restart;
 mod rollout;
 mod scheduled_jobs;
 mod service;
 mod sizing;
+mod stack_commands;
+mod stops;
 mod volume_backups;
 mod volume_tasks;
 
@@ -88,6 +92,7 @@ impl ClusterState {
         let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
         let outcome = step.dispatch(&command.kind);
         deployment::handover::end_stale(&mut step);
+        stack_commands::advance(&mut step);
         let changes = last_of_each(step.changes);
         idempotent_requests::record(self, command, &outcome);
         AppliedCommand { outcome, changes }
@@ -111,6 +116,8 @@ impl ApplyContext<'_> {
             }
             CommandKind::DeployStack(deploy) => deployment::deploy(self, deploy),
             CommandKind::ConcludeDeployment(verdict) => deployment::conclude(self, verdict),
+            CommandKind::ControlStack(command) => stack_commands::apply(self, command),
+            CommandKind::ConcludeRemoval(verdict) => removals::conclude(self, verdict),
             CommandKind::ControlRollout { id, expected, control } => {
                 rollout::control(self, *id, *expected, *control)
             }
@@ -179,6 +186,7 @@ impl ApplyContext<'_> {
             service.user_revision = self.state.revision;
         }
         generation::record_origin(self, &mut service);
+        completions::follow_change(self.state, &mut service);
         service.address = self.state.address_for(&service);
         access::owners::record(self.state, &service);
         images::forget_superseded_pulls(self.state, &service);
@@ -201,6 +209,7 @@ impl ApplyContext<'_> {
 
     fn drop_service(&mut self, id: ServiceId) {
         let dropped = self.state.drop_service(id);
+        completions::forget_removed(self.state);
         self.changes.extend(dropped.map(|service| StateChange::Service { service, deleted: true }));
     }
 

@@ -6,13 +6,13 @@
 //! Invariant: only the [`MutableFields`] of an assignment change, because its ports and generation are chosen
 //! once. Comparing them therefore finds every difference.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId,
     batches::by_size,
     instance::{
-        DesiredState, Instance, InstancePhase, ObservedState, Slot,
+        DesiredState, Instance, InstancePhase, Slot,
         assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     },
     node::Availability,
@@ -33,11 +33,12 @@ pub struct SentAssignments {
     desired: BTreeMap<InstanceId, MutableFields>,
 }
 
-type MutableFields = (DesiredState, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>);
+type MutableFields = (DesiredState, Duration, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>);
 
 fn mutable_fields(one: &Assignment) -> MutableFields {
     (
         one.desired,
+        one.container.stop_grace,
         one.fenced,
         one.exclusive_sources.len(),
         one.priority,
@@ -165,6 +166,12 @@ fn is_known_to_agent(instance: &Instance) -> bool {
 fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instance) -> Option<Assignment> {
     let spec = state.spec_of(instance)?;
     let resized = state.resized_resources(instance);
+    let desired = effective(instance, drains);
+    let mut container =
+        state.names_of(instance).map_or_else(|| spec.container.clone(), |names| names.container());
+    if desired > DesiredState::Run && instance.occupies().is_some() {
+        container.stop_grace = state.stop_timeout(instance).unwrap_or(container.stop_grace);
+    }
     Some(Assignment {
         instance: instance.id,
         service: instance.service,
@@ -176,8 +183,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             Slot::Node(_) => 0,
         },
         generation: instance.generation,
-        desired: effective(instance, drains),
-        container: state.names_of(instance).map_or_else(|| spec.container.clone(), |names| names.container()),
+        desired,
+        container,
         resources: resized.unwrap_or(spec.resources),
         resizable: resized.is_some(),
         restart: spec.restart,
@@ -200,7 +207,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,
-        known: known(&instance.observed),
+        known: known(instance),
     })
 }
 
@@ -218,11 +225,13 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     (!has_check && (is_move || is_scaled)).then_some(ports)
 }
 
-fn known(observed: &ObservedState) -> ReportedFacts {
+fn known(instance: &Instance) -> ReportedFacts {
+    let observed = &instance.observed;
     ReportedFacts {
         was_ready: observed.progress.phase == InstancePhase::Ready,
         readiness: observed.readiness,
         restarts: observed.restarts.clone(),
+        completed: Some(instance.has_completed()),
     }
 }
 
@@ -241,7 +250,7 @@ fn effective(instance: &Instance, drains: &ConnectionDrains) -> DesiredState {
 #[cfg(test)]
 mod tests {
     use skein_common::{
-        instance::{AttemptProgress, ReportedStatus},
+        instance::{AttemptProgress, ObservedState, ReportedStatus},
         service::{BackupPolicy, Mount, MountKind, MountOptions},
     };
 

@@ -27,6 +27,7 @@ use crate::{
     certificates::CertificateCommand,
     deployments::DeployStack,
     images::ImageCommand,
+    lifecycle::StackCommand,
     maintenance::MaintenanceCommand,
     networks::NetworkCommand,
     owners::{self, NameKind, Owner, OwnerTable},
@@ -130,6 +131,7 @@ enum RequiredPermission<'a> {
         stack: &'a str,
     },
     Deployment(&'a DeployStack),
+    Stack(&'a StackCommand),
     /// Only masters and agents issue this command, not users.
     Internal,
 }
@@ -161,6 +163,7 @@ fn authorize_user(
         RequiredPermission::File { .. }
         | RequiredPermission::Service { .. }
         | RequiredPermission::Deployment(_)
+        | RequiredPermission::Stack(_)
             if user.role >= Role::Operator =>
         {
             Ok(())
@@ -174,6 +177,17 @@ fn authorize_user(
         }
         RequiredPermission::Image { stack } => in_stack(user, "change the images of", stack),
         RequiredPermission::Service { id } => service::authorize(user, state, owners, id, kind),
+        RequiredPermission::Stack(command) => {
+            in_stack(user, command.action.verb(), &command.stack)?;
+            state.started_by(command).into_iter().try_for_each(|(service, spec)| {
+                authorize_user(
+                    user,
+                    state,
+                    owners,
+                    &CommandKind::UpdateService { id: service.id, expected: None, spec },
+                )
+            })
+        }
         RequiredPermission::Deployment(deploy) => {
             in_stack(user, "deploy", &deploy.stack)?;
             let parts = deployment::parts(state, deploy);
@@ -281,6 +295,9 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
             after: Some(stack_of(&spec.labels)),
         },
         CommandKind::DeployStack(deploy) => RequiredPermission::Deployment(deploy),
+        CommandKind::ControlStack(command) if !command.action.deletes_volumes() => {
+            RequiredPermission::Stack(command)
+        }
         CommandKind::Image(command) => image(state, command),
         CommandKind::DeleteConfig { id } => config_removal(state, *id),
         // A privileged container on a master's machine can read the cluster key.
@@ -291,6 +308,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         }
         CommandKind::UpdateNode { .. }
         | CommandKind::DeleteNode { .. }
+        | CommandKind::ControlStack(_)
         | CommandKind::SetOwner { .. }
         | CommandKind::ConfigureCluster { .. }
         | CommandKind::Rebalance { .. }
@@ -320,6 +338,7 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::WithdrawNode { .. }
         | CommandKind::Plan(_)
         | CommandKind::ConcludeDeployment(_)
+        | CommandKind::ConcludeRemoval(_)
         | CommandKind::Autoscale { .. }
         | CommandKind::RecordDemand { .. }
         | CommandKind::Sizing(_)

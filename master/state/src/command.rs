@@ -40,6 +40,7 @@ use crate::command_runs::StepLaunch;
 use crate::deployments::{DeployStack, DeploymentVerdict};
 use crate::handovers::HandoverStep;
 use crate::images::ImageCommand;
+use crate::lifecycle::{RemovalVerdict, StackCommand};
 use crate::maintenance::MaintenanceCommand;
 use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
 
@@ -157,6 +158,9 @@ pub enum CommandKind {
     DeployStack(Arc<DeployStack>),
     /// The outcome of a deployment.
     ConcludeDeployment(Arc<DeploymentVerdict>),
+    /// Stops, starts, restarts or removes services of a stack.
+    ControlStack(Arc<StackCommand>),
+    ConcludeRemoval(RemovalVerdict),
     /// A user's command to a rollout.
     ControlRollout {
         id: ServiceId,

@@ -15,7 +15,7 @@ use skein_common::{
     service::{Generation, RESTARTED_LABEL, ServiceSpec},
 };
 
-use crate::access::AccessCommand;
+use crate::{access::AccessCommand, lifecycle::check_timeout};
 
 /// Number of deployments in the history of a stack.
 pub const KEPT_DEPLOYMENTS: usize = 10;
@@ -36,6 +36,12 @@ pub struct DeployStack {
     pub prune: bool,
     /// Services, configs and secrets that are neither defined nor pruned.
     pub keep: BTreeSet<String>,
+    /// The listed services that are stopped. The others start, except in a rollback.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped: BTreeSet<String>,
+    /// Replaces the grace period of the containers that the deployment stops.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_timeout: Option<Duration>,
     /// The IDs of new objects are derived from it.
     pub id_seed: u64,
     /// The command is rejected if a user has changed the stack since this revision.
@@ -173,10 +179,18 @@ impl DeployStack {
             }
             add_under(&mut found, "services", position, own);
         }
+        if let Some(name) = self.stopped.iter().find(|name| !names.contains(name)) {
+            found.add("stopped", format!("{name} is not among the services"));
+        }
+        check_timeout("stop_timeout", self.stop_timeout, &mut found);
         for (position, config) in self.configs.iter().enumerate() {
             add_under(&mut found, "configs", position, config.violations());
         }
         found
+    }
+
+    pub(crate) fn controls_stops(&self) -> bool {
+        !self.stopped.is_empty() || self.stop_timeout.is_some()
     }
 
     /// The names of the secrets that it sets.

@@ -12,6 +12,7 @@ mod data_locations;
 mod deployments;
 mod every_kind;
 mod images;
+mod lifecycle;
 mod maintenance;
 mod networks;
 mod owners;

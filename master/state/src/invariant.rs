@@ -213,6 +213,7 @@ fn check_index(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
         ("slots", kept.slots == told.slots),
         ("on_node", kept.on_node == told.on_node),
         ("stopping", kept.stopping == told.stopping),
+        ("stopping_services", kept.stopping_services == told.stopping_services),
         ("pending", kept.pending == told.pending),
         ("occupancy", kept.occupancy == told.occupancy),
         ("host_ports", kept.host_ports == told.host_ports),
@@ -235,6 +236,7 @@ fn recompute(state: &ClusterState) -> StateIndexes {
         ..StateIndexes::default()
     };
     for service in state.services() {
+        index.stopping_services.extend(service.is_stopping().then_some(service.id));
         index.runs.extend(service.owner.map(|owner| (owner, service.id)));
         let awaited = service.spec.depends_on.iter().filter(|_| service.waits);
         index.waiting.extend(awaited.map(|dependency| (dependency.service.clone(), service.id)));

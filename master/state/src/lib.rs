@@ -25,6 +25,7 @@ mod golden;
 pub mod handovers;
 pub mod images;
 pub mod invariant;
+pub mod lifecycle;
 pub mod maintenance;
 pub mod networks;
 pub mod owners;

@@ -12,7 +12,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    instance::{DesiredState, Instance, ObservedState, Slot, assignment::Assignment},
+    instance::{DesiredState, Instance, InstancePhase, ObservedState, Slot, assignment::Assignment},
     node::{Liveness, Node},
     placeholder::PlaceholderValues,
     service::{ContainerSpec, Generation, ServiceSpec},
@@ -100,6 +100,15 @@ impl HeldInstance {
         self.assignment.as_ref().is_none_or(|assignment| assignment.desired == DesiredState::Run)
     }
 
+    /// Whether its process has exited with 0 without being stopped; `None` = not known.
+    fn has_completed(&self) -> Option<bool> {
+        if (self.observed.progress.phase, self.observed.exit_code) != (InstancePhase::Stopped, Some(0)) {
+            return Some(false);
+        }
+        let assignment = self.assignment.as_ref()?;
+        if assignment.desired == DesiredState::Run { Some(true) } else { assignment.known.completed }
+    }
+
     fn runs(&self) -> bool {
         self.is_wanted() && !self.observed.progress.phase.is_terminal()
     }
@@ -112,8 +121,11 @@ impl RecoveryComparison {
         let mut found = Self::default();
         // An instance that was still pending in the backup is adopted like an unknown one.
         let recorded = |one: &&HeldInstance| state.instance(one.id).filter(|known| known.node.is_some());
-        let present: BTreeSet<InstanceId> =
-            held.iter().filter(|one| one.is_wanted()).filter_map(|one| Some(recorded(&one)?.id)).collect();
+        let present: BTreeSet<InstanceId> = held
+            .iter()
+            .filter(|one| one.is_wanted() || one.has_completed() == Some(true))
+            .filter_map(|one| Some(recorded(&one)?.id))
+            .collect();
         let running = held.iter().filter(|one| one.runs());
         let (known, mut unknown): (Vec<_>, Vec<_>) = running.partition(|one| recorded(one).is_some());
         let holders = known.iter().filter_map(recorded).filter(|instance| instance.is_live());
@@ -125,6 +137,9 @@ impl RecoveryComparison {
         });
         for one in unknown {
             found.judge(state, one, &mut taken);
+        }
+        for one in held.iter().filter(|one| !one.runs()) {
+            found.judge_ended(state, one, &mut taken, connected);
         }
         for instance in state.instances().filter(|one| one.is_live() && !present.contains(&one.id)) {
             found.record_missing(state, instance, &mut taken, connected);
@@ -167,6 +182,31 @@ impl RecoveryComparison {
         };
         let (instance, node) = (Some(held.id), held.node);
         self.findings.push(RecoveryDifference { action, instance, name, node, reason, needs_discard });
+    }
+
+    /// Keeps a completion that is newer than the backup, and discards an exit that only looks like one.
+    fn judge_ended(
+        &mut self,
+        state: &ClusterState,
+        held: &HeldInstance,
+        taken: &mut SlotOwners,
+        connected: &BTreeSet<NodeId>,
+    ) {
+        let is_news = |known: &Instance| {
+            state.recovery().is_some_and(|open| known.history.iter().any(|one| one.revision > open.since))
+        };
+        match (state.instance(held.id).filter(|known| known.node.is_some()), held.has_completed()) {
+            (Some(known), Some(false)) if known.has_completed() && is_news(known) => {
+                self.record_missing(state, known, taken, connected);
+            }
+            (None, Some(true)) => {
+                if let Ok((new, VersionMatch::Current)) = place(state, held, taken) {
+                    taken.insert((new.service, new.slot), new.id);
+                    self.adopt.push(AdoptedInstance { address: None, ..new });
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Stores the spec that the instance runs, so that its agent can restart it until it is replaced. The most recent
@@ -222,7 +262,9 @@ pub fn late_nodes(state: &ClusterState, reported: &BTreeSet<NodeId>) -> Vec<Stri
 /// Whether the planner will start another instance of the service. A user may have scaled or deleted it in the
 /// meantime.
 fn wants_another(state: &ClusterState, id: ServiceId, taken: &SlotOwners) -> bool {
-    let Some(service) = state.service(id).filter(|service| !service.deleting) else { return false };
+    let Some(service) = state.service(id).filter(|service| !service.deleting && !service.is_stopped()) else {
+        return false;
+    };
     let held = taken.range((id, Slot::Number(0))..).take_while(|((owner, _), _)| *owner == id).count();
     service.spec.replicas().is_none_or(|replicas| u32::try_from(held).is_ok_and(|held| held < replicas))
 }
@@ -276,7 +318,7 @@ fn place(
         return Err(settled("another instance has replaced it".to_owned()));
     }
     if let Some(address) =
-        assignment.network.address().filter(|address| !state.can_keep_address(node, *address))
+        assignment.network.address().filter(|address| held.runs() && !state.can_keep_address(node, *address))
     {
         return Err(lost(format!("the backup does not allow its address {address} on this node")));
     }

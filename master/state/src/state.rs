@@ -10,16 +10,19 @@ mod access;
 mod address;
 mod autoscale;
 mod certificates;
+pub mod completions;
 mod data_release;
 mod deployments;
 mod images;
 mod index;
+mod lifecycle;
 mod maintenance;
 mod node_data;
 mod owners;
 mod past_objects;
 mod pools;
 mod read;
+mod removed_images;
 mod sizing;
 mod snapshot_format;
 mod time_reset;
@@ -64,6 +67,7 @@ use crate::{
     feature_level::FeatureLevel,
     handovers::{Frontend, Handover, HeldVersion},
     images::PushedImage,
+    lifecycle::{Lifecycle, RemovedImage, StackRemoval},
     owners::OwnerTable,
     sizing::{NodePressure, ServiceSizing},
     volume_backups::ReplicaBackups,
@@ -87,6 +91,12 @@ pub struct ClusterState {
     /// The history of each stack, oldest first. Empty below [`FeatureLevel::FOURTH`], like `handovers`.
     pub(crate) deployments: OrdMap<String, Vec<Arc<Deployment>>>,
     pub(crate) handovers: OrdMap<Frontend, Handover>,
+    /// By stack.
+    pub(crate) removals: OrdMap<String, StackRemoval>,
+    /// By stack and image name.
+    pub(crate) removed_images: OrdMap<(String, String), RemovedImage>,
+    /// The earlier specs of one-shot services that a rollback must not run again, by the name of the service.
+    pub(crate) completed_versions: OrdMap<String, Vec<Arc<ServiceSpec>>>,
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) configs: OrdMap<ConfigId, Arc<Config>>,
     /// By reference.
@@ -184,6 +194,8 @@ pub(crate) struct StateIndexes {
     pub(crate) runs: OrdSet<(ServiceId, ServiceId)>,
     /// Services whose instances wait for the service with this name.
     pub(crate) waiting: OrdSet<(String, ServiceId)>,
+    /// Services whose stop has not finished.
+    pub(crate) stopping_services: OrdSet<ServiceId>,
     /// Number of instances that run each spec.
     pub(crate) spec_users: OrdMap<(ServiceId, Generation), u64>,
     /// All instances by service and slot.
@@ -222,6 +234,8 @@ pub struct Service {
     pub generation: Generation,
     /// The instances are being removed. The record is deleted after the last one.
     pub deleting: bool,
+    #[serde(default, skip_serializing_if = "Lifecycle::is_empty")]
+    pub lifecycle: Lifecycle,
     /// A deployment is deleting the service, and has released its ports and routes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pruned: bool,

@@ -31,7 +31,7 @@ const WITHOUT_TRACES: &str = "
 /// The same, but the calls are about one object, so they must fail if it belongs to another stack.
 const ONLY_REJECTED: &str = "
     CreateService CreateConfig DeleteConfig DeleteSecret DeleteImage PushImage RollBackStack ControlRollout Exec
-    ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes";
+    ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes StartStack";
 
 fn is_in(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|one| name == one || name.ends_with(&format!("/{one}")))
@@ -53,6 +53,7 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
     let value = |field: &str| {
         Some(match (rpc, field) {
             ("StreamLogs", "instance" | "service") => return None,
+            ("StopStack" | "StartStack" | "RestartStack" | "RemoveStack", "services") => json!([]),
             ("RunJob" | "ControlSchedule", "service") => json!(format!("{name}-job")),
             ("Status" | "Explain" | "ListDecisions", "service") => json!(format!("{name}-scaled")),
             ("CreateConfig", "spec") => json!({ "name": name, "labels": { "skein.stack": tenant.stack } }),

@@ -99,6 +99,33 @@ async fn deployments_and_rollbacks_need_the_permissions_of_all_their_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployer_removes_only_its_own_stack_and_no_volumes() {
+    let cluster = SecuredCluster::start().await;
+    let deployer = log_in(&cluster, v1::Role::Deployer).await;
+    deploy(&deployer, web("")).await.unwrap();
+    let mut client = StackServiceClient::new(deployer);
+    for (stack, volume, expected) in [
+        ("bank", None, Err(Code::PermissionDenied)),
+        ("shop", Some("shop_data"), Err(Code::PermissionDenied)),
+        ("", None, Err(Code::InvalidArgument)),
+        ("shop", None, Ok(1)),
+    ] {
+        let (stack, volumes) = (stack.to_owned(), Vec::from_iter(volume.map(str::to_owned)));
+        let result =
+            client.remove_stack(v1::RemoveStackRequest { stack, volumes, ..Default::default() }).await;
+        assert_eq!(
+            result.map(|response| response.into_inner().services.len()).map_err(|status| status.code()),
+            expected
+        );
+    }
+    let wait = std::time::Duration::from_secs(20).try_into().ok();
+    let progress =
+        client.get_stack_progress(v1::GetStackProgressRequest { stack: "shop".to_owned(), wait }).await;
+    assert_eq!(progress.unwrap().into_inner().removal.unwrap().removed, ["secret shop_password removed"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_deployment_is_replicated_and_a_larger_one_is_rejected() {
     const SERVICE_BYTES: usize = 32 * 1024;
     let cluster = SecuredCluster::start().await;

@@ -103,6 +103,7 @@ impl From<&ReportedFacts> for v1::Known {
     fn from(known: &ReportedFacts) -> Self {
         Self {
             was_ready: known.was_ready,
+            completed: known.completed,
             readiness: known.readiness.0,
             restarts: restarts_to_wire(&known.restarts),
         }
@@ -115,6 +116,7 @@ impl TryFrom<v1::Known> for ReportedFacts {
     fn try_from(wire: v1::Known) -> Result<Self, InvalidMessage> {
         Ok(Self {
             was_ready: wire.was_ready,
+            completed: wire.completed,
             readiness: ReadinessCounter(wire.readiness),
             restarts: wire.restarts.map(ReportedRestarts::try_from).transpose()?.unwrap_or_default(),
         })

@@ -15,6 +15,7 @@ mod engine;
 mod event;
 mod interruptions;
 mod jobs;
+mod lifecycle;
 mod masters;
 mod network;
 mod node;
@@ -177,6 +178,7 @@ pub struct SimCluster {
     apps: BTreeMap<&'static str, App>,
     /// Everyone who has deployed or rolled back the story's stack. The index is the version.
     stack_clients: Vec<StackClient>,
+    lifecycle: lifecycle::LifecycleLedger,
     /// Volume backups, oldest first.
     repository: Vec<(Snapshot, Rows)>,
     /// The state before each step of the story.
@@ -225,6 +227,7 @@ impl SimCluster {
             calm: false,
             apps: BTreeMap::new(),
             stack_clients: Vec::new(),
+            lifecycle: lifecycle::LifecycleLedger::default(),
             repository: Vec::new(),
             state_backups: Vec::new(),
             data: DataLedger::default(),

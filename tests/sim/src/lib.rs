@@ -18,6 +18,6 @@ pub use self::{
     promise::{Promise, Violation},
     rng::SimRng,
     shrink::shrink,
-    story::{Action, Defect, Release, Step, Story},
+    story::{Action, Defect, Release, StackControl, Step, Story},
     workload::{Survey, Workload},
 };

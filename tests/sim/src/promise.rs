@@ -19,8 +19,10 @@ pub enum Promise {
     VolumesAreShared,
     /// Nothing uses a volume while it is restored, or while it is saved with `stop`.
     BackupsAreConsistent,
-    /// A one-off command starts at most once, unless its node is lost.
+    /// A one-off command starts at most once, unless its node is lost. Only the user repeats a completed service.
     CommandsRunOnce,
+    /// When a stack stops, a service keeps running until its dependents have exited.
+    DependenciesStopLast,
     /// An outage does not make Skein replace a healthy container with an identical one on the same node.
     NoNeedlessRestart,
     /// A version starts only after its migration has succeeded.

@@ -60,6 +60,15 @@ pub enum Action {
     /// A client of its own deploys the stack, even while others wait for their responses.
     DeployStack(Release),
     RollBackStack,
+    ControlStack(StackControl),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StackControl {
+    Stop,
+    Start,
+    Restart,
+    Remove,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +161,14 @@ impl Story {
                     rng.index(steps.len()),
                     Step { action: Action::Cloud(action), pause: rng.range(0..60) },
                 );
+            }
+        }
+        for control in
+            [StackControl::Stop, StackControl::Start, StackControl::Restart, StackControl::Remove].repeat(2)
+        {
+            if rng.percent(stack_percent / 2) {
+                let step = Step { action: Action::ControlStack(control), pause: rng.range(0..15) };
+                steps.insert(rng.index(steps.len()), step);
             }
         }
         Self { seed, nodes, steps }

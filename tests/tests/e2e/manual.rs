@@ -4,6 +4,7 @@
 //! command that no test follows makes the test fail.
 
 pub mod addresses;
+pub mod api;
 pub mod backup;
 pub mod lost_masters;
 pub mod migration;

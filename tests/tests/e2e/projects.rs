@@ -12,7 +12,7 @@ use skein_tests::{
 const LIMIT: Duration = Duration::from_mins(5);
 
 /// A machine with the image `box:1`, which no other machine has.
-async fn laptop(machines: &MachineSet) -> Result<Machine> {
+pub async fn laptop(machines: &MachineSet) -> Result<Machine> {
     let busybox = tools::unpacked("usr/bin/busybox", "busybox")
         .or_else(|_| tools::unpacked("bin/busybox", "busybox"))?;
     let laptop = machines.add("laptop", 9).await?;

@@ -203,8 +203,17 @@ async fn stacks(caller: &mut CoverageClient) -> Result<()> {
     caller
         .all_answer(vec![
             ("StackService/ListDeployments", stack.clone(), json!({ "rollback_target": "1" })),
-            ("StackService/RollBackStack", stack, json!({ "deployment": { "restores": "1" } })),
+            ("StackService/RollBackStack", stack.clone(), json!({ "deployment": { "restores": "1" } })),
             ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),
+            ("StackService/StopStack", stack.clone(), json!({ "services": [{ "stopped": true }] })),
+            ("StackService/StartStack", stack.clone(), json!({ "services": [{}] })),
+            ("StackService/RestartStack", stack.clone(), json!({})),
+            ("StackService/RemoveStack", stack, json!({ "services": [{ "deleting": true }] })),
+            (
+                "StackService/GetStackProgress",
+                json!({ "stack": "shop", "wait": "20s" }),
+                json!({ "settled": true }),
+            ),
         ])
         .await
 }

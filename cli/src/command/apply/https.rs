@@ -94,14 +94,12 @@ async fn prompt(app: &App, directory: &str) -> bool {
     }
     let authority =
         if directory.is_empty() { "Let's Encrypt (https://letsencrypt.org/repository/)" } else { directory };
-    app.terminal.print_stderr_raw(&format!(
-        "tls: auto orders certificates from {}.\nAccept its terms of service for this cluster? [y/N] ",
-        printable(authority)
-    ));
-    // A detached thread, so that Ctrl-C does not wait for the input.
-    let (sender, answer) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
-    matches!(answer.await, Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+    app.terminal
+        .confirm(&format!(
+            "tls: auto orders certificates from {}.\nAccept its terms of service for this cluster?",
+            printable(authority)
+        ))
+        .await
 }
 
 /// A certificate for another host is deployed, because a proxy in front of the cluster may accept it.

@@ -39,4 +39,9 @@ pub struct DeploymentOptions {
     pub wait_monitor: Option<Duration>,
     #[command(flatten)]
     pub wait: WaitArgs,
+    /// The names of the services that are deployed without being started.
+    #[arg(skip)]
+    pub stopped: Vec<String>,
+    #[arg(skip)]
+    pub stop_timeout: Option<Duration>,
 }

@@ -1,164 +1,215 @@
-//! `skein compose down`, `stop`, `start` and `restart`.
+//! `skein compose stop`, `kill`, `start`, `restart`, `down` and `rm`. Each is one request, which the masters finish.
 //!
 //! Invariant: only `down --volumes` deletes data, and never that of a project's directory.
 
-use std::time::{Duration, SystemTime};
+mod args;
+mod older_masters;
 
-use skein_common::service::{ServiceMode, ServiceSpec};
-use skein_compose::{RESTARTED, Stack};
+use std::time::Duration;
+
+use skein_common::service::RestartCondition;
+use skein_compose::{Stack, StackService};
 use skein_output::service::name;
-use skein_proto::v1::{ReadinessState, Service};
-use tokio::time::sleep;
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, Service},
+};
 
+use self::args::RemovedImages;
+pub use self::{
+    args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
+    older_masters::{has_exited, now, use_current_files},
+};
 use super::{project::Project, transfer};
 use crate::{
     app::App,
-    command::{apply, stack},
+    command::stack,
     failure::Failure,
     images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
+    stop_timeout::StopTimeout,
 };
 
-/// Nodes remove a service's containers shortly after the service.
-const REMOVAL_TRIES: u32 = 40;
-const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
-
-#[derive(Debug, clap::Args)]
-pub struct ServicesArgs {
-    /// Services [default: all]
-    #[arg(value_name = "SERVICE")]
-    pub names: Vec<String>,
-    /// Accepted for compatibility: stop_grace_period applies
-    #[arg(short = 't', hide = true)]
-    grace_seconds: Option<u32>,
+pub async fn stop(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    timeout: StopTimeout,
+) -> Result<(), Failure> {
+    let services = existing(app, project, keys).await?;
+    if services.is_empty() {
+        return Ok(());
+    }
+    let request = v1::StopStackRequest {
+        stack: project.stack.clone(),
+        services: if keys.is_empty() { Vec::new() } else { names(&services) },
+        timeout: timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    let stopped = if let Some(stopped) = app.api.stop_stack(request).await? {
+        stopped
+    } else {
+        older_masters::warn_of_timeout(app, timeout);
+        older_masters::stop(app, &services).await?
+    };
+    follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
 
-/// Remove the project's services
-///
-/// What containers wrote to the project's directories stays in the cluster, even with --volumes; see skein volume ls.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose down --volumes")]
-pub struct DownArgs {
-    #[command(flatten)]
-    services: ServicesArgs,
-    /// Also delete the named volumes that the files declare
-    #[arg(long, short, conflicts_with = "names")]
-    pub volumes: bool,
-    #[arg(long, hide = true)]
-    remove_orphans: bool,
+pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), Failure> {
+    stop(app, project, &args.names, StopTimeout::KILL).await
 }
 
-/// A new value for the label that makes a service replace its containers.
-pub fn now() -> String {
-    humantime::format_rfc3339_nanos(SystemTime::now()).to_string()
+pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
+    let (stack, services) = prepare_start(app, project, &args.names, true).await?;
+    let request = v1::StartStackRequest {
+        stack: project.stack.clone(),
+        services: names(&services),
+        options: Some(start_options(&stack)),
+        ..Default::default()
+    };
+    let started = match app.api.start_stack(request).await? {
+        Some(started) => started,
+        None => older_masters::start(app, &stack, &services, false).await?,
+    };
+    let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
+    let wait = WaitArgs { detach: false, wait_timeout: Duration::from_secs(seconds.into()) };
+    follow(app, &started, "starting", &wait).await
 }
 
-/// Whether all containers of the service have exited, and none is going to start.
-pub fn has_exited(service: &Service) -> bool {
-    service.status.as_ref().is_some_and(|status| {
-        let has_failed = status.readiness.as_ref().is_some_and(|one| one.state() == ReadinessState::Failed);
-        status.running == 0 && status.desired > 0 && (has_failed || status.completed >= status.desired)
-    })
+pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
+    let (stack, services) = prepare_start(app, project, &args.names, false).await?;
+    let request = v1::RestartStackRequest {
+        stack: project.stack.clone(),
+        services: names(&services),
+        options: Some(start_options(&stack)),
+        timeout: args.timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    let restarted = if let Some(restarted) = app.api.restart_stack(request).await? {
+        restarted
+    } else {
+        older_masters::warn_of_timeout(app, args.timeout);
+        older_masters::start(app, &stack, &services, true).await?
+    };
+    follow(app, &restarted, "restarting", &wait_for_stops(&services, args.timeout)).await
 }
 
 pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {
-    let declared = if args.volumes { project.read(app, &[], true)?.volumes } else { Vec::new() };
-    let services = project.deployed(app, &args.services.names).await?;
+    let mut request = v1::RemoveStackRequest {
+        stack: project.stack.clone(),
+        services: args.names.iter().map(|key| project.service_name(key)).collect(),
+        timeout: args.timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    if args.volumes || args.rmi.is_some() {
+        let stack = project.read(app, &args.names, false)?;
+        let loses_image = |service: &&StackService| match args.rmi {
+            Some(RemovedImages::Local) => service.build.as_ref().is_some_and(|build| build.is_unnamed),
+            which => which.is_some(),
+        };
+        request.images =
+            stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
+        request.volumes = if args.volumes { stack.volumes } else { Vec::new() };
+    }
+    let services = existing(app, project, &args.names).await?;
+    stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await
+}
+
+pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {
+    let request = |services| v1::RemoveStackRequest {
+        stack: project.stack.clone(),
+        services,
+        only_stopped: !args.stop,
+        ..Default::default()
+    };
+    let existing = existing(app, project, &args.names).await?;
+    if existing.is_empty() {
+        return Ok(());
+    }
+    let preview = v1::RemoveStackRequest { validate_only: true, ..request(names(&existing)) };
+    let services = app.api.remove_stack(preview).await?.ok_or_else(|| {
+        Failure::Failed("rm requires all masters to run 0.5\nnext: skein compose down SERVICE".to_owned())
+    })?;
+    if services.is_empty() {
+        app.terminal.note(&format!("project {} has no stopped services to remove", project.stack));
+        return Ok(());
+    }
+    let listed = names(&services).join(", ");
+    if !args.force && !app.terminal.confirm(&format!("Remove {listed}?")).await {
+        return Err(Failure::Failed(format!("the removal of {listed} was not confirmed\nnext: add --force")));
+    }
+    stack::remove_stack(app, request(names(&services)), &services, &WaitArgs::default()).await
+}
+
+/// Like [`Project::deployed`], but skips the services that are only in the files, so that a command can be repeated.
+async fn existing(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Service>, Failure> {
+    let mut services = project.deployed(app, &[]).await?;
     if services.is_empty() {
         app.terminal.note(&format!("project {} has no services in the cluster", project.stack));
     }
-    stack::remove_services(app, &services, &WaitArgs::default()).await?;
-    if args.services.names.is_empty() {
-        apply::files::prune(app, &project.stack, &[], &[]).await?;
+    let mut absent = keys.to_vec();
+    absent.retain(|key| services.iter().all(|service| name(service) != project.service_name(key)));
+    if !absent.is_empty() {
+        project.read(app, &absent, false)?;
     }
-    if declared.is_empty() {
-        return Ok(());
-    }
-    let listed = app.api.volumes().await?;
-    for volume in listed.volumes.iter().filter(|volume| declared.contains(&volume.name)) {
-        for tries in 1.. {
-            match app.api.remove_volume(&volume.node, &volume.name).await {
-                Err(Failure::Refused(why))
-                    if why.code == tonic::Code::FailedPrecondition && tries < REMOVAL_TRIES =>
-                {
-                    sleep(REMOVAL_PAUSE).await;
-                }
-                result => {
-                    result?;
-                    break;
-                }
-            }
-        }
-        app.report(&format!("{} removed from {}\n", volume.name, volume.node))?;
-    }
-    if listed.unreached.is_empty() {
-        return Ok(());
-    }
-    let nodes = listed.unreached.iter().map(|one| one.node.as_str()).collect::<Vec<_>>().join(", ");
-    Err(Failure::Failed(format!(
-        "volumes may remain on nodes that do not respond: {nodes}\nnext: skein volume ls"
-    )))
+    services.retain(|service| {
+        keys.is_empty() || keys.iter().any(|key| name(service) == project.service_name(key))
+    });
+    Ok(services)
 }
 
-pub async fn stop(app: &App, project: &Project, keys: &[String]) -> Result<(), Failure> {
-    let mut goals = Vec::new();
-    for service in project.deployed(app, keys).await? {
-        if spec_of(&service).is_some_and(|spec| matches!(spec.mode, ServiceMode::Replicated { .. })) {
-            let stopped = app.api.scale(&service.id, 0).await?;
-            app.print_done(&stopped, &format!("{} stopping", name(&service)))?;
-            goals.push(WaitGoal::running(&stopped));
-        } else if !has_exited(&service) {
-            let key = project.key(name(&service));
-            app.terminal.print_stderr(&format!(
-                "warning: {key} is global or a job, and keeps running: use skein compose down {key}"
-            ));
-        }
-    }
-    progress::wait(app, goals, &WaitArgs::default()).await
-}
-
-/// Starts the services that do not run. With `restarts`, also replaces the containers of the others.
-pub async fn start(app: &App, project: &Project, args: &ServicesArgs, restarts: bool) -> Result<(), Failure> {
-    let mut stack = project.read(app, &args.names, !restarts)?;
-    project.deployed(app, &args.names).await?;
-    transfer::files(app, &mut stack).await?;
-    let (deployed, mut goals) = (project.deployed(app, &[]).await?, Vec::new());
-    for written in &stack.services {
-        let Some(service) = deployed.iter().find(|service| name(service) == written.spec.name) else {
-            continue;
-        };
-        let Some(mut spec) = spec_of(service).filter(|spec| spec.schedule.is_none()) else { continue };
-        match (&mut spec.mode, &written.spec.mode) {
-            (ServiceMode::Replicated { replicas: stopped @ 0 }, ServiceMode::Replicated { replicas }) => {
-                *stopped = *replicas;
-            }
-            _ if restarts || has_exited(service) => {
-                drop(spec.container.labels.insert(RESTARTED.to_owned(), now()));
-            }
-            _ => continue,
-        }
-        use_current_files(&mut spec, &stack);
-        // `up --exit-code-from` has turned restarts off.
-        spec.restart.condition = written.spec.restart.condition;
-        let updated = Box::pin(app.api.update(&service.id, (&spec).into(), &service.etag)).await?;
-        app.print_done(&updated, &format!("{} {}starting", spec.name, if restarts { "re" } else { "" }))?;
-        goals.push(WaitGoal::running(&updated));
-    }
-    if deployed.is_empty() {
+/// Sends the project's files. Returns the selected part of the project, and its deployed services.
+async fn prepare_start(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    with_dependencies: bool,
+) -> Result<(Stack, Vec<Service>), Failure> {
+    let mut stack = project.read(app, keys, with_dependencies)?;
+    project.deployed(app, keys).await?;
+    let mut services = project.deployed(app, &[]).await?;
+    services.retain(|service| stack.services.iter().any(|one| one.spec.name == name(service)));
+    if services.is_empty() {
         return Err(Failure::Failed(format!(
             "project {} is not deployed\nnext: skein compose up -d",
             project.stack
         )));
     }
-    progress::wait(app, goals, &WaitArgs::default()).await
+    transfer::files(app, &mut stack).await?;
+    Ok((stack, services))
 }
 
-/// Gives a deployed spec the files that were just sent, as a bind mount would. Returns whether they differ.
-pub fn use_current_files(spec: &mut ServiceSpec, stack: &Stack) -> bool {
-    let before = spec.container.mounts.clone();
-    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.options.files.is_some()) {
-        let path = stack.paths.iter().find(|path| path.name == mount.source);
-        mount.options.files = path.and_then(|path| path.reference.clone()).or(mount.options.files.take());
+fn start_options(stack: &Stack) -> v1::StartOptions {
+    let on_failure =
+        stack.services.iter().filter(|one| one.spec.restart.condition == RestartCondition::OnFailure);
+    v1::StartOptions {
+        rerun: true,
+        files: stack
+            .paths
+            .iter()
+            .filter_map(|path| Some((path.name.clone(), path.reference.clone()?)))
+            .collect(),
+        restart_on_failure: on_failure.map(|one| one.spec.name.clone()).collect(),
     }
-    spec.container.mounts != before
+}
+
+fn names(services: &[Service]) -> Vec<String> {
+    services.iter().map(|service| name(service).to_owned()).collect()
+}
+
+/// The services may stop one at a time, and each may use all of its grace period.
+fn wait_for_stops(services: &[Service], timeout: StopTimeout) -> WaitArgs {
+    let grace = |service| timeout.duration().or_else(|| Some(spec_of(service)?.container.stop_grace));
+    let usual = WaitArgs::default();
+    WaitArgs {
+        wait_timeout: usual.wait_timeout + services.iter().filter_map(grace).sum::<Duration>(),
+        ..usual
+    }
+}
+
+async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs) -> Result<(), Failure> {
+    for service in services {
+        app.print_done(service, &format!("{} {activity}", name(service)))?;
+    }
+    progress::wait(app, services.iter().map(WaitGoal::running).collect(), wait).await
 }

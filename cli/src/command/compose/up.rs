@@ -33,6 +33,7 @@ use crate::{
     failure::Failure,
     images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
+    stop_timeout::StopTimeout,
 };
 
 const POLL: Duration = Duration::from_millis(300);
@@ -367,7 +368,7 @@ async fn attend(
         return Ok(());
     }
     sleep(LAST_LINES).await;
-    lifecycle::stop(app, project, &keys).await?;
+    lifecycle::stop(app, project, &keys, StopTimeout::default()).await?;
     // A service that was still running has been stopped by a signal.
     let counted = exits.iter().find(|one| decisive.as_ref().is_none_or(|name| one.service_name == *name));
     exec::exit_with(counted.and_then(code).map_or(143, |code| code.try_into().unwrap_or(1)))

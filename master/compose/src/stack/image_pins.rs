@@ -31,6 +31,7 @@ pub struct ImageQuery {
     pub image: String,
     pub stack: String,
     pub pushed_only: bool,
+    pub reuse_removed: bool,
     pub constraints: Vec<String>,
 }
 
@@ -72,6 +73,7 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
         image: container.image.clone(),
         stack: spec.stack().to_owned(),
         pushed_only: when == ResolveWhen::Never || follows_tag(spec) || keeps_pin || is_unchanged,
+        reuse_removed: when != ResolveWhen::Always && deployed.is_none() && !follows_tag(spec),
         constraints: spec.placement.constraints.iter().map(ToString::to_string).collect(),
     })
 }

@@ -21,6 +21,7 @@ pub(super) fn write(samples: &mut SampleCollector, service: &Service, counts: &S
     let namespace = namespace(spec);
     match spec.mode {
         ServiceMode::Replicated { replicas } => {
+            let replicas = if service.is_stopped() { 0 } else { replicas };
             let labels = namespace.with("deployment", &spec.name);
             let paused =
                 service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused);

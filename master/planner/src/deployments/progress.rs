@@ -113,6 +113,9 @@ fn of_declared(
     };
     let readiness = readiness::readiness(state, service);
     let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
+    if service.lifecycle.stop.is_some_and(|stop| stop.since > deployment.revision) {
+        return done.because(ProgressState::Superseded, "Superseded", format!("{name} has been stopped"));
+    }
     let rollout = service.rollout.as_ref();
     if service.generation != deployed.generation {
         let failure = rollout.and_then(|rollout| rollout.rolled_back_because.as_ref());

@@ -87,17 +87,18 @@ fn warnings(state: &ClusterState, target: &Deployment, restored: &[Arc<ServiceSp
     let changed: Vec<_> = services
         .filter(|one| matches!(one.change, ServiceChange::Created | ServiceChange::Updated))
         .collect();
-    let names = |has: fn(&ServiceSpec) -> bool| {
+    let names = |has: &dyn Fn(&ServiceSpec) -> bool| {
         let names: BTreeSet<_> =
             changed.iter().filter(|one| has(&one.spec)).map(|one| one.spec.name.as_str()).collect();
         (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
     };
-    let steps = names(|spec| !spec.pre_start.is_empty()).map(|names| {
+    let steps = names(&|spec| !spec.pre_start.is_empty()).map(|names| {
         format!("what the pre_start steps of {names} have changed, such as a migration, is not undone")
     });
-    let jobs = names(|spec| spec.mode.is_job())
+    let has_completed = |name: &str| state.service_by_name(name).is_some_and(|one| state.has_completed(one));
+    let jobs = names(&|spec| spec.mode.is_job() || has_completed(&spec.name))
         .map(|names| format!("what the runs of {names} have changed is not undone"));
-    let volumes = names(ServiceSpec::has_local_volumes)
+    let volumes = names(&ServiceSpec::has_local_volumes)
         .map(|names| format!("the volumes of {names} keep their current data"));
     let before = state.services_of_stack(&target.stack).flat_map(|service| &service.spec.routes);
     let rules = lost_access_rules(before, restored.iter().flat_map(|spec| &spec.routes));

@@ -1,5 +1,7 @@
 //! Tests deployments from the command to their outcome, with the planner and agents that run every instance.
 
+mod completions;
+mod lifecycle;
 mod rollbacks;
 mod traffic;
 
@@ -71,8 +73,12 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
+        Self::at(FeatureLevel::NEWEST)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
         let mut cluster = Cluster::new(2);
-        let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
+        let id = ClusterId::from_random(1);
         cluster.accept(CommandKind::FormCluster { id, level, routed: false });
         Self { cluster, judge: DeploymentJudge::default(), runs: Vec::new() }
     }

@@ -42,6 +42,8 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
             Some(format!("the data of {name} to be restored"))
         }
         _ if has_failed_step(state, service) => Some(format!("{name}, whose pre_start step has failed")),
+        // Like a service without replicas. A user who starts only the dependent has chosen to do without it.
+        DependencyCondition::Started | DependencyCondition::Healthy if service.is_stopped() => None,
         DependencyCondition::Started if is_started(state, service) => None,
         DependencyCondition::Started => Some(format!("{name} to start")),
         DependencyCondition::Healthy if is_healthy(state, service) => None,
@@ -64,14 +66,15 @@ fn is_started(state: &ClusterState, service: &Service) -> bool {
         let phase = instance.observed.progress.phase;
         phase.is_running() || (phase == InstancePhase::Stopped && instance.observed.exit_code == Some(0))
     };
-    nothing_to_run || is_over || current(state, service).any(begun)
+    nothing_to_run || is_over || !service.lifecycle.completed.is_empty() || current(state, service).any(begun)
 }
 
 fn is_healthy(state: &ClusterState, service: &Service) -> bool {
     if service.job.is_some() || service.spec.schedule.is_some() {
         return incomplete(state, service).is_none();
     }
-    let ready = current(state, service).filter(|one| one.is_ready() || one.has_completed()).count();
+    let ready =
+        current(state, service).filter(|one| one.is_ready()).count() + state.completed_slots(service).len();
     let wanted = match service.spec.mode {
         ServiceMode::Replicated { replicas } => usize::try_from(replicas).unwrap_or(usize::MAX),
         // The planner keeps one instance on every eligible node.
@@ -108,6 +111,7 @@ fn incomplete(state: &ClusterState, service: &Service) -> Option<String> {
     let name = &service.spec.name;
     match latest_run(state, service) {
         Some(JobPhase::Completed) => None,
+        Some(JobPhase::Running) if service.is_stopped() => Some(format!("{name}, which is stopped")),
         Some(JobPhase::Running) => Some(format!("{name} to complete")),
         Some(JobPhase::Failed) => Some(format!("{name}, which has failed")),
         None if service.spec.schedule.is_some() => Some(format!("a run of {name} to complete")),

@@ -32,12 +32,12 @@ pub(super) fn delete(draft: &mut PlanDraft<'_>, service: &Service) {
     }
 }
 
-/// Removes terminated records above the limit, and the records of slots that are no longer used. A finished job keeps
-/// its records, so that its output can be read.
+/// Removes terminated records above the limit, and the records of slots that are no longer used. A finished job and a
+/// stopped service keep their records, so that their output can be read.
 pub(super) fn trim(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>) {
     let is_over = slots.service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);
     for (held, records) in slots.all() {
-        let keep = if held || is_over { KEPT } else { 0 };
+        let keep = if held || is_over || slots.service.is_stopped() { KEPT } else { 0 };
         let mut ended: Vec<_> = records
             .iter()
             .filter(|i| i.desired == DesiredState::Stop && i.observed.progress.phase.is_terminal())

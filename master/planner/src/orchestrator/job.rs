@@ -127,7 +127,7 @@ fn includes_node(slots: &ServiceSlots<'_>, node: &Node) -> bool {
             && misplaced(node, &slots.service.spec).is_none()
     };
     match slots.hold(Slot::Node(node.id)) {
-        SlotHolder::Completed(_) => true,
+        SlotHolder::Completed(_) | SlotHolder::Finished => true,
         SlotHolder::Live(instance) if instance.node.is_some() => true,
         SlotHolder::Live(_) | SlotHolder::Failed(_) => may_wait(),
         SlotHolder::Free | SlotHolder::Created => node.availability == Availability::Active && may_wait(),
@@ -207,7 +207,7 @@ fn failures(slots: &ServiceSlots<'_>) -> u64 {
             let restarts = instance.observed.failed_attempts();
             u64::from(instance.failures) + u64::from(restarts) + over
         }
-        SlotHolder::Free | SlotHolder::Created => 0,
+        SlotHolder::Free | SlotHolder::Finished | SlotHolder::Created => 0,
     };
     slots.held().map(|(_, hold)| of_slot(hold)).sum()
 }

@@ -127,8 +127,8 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
         obstacle(ObstacleCause::RecoveryOpen, message.to_owned())
     } else if service.deleting {
         obstacle(ObstacleCause::Deleting, "the service is being deleted".to_owned())
-    } else if service.spec.schedule.is_some() {
-        // The runs of a schedule are separate services.
+    } else if service.spec.schedule.is_some() || service.is_stopped() {
+        // Neither should have instances. The runs of a schedule are separate services.
         None
     } else if let Some(message) = pre_start::failure(state, service) {
         obstacle(
@@ -223,7 +223,9 @@ fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacl
     }
     let (ready, wanted) = match service.spec.mode {
         ServiceMode::Replicated { replicas } => {
-            let ready = current.iter().filter(|instance| serves(state, instance)).count();
+            let completed = &service.lifecycle.completed;
+            let others = current.iter().filter(|one| serves(state, one) && !completed.contains(&one.slot));
+            let ready = completed.len() + others.count();
             (ready, usize::try_from(replicas).unwrap_or(usize::MAX))
         }
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
@@ -249,7 +251,8 @@ fn on_nodes(state: &ClusterState, service: &Service, current: &[&Instance]) -> (
     let takes = state.nodes().filter(|node| node.takes_instances() && node.suits(&service.spec));
     takes.fold((0, 0), |(ready, wanted), node| {
         let slot = Slot::Node(node.id);
-        let is_served = current.iter().any(|instance| instance.slot == slot && serves(state, instance));
+        let is_served = service.lifecycle.completed.contains(&slot)
+            || current.iter().any(|instance| instance.slot == slot && serves(state, instance));
         (ready + usize::from(is_served), wanted + 1)
     })
 }

@@ -215,7 +215,7 @@ fn relief_budget(service: &Service, moving: usize) -> usize {
     let spec = &service.spec;
     let Some(replicas) = spec.replicas() else { return 0 };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
-    if service.deleting || rolls {
+    if service.deleting || service.is_stopped() || rolls {
         return 0;
     }
     let parallelism = if spec.update.parallelism == 0 { replicas } else { spec.update.parallelism };
@@ -224,7 +224,8 @@ fn relief_budget(service: &Service, moving: usize) -> usize {
 
 /// Whether all replicas serve the latest version.
 fn is_complete(service: &Service, ready: usize) -> bool {
-    service.rollout.as_ref().is_none_or(|rollout| !rollout.is_in_progress())
+    !service.is_stopped()
+        && service.rollout.as_ref().is_none_or(|rollout| !rollout.is_in_progress())
         && service.spec.replicas().is_some_and(|replicas| ready >= replicas as usize)
 }
 
@@ -233,7 +234,10 @@ fn is_complete(service: &Service, ready: usize) -> bool {
 fn is_unsettled(service: &Service, settled: usize) -> bool {
     let Some(replicas) = service.spec.replicas() else { return false };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
-    !service.deleting && (rolls || settled < usize::try_from(replicas).unwrap_or(usize::MAX))
+    let settled = settled + service.lifecycle.finished().count();
+    !service.deleting
+        && !service.is_stopped()
+        && (rolls || settled < usize::try_from(replicas).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]

@@ -246,7 +246,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
     for (slot, hold) in held {
         let available = match hold {
             SlotHolder::Live(instance) => draft.state.is_serving(&instance),
-            SlotHolder::Completed(_) => true,
+            SlotHolder::Completed(_) | SlotHolder::Finished => true,
             SlotHolder::Free | SlotHolder::Failed(_) | SlotHolder::Created => false,
         };
         let overdue = is_overdue(draft, hold);
@@ -307,7 +307,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
 
 fn is_updated(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: SlotHolder<'_>) -> bool {
     match hold {
-        SlotHolder::Created => true,
+        SlotHolder::Created | SlotHolder::Finished => true,
         SlotHolder::Live(instance) | SlotHolder::Completed(instance) => {
             slots.successor(slot).is_some() || draft.state.is_current(&instance)
         }
@@ -319,7 +319,7 @@ fn judge(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: 
     let service = slots.service;
     let updated = || format!("the service was updated to generation {}", service.generation);
     match hold {
-        SlotHolder::Free => SlotState::Fine,
+        SlotHolder::Free | SlotHolder::Finished => SlotState::Fine,
         SlotHolder::Failed(instance) if retries::has_exhausted_restarts(draft.state, &instance) => {
             SlotState::GivenUp
         }

@@ -28,7 +28,7 @@ pub(super) struct ServiceSlots<'a> {
     pub(super) service: &'a Service,
     /// All instances of the service in the state, in the order of slots.
     records: Vec<InstanceWithNode<'a>>,
-    /// The slots that have records, in order.
+    /// The slots that have records or a result, in order.
     slots: Vec<SlotRecord<'a>>,
     /// Slots without records that this plan fills.
     begun: BTreeSet<Slot>,
@@ -64,6 +64,8 @@ pub(super) enum SlotHolder<'a> {
     Live(InstanceWithNode<'a>),
     /// Exited in a way that its restart condition allows, so it is not replaced.
     Completed(InstanceWithNode<'a>),
+    /// The service has a result for the slot, but not the instance that produced it.
+    Finished,
     Failed(InstanceWithNode<'a>),
     /// An instance that this plan creates.
     Created,
@@ -88,7 +90,26 @@ impl<'a> ServiceSlots<'a> {
             let (hold, successor) = holder(draft, part);
             slots.push(SlotRecord { slot: first.slot, hold, successor, range: start..start + part.len() });
         }
-        Self { service, records, slots, begun: BTreeSet::new() }
+        let mut slots = Self { service, records, slots, begun: BTreeSet::new() };
+        service.lifecycle.finished().for_each(|slot| slots.keep_finished(draft, slot));
+        slots
+    }
+
+    /// Holds a slot that has a result. An instance of another version, as after a rollback, gets no successor.
+    fn keep_finished(&mut self, draft: &mut PlanDraft<'a>, slot: Slot) {
+        if matches!(self.hold(slot), SlotHolder::Completed(instance) if draft.state.is_current(&instance)) {
+            return;
+        }
+        let reason = "the current version has already run";
+        self.end_successor(draft, slot, reason);
+        self.retire(draft, slot, reason);
+        let hold = SlotHolder::Finished;
+        if let Some(record) = self.find(slot) {
+            record.hold = hold;
+        } else {
+            let position = self.slots.partition_point(|record| record.slot < slot);
+            self.slots.insert(position, SlotRecord { slot, hold, successor: None, range: 0..0 });
+        }
     }
 
     /// All records of the slot, including terminated instances.
@@ -114,9 +135,11 @@ impl<'a> ServiceSlots<'a> {
         self.slots.iter().flat_map(|slot| {
             let holder = match slot.hold {
                 SlotHolder::Live(instance) => Some(instance),
-                SlotHolder::Free | SlotHolder::Completed(_) | SlotHolder::Failed(_) | SlotHolder::Created => {
-                    None
-                }
+                SlotHolder::Free
+                | SlotHolder::Completed(_)
+                | SlotHolder::Finished
+                | SlotHolder::Failed(_)
+                | SlotHolder::Created => None,
             };
             holder.into_iter().chain(slot.successor)
         })
@@ -249,7 +272,13 @@ impl<'a> ServiceSlots<'a> {
     }
 
     pub(super) fn create(&mut self, draft: &mut PlanDraft<'a>, slot: Slot, retry: SlotRetry) {
-        draft.create(self.service, (slot, self.generation(slot)), retry, None);
+        let generation = self.generation(slot);
+        // A rollout that is held falls back to the previous version, unless that has already done its work.
+        let fallback =
+            draft.state.spec(self.service.id, generation).filter(|_| generation != self.service.generation);
+        if !fallback.is_some_and(|spec| draft.state.had_completed(spec)) {
+            draft.create(self.service, (slot, generation), retry, None);
+        }
         match self.find(slot) {
             Some(record) => record.hold = SlotHolder::Created,
             None => {
@@ -335,7 +364,7 @@ impl<'a> SlotHolder<'a> {
     pub(super) fn instance(self) -> Option<InstanceWithNode<'a>> {
         match self {
             Self::Live(instance) | Self::Completed(instance) | Self::Failed(instance) => Some(instance),
-            Self::Free | Self::Created => None,
+            Self::Free | Self::Finished | Self::Created => None,
         }
     }
 
@@ -343,7 +372,7 @@ impl<'a> SlotHolder<'a> {
     fn serves(self) -> bool {
         match self {
             Self::Live(instance) => instance.is_ready(),
-            Self::Completed(_) => true,
+            Self::Completed(_) | Self::Finished => true,
             Self::Free | Self::Failed(_) | Self::Created => false,
         }
     }
@@ -352,7 +381,7 @@ impl<'a> SlotHolder<'a> {
     fn runs(self) -> bool {
         match self {
             Self::Live(instance) => instance.observed.progress.phase >= InstancePhase::Running,
-            Self::Completed(_) => true,
+            Self::Completed(_) | Self::Finished => true,
             Self::Free | Self::Failed(_) | Self::Created => false,
         }
     }

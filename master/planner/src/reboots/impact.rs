@@ -100,6 +100,7 @@ fn wanted(state: &ClusterState, service: &Service, rebooted: &Node) -> u32 {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let instances = || state.instances_of(service.id);
     let slots = match service.spec.mode {
+        _ if service.is_stopped() => 0,
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => {
             let elsewhere = instances().filter(|one| one.is_live() && one.node != Some(rebooted.id)).count();

@@ -109,8 +109,9 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
 }
 
 async fn resolve(api: &Api, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage), Status> {
-    let ImageQuery { image, stack, pushed_only, constraints } = query.clone();
-    let request = v1::ResolveImageRequest { image, stack, pushed_only, constraints, remember: false };
+    let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
+    let request =
+        v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
     let v1::ResolveImageResponse { reference, error, on_nodes, .. } =
         match api.resolve_image(Request::new(request)).await {
             // The leader has not been upgraded yet.

@@ -6,6 +6,7 @@ use skein_master_state::{
     access::{AccessCommand, TokenKind},
     certificates::CertificateCommand,
     images::ImageCommand,
+    lifecycle::{StackAction, StackCommand},
     maintenance::MaintenanceCommand,
     networks::NetworkCommand,
 };
@@ -34,6 +35,7 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
                 RolloutControl::Undo { .. } => "roll back",
             });
         }
+        CommandKind::ControlStack(command) => details.action = stack_action(command),
         CommandKind::DeployStack(deploy) => {
             let action = deploy.info.restores.map(|number| format!("roll back to deployment {number}"));
             details.action = action.unwrap_or_else(|| "deploy".to_owned());
@@ -55,6 +57,18 @@ pub(super) fn of_command(details: &mut CallDetails, state: &ClusterState, kind: 
         }
         _ => {}
     }
+}
+
+fn stack_action(command: &StackCommand) -> String {
+    let mut words = vec![command.action.verb()];
+    words.extend(command.services.iter().map(String::as_str));
+    if let StackAction::Remove(options) = &command.action
+        && !options.volumes.is_empty()
+    {
+        words.push("with volumes");
+        words.extend(options.volumes.iter().map(String::as_str));
+    }
+    words.join(" ")
 }
 
 /// Environment variables and input are omitted, because they are the way to pass a password.
@@ -87,6 +101,7 @@ fn object(state: &ClusterState, kind: &CommandKind) -> Option<String> {
             format!("service {}", state.service(*id)?.spec.name)
         }
         CommandKind::DeployStack(deploy) => format!("stack {}", deploy.stack),
+        CommandKind::ControlStack(command) => format!("stack {}", command.stack),
         CommandKind::CreateConfig { spec, .. } => format!("config {}", spec.name),
         CommandKind::Image(ImageCommand::Register { spec, .. }) => format!("image {}", spec.reference),
         CommandKind::Image(

@@ -70,6 +70,8 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
         spec: Some(service.spec.as_ref().into()),
         generation: service.generation.0,
         deleting: service.deleting,
+        stopped: service.is_stopped() && !service.deleting,
+        exited: state.has_exited(service),
         status: Some(status(state, service)),
         created_at: Some(timestamp_to_wire(service.created_at)),
         updated_at: Some(timestamp_to_wire(service.updated_at)),
@@ -121,7 +123,9 @@ pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGe
 
 fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatus> {
     let (known, schedule) = (service.schedule?, service.spec.schedule.as_ref()?);
-    let calendar = CronCalendar::of(schedule).ok().filter(|_| !schedule.suspend && !service.deleting);
+    let calendar = CronCalendar::of(schedule)
+        .ok()
+        .filter(|_| !schedule.suspend && !service.deleting && !service.is_stopped());
     let active = state.active_runs(service.id).count();
     Some(v1::ScheduleStatus {
         next: calendar.and_then(|calendar| calendar.after(known.decided())).map(timestamp_to_wire),

@@ -13,10 +13,11 @@ use skein_master_state::{
     access::AccessCommand,
     deployments::{DeployStack, DeploymentInfo, add_under},
 };
-use skein_proto::{MAX_DEPLOYMENT_BYTES, convert::duration_from_wire, v1};
+use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
 use skein_security::sealing;
 use tonic::Status;
 
+use super::lifecycle::optional_duration;
 use crate::{
     grpc::{
         Api,
@@ -62,15 +63,11 @@ impl Api {
                 found.add(format!("secrets[{position}].{}", wrong.field), wrong.description);
             }
         }
-        let monitor = request.monitor.map(|wire| duration_from_wire("monitor", wire).ok());
-        if monitor == Some(None) {
-            found.add("monitor", "must not be negative");
-        }
         let info = DeploymentInfo {
             message: request.message,
             compose_file: request.compose_file.into(),
             rollback_on_failure: request.rollback_on_failure,
-            monitor: monitor.flatten(),
+            monitor: optional_duration("monitor", request.monitor, &mut found),
             ..DeploymentInfo::default()
         };
         let keep = request.keep.into_iter().collect();
@@ -79,6 +76,8 @@ impl Api {
             services,
             configs,
             prune: request.prune,
+            stopped: request.stopped.into_iter().collect(),
+            stop_timeout: optional_duration("stop_timeout", request.stop_timeout, &mut found),
             keep,
             info,
             ..DeployStack::default()

@@ -60,6 +60,8 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
         if step.state.guards_data() && !guarded_data {
             step.state.release_orphaned_volumes();
             super::deployment::files::mark_deployed_configs(step.state);
+            super::completions::record_all(step);
+            super::completions::recall_versions(step.state);
         }
         owners::derive(step.state);
         let message =

@@ -4,13 +4,18 @@
 
 use std::sync::Arc;
 
-use skein_common::{Revision, event::EventSeverity, service::Generation};
+use skein_common::{
+    NodeId, Revision,
+    event::EventSeverity,
+    instance::{DesiredState, Instance, Slot},
+    service::Generation,
+};
 
 use super::{ApplyCommandResult, ApplyContext, precondition, service::changeable};
 use crate::{
     command::{CommandOutcome, Precondition, Rejection},
     data_locations::{DataCommand, FoundData, VolumeMove},
-    state::{ClusterState, DataKind, DataRecord, VolumeRecord},
+    state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
@@ -99,7 +104,18 @@ fn move_volumes(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Result<(), 
         let (name, from, to) = (state.slot_name(&service, slot), state.node_name(from), state.node_name(to));
         let message = format!("the volumes of {name} were moved to {to}; {from} keeps a stale copy");
         step.service_event(EventSeverity::Info, "VolumesMoved", &service, message);
+        remove_containers(step, &service, slot, change.from);
         step.put_service(service);
     }
     Ok(())
+}
+
+/// Docker cannot delete the stale copy while an exited container refers to it. A result that only its instance records stays.
+fn remove_containers(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId) {
+    let has_result = service.lifecycle.has_finished(slot) || (service.job.is_some() && !service.runs_now());
+    for instance in step.state.clone().instances_in(service.id, slot) {
+        if instance.node == Some(node) && (instance.desired == DesiredState::Stop || has_result) {
+            step.put_instance(Instance { desired: DesiredState::Remove, ..Instance::clone(instance) });
+        }
+    }
 }

@@ -18,6 +18,7 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext, precondition,
     service::{self, SpecOrigin},
+    stops,
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, validation},
@@ -60,17 +61,22 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, verdict: &DeploymentVerdict)
 
 fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStack) -> Result<u64, Rejection> {
     let mut ids = SplitMix64::new(deploy.id_seed);
+    end_removal(step.state, &deploy.stack)?;
     history::adopt(step, &deploy.stack);
     let mut changed_files = files::store(step, deploy, &mut ids)?;
     let pruned = before.pruned_by(deploy);
     for service in &pruned {
         step.put_service(Service { pruned: true, ..Service::clone(service) });
         service::delete(step, service.id, None)?;
+        stops::set_timeout(step, service.id, deploy.stop_timeout);
     }
     for service in deploy.services.iter().filter_map(|spec| before.service_by_name(&spec.name)) {
         step.state.unindex_frontends(service);
     }
-    let services = store_services(step, deploy, &mut ids)?;
+    let mut services = store_services(step, deploy, &mut ids)?;
+    for service in &mut services {
+        start_or_stop(step, before, deploy, service);
+    }
     files::roll_out_secrets(step, deploy, &changed_files);
     handover::begin(step, before, &services);
     let pruned = pruned.iter().map(|service| (service.id, service.spec.name.clone())).collect();
@@ -80,6 +86,40 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
     let number = deployment.number;
     history::store(step.state, deployment);
     Ok(number)
+}
+
+/// A deployment cancels what is left of the stack's removal, but must not race with the deletion of its volumes.
+fn end_removal(state: &mut ClusterState, stack: &str) -> Result<(), Rejection> {
+    if state
+        .removals
+        .remove(stack)
+        .is_some_and(|removal| !removal.is_finished() && !removal.volumes.is_empty())
+    {
+        let message =
+            format!("stack {stack} is being removed with its volumes: retry when that has finished");
+        return Err(precondition(Precondition::BeingDeleted, message));
+    }
+    Ok(())
+}
+
+fn start_or_stop(
+    step: &mut ApplyContext<'_>,
+    before: &ClusterState,
+    deploy: &DeployStack,
+    service: &mut DeployedService,
+) {
+    let is_stopped = deploy.stopped.contains(&service.spec.name);
+    let has_changed = if is_stopped {
+        stops::stop(step, service.id)
+    } else {
+        !deploy.is_rollback() && stops::resume(step, service.id)
+    };
+    if has_changed && service.change == ServiceChange::Unchanged {
+        service.change = ServiceChange::Updated;
+    }
+    if is_stopped || before.service(service.id).is_some_and(|old| old.generation != service.generation) {
+        stops::set_timeout(step, service.id, deploy.stop_timeout);
+    }
 }
 
 /// Reports the invalid fields of all services together.
@@ -151,6 +191,9 @@ fn store_service(
     };
     let stored = step.state.service(id).cloned().ok_or_else(|| service::not_found(id))?;
     step.state.index_frontends(&stored);
+    if change != ServiceChange::Unchanged {
+        step.state.update_removed_image(&stored.spec);
+    }
     let spec = if stored.spec == spec { stored.spec.clone() } else { spec };
     Ok(DeployedService { id, generation: stored.generation, spec, change })
 }

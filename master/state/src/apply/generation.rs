@@ -7,7 +7,7 @@ use skein_common::{
     service::{Generation, JobRun, KEPT_GENERATIONS, ScheduleState, ServiceSpec, rollout::Rollout},
 };
 
-use super::ApplyContext;
+use super::{ApplyContext, completions};
 use crate::{
     command_runs::PendingSteps,
     feature_level::FeatureLevel,
@@ -57,6 +57,7 @@ pub(super) fn begin(
         ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
     };
     Service {
+        lifecycle: completions::inherited(step.state, Some(service), &spec, is_rollback),
         spec,
         generation,
         kept,

@@ -14,7 +14,7 @@ use skein_common::{
 };
 
 use self::progress::{ProgressEvent, ProgressOutcome};
-use super::{ApplyCommandResult, ApplyContext, node_data};
+use super::{ApplyCommandResult, ApplyContext, completions, node_data};
 use crate::command::{AgentInstanceReport, CommandOutcome};
 
 const LOST_BY_NODE: &str = "the node no longer knows this instance";
@@ -55,6 +55,7 @@ fn advance(step: &mut ApplyContext<'_>, before: &Instance, observed: &ObservedSt
     let instance = Instance { observed, ready_since, failed_revision, ..before.clone() };
     step.put_instance(instance.clone());
     node_data::record(step, &instance);
+    completions::record(step, &instance);
     emit_progress_event(step, &before.observed, &instance);
     emit_readiness_event(step, &before.observed, &instance);
     emit_warning_event(step, &before.observed, &instance);

@@ -99,10 +99,14 @@ fn emit_desired_event(step: &mut ApplyContext<'_>, before: &Instance, change: &D
     if change.lost {
         let message = format!("{name} is lost: {}", change.reason);
         step.instance_event(EventSeverity::Warning, "InstanceLost", before, message);
-    } else if change.desired == DesiredState::Stop {
+    } else if change.desired == DesiredState::Stop && !is_stopped(step.state, before.service) {
         let message = format!("{name} is being replaced: {}", change.reason);
         step.instance_event(EventSeverity::Info, "InstanceReplaced", before, message);
     }
+}
+
+fn is_stopped(state: &ClusterState, service: ServiceId) -> bool {
+    state.service(service).is_some_and(|service| service.is_stopped())
 }
 
 /// Deletes only records that no agent holds any more. An instance with a node is removed through its agent.
@@ -117,6 +121,8 @@ fn forget(step: &mut ApplyContext<'_>, id: skein_common::InstanceId) {
 pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
     let wanted = step.state.service(new.service).is_some_and(|service| {
         !step.state.is_retired(service)
+            && !service.is_stopped()
+            && !service.lifecycle.has_finished(new.slot)
             && (service.generation == new.generation || service.held_generation() == Some(new.generation))
             && service.spec.mode.is_per_node() == matches!(new.slot, Slot::Node(_))
     });
@@ -170,6 +176,7 @@ fn place(step: &mut ApplyContext<'_>, placement: &Placement) {
     let Some(before) = step.state.instances.get(&placement.instance).cloned() else { return };
     let waits = before.node.is_none()
         && before.desired == DesiredState::Run
+        && !is_stopped(step.state, before.service)
         && !is_occupied(step.state, before.service, before.slot, before.beside);
     let Placement { node, ports, devices, .. } = placement;
     if !waits || !fits(step.state, before.service, before.generation, *node, ports, devices) {

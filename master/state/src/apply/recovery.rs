@@ -16,7 +16,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, maintenance, networks, node_data, pool_verification, volume_tasks,
+    ApplyCommandResult, ApplyContext, completions, maintenance, networks, node_data, pool_verification,
+    stops, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
@@ -32,6 +33,8 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             step.state.level = step.state.level.max(FeatureLevel::SECOND);
             volume_tasks::cancel_all(step);
             maintenance::cancel_all(step);
+            // The stacks may have been deployed again since the backup.
+            step.state.removals.clear();
             let recovery = Recovery { backup_created_at: *backup_created_at, since: step.state.revision };
             let recovery = Some(recovery);
             step.put_settings(ClusterSettings { recovery, ..settings });
@@ -54,6 +57,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             services.into_iter().for_each(|service| keep_slots(step, service));
             pool_verification::on_restore(step);
             step.put_settings(ClusterSettings { recovery: None, ..settings });
+            completions::record_all(step);
             let message = format!("recovery finished; instances adopted: {count}");
             step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);
         }
@@ -126,7 +130,19 @@ fn adopt(
     networks::adopt_address(step, &instance);
     step.put_instance(instance.clone());
     node_data::record(step, &instance);
+    if instance.is_live() {
+        keep_running(step, &instance);
+    }
     true
+}
+
+/// The service was started after the backup, whatever that says. Only a stop during the recovery is more recent.
+fn keep_running(step: &mut ApplyContext<'_>, instance: &Instance) {
+    completions::forget(step, instance.service, instance.slot);
+    let stop = step.state.service(instance.service).and_then(|service| service.lifecycle.stop);
+    if stop.zip(step.state.recovery()).is_some_and(|(stop, recovery)| stop.since < recovery.since) {
+        stops::resume(step, instance.service);
+    }
 }
 
 /// Scales a service up to the number of its slots, because it may have been scaled after the backup.

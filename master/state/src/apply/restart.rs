@@ -5,7 +5,7 @@
 
 use skein_common::{InstanceId, ServiceId, Timestamp, instance::DesiredState};
 
-use super::{ApplyCommandResult, ApplyContext, plan, precondition, service::changeable};
+use super::{ApplyCommandResult, ApplyContext, completions, plan, precondition, service::changeable};
 use crate::command::{CommandOutcome, DesiredChange, NewInstance, ObjectKind, Precondition, Rejection};
 
 pub(super) fn instance(
@@ -25,6 +25,7 @@ pub(super) fn instance(
     }
     let has_successor = step.state.instances_in(id, old.slot).any(|one| one.id != instance && one.is_live());
     let obstacles = [
+        (service.is_stopped(), "its service is stopped"),
         (old.desired != DesiredState::Run || has_successor, "it is already being replaced or removed"),
         (old.node.is_none(), "it has no node yet"),
         (old.lost, "its node is down"),
@@ -50,6 +51,7 @@ pub(super) fn instance(
         explanation: String::new(),
     };
     plan::desire(step, &stop);
+    completions::forget(step, id, old.slot);
     plan::create(step, &new);
     Ok(CommandOutcome::Service(id))
 }

@@ -21,11 +21,13 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext, generation, precondition,
     service::{changeable, check_no_run, delete},
+    stops,
 };
 use crate::{
     command::{
         CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
+    lifecycle::Lifecycle,
     state::Service,
 };
 
@@ -117,6 +119,7 @@ pub(super) fn new_run(
         spec,
         generation: Generation(1),
         deleting: false,
+        lifecycle: Lifecycle::default(),
         pruned: false,
         held_as: None,
         kept: Vec::new(),
@@ -168,8 +171,19 @@ pub(super) fn run_now(
             format!("service {name} is a {mode} service: only jobs can be run"),
         ));
     }
+    if service.is_stopping() {
+        return Err(precondition(
+            Precondition::Busy,
+            format!("job {name} is stopping: retry when it has stopped"),
+        ));
+    }
     if service.spec.schedule.is_none() {
-        return rerun_job(step, &service);
+        // A run that a stop has interrupted continues.
+        if !(service.is_stopped() && service.runs_now()) {
+            rerun_job(step, &service)?;
+        }
+        stops::resume(step, id);
+        return Ok(CommandOutcome::Service(id));
     }
     if step.state.services.contains_key(&run) {
         return Err(Rejection::AlreadyExists { kind: ObjectKind::Service, name: run.to_string() });

@@ -11,17 +11,19 @@ use skein_common::{
     FieldViolation, Revision, ServiceId, Timestamp,
     event::EventSeverity,
     service::{
-        Generation, JobPhase, JobRun, PortPublishing, Protocol, ScheduleState, ServiceMode, ServiceSpec,
+        Generation, JobPhase, JobRun, PortPublishing, Protocol, RESTARTED_LABEL, ScheduleState, ServiceMode,
+        ServiceSpec,
     },
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, autoscale, check_etag, config, generation, networks, precondition,
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, generation, networks,
+    precondition, stops,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     command_runs::PendingSteps,
-    state::{ClusterState, Service},
+    state::{ClusterState, Service, completions::keeps_results},
 };
 
 /// Why a service gets a spec.
@@ -70,6 +72,7 @@ pub(super) fn insert(
         spec: spec.clone(),
         generation: Generation(1),
         deleting: false,
+        lifecycle: completions::inherited(step.state, None, spec, !is_new),
         pruned: false,
         held_as: None,
         kept: Vec::new(),
@@ -120,7 +123,12 @@ pub(super) fn update(
     check_same_identity(&service.spec, spec)?;
     check_published(step.state, id, spec)?;
     check_no_cycle(step.state, spec)?;
+    let restart = spec.container.labels.get(RESTARTED_LABEL);
+    let restarts = restart.is_some() && restart != service.spec.container.labels.get(RESTARTED_LABEL);
     replace(step, service, spec, SpecOrigin::User);
+    if restarts {
+        stops::resume(step, id);
+    }
     Ok(CommandOutcome::Service(id))
 }
 
@@ -146,7 +154,11 @@ pub(super) fn replace(
     } else {
         let next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
         let generation = next.generation;
-        let job = next.job.as_ref().map(|_| job_run(generation, at, origin));
+        let result = service.job.clone().filter(|run| {
+            run.phase == JobPhase::Completed && step.state.guards_data() && keeps_results(&service.spec, spec)
+        });
+        let result = result.map(|run| JobRun { generation, ..run });
+        let job = next.job.as_ref().map(|_| result.unwrap_or_else(|| job_run(generation, at, origin)));
         let updated = autoscale::wake_for_rollout(step, Service { job, ..next });
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
         (updated, message)
@@ -186,7 +198,7 @@ pub(super) fn scale(
     // For old logs, see `validation`.
     validation::refuse(validation::replicas(replicas))?;
     let autoscale = autoscale::scale_manually(step, &service, replicas, stops)?;
-    if before == replicas && service.autoscale == autoscale {
+    if before == replicas && service.autoscale == autoscale && !service.is_stopped() {
         return Ok(CommandOutcome::Service(id));
     }
     let message = format!("service {} scaled from {before} to {replicas}", spec.name);
@@ -194,6 +206,9 @@ pub(super) fn scale(
     step.put_service(service.clone());
     if before != replicas {
         step.service_event(EventSeverity::Info, "ServiceScaled", &service, message);
+    }
+    if replicas > 0 {
+        stops::resume(step, id);
     }
     Ok(CommandOutcome::Service(id))
 }

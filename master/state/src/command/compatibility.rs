@@ -223,6 +223,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::RestartInstance { id: _, instance: _, successor: _ } => FeatureLevel::FOURTH,
         CommandKind::Sizing(_) => FeatureLevel::FOURTH,
         CommandKind::ConfigureCluster { expected: _, config } => level_of_config(config),
+        CommandKind::DeployStack(deploy) if deploy.controls_stops() => FeatureLevel::FIFTH,
         CommandKind::DeployStack(deploy) => {
             deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FOURTH, Ord::max)
         }
@@ -246,7 +247,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::Autoscale { decisions } => level_of_decisions(decisions),
-        CommandKind::Data(_) => FeatureLevel::FIFTH,
+        CommandKind::Data(_) | CommandKind::ControlStack(_) | CommandKind::ConcludeRemoval(_) => {
+            FeatureLevel::FIFTH
+        }
         CommandKind::RunOneOff { id: _, run: _, one_off: _ } => FeatureLevel::THIRD,
         CommandKind::ScaleService { id: _, expected: _, replicas: _, stops } => second_if(*stops),
         CommandKind::RegisterNode { id: _, description: _, incarnation: _, replaces } => {

@@ -59,6 +59,8 @@ impl CommandKind {
             | Self::DeletePool { .. }
             | Self::PoolSteps { .. }
             | Self::ConcludeDeployment(_)
+            | Self::ControlStack(_)
+            | Self::ConcludeRemoval(_)
             | Self::CreateSilence { .. }
             | Self::ExpireSilence { .. }
             | Self::Alerts(_)

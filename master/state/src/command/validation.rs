@@ -45,6 +45,7 @@ impl CommandKind {
             Self::CreateService { spec, .. } | Self::UpdateService { spec, .. } => spec.violations(),
             Self::ScaleService { replicas: count, .. } => replicas(*count),
             Self::DeployStack(deploy) => deploy.violations(),
+            Self::ControlStack(command) => command.violations(),
             Self::RunOneOff { one_off, .. } => one_off.violations(),
             Self::CreateConfig { spec, .. } => spec.violations(),
             Self::SetOwner { kind, name, stacks: Some(stacks) } => owners::violations(*kind, name, stacks),
@@ -87,6 +88,7 @@ impl CommandKind {
             | Self::JudgeNodes { .. } | Self::WithdrawNode { .. }
             | Self::Plan(_)
             | Self::ConcludeDeployment(_)
+            | Self::ConcludeRemoval(_)
             | Self::Autoscale { .. }
             | Self::RecordDemand { .. } | Self::Sizing(_)
             | Self::PoolSteps { .. }

@@ -1,10 +1,10 @@
 //! Each case changes a cluster after a backup, restores that backup, and compares it with what the agents still run.
 
-use skein_common::instance::assignment::AssignmentContent;
+use skein_common::{instance::assignment::AssignmentContent, service::RestartCondition};
 
 use super::*;
 use crate::{
-    CommandKind,
+    CommandKind, FeatureLevel,
     assignment_sync::SentAssignments,
     drain::ConnectionDrains,
     invariant,
@@ -95,6 +95,35 @@ fn running_instances_are_adopted_without_a_restart() {
         (join, join, &["Adopt all.n2@n2"]),
     ] {
         recover(after_backup, during_recovery, expected);
+    }
+}
+
+#[test]
+fn a_completion_after_the_backup_is_kept_and_a_stop_is_not_taken_for_one() {
+    for (is_in_backup, is_stopped) in [(false, false), (true, false), (false, true), (true, true)] {
+        let (mut cluster, mut spec) = (Cluster::new(1), replicated("seed", 1));
+        cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+        spec.restart.condition = RestartCondition::OnFailure;
+        let (id, early) = (cluster.create(spec), cluster.clone());
+        cluster.settle();
+        let (instance, backup) = (cluster.live(id)[0].id, if is_in_backup { cluster.clone() } else { early });
+        if is_stopped {
+            cluster.accept(CommandKind::RestartInstance {
+                id,
+                instance,
+                successor: InstanceId::from_random(9),
+            });
+        }
+        let mut restored = restore(&backup, &cluster);
+        for masters in [&mut cluster, &mut restored] {
+            masters.report_exit(instance, InstancePhase::Stopped, Some(0), "");
+        }
+        let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
+        restored.accept(CommandKind::Recovery(comparison.finish()));
+        let service = restored.state.service(id).unwrap();
+        assert_eq!(restored.state.has_completed(service), !is_stopped, "in the backup: {is_in_backup}");
+        assert_eq!(service.lifecycle.is_empty(), is_stopped);
+        assert_eq!(invariant::check(&restored.state), []);
     }
 }
 

@@ -116,7 +116,7 @@ impl Service {
     /// Whether a policy determines the number of instances.
     #[must_use]
     pub fn is_autoscaled(&self) -> bool {
-        has_active_policy(&self.spec) && !self.deleting
+        has_active_policy(&self.spec) && !self.deleting && !self.is_stopped()
     }
 
     /// Whether a rollout is running a version for the first time. That needs at least one instance.

@@ -11,6 +11,7 @@ use super::{ClusterState, Service};
 use crate::{
     deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
     handovers::{Frontend, Handover},
+    lifecycle::StopPhase,
 };
 
 impl ClusterState {
@@ -157,6 +158,8 @@ impl ClusterState {
     /// Whether the service is being deleted, and no longer receives traffic.
     #[must_use]
     pub fn is_retired(&self, service: &Service) -> bool {
-        service.deleting && !self.is_held_for_handover(service.id)
+        service.deleting
+            && !self.is_held_for_handover(service.id)
+            && service.stop_phase() != Some(StopPhase::Queued)
     }
 }

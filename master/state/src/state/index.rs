@@ -55,7 +55,9 @@ fn repelled(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
 
 /// Whether everything in the two versions of a service that the indexes depend on is equal.
 fn has_same_index(before: &Service, after: &Service) -> bool {
-    let own = |service: &Service| (service.address, service.owner, service.waits, service.pruned);
+    let own = |service: &Service| {
+        (service.address, service.owner, service.waits, service.pruned, service.is_stopping())
+    };
     let (old, new) = (&before.spec, &after.spec);
     own(before) == own(after)
         && old.name == new.name
@@ -83,6 +85,7 @@ impl ClusterState {
 
     fn index_service(&mut self, service: &Service) {
         self.index.services_by_name.insert(service.spec.name.clone(), service.id);
+        self.index.stopping_services.extend(service.is_stopping().then_some(service.id));
         if let Some(address) = service.address {
             self.index.addresses.insert(address, service.id);
         }
@@ -122,6 +125,7 @@ impl ClusterState {
         self.sizes.remove(&id);
         self.unindex_service(&service);
         self.release_data_of(&service);
+        self.remember_image(&service);
         service.holds().for_each(|generation| self.drop_unused_spec(id, generation));
         Some(service)
     }
@@ -156,6 +160,7 @@ impl ClusterState {
 
     fn unindex_service(&mut self, service: &Service) {
         self.index.services_by_name.remove(&service.spec.name);
+        self.index.stopping_services.remove(&service.id);
         if let Some(address) = service.address {
             self.index.addresses.remove(&address);
         }

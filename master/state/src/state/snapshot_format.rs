@@ -30,6 +30,7 @@ use crate::{
     feature_level::FeatureLevel,
     handovers::{Frontend, Handover},
     images::PushedImage,
+    lifecycle::{RemovedImage, StackRemoval},
     owners::{NameKind, Owner},
     sizing::{NodePressure, ServiceSizing},
     volume_backups::ReplicaBackups,
@@ -101,6 +102,12 @@ pub(super) struct Stored {
     deployments: Vec<Arc<Deployment>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     handovers: Vec<(Frontend, Handover)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    completed_versions: Vec<(String, Vec<Arc<ServiceSpec>>)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removed_images: Vec<((String, String), RemovedImage)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removals: Vec<(String, StackRemoval)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -150,6 +157,9 @@ impl From<ClusterState> for Stored {
             removed_mounts: state.removed_mounts.into_iter().collect(),
             deployments: state.deployments.values().flatten().cloned().collect(),
             handovers: state.handovers.into_iter().collect(),
+            completed_versions: state.completed_versions.into_iter().collect(),
+            removed_images: state.removed_images.into_iter().collect(),
+            removals: state.removals.into_iter().collect(),
             backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
             retained_volumes: state.retained_volumes.iter().cloned().collect(),
             volume_tasks: state.volume_tasks.all().cloned().collect(),
@@ -196,6 +206,9 @@ impl From<Stored> for ClusterState {
             state.deployments.entry(deployment.stack.clone()).or_default().push(deployment);
         }
         state.handovers.extend(stored.handovers);
+        state.completed_versions.extend(stored.completed_versions);
+        state.removed_images.extend(stored.removed_images);
+        state.removals.extend(stored.removals);
         state.retained_volumes.extend(stored.retained_volumes);
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();

@@ -36,6 +36,8 @@ impl ClusterState {
             pressures: self.pressures.clone(),
             last_event: self.last_event,
             events: filtered(&self.events, |_, event| self.shows_event(scope, event)),
+            removals: filtered(&self.removals, |stack, _| scope.includes(stack)),
+            removed_images: filtered(&self.removed_images, |(stack, _), _| scope.includes(stack)),
             deployments: filtered(&self.deployments, |stack, _| scope.includes(stack)),
             images: filtered(&self.images, |_, image| scope.includes(&image.spec.stack)),
             pulled_images: filtered(&self.pulled_images, |(stack, _), _| scope.includes(stack)),

@@ -103,8 +103,9 @@ impl SimCluster {
 
     fn false_status(&self, service: &Service) -> Option<String> {
         let (running, wanted) = (self.processes_of(service.id).count(), service.spec.replicas()? as usize);
-        (running < wanted && readiness(&self.raft.state, service).obstacle.is_none()).then(|| {
-            format!("{} is reported as ready with {running} of {wanted} containers", service.spec.name)
-        })
+        (running < wanted && !service.is_stopped() && readiness(&self.raft.state, service).obstacle.is_none())
+            .then(|| {
+                format!("{} is reported as ready with {running} of {wanted} containers", service.spec.name)
+            })
     }
 }

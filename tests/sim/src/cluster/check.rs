@@ -19,7 +19,9 @@ use skein_master_state::{
     state::{Service, StateChange},
 };
 
-use super::{STAYS, SimCluster, autoscale::is_same, reload, rules, user::is_bad};
+use super::{
+    STAYS, SimCluster, autoscale::is_same, lifecycle::finished_without_instance, reload, rules, user::is_bad,
+};
 
 /// Time without heartbeats after which a master declares a node down (`LivenessConfig::default`).
 const DOWN_AFTER: u64 = 10_000;
@@ -37,6 +39,7 @@ impl SimCluster {
         command: &Command,
         applied: &AppliedCommand,
     ) {
+        self.check_lifecycle(before, command, applied);
         let of_jobs = self.job_violation(before, command, applied);
         let of_scaling = self.scaling_violation(before, command, applied);
         let now = self.now;
@@ -297,6 +300,9 @@ impl SimCluster {
         if service.deleting {
             return Some(format!("service {} is still being deleted", spec.name));
         }
+        if service.is_stopped() {
+            return self.unconverged_stop(service);
+        }
         if service.waits {
             let missing = rules::missing(state, service);
             return missing.is_none().then(|| format!("service {} still waits", spec.name));
@@ -309,7 +315,7 @@ impl SimCluster {
             state.pending().filter(|instance| !instance.explanation.starts_with("backing off until"));
         let crowded =
             placeable.any(|instance| NO_ROOM.iter().any(|reason| instance.explanation.contains(reason)));
-        let mut held = 0;
+        let mut held = finished_without_instance(state, service);
         for instance in
             state.instances_of(service.id).filter(|instance| instance.desired == DesiredState::Run)
         {
@@ -480,7 +486,8 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
     let held = state
         .instances_of(service.id)
         .filter(|other| other.desired == DesiredState::Run && !other.lost)
-        .count();
+        .count()
+        + finished_without_instance(state, service);
     let too_many = match service.spec.mode {
         ServiceMode::Replicated { replicas } => held > usize::try_from(replicas).unwrap_or(usize::MAX),
         ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => false,
@@ -501,6 +508,7 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
     let is_over = service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);
     !change.lost
         && (service.deleting
+            || service.is_stopped()
             || is_over
             || service.schedule.is_some()
             || too_many
@@ -531,7 +539,7 @@ pub fn disruption(before: &ClusterState, plan: &Plan, now: Timestamp) -> Option<
             if service.spec.disruption.is_none() { rules::stranded(before, service, now) } else { 0 };
         let least = replicas.saturating_sub(service.spec.max_unavailable(replicas).saturating_add(stranded));
         let serving = u32::try_from(has.len()).unwrap_or(u32::MAX);
-        let broken = taken && !service.deleting && serving < least;
+        let broken = taken && !service.deleting && !service.is_stopped() && serving < least;
         broken.then(|| format!("a plan leaves {serving} of {replicas} of {}: {plan:?}", service.spec.name))
     })
 }

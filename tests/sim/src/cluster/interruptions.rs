@@ -78,6 +78,7 @@ impl SimCluster {
         let slots: BTreeSet<_> =
             state.instances_of(service.id).filter(|i| i.is_live()).map(|i| i.slot).collect();
         service.deleting
+            || service.is_stopped()
             || service.spec.replicas().is_none_or(|replicas| slots.len() > replicas as usize)
             || service.rolls_out_from().is_some()
             || state.stopped_for(service.id, instance.slot).is_some()

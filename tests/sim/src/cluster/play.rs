@@ -126,6 +126,7 @@ impl SimCluster {
             Action::DeployStack(release) => {
                 format!("deploy version {} of {release}", self.start_stack_client(Some(release)))
             }
+            Action::ControlStack(control) => self.control_stack(control)?,
             Action::RollBackStack => {
                 self.start_stack_client(None);
                 format!("roll back {STACK}")

@@ -183,9 +183,12 @@ fn is_met(state: &ClusterState, dependency: &Dependency) -> bool {
     let is_complete = service.job.as_ref().map(|run| run.phase == JobPhase::Completed);
     match (dependency.condition, is_complete) {
         (DependencyCondition::CompletedSuccessfully, complete) => complete == Some(true),
+        _ if service.is_stopped() => true,
         (DependencyCondition::Healthy, Some(complete)) => complete,
         (DependencyCondition::Healthy, None) => {
-            let ready = wanted.iter().filter(|i| i.is_ready() || ended_well(i)).count();
+            let completed = &service.lifecycle.completed;
+            let others = wanted.iter().filter(|i| !completed.contains(&i.slot));
+            let ready = completed.len() + others.filter(|i| i.is_ready() || ended_well(i)).count();
             match service.spec.mode {
                 ServiceMode::Replicated { replicas } => ready >= replicas as usize,
                 ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
@@ -197,6 +200,7 @@ fn is_met(state: &ClusterState, dependency: &Dependency) -> bool {
             let begun = |i: &Instance| i.observed.progress.phase.is_running() || ended_well(i);
             complete == Some(true)
                 || service.spec.mode == (ServiceMode::Replicated { replicas: 0 })
+                || !service.lifecycle.completed.is_empty()
                 || wanted.iter().any(|i| begun(i))
         }
     }

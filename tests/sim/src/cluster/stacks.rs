@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::service::ServiceSpec;
 use skein_master_planner::deployments::rollback;
 use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind,
-    command::{Actor, RequestKey},
+    AppliedCommand, ClusterState, Command, CommandKind, Rejection,
+    command::{Actor, Precondition, RequestKey},
     deployments::{DeployStack, Deployment, DeploymentInfo, DeploymentOutcome},
 };
 
@@ -66,6 +66,14 @@ impl SimCluster {
     pub(super) fn stack_client_answered(&mut self, version: usize, applied: &AppliedCommand) {
         // The response may be lost.
         self.stack_clients[version].is_waiting &= !self.calm && self.dice.percent(8);
+        if self.lifecycle.has_requested_removal
+            && matches!(
+                applied.outcome,
+                Err(Rejection::FailedPrecondition { precondition: Precondition::BeingDeleted, .. })
+            )
+        {
+            return;
+        }
         if let (Some(_), Err(rejection)) = (self.stack_clients[version].release, &applied.outcome) {
             self.fail(format!("version {version} of {STACK} is rejected: {rejection}"));
         }
@@ -83,10 +91,12 @@ impl SimCluster {
         }
     }
 
-    /// Deploys a version that works, if the last one has failed. Returns whether it had.
+    /// Deploys a version that works, if the last one has failed or a stop has cut it short. Returns whether it had.
     pub(super) fn repair_stack(&mut self) -> bool {
         let latest = self.raft.state.deployments(STACK).last();
-        let has_failed = latest.is_some_and(|latest| latest.result.outcome == DeploymentOutcome::Failed);
+        let has_failed = latest.is_some_and(|latest| {
+            matches!(latest.result.outcome, DeploymentOutcome::Failed | DeploymentOutcome::Superseded)
+        });
         if has_failed && self.stack_clients.iter().all(|client| !client.is_waiting) {
             self.start_stack_client(Some(Release::default()));
         }

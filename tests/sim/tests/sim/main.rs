@@ -8,8 +8,8 @@ mod isolation;
 mod visibility;
 
 use skein_sim::{
-    Action, CONTROL_PLANE, Defect, Release, SimCluster, SimOutcome, SimSettings, Step, Story, Survey,
-    Workload,
+    Action, CONTROL_PLANE, Defect, Release, SimCluster, SimOutcome, SimSettings, StackControl, Step, Story,
+    Survey, Workload,
 };
 
 /// Number of short runs. They are split, so that two cores share them.
@@ -117,6 +117,28 @@ fn rolling_reboots_survive_the_loss_of_the_leader_at_any_step() {
         assert_eq!(happened.get("NodeRebooted"), Some(&3), "{proposals}: {happened:?}");
         if !happened.contains_key("LeaderCrashed") {
             return assert!(proposals > 30, "the story has only {proposals} steps");
+        }
+    }
+}
+
+#[test]
+fn stops_and_removals_survive_the_loss_of_the_leader_at_every_step() {
+    for proposals in 1.. {
+        let mut steps =
+            vec![(Action::DeployStack(Release::default()), 60), (Action::CrashLeaderAfter(proposals), 0)];
+        steps.extend(
+            [StackControl::Stop, StackControl::Start, StackControl::Remove]
+                .map(|one| (Action::ControlStack(one), 60)),
+        );
+        let steps = steps.into_iter().map(|(action, pause)| Step { action, pause }).collect();
+        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 2, steps });
+        let happened = outcome.happened.clone();
+        passed(outcome);
+        if !happened.contains_key("LeaderCrashed") {
+            return assert!(
+                happened.contains_key("ServiceStarted") && happened.contains_key("ServiceDeleted"),
+                "{happened:?}"
+            );
         }
     }
 }

@@ -31,6 +31,7 @@ fn pushed_query(stack: &str, image: &str) -> Option<ImageQuery> {
         image,
         stack,
         pushed_only: true,
+        reuse_removed: false,
         constraints: Vec::new(),
     })
 }

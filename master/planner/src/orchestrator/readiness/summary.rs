@@ -9,13 +9,19 @@ use skein_common::{
         rollout::{Rollout, RolloutPhase},
     },
 };
-use skein_master_state::state::{ClusterState, Service};
+use skein_master_state::{
+    lifecycle::StopPhase,
+    state::{ClusterState, Service},
+};
 
 use super::{ObstacleCause, ServiceReadiness};
 
 /// The number of instances that are stopping, or that exceed the number of replicas and are about to.
 #[must_use]
 pub fn stopping(state: &ClusterState, service: &Service) -> usize {
+    if service.is_stopping() {
+        return state.left_to_stop(service).count();
+    }
     let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
     let wanted = reachable().filter(|one| one.is_live() && one.beside.is_none()).count();
     let surplus = service.spec.replicas().map_or(0, |replicas| wanted.saturating_sub(replicas as usize));
@@ -35,14 +41,31 @@ pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadi
         (Some(obstacle), _) if obstacle.cause == RecoveryOpen => {
             "is waiting for the recovery to finish".to_owned()
         }
+        _ if service.stop_phase() == Some(StopPhase::Queued) => "stops after its dependents".to_owned(),
         (Some(obstacle), _) if obstacle.cause == Deleting => match stopping(state, service) {
             _ if state.is_held_for_handover(service.id) => "serves until its replacement is ready".to_owned(),
             0 => "stopping".to_owned(),
             left => format!("stopping ({left} left)"),
         },
+        _ if service.is_stopped() => of_stopped(state, service),
         (_, Some(run)) => of_job(state, service, run),
         _ => of_schedule(service).unwrap_or_else(|| of_instances(state, service)),
     }
+}
+
+fn of_stopped(state: &ClusterState, service: &Service) -> String {
+    let away =
+        state.instances_of(service.id).filter(|one| state.is_out_of_reach(one) || state.is_unconfirmed(one));
+    let nodes: BTreeSet<_> =
+        away.filter_map(|one| one.occupies()).map(|node| state.node_name(node)).collect();
+    let progress = match stopping(state, service) {
+        0 => "stopped".to_owned(),
+        left => format!("stopping ({left} left)"),
+    };
+    if nodes.is_empty() {
+        return progress;
+    }
+    format!("{progress}; may still run on unreachable nodes: {}", Vec::from_iter(nodes).join(", "))
 }
 
 fn of_schedule(service: &Service) -> Option<String> {
@@ -56,10 +79,7 @@ fn of_schedule(service: &Service) -> Option<String> {
 
 fn of_job(state: &ClusterState, service: &Service, run: &JobRun) -> String {
     let own = || state.instances_of(service.id).filter(|one| one.generation == run.generation && !one.lost);
-    let is_done = |one: &Instance| {
-        one.observed.progress.phase == InstancePhase::Stopped && one.observed.exit_code == Some(0)
-    };
-    let done = own().filter(|one| is_done(one)).count() + run.done.len();
+    let done = own().filter(|one| one.has_completed()).count() + run.done.len();
     let live: Vec<&Instance> = own().filter(|one| one.is_live()).map(AsRef::as_ref).collect();
     let wanted = match service.spec.mode {
         ServiceMode::Job { completions, .. } => completions as usize,
@@ -77,7 +97,10 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
         state.instances_of(service.id).map(AsRef::as_ref).filter(|one| one.desired == DesiredState::Run);
     let (away, here): (Vec<&Instance>, Vec<_>) = wanted.partition(|one| state.is_out_of_reach(one));
     let (new, old): (Vec<&Instance>, Vec<_>) = here.iter().partition(|one| state.is_current(one));
-    let (completed, new): (Vec<&Instance>, Vec<_>) = new.into_iter().partition(|one| one.has_completed());
+    let completed = state.completed_slots(service);
+    let new: Vec<&Instance> = new.into_iter().filter(|one| !one.has_completed()).collect();
+    let finished =
+        service.lifecycle.finished().filter(|slot| here.iter().all(|one| one.slot != *slot)).count();
     let ready = new.iter().filter(|one| one.is_ready()).count();
     let desired = service.spec.replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
@@ -86,7 +109,10 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     }
     let mut parts = unready(&new);
     parts.extend((!completed.is_empty()).then(|| format!("{} completed", completed.len())));
-    let (stopping, missing) = (stopping(state, service), desired.saturating_sub(here.len()));
+    let failed =
+        service.lifecycle.failed.iter().filter(|slot| here.iter().all(|one| one.slot != **slot)).count();
+    parts.extend((failed > 0).then(|| format!("{failed} failed")));
+    let (stopping, missing) = (stopping(state, service), desired.saturating_sub(here.len() + finished));
     parts.extend((stopping > 0).then(|| format!("{stopping} stopping")));
     let is_global = service.spec.mode.is_per_node();
     parts.extend((missing > 0 && !is_global).then(|| format!("{missing} not created yet")));

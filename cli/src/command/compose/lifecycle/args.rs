@@ -1,0 +1,122 @@
+//! The arguments of the commands that stop, start and remove a project's services.
+
+use crate::stop_timeout::StopTimeout;
+
+/// Stop services without removing them
+///
+/// Each service stops after those that depend on it, and keeps its replica count, autoscaling and schedule.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose stop -t 60 worker")]
+pub struct StopArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub timeout: StopTimeout,
+}
+
+/// Stop services without a grace period
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose kill worker")]
+pub struct KillArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    /// Only SIGKILL is supported
+    #[arg(long, short, default_value = "SIGKILL", value_parser = only_sigkill)]
+    signal: String,
+    /// Orphans are always included
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+fn only_sigkill(text: &str) -> Result<String, String> {
+    match text.to_uppercase().trim_start_matches("SIG") {
+        "KILL" | "9" => Ok(text.to_owned()),
+        other => Err(format!(
+            "only SIGKILL is supported: use skein compose stop, or skein compose exec SERVICE kill -{other} 1"
+        )),
+    }
+}
+
+/// Start services that were stopped or have exited
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose start")]
+pub struct StartArgs {
+    /// Services, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    /// Maximum time to wait for the services, in seconds; 0 means no limit
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    pub wait_timeout: u32,
+    /// The command always waits
+    #[arg(long, hide = true)]
+    wait: bool,
+    /// Version 0.4 accepted this option
+    #[arg(short = 't', hide = true)]
+    grace_seconds: Option<u32>,
+}
+
+/// Send the project's files again, and replace the containers
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose restart proxy")]
+pub struct RestartArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub timeout: StopTimeout,
+    /// Dependents are never restarted
+    #[arg(long, hide = true)]
+    no_deps: bool,
+}
+
+/// Remove the project's services
+///
+/// What containers wrote to the project's directories stays in the cluster, even with --volumes; see skein volume ls.
+#[derive(Debug, Default, clap::Args)]
+#[command(after_help = "Example:\n  skein compose down --volumes")]
+pub struct DownArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub timeout: StopTimeout,
+    /// Also delete the named volumes that the files declare
+    #[arg(long, short, conflicts_with = "names")]
+    pub volumes: bool,
+    /// Also remove images from the cluster, so that the next up builds or resolves them again
+    #[arg(long, value_name = "WHICH")]
+    pub rmi: Option<RemovedImages>,
+    /// Orphans are always included
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum RemovedImages {
+    /// The images that were built for services without an image key
+    Local,
+    /// The images of all services
+    All,
+}
+
+/// Remove services that are stopped or have exited
+///
+/// Named volumes are kept. Anonymous volumes are not used again, and are deleted after 7 days.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose rm --stop --force worker")]
+pub struct RmArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub force: bool,
+    /// Also stop and remove running services
+    #[arg(long, short)]
+    pub stop: bool,
+    /// Anonymous volumes always expire
+    #[arg(long, short, hide = true)]
+    volumes: bool,
+}

@@ -1,0 +1,203 @@
+//! Stops, starts and removals of a stack.
+
+use skein_common::{instance::assignment::AssignmentContent, node::Liveness};
+use skein_master_state::{
+    assignment_sync::SentAssignments,
+    drain::ConnectionDrains,
+    lifecycle::{RemovalPhase, RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions},
+};
+
+use super::*;
+
+pub(super) fn start(rerun: bool) -> StackAction {
+    StackAction::Start(StartOptions { rerun, ..StartOptions::default() })
+}
+
+fn remove() -> StackAction {
+    StackAction::Remove(RemoveOptions::default())
+}
+
+fn with_mode(name: &str, mode: ServiceMode) -> ServiceSpec {
+    ServiceSpec { mode, ..service(name, "v1") }
+}
+
+/// `web` depends on `db` only through a job that has completed.
+fn chain() -> DeployStack {
+    let job = with_mode("migrate", ServiceMode::Job { completions: 1, parallelism: 0 });
+    stack([service("db", "v1"), after("db", job), after("migrate", service("web", "v1"))])
+}
+
+impl Test {
+    pub(super) fn control(&mut self, action: StackAction) {
+        self.send(StackCommand::new(STACK, action));
+    }
+
+    fn send(&mut self, command: StackCommand) {
+        self.cluster.accept(CommandKind::ControlStack(Arc::new(command)));
+        self.cluster.plan_out();
+    }
+}
+
+#[test]
+fn a_dependency_serves_until_its_dependents_have_stopped() {
+    for action in [StackAction::Stop, remove()] {
+        let mut test = Test::deployed(chain());
+        test.control(action.clone());
+        assert_eq!(test.running(), ["db=v1"]);
+        assert!(test.cluster.state.endpoints_of(test.service("db").id).is_some());
+        test.run(1);
+        assert!(test.running().is_empty());
+        test.control(action);
+    }
+}
+
+#[test]
+fn a_start_and_a_restart_wait_for_dependencies() {
+    let mut test = Test::deployed(stack([service("db", "v1"), after("db", service("web", "v1"))]));
+    test.control(StackAction::Stop);
+    test.run(1);
+    test.send(StackCommand { services: ["web".to_owned()].into(), ..StackCommand::new(STACK, start(false)) });
+    test.cluster.run_agents();
+    assert_eq!(test.running(), ["db=v1"]);
+    test.run(1);
+    let web = test.cluster.live(test.service("web").id).remove(0);
+    test.control(StackAction::Restart(StartOptions::default()));
+    assert_eq!(test.running(), ["web=v1"]);
+    test.run(30);
+    assert_eq!(test.running(), ["db=v1", "web=v1"]);
+    assert_ne!(test.cluster.live(web.service)[0].id, web.id);
+}
+
+#[test]
+fn a_stop_keeps_the_specs_and_skips_scheduled_runs() {
+    let mut cron = with_mode("cron", ServiceMode::Job { completions: 1, parallelism: 0 });
+    cron.schedule = Some(skein_common::service::Schedule::new("* * * * *"));
+    let mut test = Test::deployed(stack([service("web", "v1"), with_mode("all", ServiceMode::Global), cron]));
+    test.cluster.scale(test.service("web").id, 3);
+    test.run(1);
+    let before = (test.running(), test.runs.len());
+    test.control(StackAction::Stop);
+    test.run(120);
+    assert!(test.running().is_empty());
+    test.control(start(true));
+    test.run(1);
+    assert_eq!((test.running(), test.runs.len()), before);
+    test.run(60);
+    assert_eq!(test.runs.len(), before.1 + 1);
+}
+
+#[test]
+fn a_service_that_was_scaled_to_zero_starts_with_its_deployed_replicas() {
+    let sized = |name, replicas| with_mode(name, ServiceMode::Replicated { replicas });
+    let mut test = Test::deployed(stack([sized("web", 2), sized("tool", 0)]));
+    test.cluster.scale(test.service("web").id, 0);
+    test.finish(DeployStack { prune: false, ..stack([sized("tool", 0)]) });
+    test.control(start(true));
+    test.run(1);
+    assert_eq!(test.running(), ["web=v1"; 2]);
+}
+
+#[test]
+fn a_deployment_starts_the_services_that_it_does_not_list_as_stopped() {
+    let release = || stack([service("db", "v1"), with_migration(service("web", "v1"), "step")]);
+    let mut test = Test::deployed(DeployStack { stopped: ["web".to_owned()].into(), ..release() });
+    assert_eq!((test.running(), test.runs.len()), (vec!["db=v1".to_owned()], 0));
+    assert_eq!(test.finish(release()), Succeeded);
+    assert_eq!((test.running().len(), test.runs.len()), (2, 1));
+
+    test.deploy(stack([service("web", BROKEN)])).unwrap();
+    test.control(StackAction::Stop);
+    test.run(10);
+    assert_eq!(test.latest().result.outcome, Superseded);
+}
+
+#[test]
+fn a_timeout_applies_only_to_the_containers_that_the_command_stops() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let mut grace_of = |command| {
+        let old = test.cluster.live(test.service("web").id).remove(0);
+        test.send(command);
+        let update = SentAssignments::new(old.node.unwrap(), 1)
+            .full_update(&test.cluster.state, &ConnectionDrains::default());
+        let AssignmentContent::Full(all) = update.content else { panic!("all assignments") };
+        test.run(30);
+        all.iter().find(|one| one.instance == old.id).unwrap().container.stop_grace.as_secs()
+    };
+    let restart = StackCommand::new(STACK, StackAction::Restart(StartOptions::default()));
+    assert_eq!(grace_of(StackCommand { timeout: Some(Duration::from_secs(77)), ..restart }), 77);
+    assert_eq!(grace_of(StackCommand::new(STACK, StackAction::Stop)), 10);
+}
+
+#[test]
+fn a_lost_node_does_not_block_a_stop() {
+    let mut test = Test::deployed(chain());
+    let node = test.cluster.live(test.service("web").id)[0].node.unwrap();
+    test.control(StackAction::Stop);
+    test.cluster.judge(node, Liveness::Down);
+    test.run(1);
+    assert!(test.cluster.state.services().all(|service| !service.is_stopping()));
+    test.cluster.judge(node, Liveness::Ready);
+    test.run(1);
+    assert!(test.cluster.state.instances().all(|one| one.occupies().is_none()));
+}
+
+#[test]
+fn a_removal_of_stopped_services_spares_the_running_ones() {
+    let mut test = Test::deployed(chain());
+    test.control(StackAction::Remove(RemoveOptions { only_stopped: true, ..RemoveOptions::default() }));
+    test.run(1);
+    assert_eq!(test.cluster.state.services().count(), 2);
+    test.control(StackAction::Stop);
+    test.run(1);
+    test.control(start(true));
+    test.run(1);
+    assert_eq!(test.running(), ["db=v1", "web=v1"]);
+}
+
+#[test]
+fn a_stack_cannot_return_while_its_volumes_are_due_to_be_deleted() {
+    let release =
+        || DeployStack { configs: vec![config("own")], ..stack([mounting("own", service("db", "v1"))]) };
+    let mut test = Test::deployed(release());
+    test.cluster.accept(CommandKind::CreateConfig {
+        id: skein_common::ConfigId::from_random(7),
+        spec: config("manual"),
+    });
+    test.control(StackAction::Remove(RemoveOptions {
+        volumes: ["data".to_owned()].into(),
+        ..RemoveOptions::default()
+    }));
+    test.run(1);
+    let removal = test.cluster.state.removal(STACK).unwrap().clone();
+    assert_eq!(
+        (removal.phase, removal.removed),
+        (RemovalPhase::Volumes, vec!["config own removed".to_owned()])
+    );
+
+    let mut restored = test.cluster.clone();
+    restored.finish_restore();
+    assert_eq!(restored.state.removal(STACK), None);
+
+    for (revision, is_accepted) in [(Revision(1), false), (removal.revision, true)] {
+        let verdict = RemovalVerdict { stack: STACK.to_owned(), revision, ..RemovalVerdict::default() };
+        test.cluster.accept(CommandKind::ConcludeRemoval(verdict));
+        assert_eq!(test.deploy(release()).is_ok(), is_accepted);
+    }
+}
+
+#[test]
+fn a_removed_project_keeps_its_digests_until_its_images_are_removed() {
+    let image = format!("db:latest@sha256:{}", "1".repeat(64));
+    let mut db = service("db", &image);
+    db.container.change_options(|options| options.volume_epoch = Some(0));
+    let mut test = Test::deployed(stack([db]));
+    test.control(remove());
+    test.run(1);
+    assert_eq!(test.cluster.state.removed_digest(STACK, "db"), Some(image.as_str()));
+    assert_eq!(test.cluster.state.removed_digest("other", "db"), None);
+    test.control(StackAction::Remove(RemoveOptions {
+        images: ["db".to_owned()].into(),
+        ..RemoveOptions::default()
+    }));
+    assert_eq!(test.cluster.state.removed_digest(STACK, "db"), None);
+}

@@ -1,0 +1,176 @@
+//! The calls that stop, start, restart and remove a stack, and that report on their progress.
+
+use std::{sync::Arc, time::Duration};
+
+use skein_common::Violations;
+use skein_master_planner::{
+    orchestrator::readiness::{DeploymentStatus, readiness, summary},
+    storage_admission::StorageIntent,
+};
+use skein_master_state::{
+    ClusterState, CommandKind,
+    lifecycle::{RemovalPhase, RemoveOptions, StackAction, StackCommand, StartOptions},
+};
+use skein_proto::{convert::duration_from_wire, v1};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{
+    blocking,
+    grpc::{
+        Api,
+        request::{read, write::RequestValidator},
+        response,
+    },
+    status::CallError,
+};
+
+const MAX_WAIT: Duration = Duration::from_hours(1);
+/// Minimum time between two checks of a stack for which a caller waits.
+pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(20);
+
+/// What the four writes have in common.
+pub(super) struct ControlRequest {
+    stack: String,
+    services: Vec<String>,
+    timeout: Option<prost_types::Duration>,
+    action: StackAction,
+    request_id: String,
+    validate_only: bool,
+}
+
+impl From<v1::StopStackRequest> for ControlRequest {
+    fn from(request: v1::StopStackRequest) -> Self {
+        let v1::StopStackRequest { stack, services, timeout, request_id, validate_only } = request;
+        Self { stack, services, timeout, action: StackAction::Stop, request_id, validate_only }
+    }
+}
+
+impl From<v1::StartStackRequest> for ControlRequest {
+    fn from(request: v1::StartStackRequest) -> Self {
+        let v1::StartStackRequest { stack, services, options, request_id, validate_only } = request;
+        let action = StackAction::Start(start_options(options));
+        Self { stack, services, timeout: None, action, request_id, validate_only }
+    }
+}
+
+impl From<v1::RestartStackRequest> for ControlRequest {
+    fn from(request: v1::RestartStackRequest) -> Self {
+        let v1::RestartStackRequest { stack, services, options, timeout, request_id, validate_only } =
+            request;
+        let action = StackAction::Restart(start_options(options));
+        Self { stack, services, timeout, action, request_id, validate_only }
+    }
+}
+
+impl From<v1::RemoveStackRequest> for ControlRequest {
+    fn from(request: v1::RemoveStackRequest) -> Self {
+        let action = StackAction::Remove(RemoveOptions {
+            only_stopped: request.only_stopped,
+            volumes: request.volumes.into_iter().collect(),
+            images: request.images.into_iter().collect(),
+        });
+        let v1::RemoveStackRequest { stack, services, timeout, request_id, validate_only, .. } = request;
+        Self { stack, services, timeout, action, request_id, validate_only }
+    }
+}
+
+fn start_options(wire: Option<v1::StartOptions>) -> StartOptions {
+    let v1::StartOptions { rerun, files, restart_on_failure } = wire.unwrap_or_default();
+    StartOptions {
+        rerun,
+        files: files.into_iter().collect(),
+        restart_on_failure: restart_on_failure.into_iter().collect(),
+    }
+}
+
+pub(super) fn optional_duration(
+    field: &'static str,
+    wire: Option<prost_types::Duration>,
+    found: &mut Violations,
+) -> Option<Duration> {
+    duration_from_wire(field, wire?).inspect_err(|_| found.add(field, "must not be negative")).ok()
+}
+
+/// The time until which a caller is willing to wait.
+pub(super) fn deadline(wait: Option<prost_types::Duration>) -> Result<Instant, CallError> {
+    let mut found = Violations::default();
+    let wait = optional_duration("wait", wait, &mut found);
+    if wait > Some(MAX_WAIT) {
+        found.add("wait", "must be between 0 and 1 h");
+    }
+    Ok(Instant::now() + found.into_result(wait.unwrap_or_default())?)
+}
+
+impl Api {
+    /// Returns the services that the caller may want to wait for.
+    pub(super) async fn control_stack(&self, request: ControlRequest) -> Result<Vec<v1::Service>, CallError> {
+        let ControlRequest { stack, services, timeout, action, request_id, validate_only } = request;
+        let (mut checks, mut found) = (RequestValidator::default(), Violations::default());
+        let timeout = optional_duration("timeout", timeout, &mut found);
+        let command =
+            Arc::new(StackCommand { stack, services: services.into_iter().collect(), timeout, action });
+        checks.extend(found);
+        checks.extend(command.violations());
+        let write = checks.write(request_id, validate_only, &("control_stack", &command))?;
+        // The storage of the services that start is checked, and a follower may not know yet that they are stopped.
+        self.store.linearize().await?;
+        let kind = CommandKind::ControlStack(command.clone());
+        let written = self.run_with_storage(&write, kind, StorageIntent::default()).await?;
+        let mut services = written.state.selected_by(&command);
+        services.retain(|service| match command.action {
+            StackAction::Stop => !service.deleting,
+            StackAction::Start(_) | StackAction::Restart(_) => service.user_revision >= written.revision,
+            StackAction::Remove(_) => service.deleting,
+        });
+        services.sort_by(|one, next| one.spec.name.cmp(&next.spec.name));
+        Ok(services.iter().map(|service| response::view::service(&written.state, service)).collect())
+    }
+
+    pub(super) async fn stack_progress(
+        &self,
+        request: v1::GetStackProgressRequest,
+    ) -> Result<v1::GetStackProgressResponse, CallError> {
+        let mut checks = RequestValidator::default();
+        let stack = checks.reference("stack", request.stack);
+        checks.into_violations().into_result(())?;
+        let (deadline, mut changed) = (deadline(request.wait)?, self.store.changed());
+        let mut state = self.linearizable_state().await?;
+        loop {
+            let (stack, began) = (stack.clone(), Instant::now());
+            let response = blocking::run(move || progress(&state, &stack)).await;
+            if response.settled || Instant::now() >= deadline {
+                return Ok(response);
+            }
+            sleep(WAIT_PAUSE.max(began.elapsed() * 4)).await;
+            if let Ok(Err(_)) = timeout_at(deadline, changed.changed()).await {
+                return Err(CallError::Stopping);
+            }
+            state = read::snapshot(&self.store);
+        }
+    }
+}
+
+fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
+    let (mut pending, mut failures) = (Vec::new(), Vec::new());
+    for service in state.services().filter(|one| one.owner.is_none() && one.spec.stack() == stack) {
+        let readiness = readiness(state, service);
+        let list = match readiness.deployment_status() {
+            DeploymentStatus::Healthy if summary::stopping(state, service) == 0 => continue,
+            DeploymentStatus::Healthy | DeploymentStatus::Converging => &mut pending,
+            DeploymentStatus::Failed | DeploymentStatus::AwaitingPromotion => &mut failures,
+        };
+        list.push(format!("{}: {}", service.spec.name, summary::summary(state, service, &readiness)));
+    }
+    let removal = state.removal(stack);
+    if removal.is_some_and(|removal| removal.phase == RemovalPhase::Volumes) {
+        pending.push("deleting volumes".to_owned());
+    }
+    let removal = removal.map(|removal| v1::StackRemoval {
+        finished: removal.is_finished(),
+        removed: removal.removed.clone(),
+        kept: removal.kept.clone(),
+        failures: removal.failures.clone(),
+    });
+    let settled = pending.is_empty() && removal.as_ref().is_none_or(|removal| removal.finished);
+    v1::GetStackProgressResponse { settled, pending, failures, removal }
+}
