@@ -5,22 +5,30 @@
 //!
 //! See `expression` for the query language.
 
-use std::{collections::BTreeMap, time::Duration};
+mod step;
+mod timeline;
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use skein_common::{
     Timestamp,
     metric::{MetricLabels, SeriesSelector},
 };
 
+pub use self::step::StepValue;
+use self::{
+    step::{LoadedSeries, Step},
+    timeline::{JITTER, Recordings, Timeline},
+};
 use crate::{
     blocks::{BlockId, BlockSet, Tier},
     catalogue,
-    expression::{EvalError, Expression, SeriesSource},
-    frames::{self, StoredSeries, align},
-    series::{Point, RECORD_EVERY, STALE_AFTER, Series, SeriesFilter, SeriesLimits, SeriesStore},
+    expression::{EvalError, Expression},
+    frames::{self, Frame, StoredSeries, align},
+    series::{GAP, Point, RECORD_EVERY, STALE_AFTER, Series, SeriesFilter, SeriesLimits, SeriesStore},
 };
 
-/// Maximum number of points that an evaluation may read. This takes a few hundred milliseconds and at most 80 MB.
+/// Maximum number of points that an evaluation may read. This takes a few hundred milliseconds, and their frames at most 200 MB.
 const MAX_TOUCHED: usize = 5_000_000;
 /// Maximum number of values in a result, with 8 bytes each. The labels of a series count as `LABELS_COST` values.
 const MAX_TOLD: usize = 400_000;
@@ -93,14 +101,6 @@ impl EvaluationTimes {
     }
 }
 
-/// The value of a gauge at one step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StepValue {
-    Latest,
-    Mean,
-    Peak,
-}
-
 /// The parameters of a query besides its expression.
 #[derive(Clone, Copy)]
 pub struct QueryOptions<'a> {
@@ -123,7 +123,7 @@ struct Selection<'a> {
     selector: &'a SeriesSelector,
     /// How far each use reads back.
     uses: Vec<Duration>,
-    series: BTreeMap<(&'static str, MetricLabels), Vec<Point>>,
+    series: BTreeMap<(&'static str, MetricLabels), Vec<Frame>>,
 }
 
 /// The data that an expression reads: first from stored blocks, then from the leader's memory.
@@ -133,6 +133,7 @@ pub struct RangeQuery<'a> {
     tier: Tier,
     selections: Vec<Selection<'a>>,
     stored_points: usize,
+    latest_recording: Timestamp,
 }
 
 impl<'a> RangeQuery<'a> {
@@ -145,7 +146,14 @@ impl<'a> RangeQuery<'a> {
                 None => selections.push(Selection { selector, uses: vec![back], series: BTreeMap::new() }),
             }
         }
-        Self { expression, options, tier: Tier::Samples, selections, stored_points: 0 }
+        Self {
+            expression,
+            options,
+            tier: Tier::Samples,
+            selections,
+            stored_points: 0,
+            latest_recording: Timestamp::default(),
+        }
     }
 
     fn start(&self) -> Timestamp {
@@ -183,7 +191,7 @@ impl<'a> RangeQuery<'a> {
             self.tier = Tier::Summaries;
             self.options.moments = EvaluationTimes::within(moments.range(), moments.step.max(resolution));
         }
-        Ok(blocks.covering(self.tier, self.oldest(), self.options.end))
+        Ok(blocks.covering(self.tier, self.oldest(), self.options.end + GAP))
     }
 
     #[must_use]
@@ -191,15 +199,17 @@ impl<'a> RangeQuery<'a> {
         self.selections.iter().any(|one| one.selector.selects_name(name))
     }
 
+    /// Adds a series from a block of this tier.
+    ///
     /// # Errors
     /// The expression reads too much data.
-    pub fn add_stored(&mut self, series: &StoredSeries) -> Result<(), QueryError> {
+    pub fn add_stored(&mut self, series: &StoredSeries, stored_as: Tier) -> Result<(), QueryError> {
         for selection in &mut self.selections {
             if selection.selector.selects(&series.name, &series.labels)
                 && (self.options.visible)(&series.name, &series.labels)
                 && let Some(metric) = catalogue::find(&series.name)
             {
-                let points = points_of(series.clone(), self.tier, &self.options);
+                let points = frames_of(series.clone(), stored_as, self.tier, self.options.end);
                 self.stored_points += points.len() * selection.uses.len();
                 let known = selection.series.entry((metric.name, series.labels.clone()));
                 known
@@ -223,21 +233,20 @@ impl<'a> RangeQuery<'a> {
     /// The expression would read too much data.
     pub fn add_recent(&mut self, store: &SeriesStore) -> Result<(), QueryError> {
         self.check_cost(store)?;
-        let (oldest, resolution) = (self.oldest(), self.tier.resolution());
-        let interval = |point: &Point| align(point.at, resolution);
+        self.latest_recording = store.newest();
+        let oldest = self.oldest();
         for selection in &mut self.selections {
-            selection.series.values_mut().for_each(|points| points.sort_by_key(|point| point.at));
-            for series in store.history_where(selection.selector, oldest, self.options.visible) {
+            selection.series.values_mut().for_each(put_in_order);
+            for mut series in store.history_where(selection.selector, oldest, self.options.visible) {
                 let known = selection.series.entry((series.name, series.labels.clone())).or_default();
-                let mut recent = points_of(series.into(), self.tier, &self.options);
-                recent.retain(|point| {
+                series.points.retain(|point| {
+                    let nearest = known.get(known.partition_point(|frame| frame.at + JITTER < point.at));
                     known.last().is_none_or(|last| last.at < point.at)
-                        || known.binary_search_by_key(&interval(point), interval).is_err()
+                        || nearest.is_none_or(|frame| point.at + JITTER < frame.first())
                 });
-                known.extend(recent);
-                known.sort_by_key(|point| point.at);
+                known.extend(frames_of(series.into(), Tier::Samples, self.tier, self.options.end));
+                put_in_order(known);
             }
-            selection.series.values_mut().for_each(|points| points.dedup_by_key(|point| point.at));
         }
         Ok(())
     }
@@ -261,7 +270,7 @@ impl<'a> RangeQuery<'a> {
 
     /// # Errors
     /// The elements of two vectors cannot be matched uniquely.
-    pub fn evaluate_range(&self) -> Result<RangeQueryResult, QueryError> {
+    pub fn evaluate_range(mut self) -> Result<RangeQueryResult, QueryError> {
         let (start, moments) = (self.start(), self.options.moments);
         let empty = RangeQueryResult {
             start,
@@ -273,11 +282,13 @@ impl<'a> RangeQuery<'a> {
             return Ok(empty);
         }
         let mut curves: BTreeMap<MetricLabels, Vec<f64>> = BTreeMap::new();
+        let (loaded, reduction) = (self.load(), self.reduction());
         for number in 0..moments.count {
-            for element in self.expression.named(self, moments.at(start, number))? {
-                let values = curves.entry(element.labels).or_insert_with(|| vec![f64::NAN; moments.count]);
+            let step = self.step(&loaded, moments.at(start, number));
+            for (labels, result) in step.evaluate(self.expression, &self.moments_of(&step), reduction)? {
+                let values = curves.entry(labels).or_insert_with(|| vec![f64::NAN; moments.count]);
                 if let Some(value) = values.get_mut(number) {
-                    *value = element.value;
+                    *value = result;
                 }
             }
         }
@@ -287,41 +298,56 @@ impl<'a> RangeQuery<'a> {
         Ok(RangeQueryResult { curves: curves.collect(), left_out, ..empty })
     }
 
-    /// The series of a selector for which `pick` returns points.
-    fn select(&self, selector: &SeriesSelector, pick: impl Fn(&str, &[Point]) -> Vec<Point>) -> Vec<Series> {
-        let selection = self.selections.iter().find(|known| known.selector == selector);
-        let found =
-            selection.into_iter().flat_map(|one| &one.series).filter_map(|((name, labels), points)| {
-                let points = pick(name, points);
-                (!points.is_empty()).then(|| Series { name, labels: labels.clone(), points })
-            });
-        found.collect()
+    /// Converts the frames of each selection, and releases them.
+    fn load(&mut self) -> Vec<Vec<LoadedSeries>> {
+        let all = self.selections.iter().flat_map(|one| one.series.values()).map(Vec::as_slice);
+        let recordings = Recordings::new(all, self.options.recording_since, self.latest_recording);
+        let (tier, is_peak) = (self.tier, self.options.value == StepValue::Peak);
+        let value = |frame: &Frame| if is_peak { frame.peak } else { frame.mean };
+        let load = |((name, labels), mut frames): ((&'static str, MetricLabels), Vec<Frame>)| {
+            let timeline = Timeline::new(&frames, value, &recordings);
+            if tier == Tier::Summaries {
+                // Functions over a window give each point the same weight.
+                let (intervals, is_counter) =
+                    (frames::intervals(&frames, tier.resolution()), frames::is_counter(name));
+                frames = intervals.filter_map(|parts| Frame::merge(parts, is_counter)).collect();
+            }
+            let points = frames.iter().map(|frame| Point { at: frame.at, value: value(frame) }).collect();
+            LoadedSeries { series: Series { name, labels, points }, timeline }
+        };
+        self.selections
+            .iter_mut()
+            .map(|one| std::mem::take(&mut one.series).into_iter().map(load).collect())
+            .collect()
     }
-}
 
-fn points_of(mut series: StoredSeries, tier: Tier, options: &QueryOptions<'_>) -> Vec<Point> {
-    series.frames.retain(|frame| frame.at <= options.end);
-    if tier == Tier::Summaries {
-        series = series.reduced(tier.resolution());
+    /// The mean of a running total is of no use, so an expression of plain counters has its last value.
+    fn reduction(&self) -> StepValue {
+        let is_total = |one: &Selection<'_>| {
+            frames::is_counter(&one.selector.name) && one.uses.iter().all(Duration::is_zero)
+        };
+        if self.selections.iter().all(is_total) { StepValue::Latest } else { self.options.value }
     }
-    let is_peak = options.value == StepValue::Peak;
-    series
-        .frames
-        .iter()
-        .map(|frame| Point { at: frame.at, value: if is_peak { frame.peak } else { frame.mean } })
-        .collect()
-}
 
-/// The points in (`from`, `to`].
-fn between(points: &[Point], from: Timestamp, to: Timestamp) -> &[Point] {
-    let place = |limit: Timestamp| points.partition_point(|point| point.at <= limit);
-    points.get(place(from)..place(to)).unwrap_or_default()
-}
+    fn step<'s>(&'s self, loaded: &'s [Vec<LoadedSeries>], to: Timestamp) -> Step<'s> {
+        let from = to - self.options.moments.step;
+        let selections = self.selections.iter().zip(loaded).map(|(selection, all)| {
+            let oldest = from - selection.uses.iter().max().copied().unwrap_or_default();
+            (selection.selector, all.iter().filter(|one| one.timeline.exists_between(oldest, to)).collect())
+        });
+        Step { from, to, lookback: self.lookback(), selections: selections.collect() }
+    }
 
-/// Staleness is determined from the points at each evaluation time, not from the current time.
-impl SeriesSource for RangeQuery<'_> {
-    fn find(&self, selector: &SeriesSelector, from: Timestamp, to: Timestamp, _is_now: bool) -> Vec<Series> {
-        self.select(selector, |_, points| between(points, from, to).to_vec())
+    /// A step that would exceed its share of the cost limit is evaluated at fewer moments.
+    fn moments_of(&self, step: &Step<'_>) -> Vec<Timestamp> {
+        if self.options.value == StepValue::Latest {
+            return vec![step.to];
+        }
+        let reads = self.selections.iter().zip(&step.selections).flat_map(|(selection, (_, series))| {
+            selection.uses.iter().map(|back| series.len().saturating_mul(points_in(*back, self.tier).max(1)))
+        });
+        let limit = MAX_TOUCHED / self.options.moments.count / reads.fold(LABELS_COST, usize::saturating_add);
+        step.moments(self.tier.resolution(), limit.max(1))
     }
 
     fn lookback(&self) -> Duration {
@@ -330,27 +356,24 @@ impl SeriesSource for RangeQuery<'_> {
             Tier::Summaries => self.tier.resolution() + STALE_AFTER,
         }
     }
+}
 
-    fn instant(&self, selector: &SeriesSelector, at: Timestamp, _is_now: bool) -> Vec<Series> {
-        let QueryOptions { moments, value, recording_since, end, .. } = self.options;
-        // What only the previous leader reported, such as its own leadership, is not current.
-        let is_current = at == end && end > recording_since;
-        let stale =
-            (at - self.lookback()).max(if is_current { recording_since } else { Timestamp::default() });
-        self.select(selector, |name, points| {
-            let step = between(points, at - moments.step, at);
-            let Some(&last) = step.last().filter(|_| value != StepValue::Latest) else {
-                return between(points, stale, at).to_vec();
-            };
-            let values = step.iter().map(|point| point.value);
-            let value = match value {
-                _ if frames::is_counter(name) => last.value,
-                StepValue::Peak => values.fold(last.value, f64::max),
-                _ => frames::mean(values),
-            };
-            vec![Point { value, ..last }]
-        })
+fn frames_of(mut series: StoredSeries, stored_as: Tier, wanted: Tier, end: Timestamp) -> Vec<Frame> {
+    if stored_as == Tier::Summaries {
+        // Version 0.4 did not record when a series appeared within an interval.
+        for frame in &mut series.frames {
+            frame.span.get_or_insert(frame.at.since(align(frame.at, stored_as.resolution())));
+        }
     }
+    // The sample after the end shows whether the series lasted until then.
+    series.frames.retain(|frame| frame.first() <= end + GAP);
+    if stored_as == wanted { series.frames } else { series.reduced(wanted.resolution()).frames }
+}
+
+/// Sorts frames, and drops those that another one covers. A recording on the boundary of two blocks is in both.
+fn put_in_order(frames: &mut Vec<Frame>) {
+    frames.sort_by_key(|frame| (frame.first(), Reverse(frame.at)));
+    frames.dedup_by(|next, kept| next.at <= kept.at);
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub const STALE_AFTER: Duration = Duration::from_secs(45);
 /// Only per-instance series have this label. They are numerous, so their retention is shorter.
 pub const INSTANCE_LABEL: &str = "instance_id";
 /// Maximum time between two points of one run.
-const GAP: Duration = Duration::from_secs(38);
+pub(crate) const GAP: Duration = Duration::from_secs(38);
 /// Resolution of the stored times.
 pub const TICK_MS: u64 = 100;
 

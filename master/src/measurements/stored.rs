@@ -44,13 +44,20 @@ pub struct StoredMetrics {
     /// Held by queries, so that a block is not deleted after it was listed and before it is read.
     readers: RwLock<()>,
     warned_at: Mutex<Option<Instant>>,
+    /// The free bytes that each other master reported with its last list of blocks, by name.
+    pub(super) peer_disks: Mutex<BTreeMap<String, u64>>,
 }
 
 impl StoredMetrics {
     #[must_use]
     pub fn open(data_dir: &Path) -> Arc<Self> {
         let directory = HistoryDirectory::open(data_dir.join(DIRECTORY));
-        Arc::new(Self { directory, readers: RwLock::default(), warned_at: Mutex::default() })
+        Arc::new(Self {
+            directory,
+            readers: RwLock::default(),
+            warned_at: Mutex::default(),
+            peer_disks: Mutex::default(),
+        })
     }
 
     fn path(&self, id: BlockId) -> PathBuf {
@@ -115,7 +122,7 @@ impl StoredMetrics {
         let blocks = self.blocks().inspect_err(|error| self.warn(error)).unwrap_or_default();
         for id in query.choose_blocks(&blocks)? {
             let found = self.read(id, &|name| query.reads_metric(name)).inspect_err(|error| self.warn(error));
-            found.unwrap_or_default().iter().try_for_each(|series| query.add_stored(series))?;
+            found.unwrap_or_default().iter().try_for_each(|series| query.add_stored(series, id.tier))?;
         }
         Ok(())
     }

@@ -47,12 +47,12 @@ fn read<'a>(
     query.add_recent(store).map(|()| query)
 }
 
-/// Evaluates at five-minute steps. Two nodes have summaries, and after a gap, a new leader has recorded once.
+/// Evaluates at five-minute steps. Two nodes have summaries of 0.4, and after a gap, a new leader has recorded once.
 fn with_summaries(text: &str, value: StepValue, visible: SeriesFilter<'_>) -> Result<String, QueryError> {
     let (name, at) = ("skein_node_load1", |minute: u64| Timestamp::from_unix_ms(START + minute * 60_000));
     let mut store = SeriesStore::default();
     store.record(
-        at(20),
+        at(20) - RECORD_EVERY,
         ["n1", "n2"].map(|node| Sample { name, labels: [("node", node)].into(), value: 3.0 }),
     );
     let moments = EvaluationTimes::within(Duration::from_mins(15), RECORD_EVERY);
@@ -71,15 +71,15 @@ fn with_summaries(text: &str, value: StepValue, visible: SeriesFilter<'_>) -> Re
     assert_eq!(query.choose_blocks(&BlockSet([(block, 1)].into()))?, [block]);
     for node in ["n1", "n2"] {
         let frames = [(4, 1.0, 8.0), (9, 2.0, 2.0)].map(|(minute, mean, peak)| frames::Frame {
-            at: at(minute),
+            at: at(minute) + Duration::from_secs(45),
+            span: None,
             mean,
             peak,
         });
-        query.add_stored(&StoredSeries {
-            name: name.to_owned(),
-            labels: [("node", node)].into(),
-            frames: frames.into(),
-        })?;
+        query.add_stored(
+            &StoredSeries { name: name.to_owned(), labels: [("node", node)].into(), frames: frames.into() },
+            Tier::Summaries,
+        )?;
     }
     query.add_recent(&store)?;
     Ok(format!("{:?}", query.evaluate_range()?.curves[0].values))
@@ -115,8 +115,8 @@ fn range_query_is_evaluated_at_each_step() {
             ],
         ),
         ("sum(used)", 600, 300, vec![" [7.0, 27.0, 40.0]"]),
-        // A series exists for three more recordings after its last point.
-        ("count(used)", 315, 45, vec![" [2.0, 2.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0]"]),
+        // A series ends with the first recording that lacks it.
+        ("count(used)", 315, 45, vec![" [2.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0]"]),
         ("rate(asked_total[1m])", 60, 60, vec![r#"{node="n1"} [2.0, 2.0]"#]),
         (
             "used offset 5m",
@@ -169,4 +169,32 @@ fn query_on_an_empty_store_returns_nothing() {
         ask(&SeriesStore::default(), "used", 600, 15),
         Ok(RangeQueryResult { step: RECORD_EVERY, resolution: RECORD_EVERY, ..RangeQueryResult::default() })
     );
+}
+
+/// For 50 minutes, each run of a job replaces the previous one. The recordings are not exactly on time.
+#[test]
+fn runs_that_never_overlapped_are_not_added_up_in_any_range() {
+    let mut store = SeriesStore::default();
+    for number in 0..200_u64 {
+        let sample =
+            |name, run: u64, value| Sample { name, labels: [("service", run.to_string())].into(), value };
+        let run = number / 3;
+        let mut samples = vec![sample("memory", run, 50.0), sample("running", run, 1.0)];
+        samples.extend(run.checked_sub(1).map(|finished| sample("running", finished, 0.0)));
+        store.record(Timestamp::from_unix_ms(START + number * 15_000 + number * 7 % 5 * 130), samples);
+    }
+    for (text, expected) in [("sum(memory)", 50.0), ("sum(running)", 1.0)] {
+        let expression: Expression = text.parse().unwrap();
+        for value in [StepValue::Latest, StepValue::Mean, StepValue::Peak] {
+            for step in [15, 90, 360, 2_400].map(Duration::from_secs) {
+                let moments = EvaluationTimes::within(Duration::from_mins(45), step);
+                let mut query =
+                    RangeQuery::new(&expression, QueryOptions { value, ..options(&store, moments) });
+                query.choose_blocks(&BlockSet::default()).unwrap();
+                query.add_recent(&store).unwrap();
+                let found = query.evaluate_range().unwrap().curves.remove(0).values;
+                assert_eq!(found, vec![expected; moments.count], "{text}, {value:?} of {step:?}");
+            }
+        }
+    }
 }

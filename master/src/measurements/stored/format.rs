@@ -49,6 +49,9 @@ struct Row {
     /// Empty if they equal the means.
     #[prost(double, repeated, tag = "5")]
     peaks: Vec<f64>,
+    /// Milliseconds from the first to the last sample of each summary. Version 0.4 neither writes nor reads them.
+    #[prost(uint64, repeated, tag = "6")]
+    spans: Vec<u64>,
 }
 
 impl From<StoredSeries> for Row {
@@ -64,16 +67,18 @@ impl From<StoredSeries> for Row {
             intervals: frames.iter().map(interval).collect(),
             peaks: if peaks == means { Vec::new() } else { peaks },
             means,
+            spans: frames.iter().map_while(|frame| frame.span?.as_millis().try_into().ok()).collect(),
         }
     }
 }
 
 impl From<Row> for StoredSeries {
-    fn from(Row { name, labels, intervals, means, peaks }: Row) -> Self {
+    fn from(Row { name, labels, intervals, means, peaks, spans }: Row) -> Self {
+        let mut spans = spans.into_iter().map(Duration::from_millis);
         let (mut at, mut peaks, mut labels) = (Timestamp::default(), peaks.into_iter(), labels.into_iter());
         let frames = intervals.into_iter().zip(means).map(|(interval, mean)| {
             at = at + Duration::from_millis(interval);
-            Frame { at, mean, peak: peaks.next().unwrap_or(mean) }
+            Frame { at, span: spans.next(), mean, peak: peaks.next().unwrap_or(mean) }
         });
         Self {
             name,

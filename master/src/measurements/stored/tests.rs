@@ -67,6 +67,7 @@ fn blocks_round_trip_and_any_damage_is_detected() {
             let mean = f64::from(random(number << 8 | second)) / 7.0;
             Frame {
                 at: START + Duration::from_secs(second * second),
+                span: number.is_multiple_of(2).then_some(Duration::from_secs(second)),
                 mean,
                 peak: mean + f64::from(random(number) % 2),
             }
