@@ -395,6 +395,8 @@ fn spawn_sampler(
     let host = HostSampler::new(data_dir.clone());
     let (sampler, usage) = UsageSampler::new(Arc::clone(runtime), worker.running(), settings, host);
     tracker.spawn(sampler.run(stop.clone()).instrument(span.clone()).boxed());
+    let routes = crate::worker::route_check::run(Arc::clone(runtime), worker.clone(), stop.clone());
+    tracker.spawn(routes.instrument(span.clone()).boxed());
     let guard = MemoryGuard::new(Arc::clone(runtime), worker.clone());
     tracker.spawn(guard.run(usage.clone(), stop.clone()).instrument(span.clone()).boxed());
     usage

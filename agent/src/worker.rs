@@ -18,6 +18,7 @@ mod instance_log;
 pub(crate) mod memory_guard;
 mod prober;
 pub(crate) mod resizer;
+pub(crate) mod route_check;
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -84,6 +85,7 @@ enum WorkerRequest {
     Assign { update: AssignmentUpdate, reply: oneshot::Sender<UpdateOutcome> },
     Containers { instance: InstanceId, reply: oneshot::Sender<Vec<String>> },
     Attached { instance: InstanceId, reply: oneshot::Sender<bool> },
+    ClosedRoute { checked: RunningContainer, problem: Option<String>, reply: oneshot::Sender<()> },
     MemoryKill { victim: RunningContainer, kill: MemoryKill, reply: oneshot::Sender<()> },
     Assignments { reply: oneshot::Sender<Vec<Arc<Assignment>>> },
     ShutDown,
@@ -126,6 +128,11 @@ impl WorkerHandle {
     /// Reports that a client has attached to an instance. Returns whether the instance was waiting for one.
     pub(crate) async fn attached(&self, instance: InstanceId) -> bool {
         self.send_request(|reply| WorkerRequest::Attached { instance, reply }).await.unwrap_or_default()
+    }
+
+    async fn set_closed_route(&self, checked: &RunningContainer, problem: Option<String>) {
+        self.send_request(|reply| WorkerRequest::ClosedRoute { checked: checked.clone(), problem, reply })
+            .await;
     }
 
     /// Reports a kill for lack of memory.
@@ -430,6 +437,10 @@ impl Worker {
             WorkerRequest::Attached { instance, reply } => {
                 let _ = reply
                     .send(self.engine.as_ref().is_some_and(|engine| engine.executor.gate().open(instance)));
+            }
+            WorkerRequest::ClosedRoute { checked, problem, reply } => {
+                self.state.set_closed_route(checked.instance, &checked.container, problem, self.clock.now());
+                let _gone = reply.send(());
             }
             WorkerRequest::MemoryKill { victim, kill, reply } => {
                 self.state.record_memory_kill(victim.instance, &victim.container, kill, self.clock.now());

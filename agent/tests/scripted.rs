@@ -354,6 +354,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -135,6 +135,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         depends_on: Vec::new(),
         is_named: false,

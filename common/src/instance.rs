@@ -130,6 +130,9 @@ pub struct ObservedState {
     /// using its published port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub warns: bool,
+    /// A route leads to a port on which the running container does not listen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_closed_route: bool,
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
@@ -328,6 +331,7 @@ impl ObservedState {
             restarts: ReportedRestarts::default(),
             exposed: Vec::new(),
             warns: false,
+            has_closed_route: false,
             volumes: Vec::new(),
         }
     }

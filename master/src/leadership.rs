@@ -330,6 +330,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
             alerts: alerts.clone(),
         }),
         backups: config.backups.clone(),
+        stored: config.stored_metrics.clone(),
     };
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
     let volumes = LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes));

@@ -6056,6 +6056,71 @@ pub mod autoscale_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// What a service or an instance is doing now. See Readiness for whether a change has taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RunState {
+    /// The master is older than version 0.5.
+    Unspecified = 0,
+    /// Running and ready. A service has all its desired instances, of any generation.
+    Ready = 1,
+    /// On its way to becoming ready, and has not failed.
+    Starting = 2,
+    /// Waiting for a node or a dependency.
+    Pending = 3,
+    /// A job or a one-shot container has exited with code 0.
+    Completed = 4,
+    /// Stopped, replaced or removed on request. A container may still be shutting down.
+    Stopped = 5,
+    /// Not restarted because of its restart policy, although it has failed, or has a published port or a route.
+    Exited = 6,
+    /// Crashing, unable to start, failing its readiness probe, or not listening on the port of a route.
+    Failing = 7,
+    /// Its node is down or not responding, so its last report may be outdated.
+    Unknown = 8,
+    /// A job with a schedule. Its runs have states of their own.
+    Scheduled = 9,
+    /// A service with no desired instances.
+    Idle = 10,
+}
+impl RunState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RUN_STATE_UNSPECIFIED",
+            Self::Ready => "RUN_STATE_READY",
+            Self::Starting => "RUN_STATE_STARTING",
+            Self::Pending => "RUN_STATE_PENDING",
+            Self::Completed => "RUN_STATE_COMPLETED",
+            Self::Stopped => "RUN_STATE_STOPPED",
+            Self::Exited => "RUN_STATE_EXITED",
+            Self::Failing => "RUN_STATE_FAILING",
+            Self::Unknown => "RUN_STATE_UNKNOWN",
+            Self::Scheduled => "RUN_STATE_SCHEDULED",
+            Self::Idle => "RUN_STATE_IDLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RUN_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RUN_STATE_READY" => Some(Self::Ready),
+            "RUN_STATE_STARTING" => Some(Self::Starting),
+            "RUN_STATE_PENDING" => Some(Self::Pending),
+            "RUN_STATE_COMPLETED" => Some(Self::Completed),
+            "RUN_STATE_STOPPED" => Some(Self::Stopped),
+            "RUN_STATE_EXITED" => Some(Self::Exited),
+            "RUN_STATE_FAILING" => Some(Self::Failing),
+            "RUN_STATE_UNKNOWN" => Some(Self::Unknown),
+            "RUN_STATE_SCHEDULED" => Some(Self::Scheduled),
+            "RUN_STATE_IDLE" => Some(Self::Idle),
+            _ => None,
+        }
+    }
+}
 /// A task that a master asks an agent to run on its node's volumes. The agent accesses the repository directly, so
 /// volume data never passes through a master. The master cancels a task, also at its deadline, by closing the stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6605,9 +6670,7 @@ pub struct Rollout {
 }
 /// Computed from the instances at the time of the response. A status change alone does not count as a change to the
 /// service; WatchServices sends it only with include_status.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ServiceStatus {
     /// Desired number of instances.
     #[prost(uint32, tag = "1")]
@@ -6624,7 +6687,7 @@ pub struct ServiceStatus {
     /// Number of instances that are not assigned to a node.
     #[prost(uint32, tag = "5")]
     pub pending: u32,
-    /// Why instances are pending or failing. Empty if the service is healthy.
+    /// Why an instance is not ready, or else a warning about one. Empty if there is neither.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
     /// Number of slots that exited with code 0 and are not restarted. For a job, those of its current run.
@@ -6636,6 +6699,12 @@ pub struct ServiceStatus {
     /// Number of instances that are stopping, or that exceed the desired number and are about to stop.
     #[prost(uint32, tag = "9")]
     pub stopping: u32,
+    /// What the service is doing now. `message` has the cause.
+    #[prost(enumeration = "RunState", tag = "20")]
+    pub state: i32,
+    /// When one of its retained instances last exited for lack of memory. Unset if none has.
+    #[prost(message, optional, tag = "21")]
+    pub last_oom_kill: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Whether a service is running as specified. Deployment tools wait on this. It refers to Service.generation; if that is
 /// higher than the generation that a write returned, another change has superseded the caller's.
@@ -6646,7 +6715,7 @@ pub struct Readiness {
     pub state: i32,
     /// A stable, machine-readable cause. Empty if the service is healthy. When converging: Deleting,
     /// WaitingForDependencies, RollingOut, RollingBack, InstancesNotReady or JobRunning. When failed: RolloutPaused,
-    /// RolledBack, DependencyFailed, RestartsExhausted, JobFailed or RecoveryOpen. When awaiting promotion:
+    /// RolledBack, DependencyFailed, RestartsExhausted, Exited, JobFailed or RecoveryOpen. When awaiting promotion:
     /// AwaitingPromotion. pre_start adds PreStartRunning and PreStartFailed. More reasons may be added in the future.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
@@ -10650,6 +10719,9 @@ pub struct Instance {
     /// Generic resources on the node that are allocated to the instance.
     #[prost(message, repeated, tag = "18")]
     pub devices: ::prost::alloc::vec::Vec<DeviceShare>,
+    /// What the instance is doing now, considering its node and its restart policy.
+    #[prost(enumeration = "RunState", tag = "20")]
+    pub state: i32,
 }
 /// The state last reported by the agent. The pair (attempt, phase) only increases.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10688,6 +10760,9 @@ pub struct Observed {
     /// The container's named local volumes, and the anonymous ones that it has written to.
     #[prost(message, repeated, tag = "11")]
     pub volumes: ::prost::alloc::vec::Vec<ObservedVolume>,
+    /// A route leads to a port on which the running container does not listen.
+    #[prost(bool, tag = "20")]
+    pub has_closed_route: bool,
 }
 /// A volume that a container mounts.
 #[derive(Debug)]
@@ -13786,6 +13861,9 @@ pub struct Assignment {
     /// With awaits_listener, the ports that count. Default: any port.
     #[prost(uint32, repeated, tag = "61")]
     pub awaited_ports: ::prost::alloc::vec::Vec<u32>,
+    /// The container ports to which routes lead. The agent reports if the container does not listen on one.
+    #[prost(uint32, repeated, tag = "68")]
+    pub route_ports: ::prost::alloc::vec::Vec<u32>,
     /// The service's priority, which orders the victims of a memory shortage. Default: 50.
     #[prost(uint32, optional, tag = "62")]
     pub priority: ::core::option::Option<u32>,
@@ -18815,6 +18893,9 @@ pub struct ListMetricBlocksResponse {
     /// The size of each block in bytes, by file name.
     #[prost(map = "string, uint64", tag = "1")]
     pub blocks: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// Free space on the file system of this master's data directory. Unset before version 0.5.
+    #[prost(uint64, optional, tag = "2")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -19443,11 +19524,11 @@ pub struct QueryMetricsRequest {
     /// Interval between data points, at least 15 seconds. Default: an interval that yields at most 61 points.
     #[prost(message, optional, tag = "3")]
     pub step: ::core::option::Option<::prost_types::Duration>,
-    /// The end of the range. Default: the latest sample. If this is set or the range exceeds one hour, a gauge has its mean
-    /// over the step that ends at each data point, instead of its latest value.
+    /// The end of the range. Default: the latest sample. If this is set or the range exceeds one hour, the result is the
+    /// expression's mean over the step that ends at each data point, instead of its latest value.
     #[prost(message, optional, tag = "4")]
     pub end: ::core::option::Option<::prost_types::Timestamp>,
-    /// Give each gauge its maximum over the step, so that short spikes remain visible in a long range.
+    /// Return the expression's maximum over the step, so that short spikes remain visible in a long range.
     #[prost(bool, tag = "5")]
     pub peak: bool,
 }

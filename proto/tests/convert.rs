@@ -564,7 +564,7 @@ proptest! {
             restart: spec.restart,
             ports: vec![PortBinding { container_port: 80, host_port: 20_000, protocol: Protocol::Tcp, public: false }],
             network: if delta { InstanceNetwork::Routed([10, 248, 0, 66].into()) } else { InstanceNetwork::Host },
-            is_named: delta, awaited_ports: delta.then(|| vec![80]), priority: delta.then_some(70),
+            is_named: delta, awaited_ports: delta.then(|| vec![80]), route_ports: vec![81], priority: delta.then_some(70),
             depends_on: vec!["db".to_owned()], resizable: delta,
             fenced: !delta, exclusive_sources: vec!["data".to_owned()],
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
@@ -592,6 +592,7 @@ fn observed_state_round_trips() {
     let progress = AttemptProgress { attempt: 3, phase: InstancePhase::Ready };
     let observed = ObservedState {
         readiness: ReadinessCounter(7),
+        has_closed_route: true,
         restarts: restarts(2),
         exposed: vec![PortBinding {
             container_port: 53,

@@ -67,6 +67,17 @@ pub fn outcome(awaited: &[u16], ports: &ContainerPorts, uptime: Duration) -> Pro
     ))
 }
 
+/// Describes the first of the routes' ports on which the container does not listen.
+#[must_use]
+pub fn closed_route(route_ports: &[u16], ports: &ContainerPorts) -> Option<String> {
+    let closed = route_ports.iter().find(|port| !ports.listening.contains(port))?;
+    let hint = match ports.listening.iter().find(|port| !route_ports.contains(port)) {
+        Some(open) => format!("the container listens on port {open}"),
+        None => "a server must listen on 0.0.0.0, not on 127.0.0.1".to_owned(),
+    };
+    Some(format!("a route leads to port {closed}, on which nothing listens; {hint}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

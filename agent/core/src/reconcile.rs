@@ -173,6 +173,19 @@ impl NodeState {
         }
     }
 
+    /// Records the result of [`listening::closed_route`], unless the container has been replaced since.
+    pub fn set_closed_route(
+        &mut self,
+        instance: InstanceId,
+        container: &str,
+        problem: Option<String>,
+        now: Timestamp,
+    ) {
+        if let Some(record) = self.records.get_mut(&instance) {
+            record.set_closed_route(container, problem, now);
+        }
+    }
+
     /// Records a kill for lack of memory, unless the container has been replaced since.
     pub fn record_memory_kill(
         &mut self,

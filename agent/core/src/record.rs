@@ -84,6 +84,9 @@ pub struct InstanceRecord {
     /// The warning about a process that the kernel has killed, and when it expires.
     #[serde(skip)]
     memory_warning: Option<(String, Timestamp)>,
+    /// See [`crate::listening::closed_route`].
+    #[serde(skip)]
+    closed_route: Option<String>,
     #[serde(skip)]
     pub(crate) probing: ContainerProbeState,
     /// The backoff after a step that the engine did not perform.
@@ -216,6 +219,7 @@ impl InstanceRecord {
             is_fresh: false,
             was_ready: false,
             memory_warning: None,
+            closed_route: None,
             probing: ContainerProbeState::default(),
             retry: BackoffState::default(),
             refusals: BackoffState::default(),
@@ -243,9 +247,11 @@ impl InstanceRecord {
     pub fn observed(&self) -> ObservedState {
         // A running process has no exit code, and the previous attempt's code does not apply to this one.
         let runs = self.progress.phase.is_running();
-        let warns = runs && self.obstacle.is_empty() && !self.warning.is_empty();
+        let closed_route = self.closed_route.as_ref().filter(|_| self.is_ready());
+        let warning = closed_route.unwrap_or(&self.warning);
+        let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
         let message = match (self.obstacle.as_str(), self.cause.as_str()) {
-            _ if warns => self.warning.clone(),
+            _ if warns => warning.clone(),
             ("", "") => String::new(),
             ("", cause) if runs => format!("previous attempt: {cause}"),
             ("", cause) => cause.to_owned(),
@@ -260,6 +266,7 @@ impl InstanceRecord {
             exposed: self.exposed.clone(),
             volumes: self.volumes.clone(),
             warns,
+            has_closed_route: closed_route.is_some(),
             ..ObservedState::of(self.progress, self.at)
         }
     }
@@ -370,6 +377,15 @@ impl InstanceRecord {
         let warning = recent.map_or(warning, |(text, _)| text);
         if self.warning != warning {
             warning.clone_into(&mut self.warning);
+            self.touch(now);
+        }
+    }
+
+    pub(crate) fn set_closed_route(&mut self, container: &str, problem: Option<String>, now: Timestamp) {
+        // While a check holds the instance back, it need not listen yet.
+        let problem = problem.filter(|_| self.is_ready());
+        if self.container == container && self.closed_route != problem {
+            self.closed_route = problem;
             self.touch(now);
         }
     }
@@ -490,6 +506,7 @@ impl InstanceRecord {
         self.ending = None;
         self.obstacle.clear();
         self.container.clear();
+        self.closed_route = None;
         self.touch(now);
     }
 

@@ -45,6 +45,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         is_named: true,
         resizable: false,

@@ -97,6 +97,7 @@ fn container(number: u64) -> RunningContainer {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -47,6 +47,7 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skein_common::Timestamp;
-use skein_proto::v1::{Desired, Instance, Phase, Protocol};
+use skein_proto::v1::{Desired, Instance, Phase, Protocol, RunState};
 
 use super::{Column, TableRow, column, json, text, wide};
 
@@ -74,6 +74,24 @@ pub fn is_wanted(instance: &Instance) -> bool {
     instance.desired() == Desired::Run
 }
 
+/// Returns the state that the masters derived, or an approximation if they are older than 0.5.
+pub fn state(instance: &Instance) -> RunState {
+    match phase(instance) {
+        _ if instance.state() != RunState::Unspecified => instance.state(),
+        _ if !is_wanted(instance) => RunState::Stopped,
+        Phase::Stopped => RunState::Completed,
+        Phase::Failed | Phase::Rejected => RunState::Failing,
+        _ if instance.lost => RunState::Unknown,
+        _ if is_ready(instance) => RunState::Ready,
+        Phase::Pending => RunState::Pending,
+        _ => RunState::Starting,
+    }
+}
+
+pub fn state_word(state: RunState) -> String {
+    text::enum_word(state.as_str_name(), "RUN_STATE_")
+}
+
 /// Shown for a running instance that was ready and now fails its readiness probe.
 pub const NOT_READY: &str = "not ready";
 
@@ -82,7 +100,17 @@ fn phase_text(instance: &Instance) -> String {
     let phase = match phase(instance) {
         // The last report of a node that is down is outdated.
         _ if instance.lost && !has_terminated(instance) => "lost".to_owned(),
+        _ if matches!(instance.state(), RunState::Unknown | RunState::Exited | RunState::Completed) => {
+            state_word(instance.state())
+        }
         Phase::Ready if !is_ready(instance) => NOT_READY.to_owned(),
+        phase
+            if instance.state() == RunState::Failing
+                && !has_terminated(instance)
+                && phase != Phase::Pending =>
+        {
+            state_word(RunState::Failing)
+        }
         phase => text::enum_word(phase.as_str_name(), "PHASE_"),
     };
     match instance.observed.as_ref().map_or(0, |observed| observed.attempt) {
@@ -103,7 +131,11 @@ fn endpoints(instance: &Instance) -> String {
 pub fn message(instance: &Instance) -> String {
     let observed = instance.observed.as_ref().map(|observed| observed.message.as_str()).unwrap_or_default();
     let is_explained = instance.explanation.contains(&format!("node {} is down", instance.node_name));
-    let lost = if instance.lost && !is_explained { "its node is down" } else { "" };
+    let lost = match instance.lost {
+        true if !is_explained => "its node is down",
+        false if instance.state() == RunState::Unknown => "its node is not responding",
+        _ => "",
+    };
     let mut parts = vec![lost, instance.explanation.as_str(), observed];
     parts.retain(|part| !part.is_empty());
     parts.dedup();

@@ -1,12 +1,17 @@
 //! Table rows for services and stacks.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use skein_common::{Timestamp, service::STACK_LABEL};
 use skein_proto::v1::{
-    JobPhase, Protocol, PublishMode, RolloutPhase, Service, ServiceSpec, ServiceStatus, service_spec::Mode,
+    JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
+    service_spec::Mode,
 };
 
 use super::{Column, TableRow, column, json, text, wide};
+
+const SHOW_OOM_KILL_FOR: Duration = Duration::from_hours(1);
 
 impl TableRow for Service {
     const COLUMNS: &'static [Column] = &[
@@ -21,6 +26,7 @@ impl TableRow for Service {
         wide("GENERATION"),
         wide("UPDATED"),
         wide("ETAG"),
+        column("STATUS"),
         column("MESSAGE"),
     ];
 
@@ -38,7 +44,8 @@ impl TableRow for Service {
                 .into_iter()
                 .chain(failure(self))
                 .chain(next(self))
-                .chain([status.message.clone()]);
+                .chain([status.message.clone()])
+                .chain(oom_kill(&status, now));
             said.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
         };
         vec![
@@ -56,6 +63,7 @@ impl TableRow for Service {
             self.generation.to_string(),
             status.updated.to_string(),
             self.etag.clone(),
+            crate::instance::state_word(state(self)),
             message,
         ]
     }
@@ -81,6 +89,23 @@ pub const fn is_run(service: &Service) -> bool {
 /// Returns the name of the stack that the service belongs to.
 pub fn stack(service: &Service) -> Option<&str> {
     service.spec.as_ref()?.labels.get(STACK_LABEL).map(String::as_str)
+}
+
+/// Returns the state that the masters derived, or what the counts show if they are older than 0.5.
+pub fn state(service: &Service) -> RunState {
+    match &service.status {
+        Some(status) if status.state() != RunState::Unspecified => status.state(),
+        _ if service.schedule.is_some() => RunState::Scheduled,
+        Some(status) if status.desired == 0 => RunState::Idle,
+        Some(status) if status.completed >= status.desired => RunState::Completed,
+        Some(status) if status.ready >= status.desired => RunState::Ready,
+        _ => RunState::Unknown,
+    }
+}
+
+fn oom_kill(status: &ServiceStatus, now: Timestamp) -> Option<String> {
+    let age = now.since(text::instant(status.last_oom_kill.as_ref())?);
+    (age < SHOW_OOM_KILL_FOR).then(|| format!("OOM kill {} ago", text::duration(age)))
 }
 
 /// Returns `2/3`, or `2/3 done` for a job.

@@ -12,7 +12,12 @@ use super::{add_service, fake::serve, instance, node, service, skein, world};
 async fn lists_support_every_output_format() {
     let world = world();
     let mut web = service("shop_web", 3);
-    web.status = Some(v1::ServiceStatus { desired: 3, ready: 2, ..Default::default() });
+    web.status = Some(v1::ServiceStatus {
+        desired: 3,
+        ready: 2,
+        state: v1::RunState::Failing.into(),
+        ..Default::default()
+    });
     web.spec.as_mut().unwrap().ports =
         vec![v1::PortSpec { container_port: 80, published_port: 8080, ..Default::default() }];
     add_service(&world, web);
@@ -21,9 +26,9 @@ async fn lists_support_every_output_format() {
     let table = skein(&[&a], "service ls").await.out;
     assert_eq!(
         table,
-        "NAME      ID           MODE        READY  IMAGE       PORTS         AGE  MESSAGE\n\
-         shop_db   id-shop_db   replicated  0/0    nginx:1.27\n\
-         shop_web  id-shop_web  replicated  2/3    nginx:1.27  8080->80/tcp\n"
+        "NAME      ID           MODE        READY  IMAGE       PORTS         AGE  STATUS   MESSAGE\n\
+         shop_db   id-shop_db   replicated  0/0    nginx:1.27                     idle\n\
+         shop_web  id-shop_web  replicated  2/3    nginx:1.27  8080->80/tcp       failing\n"
     );
     assert_eq!(skein(&[&a], "service ls -o name").await.out, "shop_db\nshop_web\n");
     let json: Value = serde_json::from_str(&skein(&[&a], "service ls -o json").await.out).unwrap();

@@ -50,6 +50,9 @@ pub struct Assignment {
     /// The instance is ready only once it listens on one of these TCP ports, or on any port if the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_ports: Option<Vec<u16>>,
+    /// The container ports to which routes lead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub route_ports: Vec<u16>,
     /// The service's priority, which orders the victims of a memory shortage; `None` = the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,

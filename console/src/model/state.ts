@@ -2,8 +2,9 @@
 import { type Alert, AlertPhase } from '$proto/alert_pb';
 import { type Instance, Phase } from '$proto/instance_pb';
 import { Availability, Liveness, type Node, type NodeCondition } from '$proto/node_pb';
+import { RunState } from '$proto/run_state_pb';
 import { ReadinessState, type Service } from '$proto/service_pb';
-import { count, words } from './format';
+import { count, millis, words } from './format';
 import { alertKey, alertName, isJob, isWanted, nodeName, phaseOf, serviceName } from './objects';
 
 /** From the most to the least urgent. Each has its own color and shape. */
@@ -27,10 +28,22 @@ export function stateOf(subject: string, why?: string): (tone: Tone, label: stri
   return (tone, label, reason) => ({ subject, why, tone, label, reason: reason.replace(/^the /, 'The ') });
 }
 
+/** The states that the masters derive and that need attention, whatever a rollout or a last report says. */
+const PROBLEMS: Partial<Record<RunState, [Tone, string]>> = {
+  [RunState.FAILING]: ['bad', 'Failing'],
+  [RunState.EXITED]: ['bad', 'Exited'],
+  [RunState.UNKNOWN]: ['warn', 'Unknown'],
+};
+const SHOW_OOM_KILL_FOR = 3_600_000;
+
 export function serviceState(service: Service): State {
   const state = stateOf(serviceName(service), `service:${serviceName(service)}`);
   const { readiness, desired = 0, ready = 0, pending = 0, message = '' } = service.status ?? {};
   const reason = readiness?.message || message;
+  const runState = service.status?.state ?? RunState.UNSPECIFIED;
+  const problem = PROBLEMS[runState];
+  if (problem && readiness?.state !== ReadinessState.FAILED) return state(...problem, message || reason);
+  if (runState === RunState.STOPPED && !service.deleting) return state('idle', 'Stopped', 'A user has stopped it.');
   switch (readiness?.state) {
     case ReadinessState.FAILED:
       return state('bad', words(readiness.reason), reason);
@@ -49,8 +62,12 @@ export function serviceState(service: Service): State {
   if (schedule?.suspend) return state('idle', 'Suspended', 'The schedule is suspended, so runs are skipped.');
   if (schedule)
     return state('good', 'Scheduled', `Runs on the schedule ${schedule.cron} (${schedule.timeZone || 'UTC'}).`);
-  if (isJob(service)) return state('good', 'Completed', 'Every slot exited with code 0.');
+  if (runState === RunState.COMPLETED || isJob(service)) return state('good', 'Completed', 'Every slot exited with code 0.');
   if (desired === 0) return state('idle', 'No instances', 'The desired number of instances is 0.');
+  const killed = service.status?.lastOomKill;
+  if (killed && Date.now() - millis(killed) < SHOW_OOM_KILL_FOR)
+    return state('warn', 'Recent OOM kill', 'An instance ran out of memory within the last hour, and was restarted.');
+  if (message) return state('warn', 'Warning', message);
   return state('good', 'Healthy', `${ready} of ${count(desired, 'instance')} ready and up to date.`);
 }
 
@@ -60,6 +77,10 @@ export function instanceState(instance: Instance): State {
   const phase = phaseOf(instance);
   const reason = [explanation, observed?.message !== explanation && observed?.message].filter(Boolean).join('; ');
   if (instance.lost) return state(isWanted(instance) ? 'bad' : 'idle', 'Lost', reason || 'Its node is down.');
+  if (instance.state === RunState.UNKNOWN) return state('warn', 'Unknown', 'Its node is not responding.');
+  if (instance.state === RunState.EXITED) return state('bad', 'Exited', reason);
+  if (instance.state === RunState.COMPLETED) return state('idle', 'Completed', reason);
+  if (observed?.hasClosedRoute) return state('bad', 'Failing', reason);
   if (phase === Phase.READY) {
     return (observed?.readiness ?? 0) % 2
       ? state('warn', 'Not ready', reason)

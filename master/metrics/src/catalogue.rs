@@ -68,17 +68,6 @@ pub struct ClusterFacts<'a> {
     pub certificate_expiry: &'a BTreeMap<ConfigId, Timestamp>,
 }
 
-/// Instance counts for one service.
-#[derive(Debug, Clone, Copy, Default)]
-struct ServiceInstanceCounts {
-    desired: u64,
-    running: u64,
-    ready: u64,
-    updated: u64,
-    pending: u64,
-    completed: u64,
-}
-
 /// Statistics of the time series store itself.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StoreFacts {
@@ -237,6 +226,16 @@ pub fn of_past(
 pub fn of_master(facts: &MasterFacts) -> Vec<Sample> {
     let mut samples = SampleCollector::default();
     master::write(&mut samples, facts);
+    samples.0
+}
+
+/// Converts the free disk space of other masters, by name, to the samples that they export.
+#[must_use]
+pub fn of_peer_disks(free_bytes: &BTreeMap<String, u64>) -> Vec<Sample> {
+    let mut samples = SampleCollector::default();
+    for (name, free) in free_bytes {
+        samples.count("skein_master_disk_free_bytes", &[("master", name.as_str())].into(), *free);
+    }
     samples.0
 }
 

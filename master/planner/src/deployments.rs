@@ -7,12 +7,13 @@
 //! Invariant: only the count of exits is kept in the leader's memory. A new leader counts from zero, which can delay a
 //! failure but never causes one.
 
+mod crash_loops;
 mod progress;
 pub mod rollback;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use skein_common::{InstanceId, Revision, ServiceId, Timestamp, instance::Slot, service::FailureAction};
+use skein_common::{InstanceId, Revision, Timestamp};
 use skein_master_state::{
     ClusterState,
     deployments::{
@@ -21,12 +22,10 @@ use skein_master_state::{
     },
 };
 
+use self::crash_loops::{ExitCounts, fail_crash_loops};
 pub use self::progress::{ProgressState, ServiceProgress, progress};
 use crate::monitored::MonitoredInstance;
 
-/// A service has failed when one replica has exited this often after the other services have started. One exit is not
-/// final, because applications often exit until their database is up.
-const MAX_EXITS: u32 = 3;
 /// Number of failures that a result lists.
 const MAX_FAILURES: usize = 10;
 
@@ -39,9 +38,6 @@ pub struct DraftVerdict {
     /// A success holds only once the nodes of these instances have confirmed them.
     pub monitored: Vec<MonitoredInstance>,
 }
-
-/// The number of times that each replica had exited when the count began.
-type ExitCounts = BTreeMap<(ServiceId, Slot), u32>;
 
 #[derive(Debug, Default)]
 pub struct DeploymentJudge {
@@ -61,44 +57,6 @@ impl DeploymentJudge {
             verdict(state, deployment, &services, id_seed ^ deployment.revision.0)
         };
         state.open_deployments().filter(|_| state.recovery().is_none()).filter_map(judge).collect()
-    }
-}
-
-fn fail_crash_loops(
-    state: &ClusterState,
-    deployment: &Deployment,
-    services: &mut [ServiceProgress],
-    counts: &mut ExitCounts,
-) {
-    let exits = |id| {
-        let live = state.instances_of(id).filter(|one| one.is_live());
-        live.map(|one| (one, one.failures + one.observed.failed_attempts()))
-    };
-    let is_starting = |one: &ServiceProgress| {
-        one.state == ProgressState::Converging && exits(one.id).all(|(_, exits)| exits == 0)
-    };
-    if services.iter().any(is_starting) {
-        counts.clear();
-    }
-    for progress in services.iter_mut().filter(|one| one.state == ProgressState::Converging) {
-        // Rollouts and jobs have their own rules.
-        let service =
-            state.service(progress.id).filter(|one| one.rolls_out_from().is_none() && one.job.is_none());
-        let is_monitored = service.is_some_and(|service| {
-            service.spec.update.failure_action != FailureAction::Continue
-                && progress::monitor(deployment, service) > Duration::ZERO
-        });
-        for (instance, exits) in exits(progress.id).filter(|_| is_monitored) {
-            let before = counts.entry((instance.service, instance.slot)).or_insert(exits);
-            *before = exits.min(*before);
-            if exits - *before >= MAX_EXITS {
-                let causes = [&instance.observed.message, &instance.explanation];
-                let cause = causes.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}"));
-                progress.message =
-                    format!("{} keeps exiting{}", state.instance_name(instance), cause.unwrap_or_default());
-                (progress.state, progress.cause) = (ProgressState::Failed, "InstancesFailed");
-            }
-        }
     }
 }
 

@@ -6,7 +6,7 @@
 
 pub mod recorder;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::NodeId;
 use skein_common::{
@@ -21,7 +21,7 @@ use skein_master_metrics::{
 };
 use skein_master_planner::disruption::relief_blockers;
 
-use super::{Measurements, load};
+use super::{Measurements, load, stored::StoredMetrics};
 use crate::{backup::BackupManager, certificates::CertificateReader, security::Security};
 
 /// What the leader's sessions and control loops know.
@@ -39,14 +39,18 @@ pub struct ClusterMetrics {
     pub measurements: Measurements,
     pub leader: Box<dyn LeaderFacts>,
     pub backups: BackupManager,
+    pub stored: Arc<StoredMetrics>,
 }
 
 impl ClusterMetrics {
     /// Records the current samples in the history.
     pub fn record(&self) {
-        self.measurements
-            .history
-            .record(&self.store, |now| self.samples(now, SeriesLimits::default().series));
+        self.measurements.history.record(&self.store, |now| {
+            let mut samples = self.samples(now, SeriesLimits::default().series);
+            // A scraper gets these from the other masters themselves.
+            samples.extend(catalogue::of_peer_disks(&self.stored.peer_disks.lock()));
+            samples
+        });
     }
 
     fn samples(&self, now: Timestamp, max_samples: usize) -> Vec<Sample> {

@@ -33,7 +33,8 @@ pub struct SentAssignments {
     desired: BTreeMap<InstanceId, MutableFields>,
 }
 
-type MutableFields = (DesiredState, Duration, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>);
+type MutableFields =
+    (DesiredState, Duration, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>, Box<[u16]>);
 
 fn mutable_fields(one: &Assignment) -> MutableFields {
     (
@@ -43,6 +44,7 @@ fn mutable_fields(one: &Assignment) -> MutableFields {
         one.exclusive_sources.len(),
         one.priority,
         one.resizable.then(|| Box::new(one.resources)),
+        one.route_ports.as_slice().into(),
     )
 }
 
@@ -204,6 +206,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .map(|mount| mount.source.clone())
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
+        route_ports: route_ports(state, instance, spec),
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,
@@ -223,6 +226,17 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     let ports: Vec<u16> = tcp.map(|port| port.container_port).collect();
     let is_scaled = spec.autoscale.is_some() && !ports.is_empty();
     (!has_check && (is_move || is_scaled)).then_some(ports)
+}
+
+/// Routes change without replacing the instances.
+fn route_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> Vec<u16> {
+    let current = state.service(instance.service).filter(|_| state.is_current(instance));
+    let routes = current.map_or(&spec.routes, |service| &service.spec.routes);
+    let mut ports: Vec<_> =
+        routes.iter().filter(|route| route.rules.redirect_to.is_none()).map(|route| route.port).collect();
+    ports.sort_unstable();
+    ports.dedup();
+    ports
 }
 
 fn known(instance: &Instance) -> ReportedFacts {

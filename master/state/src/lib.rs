@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod scaling_decision;
 pub mod sizing;
 pub mod state;
+pub mod status;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod visibility;

@@ -345,6 +345,28 @@ impl Cluster {
         self.accept(CommandKind::Observe { reports: vec![report] });
     }
 
+    /// Repeats the instance's last report with a change.
+    pub fn report_change(&mut self, id: InstanceId, change: impl FnOnce(&mut ObservedState)) {
+        let Some(instance) = self.state.instance(id) else { return };
+        let Some(node) = instance.node else { return };
+        let mut observed = ObservedState { at: self.now, ..instance.observed.clone() };
+        change(&mut observed);
+        let report = AgentInstanceReport { node, instance: id, news: ReportedStatus::Observed(observed) };
+        self.accept(CommandKind::Observe { reports: vec![report] });
+    }
+
+    /// Reports that the container has crashed, and that its agent restarts it after the backoff.
+    pub fn report_crash(&mut self, id: InstanceId, cause: &str, backoff: Duration) {
+        self.report_change(id, |observed| {
+            observed.progress =
+                AttemptProgress { attempt: observed.progress.attempt + 1, phase: InstancePhase::Assigned };
+            observed.restarts.total += 1;
+            observed.restarts.streak += 1;
+            observed.restarts.not_before = observed.at + backoff;
+            cause.clone_into(&mut observed.message);
+        });
+    }
+
     /// The live instances of a service.
     #[must_use]
     pub fn live(&self, service: ServiceId) -> Vec<Arc<Instance>> {

@@ -66,6 +66,19 @@ async fn metrics_can_be_queried_through_a_follower() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_records_the_free_disk_space_of_every_master() {
+    let cluster = MasterTestCluster::start(3).await;
+    let leader = cluster.leader().await;
+    until("three masters have a value", async || {
+        let response =
+            cluster.metrics(leader).query_metrics(ask("skein_master_disk_free_bytes > 0")).await.ok()?;
+        (response.into_inner().curves.len() == 3).then_some(())
+    })
+    .await;
+    cluster.stop().await;
+}
+
 async fn scrape(address: SocketAddr) -> String {
     until("/metrics answers", async || {
         let mut stream = TcpStream::connect(address).await.ok()?;

@@ -36,6 +36,7 @@ impl From<&Assignment> for v1::Assignment {
             resizable: assignment.resizable,
             fenced: assignment.fenced,
             exclusive_sources: assignment.exclusive_sources.clone(),
+            route_ports: assignment.route_ports.iter().copied().map(u32::from).collect(),
             awaits_listener: assignment.awaited_ports.is_some(),
             awaited_ports: assignment.awaited_ports.iter().flatten().copied().map(u32::from).collect(),
             priority: assignment.priority.map(u32::from),
@@ -61,6 +62,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             .unwrap_or_default()
             .try_into()
             .map_err(|violations| InvalidMessage::invalid("restart", violations))?;
+        let route_ports: Result<_, _> = wire.route_ports.into_iter().map(u16::try_from).collect();
         let awaited_ports: Result<_, _> = wire.awaited_ports.into_iter().map(u16::try_from).collect();
         let awaited_ports = awaited_ports.map_err(|e| InvalidMessage::invalid("awaited_ports", e))?;
         let priority = wire.priority.map(u8::try_from).transpose();
@@ -91,6 +93,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             fenced: wire.fenced,
             exclusive_sources: wire.exclusive_sources,
             awaited_ports: wire.awaits_listener.then_some(awaited_ports),
+            route_ports: route_ports.map_err(|e| InvalidMessage::invalid("route_ports", e))?,
             priority: priority.map_err(|e| InvalidMessage::invalid("priority", e))?,
             devices: wire.devices.into_iter().map(DeviceShare::try_from).collect::<Result<_, _>>()?,
             attempt: wire.attempt.max(1),

@@ -89,6 +89,7 @@ impl From<&ObservedState> for v1::Observed {
             restarts: restarts_to_wire(&observed.restarts),
             exposed: observed.exposed.iter().map(v1::PortBinding::from).collect(),
             warns: observed.warns,
+            has_closed_route: observed.has_closed_route,
             volumes: observed.volumes.iter().cloned().map(Into::into).collect(),
         }
     }
@@ -112,6 +113,7 @@ impl TryFrom<v1::Observed> for ObservedState {
             restarts: wire.restarts.map(ReportedRestarts::try_from).transpose()?.unwrap_or_default(),
             exposed: wire.exposed.into_iter().map(PortBinding::try_from).collect::<Result<_, _>>()?,
             warns: wire.warns,
+            has_closed_route: wire.has_closed_route,
             volumes: wire.volumes.into_iter().map(Into::into).collect(),
         })
     }

@@ -34,6 +34,7 @@ mod s3_server;
 mod security;
 mod sizing;
 mod stack;
+mod status;
 mod volumes;
 
 use std::{env, process::ExitCode};
@@ -201,6 +202,8 @@ fn slow_tests() -> Vec<MachineTest> {
         projects::docker_compose_prints_the_recorded_session,
         history::followed_lines_appear_once_across_restarts_of_all_daemons,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
+        status::dead_servers_and_crashing_dependencies_are_reported,
+        metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,
         install::packages::lintian_accepts_the_package,
         install::release::the_release_is_complete_and_portable,

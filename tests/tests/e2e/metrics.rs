@@ -104,8 +104,7 @@ pub async fn stored_metrics_agree_with_prometheus_and_survive_the_leader() -> Re
         cluster.client.scale("shop_web", replicas).await?;
         wait::let_pass(Duration::from_secs(30)).await;
     }
-    let end =
-        Timestamp::from_unix_ms(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * 1_000).to_string();
+    let end = current_second()?;
 
     ensure!(prometheus.ask("sum by (job) (up)").await?.get("skein-agents") == Some(&2.0));
     // This Prometheus is outside the cluster's network, so a node connects to the discovered instance.
@@ -137,17 +136,60 @@ async fn same_history(cluster: &Deployment, prometheus: &Prometheus, end: &str) 
         ("skein_node_disk_size_bytes", "10m", "avg", 1e-9),
         ("skein_node_memory_used_bytes", "2m", "avg", 0.1),
     ] {
-        let ours = format!("max({metric})");
-        let mut command =
-            vec!["metrics", "query", &ours, "--since", end, "--until", end, "--step", step, "-o", "json"];
-        command.extend((function == "max").then_some("--peak"));
-        let response: Value = serde_json::from_str(&cluster.skein(&command).await?)?;
-        let ours = response["curves"][0]["values"][0].as_f64().context(metric)?;
-        let question = format!("max({function}_over_time({metric}[{step}]))");
-        let theirs = *prometheus.ask_at(&question, end).await?.get("").context(metric)?;
-        ensure!((ours - theirs).abs() <= theirs * tolerance, "{question}: {ours} instead of {theirs}");
-        eprintln!("{question}: Skein {ours}, Prometheus {theirs}");
+        same_point(cluster, prometheus, &format!("max({metric})"), (function, step, end), tolerance).await?;
     }
+    Ok(())
+}
+
+/// Compares one point of a chart with the equivalent subquery.
+async fn same_point(
+    cluster: &Deployment,
+    prometheus: &Prometheus,
+    expression: &str,
+    (function, step, end): (&str, &str, &str),
+    tolerance: f64,
+) -> Result<()> {
+    let mut command =
+        vec!["metrics", "query", expression, "--since", end, "--until", end, "--step", step, "-o", "json"];
+    command.extend((function == "max").then_some("--peak"));
+    let response: Value = serde_json::from_str(&cluster.skein(&command).await?)?;
+    let question = format!("{function}_over_time({expression}[{step}:1s])");
+    let ours = response["curves"][0]["values"][0].as_f64().with_context(|| question.clone())?;
+    let theirs = *prometheus.ask_at(&question, end).await?.get("").with_context(|| question.clone())?;
+    ensure!((ours - theirs).abs() <= theirs * tolerance, "{question}: {ours} instead of {theirs}");
+    eprintln!("{question}: Skein {ours}, Prometheus {theirs}");
+    Ok(())
+}
+
+fn current_second() -> Result<String> {
+    Ok(Timestamp::from_unix_ms(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() * 1_000).to_string())
+}
+
+/// Each run and each generation is a series of its own. The longer steps are read from five-minute summaries.
+pub async fn charts_of_short_runs_and_a_rollout_agree_with_prometheus() -> Result<()> {
+    let cluster =
+        Deployment::start(1, 1, &DeploymentSetup { metrics: true, ..DeploymentSetup::default() }).await?;
+    let prometheus =
+        Prometheus::start(cluster.directory(), &[("masters", &cluster.master_metrics())], "").await?;
+    for version in 1..=3 {
+        let web = format!("{{ image: 'skein-sample:v1', command: --port 808{version} }}");
+        cluster.deploy("shop", &format!("services: {{ web: {web} }}")).await?;
+        cluster.skein(&["run", "shop_web", "--", "--exit-after-ms", "35000", "--exit-code", "0"]).await?;
+    }
+    let end = current_second()?;
+    // Skein has about ten samples, and may see each run in one more or less.
+    for (expression, tolerance) in [
+        ("sum(skein_service_desired)", 0.25),
+        ("sum(skein_service_running)", 0.25),
+        ("count(skein_service_memory_working_set_bytes{service!=\"shop_web\"})", 0.0),
+        ("count(skein_service_info{service=\"shop_web\"})", 0.0),
+    ] {
+        for step in ["4m", "10m", "3h"] {
+            same_point(&cluster, &prometheus, expression, ("avg", step, &end), tolerance).await?;
+            same_point(&cluster, &prometheus, expression, ("max", step, &end), 0.0).await?;
+        }
+    }
+    cluster.machines.passed();
     Ok(())
 }
 

@@ -46,6 +46,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        route_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -50,16 +50,21 @@ const PACK: &[DefaultRuleRow] = &[
     ("NodeReliefBlocked", "skein_node_relief_blocked == 1", 10, "warning",
      "Service {{ $labels.service }} cannot leave the overloaded node {{ $labels.node }}",
      "It is not known to be interchangeable. If it may restart and briefly run twice, add io.skein.movable=true to its deploy.labels."),
-    ("ServiceOutOfMemory", "sum by (service, stack, node) (increase(skein_instance_oom_kills_total[10m])) > 0", 0, "warning",
+    // Samples add the child processes of instances that are not ready, for which agents send no warning.
+    ("ServiceOutOfMemory", "skein_service_oom_killed == 1 or sum by (service, stack, node) (increase(skein_instance_oom_kills_total[10m])) > 0", 0, "warning",
      "Service {{ $labels.service }} ran out of memory on node {{ $labels.node }}",
      "A process was killed because the node had no memory left, or the container reached its limit. See: skein events --subject {{ $labels.service }}"),
+    ("ServiceUnavailable", "skein_service_unavailable == 1", 5, "critical",
+     "Service {{ $labels.service }} is unavailable",
+     "The service has had no working instance for 5 minutes. See: skein service ps {{ $labels.service }}"),
     ("ServiceBelowDesired", "skein_service_missing > 0", 15, "critical",
      "Service {{ $labels.service }} is missing ready instances: {{ $value }}",
      "The service has had fewer ready instances than desired for 15 minutes. See: skein service ps {{ $labels.service }}"),
-    // Rounded, because `increase` extrapolates three crashes to slightly more.
-    ("ServiceCrashLooping", "round(increase(skein_service_crashes_total[15m])) > 3", 5, "warning",
+    // Rounded, because `increase` extrapolates three crashes to slightly more. The long window holds four crashes at
+    // the longest default backoff. The short one keeps a burst of crashes that has ended from firing.
+    ("ServiceCrashLooping", "round(increase(skein_service_crashes_total[30m])) > 3 and increase(skein_service_crashes_total[5m]) > 0", 6, "warning",
      "Service {{ $labels.service }} is crash looping",
-     "{{ $value }} restarts in 15 minutes. See: skein service ps {{ $labels.service }}, skein logs {{ $labels.service }}"),
+     "{{ $value }} restarts in 30 minutes. See: skein service ps {{ $labels.service }}, skein logs {{ $labels.service }}"),
     ("ServiceRequestsFailing", "skein_service_error_ratio > 0.25 and skein_service_request_rate > 0.1", 10, "critical",
      "{{ $value | humanizePercentage }} of the requests to service {{ $labels.service }} fail",
      "Its instances return server errors or do not respond. See: skein balance {{ $labels.service }}, skein logs {{ $labels.service }}"),
@@ -166,6 +171,9 @@ const PACK: &[DefaultRuleRow] = &[
      "Its alerts keep their current state. See: skein alert rules"),
 ];
 
+/// `keep_firing_for` in minutes, for causes that recur instead of lasting.
+const KEEP_FIRING: &[(&str, u64)] = &[("ServiceCrashLooping", 10)];
+
 /// The default alert rules.
 #[must_use]
 pub fn default_rules() -> Vec<AlertRule> {
@@ -174,10 +182,12 @@ pub fn default_rules() -> Vec<AlertRule> {
 
 fn rule((name, expr, hold_minutes, severity, summary, description): &DefaultRuleRow) -> AlertRule {
     let annotations = [("summary", summary), ("description", description)];
+    let keep_minutes = KEEP_FIRING.iter().find(|(rule, _)| rule == name).map_or(0, |(_, minutes)| *minutes);
     AlertRule {
         name: (*name).to_owned(),
         expr: (*expr).to_owned(),
         hold: Duration::from_mins(*hold_minutes),
+        keep_firing: Duration::from_mins(keep_minutes),
         severity: (*severity).to_owned(),
         annotations: annotations.map(|(name, text)| (name.to_owned(), (*text).to_owned())).into(),
         ..AlertRule::default()

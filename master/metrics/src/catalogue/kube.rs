@@ -6,9 +6,9 @@ use skein_common::{
     metric::{MetricLabels, catalogue::DEFAULT_NAMESPACE},
     service::{ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
-use skein_master_state::state::Service;
+use skein_master_state::{state::Service, status::ServiceStatus};
 
-use super::{ClusterFacts, SampleCollector, ServiceInstanceCounts, cores};
+use super::{ClusterFacts, SampleCollector, cores};
 use crate::series::INSTANCE_LABEL;
 
 fn namespace(spec: &ServiceSpec) -> MetricLabels {
@@ -16,7 +16,7 @@ fn namespace(spec: &ServiceSpec) -> MetricLabels {
     MetricLabels::from([("namespace", stack)])
 }
 
-pub(super) fn write(samples: &mut SampleCollector, service: &Service, counts: &ServiceInstanceCounts) {
+pub(super) fn write(samples: &mut SampleCollector, service: &Service, status: &ServiceStatus) {
     let spec = &service.spec;
     let namespace = namespace(spec);
     match spec.mode {
@@ -27,18 +27,22 @@ pub(super) fn write(samples: &mut SampleCollector, service: &Service, counts: &S
                 service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused);
             samples.count("kube_deployment_spec_replicas", &labels, replicas.into());
             samples.put_bool("kube_deployment_spec_paused", &labels, paused);
-            samples.count("kube_deployment_status_replicas", &labels, counts.running);
-            samples.count("kube_deployment_status_replicas_ready", &labels, counts.ready);
-            samples.count("kube_deployment_status_replicas_available", &labels, counts.ready);
-            let missing = u64::from(replicas).saturating_sub(counts.ready);
+            samples.count("kube_deployment_status_replicas", &labels, status.running.into());
+            samples.count("kube_deployment_status_replicas_ready", &labels, status.ready.into());
+            samples.count("kube_deployment_status_replicas_available", &labels, status.ready.into());
+            let missing = u64::from(replicas).saturating_sub(status.ready.into());
             samples.count("kube_deployment_status_replicas_unavailable", &labels, missing);
-            samples.count("kube_deployment_status_replicas_updated", &labels, counts.updated);
+            samples.count("kube_deployment_status_replicas_updated", &labels, status.updated.into());
             samples.count("kube_deployment_metadata_generation", &labels, service.generation.0);
         }
         ServiceMode::Global => {
             let labels = namespace.with("daemonset", &spec.name);
-            samples.count("kube_daemonset_status_desired_number_scheduled", &labels, counts.desired);
-            samples.count("kube_daemonset_status_number_ready", &labels, counts.ready);
+            samples.count(
+                "kube_daemonset_status_desired_number_scheduled",
+                &labels,
+                status.expected().into(),
+            );
+            samples.count("kube_daemonset_status_number_ready", &labels, status.ready.into());
         }
         ServiceMode::Job { .. } | ServiceMode::GlobalJob => {}
     }
@@ -46,8 +50,12 @@ pub(super) fn write(samples: &mut SampleCollector, service: &Service, counts: &S
         let labels = namespace.with("horizontalpodautoscaler", &spec.name);
         samples.count("kube_horizontalpodautoscaler_spec_min_replicas", &labels, policy.min.into());
         samples.count("kube_horizontalpodautoscaler_spec_max_replicas", &labels, policy.max.into());
-        samples.count("kube_horizontalpodautoscaler_status_desired_replicas", &labels, counts.desired);
-        samples.count("kube_horizontalpodautoscaler_status_current_replicas", &labels, counts.running);
+        samples.count(
+            "kube_horizontalpodautoscaler_status_desired_replicas",
+            &labels,
+            status.expected().into(),
+        );
+        samples.count("kube_horizontalpodautoscaler_status_current_replicas", &labels, status.running.into());
     }
 }
 

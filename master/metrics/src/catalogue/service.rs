@@ -1,19 +1,26 @@
 //! Service metrics: desired and actual instances, resource usage, and load.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use skein_common::{
     InstanceId, Timestamp,
-    instance::{DesiredState, InstancePhase},
+    instance::OUT_OF_MEMORY,
     metric::{MetricLabels, usage::InstanceUsage},
-    service::{JobPhase, ServiceMode, rollout::RolloutPhase},
+    service::{JobPhase, rollout::RolloutPhase},
 };
-use skein_master_state::{ClusterState, state::Service};
+use skein_master_state::{
+    ClusterState,
+    state::Service,
+    status::{ServiceStatus, last_oom_kill},
+};
 
-use super::{
-    ClusterFacts, QUANTILES, SampleCollector, ServiceInstanceCounts, cores, float, seconds_since,
-    service_labels,
-};
+use super::{ClusterFacts, QUANTILES, SampleCollector, cores, float, seconds_since, service_labels};
+
+/// As long as an agent warns about a killed child process.
+const RECENT_KILL: Duration = Duration::from_mins(10);
 
 pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     if let Some(task) = facts.state.volume_tasks().last_verification() {
@@ -23,19 +30,20 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
     }
     for service in facts.state.services().filter(|service| !service.deleting) {
         let labels = service_labels(facts.state, service.id);
-        let counts = count(facts.state, service);
-        write_service_status(samples, facts, service, &labels, &counts);
+        let status = ServiceStatus::of(facts.state, service);
+        write_service_status(samples, facts, service, &labels, &status);
+        write_oom_kills(samples, facts, service, &labels);
         write_rollout(samples, facts, service, &labels);
         write_usage(samples, facts.state, facts.usage, service, &labels);
         if !service.spec.ports.is_empty() || !service.spec.routes.is_empty() {
             write_load(samples, facts, service, &labels);
         }
         write_backups(samples, facts.state, service, &labels);
-        super::kube::write(samples, service, &counts);
+        super::kube::write(samples, service, &status);
         if let Some(policy) = &service.spec.autoscale {
             samples.count("skein_autoscale_min", &labels, policy.min.into());
             samples.count("skein_autoscale_max", &labels, policy.max.into());
-            samples.count("skein_autoscale_desired", &labels, counts.desired);
+            samples.count("skein_autoscale_desired", &labels, status.expected().into());
             let last = service.autoscale.as_ref().and_then(|state| state.last.as_ref());
             samples.put_bool("skein_autoscale_metric_broken", &labels, last.is_some_and(|last| last.broken));
         }
@@ -75,37 +83,20 @@ fn write_backups(
     samples.known("skein_service_backup_overdue_timestamp_seconds", labels, overdue.map(seconds));
 }
 
-fn count(state: &ClusterState, service: &Service) -> ServiceInstanceCounts {
-    let mut counts = ServiceInstanceCounts::default();
-    let (mut live, mut wanted_slots) = (0, BTreeSet::new());
-    for instance in state.instances_of(service.id) {
-        let phase = instance.observed.progress.phase;
-        let wanted = instance.desired == DesiredState::Run && !state.is_out_of_reach(instance);
-        if wanted && (instance.is_live() || instance.has_failed()) {
-            wanted_slots.insert(instance.slot);
-        }
-        let runs = wanted && phase.is_running();
-        live += u64::from(instance.is_live());
-        counts.running += u64::from(runs);
-        counts.ready += u64::from(wanted && instance.is_ready() && !state.is_unconfirmed(instance));
-        counts.updated += u64::from(runs && state.is_current(instance));
-        counts.pending += u64::from(instance.is_live() && instance.node.is_none());
-        let done = (service.spec.mode.is_job() || instance.has_completed())
-            && phase == InstancePhase::Stopped
-            && instance.observed.exit_code == Some(0)
-            && !instance.lost
-            && state.is_current(instance);
-        counts.completed += u64::from(done);
+fn write_oom_kills(
+    samples: &mut SampleCollector,
+    facts: &ClusterFacts<'_>,
+    service: &Service,
+    labels: &MetricLabels,
+) {
+    let victims = facts.state.instances_of(service.id).filter(|one| {
+        let has_lost_child =
+            one.observed.warns && one.observed.message.contains(OUT_OF_MEMORY) && facts.state.is_serving(one);
+        has_lost_child || last_oom_kill(one).is_some_and(|at| facts.now.since(at) < RECENT_KILL)
+    });
+    for node in victims.filter_map(|one| one.node).collect::<BTreeSet<_>>() {
+        samples.put("skein_service_oom_killed", &labels.with("node", facts.state.node_name(node)), 1.0);
     }
-    counts.completed += service.job.as_ref().map_or(0, |run| run.done.len() as u64);
-    counts.desired = match service.spec.mode {
-        _ if service.deleting || service.schedule.is_some() => 0,
-        ServiceMode::Replicated { replicas } => replicas.into(),
-        ServiceMode::Job { completions, .. } => completions.into(),
-        ServiceMode::GlobalJob => live + counts.completed,
-        ServiceMode::Global => wanted_slots.len() as u64,
-    };
-    counts
 }
 
 fn write_service_status(
@@ -113,7 +104,7 @@ fn write_service_status(
     facts: &ClusterFacts<'_>,
     service: &Service,
     labels: &MetricLabels,
-    counts: &ServiceInstanceCounts,
+    status: &ServiceStatus,
 ) {
     let spec = &service.spec;
     let info = labels
@@ -122,24 +113,21 @@ fn write_service_status(
         .with("image", &spec.container.image)
         .with("generation", service.generation.0.to_string());
     samples.put("skein_service_info", &info, 1.0);
-    samples.count("skein_service_desired", labels, counts.desired);
-    samples.count("skein_service_running", labels, counts.running);
-    samples.count("skein_service_ready", labels, counts.ready);
-    samples.count("skein_service_updated", labels, counts.updated);
-    samples.count("skein_service_pending", labels, counts.pending);
+    samples.count("skein_service_desired", labels, status.expected().into());
+    samples.count("skein_service_running", labels, status.running.into());
+    samples.count("skein_service_ready", labels, status.ready.into());
+    samples.count("skein_service_updated", labels, status.updated.into());
+    samples.count("skein_service_pending", labels, status.pending.into());
     if spec.mode.is_job() {
-        samples.count("skein_job_completed", labels, counts.completed);
+        samples.count("skein_job_completed", labels, status.completed.into());
         let failed = service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Failed);
         samples.put_bool("skein_job_failed", labels, failed);
         if service.owner.is_none() {
             write_job_health(samples, facts, service, labels);
         }
     } else {
-        samples.count(
-            "skein_service_missing",
-            labels,
-            counts.desired.saturating_sub(counts.ready + counts.completed),
-        );
+        samples.count("skein_service_missing", labels, status.missing(facts.now).into());
+        samples.put_bool("skein_service_unavailable", labels, status.is_unavailable(facts.now));
     }
     let happened = facts.tally.of(service.id);
     samples.count("skein_service_restarts_total", labels, happened.restarts);

@@ -81,7 +81,7 @@ fn busy() -> (Cluster, InstanceCounters) {
     let mut tally = InstanceCounters::default();
     tally.update_from_state(&cluster.state);
     let first = cluster.live(web)[0].id;
-    cluster.report(first, InstancePhase::Failed);
+    cluster.report_exit(first, InstancePhase::Failed, Some(137), skein_common::instance::OUT_OF_MEMORY);
     cluster.settle();
     tally.update_from_state(&cluster.state);
     let mut next = (*cluster.state.service(web).unwrap().spec).clone();

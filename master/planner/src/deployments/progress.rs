@@ -154,6 +154,7 @@ fn of_obstacle(
         | Cause::DependencyFailed
         | Cause::PreStartFailed
         | Cause::RestartsExhausted
+        | Cause::Exited
         | Cause::JobFailed => ProgressState::Failed,
         Cause::WaitingForDependencies => ProgressState::Waiting,
         _ if state.is_held_for_handover(service.id) => ProgressState::Waiting,

@@ -5,6 +5,8 @@ mod lifecycle;
 mod rollbacks;
 mod traffic;
 
+use std::time::Duration;
+
 use skein_common::{
     ClusterId,
     config::{ConfigMount, ConfigSpec},
@@ -211,6 +213,32 @@ fn a_new_service_that_keeps_exiting_fails_its_deployment() {
     assert_eq!(test.outcomes(), [Failed]);
     assert!(test.latest().result.reason.starts_with("b: b.1 keeps exiting"), "{:?}", test.latest().result);
     assert_eq!(test.latest().result.failures[0].log_source, "b.1");
+}
+
+/// As with `compose up -d`, nothing is monitored.
+#[test]
+fn a_dependency_that_keeps_crashing_ends_the_wait_and_the_next_one() {
+    for condition in [DependencyCondition::Healthy, DependencyCondition::Started] {
+        let (mut test, mut web) = (Test::new(), after("db", service("web", "v1")));
+        web.depends_on[0].condition = condition;
+        let mut up = stack([web, service("db", "v1")]);
+        up.info.monitor = Some(Duration::ZERO);
+        test.deploy(up.clone()).unwrap();
+        test.cluster.plan_out();
+        let db = test.cluster.live(test.service("db").id)[0].id;
+        test.cluster.report(db, InstancePhase::Running);
+        test.cluster.plan_out();
+        for _ in 0..3 {
+            assert_eq!(test.judge.pass(&test.cluster.state, test.cluster.now, 0), []);
+            test.cluster.report_crash(db, "exit code 1", Duration::from_mins(5));
+        }
+        for _ in 0..2 {
+            let verdict = test.judge.pass(&test.cluster.state, test.cluster.now, 0).remove(0).verdict;
+            assert_eq!(verdict.result.reason, "db: db.1 keeps exiting: exit code 1");
+            test.cluster.accept(CommandKind::ConcludeDeployment(Arc::new(verdict)));
+            test.deploy(up.clone()).unwrap();
+        }
+    }
 }
 
 #[test]

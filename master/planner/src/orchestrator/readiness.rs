@@ -4,7 +4,7 @@
 //! generation. A client that is waiting for an earlier generation can see from the number that another change has
 //! superseded it.
 //!
-//! See `rollout` and `slots` for how the planner reacts, and `grpc/response/view` in `master` for the counts that
+//! See `rollout` and `slots` for how the planner reacts, and `status` in `master/state` for the states and counts that
 //! users see.
 
 pub mod summary;
@@ -18,7 +18,10 @@ use skein_common::{
     },
 };
 
-use skein_master_state::state::{ClusterState, Service};
+use skein_master_state::{
+    state::{ClusterState, Service},
+    status::{RunState, ServiceStatus},
+};
 
 use super::{dependencies, pre_start, retries::has_exhausted_restarts};
 
@@ -51,6 +54,7 @@ pub enum ObstacleCause {
     RolledBack,
     DependencyFailed,
     RestartsExhausted,
+    Exited,
     JobFailed,
     RecoveryOpen,
 }
@@ -73,6 +77,7 @@ impl ObstacleCause {
             Self::RolledBack => "RolledBack",
             Self::DependencyFailed => "DependencyFailed",
             Self::RestartsExhausted => "RestartsExhausted",
+            Self::Exited => "Exited",
             Self::JobFailed => "JobFailed",
             Self::RecoveryOpen => "RecoveryOpen",
         }
@@ -113,6 +118,7 @@ impl ServiceReadiness {
                 | ObstacleCause::DependencyFailed
                 | ObstacleCause::PreStartFailed
                 | ObstacleCause::RestartsExhausted
+                | ObstacleCause::Exited
                 | ObstacleCause::JobFailed
                 | ObstacleCause::RecoveryOpen,
             ) => DeploymentStatus::Failed,
@@ -148,6 +154,7 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
     } else {
         rollout_obstacle(service)
             .or_else(|| dependencies(state, service))
+            .or_else(|| exited(state, service))
             .or_else(|| instances(state, service))
             .or_else(|| monitoring_obstacle(service))
     };
@@ -203,6 +210,13 @@ fn dependencies(state: &ClusterState, service: &Service) -> Option<ReadinessObst
         if in_vain { ObstacleCause::DependencyFailed } else { ObstacleCause::WaitingForDependencies },
         message,
     )
+}
+
+/// A rollout replaces the exited instances of earlier generations, and judges its own.
+fn exited(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
+    let status = active_rollout(service).is_none().then(|| ServiceStatus::of(state, service))?;
+    (status.state == RunState::Exited)
+        .then_some(ReadinessObstacle { cause: ObstacleCause::Exited, message: status.message })
 }
 
 /// Fewer instances than desired are Ready with the current spec.

@@ -8,7 +8,7 @@ use skein_common::{
     event::{Event, EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstancePhase, InstanceTransition, Slot, TransitionAuthor},
     node::Node,
-    service::{CronCalendar, JobPhase, ServiceMode},
+    service::CronCalendar,
 };
 use skein_master_consensus::store::{Member, Role};
 use skein_master_planner::{
@@ -22,6 +22,7 @@ use skein_master_state::{
     ClusterState,
     command_runs::RunPurpose,
     state::{DataKind, DataNeed, NodeData, Service, volume::SlotVolumes},
+    status::{RunState, ServiceStatus, missing_data},
 };
 use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},
@@ -134,52 +135,37 @@ fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatu
     })
 }
 
-/// Counts the service's current instances by status.
 #[must_use]
 pub fn status(state: &ClusterState, service: &Service) -> v1::ServiceStatus {
-    let mut status = v1::ServiceStatus::default();
-    let (mut live, mut complaint) = (0, None::<(Revision, String, &str)>);
-    for instance in state.instances_of(service.id) {
-        let phase = instance.observed.progress.phase;
-        // An instance that is being stopped still serves for a while, but is no longer part of the service.
-        let wanted = instance.desired == DesiredState::Run && !state.is_out_of_reach(instance);
-        let runs = wanted && phase.is_running();
-        live += u32::from(instance.is_live());
-        status.running += u32::from(runs);
-        status.ready += u32::from(state.is_serving(instance) && !state.is_unconfirmed(instance));
-        status.updated += u32::from(runs && state.is_current(instance));
-        let done = (service.spec.mode.is_job() || instance.has_completed())
-            && state.is_current(instance)
-            && instance.observed.exit_code == Some(0);
-        status.completed += u32::from(done && phase == InstancePhase::Stopped && !instance.lost);
-        status.pending += u32::from(instance.is_live() && instance.node.is_none());
-        if let Some(text) = complaint_of(state, instance) {
-            // A replaced instance may have failed for a reason that no longer applies.
-            complaint = complaint.max(Some((instance.created_revision, state.instance_name(instance), text)));
-        }
+    let status = ServiceStatus::of(state, service);
+    v1::ServiceStatus {
+        state: run_state(status.state).into(),
+        message: status.message,
+        desired: status.desired,
+        running: status.running,
+        ready: status.ready,
+        updated: status.updated,
+        pending: status.pending,
+        completed: status.completed,
+        last_oom_kill: status.last_oom_kill.map(timestamp_to_wire),
+        stopping: u32::try_from(summary::stopping(state, service)).unwrap_or(u32::MAX),
+        readiness: Some(readiness(state, service)),
     }
-    // Completed instances whose records were removed together with their node.
-    let done = service.job.as_ref().map_or(0, |run| run.done.len());
-    status.completed += u32::try_from(done).unwrap_or(u32::MAX);
-    status.desired = match service.spec.mode {
-        ServiceMode::Replicated { .. } if let Some(held) = service.held_as => held.replicas,
-        _ if service.deleting || service.schedule.is_some() => 0,
-        ServiceMode::Replicated { replicas } => replicas,
-        ServiceMode::Job { completions, .. } => completions,
-        ServiceMode::GlobalJob => live + status.completed,
-        // Only the planner knows how many nodes pass the filters. It keeps one instance for each of them.
-        ServiceMode::Global => live,
-    };
-    // A job that a rollback has restored does not run again.
-    if service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Completed) {
-        status.completed = status.completed.max(status.desired);
+}
+
+const fn run_state(state: RunState) -> v1::RunState {
+    match state {
+        RunState::Idle => v1::RunState::Idle,
+        RunState::Scheduled => v1::RunState::Scheduled,
+        RunState::Stopped => v1::RunState::Stopped,
+        RunState::Completed => v1::RunState::Completed,
+        RunState::Ready => v1::RunState::Ready,
+        RunState::Starting => v1::RunState::Starting,
+        RunState::Pending => v1::RunState::Pending,
+        RunState::Unknown => v1::RunState::Unknown,
+        RunState::Exited => v1::RunState::Exited,
+        RunState::Failing => v1::RunState::Failing,
     }
-    if status.ready < status.desired {
-        status.message = complaint.map(|(_, name, text)| format!("{name}: {text}")).unwrap_or_default();
-    }
-    status.stopping = u32::try_from(summary::stopping(state, service)).unwrap_or(u32::MAX);
-    status.readiness = Some(readiness(state, service));
-    status
 }
 
 fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
@@ -194,39 +180,6 @@ fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
     let (reason, message) =
         readiness.obstacle.map(|one| (one.cause.name().to_owned(), one.message)).unwrap_or_default();
     v1::Readiness { state: standing.into(), reason, message, summary }
-}
-
-/// Why a running instance receives no traffic although it may be ready.
-fn missing_data(state: &ClusterState, instance: &Instance) -> Option<&'static str> {
-    let is_cut_off =
-        instance.is_live() && instance.is_ready() && state.lacks_data(instance.service, instance.slot);
-    is_cut_off.then_some("no traffic until skein volume restore succeeds, or is run with --cancel")
-}
-
-/// Explains why an instance is not in its desired state; `None` if no reason is known.
-fn complaint_of<'a>(state: &ClusterState, instance: &'a Instance) -> Option<&'a str> {
-    let observed = &instance.observed;
-    if instance.is_live() && state.is_out_of_reach(instance) {
-        return Some("its node is down");
-    }
-    if instance.is_live() && state.is_unconfirmed(instance) {
-        return Some("its node is not responding");
-    }
-    if let Some(text) = missing_data(state, instance) {
-        return Some(text);
-    }
-    let text = match observed.progress.phase {
-        InstancePhase::Pending => &instance.explanation,
-        InstancePhase::Ready if !instance.is_ready() => &observed.message,
-        InstancePhase::Running
-        | InstancePhase::Ready
-        | InstancePhase::Draining
-        | InstancePhase::Stopping
-        | InstancePhase::Stopped => return None,
-        _ if observed.message.is_empty() => &instance.explanation,
-        _ => &observed.message,
-    };
-    (!text.is_empty()).then_some(text)
 }
 
 #[must_use]
@@ -252,6 +205,7 @@ pub fn instance(state: &ClusterState, instance: &Instance) -> v1::Instance {
         observed: Some(observed),
         endpoints: endpoints(state, instance),
         address: instance.address.map(|address| address.to_string()).unwrap_or_default(),
+        state: run_state(RunState::of(state, instance)).into(),
         lost: state.is_out_of_reach(instance),
         explanation: missing_data(state, instance)
             .map_or_else(|| instance.explanation.clone(), str::to_owned),

@@ -10,7 +10,7 @@ use futures_util::{
     future::join_all,
     stream::{self, BoxStream},
 };
-use skein_master_consensus::store::Store;
+use skein_master_consensus::store::{Member, Store};
 use skein_master_metrics::blocks::{BlockId, BlockSet, Retention};
 use skein_proto::v1::{
     self, metric_block_service_client::MetricBlockServiceClient,
@@ -46,11 +46,13 @@ pub async fn run(stored: Arc<StoredMetrics>, store: Store, security: Security) {
         else {
             continue;
         };
+        // An unreachable master keeps its last value, because a full disk may be what stopped it.
+        stored.peer_disks.lock().retain(|name, _| status.members.iter().any(|member| member.name == *name));
         let others = status.members.into_iter().filter(|member| member.id != status.id);
         let connected = others.filter_map(|member| {
-            let address = member.cluster_address;
-            let peer = peers.remove(&address).or_else(|| connect(&address, &security))?;
-            Some(list(address, peer))
+            let address = &member.cluster_address;
+            let peer = peers.remove(address).or_else(|| connect(address, &security))?;
+            Some(list(&stored, member, peer))
         });
         let listings = join_all(connected.collect::<Vec<_>>()).await;
         // A connection that failed is not reused, because the keys may have changed.
@@ -71,12 +73,13 @@ fn connect(address: &str, security: &Security) -> Option<Peer> {
 }
 
 /// `None` = the master is unreachable, or does not store metrics yet.
-async fn list(address: String, mut peer: Peer) -> Option<(String, Peer, BlockSet)> {
+async fn list(stored: &StoredMetrics, member: Member, mut peer: Peer) -> Option<(String, Peer, BlockSet)> {
     let listed =
         timeout(LIST_WITHIN, peer.list_metric_blocks(v1::ListMetricBlocksRequest {})).await.ok()?.ok()?;
+    stored.peer_disks.lock().extend(listed.get_ref().disk_free_bytes.map(|free| (member.name, free)));
     let blocks = listed.into_inner().blocks.into_iter();
     let blocks = blocks.filter_map(|(name, bytes)| Some((BlockId::parse(&name)?, bytes)));
-    Some((address, peer, BlockSet(blocks.collect())))
+    Some((member.cluster_address, peer, BlockSet(blocks.collect())))
 }
 
 /// Stops after one interval, so that a long catch-up delays neither new samples nor the limits.
@@ -122,7 +125,8 @@ impl MetricBlockService for BlockServer {
     ) -> Result<Response<v1::ListMetricBlocksResponse>, Status> {
         let blocks = self.0.attempt(StoredMetrics::blocks).await.unwrap_or_default();
         let blocks = blocks.0.into_iter().map(|(id, bytes)| (id.to_string(), bytes)).collect();
-        Ok(Response::new(v1::ListMetricBlocksResponse { blocks }))
+        let disk_free_bytes = self.0.attempt(|stored| stored.directory.disk()).await.map(|disk| disk.free);
+        Ok(Response::new(v1::ListMetricBlocksResponse { blocks, disk_free_bytes }))
     }
 
     type ReadMetricBlockStream = BoxStream<'static, Result<v1::ReadMetricBlockResponse, Status>>;

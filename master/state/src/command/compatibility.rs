@@ -16,7 +16,7 @@ use skein_common::{
     access::{Privilege, credential::HasCredentials as _},
     cluster::{ClusterConfig, NetworkingConfig},
     config::ConfigMount,
-    instance::ReportedStatus,
+    instance::{ObservedState, ReportedStatus},
     pool::{PoolObstacle, PoolSpec, ProviderSpec},
     service::{AutoscaleMetric, AutoscalePolicy, ContainerSpec, HealthTest, ServiceSpec},
 };
@@ -33,20 +33,23 @@ impl Command {
     /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
-        // Sessions report these again when the level has been raised.
-        if level < FeatureLevel::FOURTH
-            && let CommandKind::Observe { reports } = &mut self.kind
-        {
+        let strip = |observed: &mut ObservedState| {
+            // The report still has the warning.
+            observed.has_closed_route &= level >= FeatureLevel::FIFTH;
+            // Sessions report these again when the level has been raised.
+            if level < FeatureLevel::FOURTH {
+                observed.volumes.clear();
+            }
+        };
+        if let CommandKind::Observe { reports } = &mut self.kind {
             for report in reports {
                 if let ReportedStatus::Observed(observed) = &mut report.news {
-                    observed.volumes.clear();
+                    strip(observed);
                 }
             }
         }
-        if level < FeatureLevel::FOURTH
-            && let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind
-        {
-            adopt.iter_mut().for_each(|instance| instance.observed.volumes.clear());
+        if let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind {
+            adopt.iter_mut().for_each(|instance| strip(&mut instance.observed));
         }
         if level < FeatureLevel::FOURTH
             && let CommandKind::Autoscale { decisions } = &mut self.kind
@@ -256,11 +259,8 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
             second_if(replaces.is_some())
         }
         CommandKind::CreateConfig { id: _, spec } => second_if(spec.content.len() > FIRST_CONFIG_BYTES),
-        CommandKind::Observe { reports } if reports.iter().any(|report| report.news.has_volumes()) => {
-            FeatureLevel::FOURTH
-        }
         CommandKind::Observe { reports } => {
-            second_if(reports.iter().any(|report| has_new_details(&report.news)))
+            reports.iter().map(|report| level_of_report(&report.news)).fold(FeatureLevel::FIRST, Ord::max)
         }
         // These are proposed only after all masters have reported that they support the level in the command.
         CommandKind::FormCluster { id: _, level: _, routed: _ } | CommandKind::RaiseLevel { level: _ } => {
@@ -338,10 +338,12 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
         || policy.targets.iter().any(|target| target.metric == AutoscaleMetric::CpuCores)
 }
 
-const fn has_new_details(news: &ReportedStatus) -> bool {
+fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
-        ReportedStatus::Observed(observed) => observed.warns || observed.restarts.interrupted > 0,
-        ReportedStatus::Gone => false,
+        ReportedStatus::Observed(observed) if observed.has_closed_route => FeatureLevel::FIFTH,
+        _ if news.has_volumes() => FeatureLevel::FOURTH,
+        ReportedStatus::Observed(observed) => second_if(observed.warns || observed.restarts.interrupted > 0),
+        ReportedStatus::Gone => FeatureLevel::FIRST,
     }
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     alert::AlertPhase,
-    instance::InstancePhase,
+    instance::{InstancePhase, OUT_OF_MEMORY},
     node::Liveness,
     pool::{PoolNode, PoolObstacle, PoolPhase},
     service::ServiceSpec,
@@ -33,6 +33,7 @@ const FAULTS: &[Fault] = &[
     ("NodeCpuOverloaded", |w| (w.host.cpu_millis, w.host.cpu_total_millis) = (3_900, 4_000)),
     ("NodeReliefBlocked", |w| w.force(r#"skein_node_relief_blocked{service="web", node="n1"}"#, 1.0)),
     ("ServiceOutOfMemory", |w| w.oom_kills = 1),
+    ("ServiceUnavailable", fail_global_service),
     ("ServiceBelowDesired", fail_global_service),
     ("ServiceCrashLooping", |w| w.restart(1, false)),
     ("ServiceRequestsFailing", |w| {
@@ -212,4 +213,30 @@ fn a_failed_schedule_alerts_until_a_run_succeeds_although_no_run_is_retained() {
     let events = monitor.world.cluster.state.events().filter(|event| event.subject.service() == job);
     let reasons: BTreeSet<&str> = events.map(|event| &*event.reason).collect();
     assert!(reasons.contains("RunFailed") && reasons.contains("RunRecovered"), "{reasons:?}");
+}
+
+#[test]
+fn a_crash_loop_keeps_firing_at_the_longest_backoff_and_under_a_new_leader() {
+    for passes_between_crashes in [15, 20, 36] {
+        let mut monitor = firing("ServiceCrashLooping");
+        for pass in 0..MAX_PASSES {
+            if pass % passes_between_crashes == 0 {
+                monitor.world.restart(1, false);
+            }
+            if pass == MAX_PASSES / 2 {
+                monitor.fail_over();
+            }
+            assert_eq!(monitor.pass().get("ServiceCrashLooping"), Some(&AlertPhase::Firing), "pass {pass}");
+        }
+    }
+}
+
+#[test]
+fn an_oom_kill_that_no_sample_shows_fires_for_ten_minutes() {
+    let mut monitor = Monitor::new();
+    let victim = monitor.world.cluster.live(monitor.world.service("web"))[0].id;
+    monitor.world.cluster.report_crash(victim, OUT_OF_MEMORY, Duration::ZERO);
+    let passes =
+        (0..60).take_while(|_| monitor.pass().get("ServiceOutOfMemory") == Some(&AlertPhase::Firing));
+    assert_eq!(passes.count() / 4, 10);
 }

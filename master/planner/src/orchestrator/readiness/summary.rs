@@ -12,6 +12,7 @@ use skein_common::{
 use skein_master_state::{
     lifecycle::StopPhase,
     state::{ClusterState, Service},
+    status::RunState,
 };
 
 use super::{ObstacleCause, ServiceReadiness};
@@ -31,10 +32,10 @@ pub fn stopping(state: &ClusterState, service: &Service) -> usize {
 /// For example, `2/3 ready (1 pulling)`.
 #[must_use]
 pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadiness) -> String {
-    use ObstacleCause::{Deleting, DependencyFailed, PreStartFailed, PreStartRunning, RecoveryOpen};
+    use ObstacleCause::{Deleting, DependencyFailed, Exited, PreStartFailed, PreStartRunning, RecoveryOpen};
     match (&readiness.obstacle, &service.job) {
         (Some(obstacle), _)
-            if matches!(obstacle.cause, PreStartRunning | PreStartFailed | DependencyFailed) =>
+            if matches!(obstacle.cause, PreStartRunning | PreStartFailed | DependencyFailed | Exited) =>
         {
             obstacle.message.clone()
         }
@@ -86,7 +87,7 @@ fn of_job(state: &ClusterState, service: &Service, run: &JobRun) -> String {
         _ => done + live.len(),
     };
     match run.phase {
-        JobPhase::Running => format!("{done}/{wanted} completed{}", in_parentheses(&unready(&live))),
+        JobPhase::Running => format!("{done}/{wanted} completed{}", in_parentheses(&unready(state, &live))),
         JobPhase::Completed => with_reason(format!("{done}/{wanted} completed"), &run.reason),
         JobPhase::Failed => format!("failed: {}", run.reason),
     }
@@ -101,13 +102,13 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     let new: Vec<&Instance> = new.into_iter().filter(|one| !one.has_completed()).collect();
     let finished =
         service.lifecycle.finished().filter(|slot| here.iter().all(|one| one.slot != *slot)).count();
-    let ready = new.iter().filter(|one| one.is_ready()).count();
+    let ready = new.iter().filter(|one| RunState::of(state, one) == RunState::Ready).count();
     let desired = service.spec.replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
     if rollout.is_none() && desired > 0 && completed.len() == desired {
         return format!("{desired}/{desired} completed");
     }
-    let mut parts = unready(&new);
+    let mut parts = unready(state, &new);
     parts.extend((!completed.is_empty()).then(|| format!("{} completed", completed.len())));
     let failed =
         service.lifecycle.failed.iter().filter(|slot| here.iter().all(|one| one.slot != **slot)).count();
@@ -122,7 +123,7 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     );
     let details = in_parentheses(&parts);
     if rollout.is_some() {
-        let serving = here.iter().filter(|one| one.is_ready()).count();
+        let serving = here.iter().filter(|one| RunState::of(state, one) == RunState::Ready).count();
         return format!("{serving} serving, {ready} of {desired} updated{details}");
     }
     // The rollout of a global service does not wait for these nodes.
@@ -144,9 +145,15 @@ fn of_rollout(rollout: &Rollout) -> String {
 }
 
 /// Groups the instances that are not ready by cause, in the order of the lifecycle.
-fn unready(instances: &[&Instance]) -> Vec<String> {
+fn unready(state: &ClusterState, instances: &[&Instance]) -> Vec<String> {
     let mut groups = BTreeMap::<_, usize>::new();
-    for instance in instances.iter().filter(|one| !one.is_ready()) {
+    let mut unknown = 0;
+    for instance in instances {
+        let run_state = RunState::of(state, instance);
+        unknown += usize::from(run_state == RunState::Unknown);
+        if matches!(run_state, RunState::Ready | RunState::Unknown) {
+            continue;
+        }
         let mut reasons = vec![instance.explanation.as_str(), &instance.observed.message];
         reasons.retain(|reason| !reason.is_empty());
         reasons.dedup();
@@ -160,7 +167,8 @@ fn unready(instances: &[&Instance]) -> Vec<String> {
         };
         with_reason(format!("{count} {word}"), &reason)
     };
-    groups.into_iter().map(describe).collect()
+    let unknown = (unknown > 0).then(|| format!("{unknown} unknown: the node is not responding"));
+    groups.into_iter().map(describe).chain(unknown).collect()
 }
 
 fn with_reason(what: String, reason: &str) -> String {

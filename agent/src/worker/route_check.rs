@@ -1,0 +1,53 @@
+//! Checks that containers listen on the ports to which their routes lead.
+//!
+//! Invariant: the result is only reported. It neither restarts a container nor takes it out of the balancers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use skein_agent_core::listening::closed_route;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::WorkerHandle;
+use crate::runtime::ContainerRuntime;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Time for a server without a health check to start.
+const FIRST_AFTER: Duration = Duration::from_secs(15);
+/// Each check is a request to the engine, so a container that listens is checked less often.
+const RECHECK_AFTER: Duration = Duration::from_mins(1);
+
+/// Runs until `stop`.
+pub(crate) async fn run(runtime: Arc<dyn ContainerRuntime>, worker: WorkerHandle, stop: CancellationToken) {
+    stop.run_until_cancelled(follow(&*runtime, &worker)).await;
+}
+
+async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
+    // When each container with routes is checked next.
+    let mut schedule = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        let containers = Arc::clone(&worker.running().borrow());
+        let (before, now) = (std::mem::take(&mut schedule), Instant::now());
+        for one in containers.iter() {
+            let known = before.get(&one.container).copied();
+            let Some(assignment) = one.assignment.as_ref().filter(|one| !one.route_ports.is_empty()) else {
+                if known.is_some() {
+                    worker.set_closed_route(one, None).await;
+                }
+                continue;
+            };
+            let mut due = known.unwrap_or(now + FIRST_AFTER);
+            if due <= now
+                && let Ok(ports) = runtime.ports(&one.container).await
+            {
+                let problem = ports.and_then(|ports| closed_route(&assignment.route_ports, &ports));
+                if problem.is_none() {
+                    due = now + RECHECK_AFTER;
+                }
+                worker.set_closed_route(one, problem).await;
+            }
+            schedule.insert(one.container.clone(), due);
+        }
+    }
+}

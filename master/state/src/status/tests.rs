@@ -1,0 +1,72 @@
+//! One row for each state of a service.
+
+use std::time::Duration;
+
+use skein_common::{
+    InstanceId,
+    instance::{InstancePhase, OUT_OF_MEMORY},
+    node::Liveness,
+    service::{PortPublishing, RestartCondition},
+};
+
+use super::*;
+use crate::testing::{Cluster, publishing, spec};
+
+type Event = fn(&mut Cluster, InstanceId);
+
+fn running(port: Option<u16>) -> (Cluster, InstanceId) {
+    let (mut cluster, mut web) =
+        (Cluster::new(1), publishing(spec("web"), 80, PortPublishing::Ingress { port }));
+    web.restart.condition = RestartCondition::None;
+    let service = cluster.create(web);
+    cluster.settle();
+    let instance = cluster.live(service)[0].id;
+    (cluster, instance)
+}
+
+fn status(cluster: &Cluster) -> ServiceStatus {
+    ServiceStatus::of(&cluster.state, cluster.state.service_by_name("web").unwrap())
+}
+
+#[test]
+fn a_service_is_unavailable_unless_it_is_ready_or_has_nothing_to_do() {
+    use RunState::{Completed, Exited, Failing, Idle, Ready, Unknown};
+    let succeed: Event = |c, id| c.report_exit(id, InstancePhase::Stopped, Some(0), "exit code 0");
+    #[rustfmt::skip]
+    let rows: [(Option<u16>, Event, RunState, &str); 9] = [
+        (None, |_, _| {}, Ready, ""),
+        (None, succeed, Completed, ""),
+        (Some(80), succeed, Exited, "web.1: exit code 0"),
+        (None, |c, id| c.report_exit(id, InstancePhase::Failed, Some(3), "exit code 3"), Exited, "web.1: exit code 3"),
+        (None, |c, id| c.report_crash(id, "exit code 1", Duration::ZERO), Failing, "web.1: exit code 1"),
+        (None, |c, id| c.report_change(id, |one| one.has_closed_route = true), Failing, ""),
+        (None, |c, _| c.judge(c.node("n1"), Liveness::Unknown), Unknown, "web.1: its node is not responding"),
+        (None, |c, _| c.judge(c.node("n1"), Liveness::Down), Unknown, "web.1: its node is down"),
+        (None, |c, id| c.scale(c.state.instance(id).unwrap().service, 0), Idle, ""),
+    ];
+    for (port, event, state, cause) in rows {
+        let (mut cluster, id) = running(port);
+        event(&mut cluster, id);
+        let (found, is_down) = (status(&cluster), matches!(state, Exited | Failing | Unknown));
+        assert_eq!((found.state, found.message.split(';').next()), (state, Some(cause)));
+        assert_eq!(
+            (found.is_unavailable(cluster.now), found.missing(cluster.now)),
+            (is_down, is_down.into()),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_start_in_a_crash_loop_is_neither_a_recovery_nor_another_oom_kill() {
+    let ((mut cluster, id), backoff) = (running(None), Duration::from_mins(5));
+    for _ in 0..20 {
+        cluster.report_crash(id, OUT_OF_MEMORY, backoff);
+        let killed = cluster.state.time();
+        cluster.pass(backoff);
+        cluster.run_agents();
+        assert_eq!(status(&cluster).last_oom_kill, Some(killed));
+    }
+    let found = status(&cluster);
+    assert!(found.is_unavailable(cluster.now) && !found.is_unavailable(cluster.now + backoff));
+}
