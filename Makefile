@@ -89,6 +89,7 @@ test-all-unit: build ## Run `make test` with its slow repetitions
 
 test-all-simulator: ## Run 2,000 seeds of the simulator
 	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 2000
+	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 100 --workload unattended
 
 test-all-system: setup build ## Run `make test-system` with the slow tests (ARGS='--partition hash:1/4' for a part)
 	@for step in current-docker servers wordpress failover firewalls guest compose clients clouds; do tests/setup.sh $$step; done

@@ -4,6 +4,7 @@
 //! Then all faults are healed, and the cluster must converge.
 
 mod admission;
+mod alerts;
 mod autoscale;
 mod availability;
 mod backups;
@@ -28,6 +29,7 @@ mod restore;
 mod rules;
 mod sizing;
 mod stacks;
+mod unattended;
 mod user;
 mod withdrawal;
 
@@ -42,6 +44,7 @@ use skein_master_state::{ClusterState, volume_tasks::VolumeTask};
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{
+    alerts::AlertModel,
     autoscale::AutoscaleModel,
     availability::Symptoms,
     chaos::{ALL, SimFault},
@@ -186,6 +189,7 @@ pub struct SimCluster {
     data: DataLedger,
     interruptions: InterruptionLedger,
     symptoms: Symptoms,
+    alerts: AlertModel,
     /// When the last outage of the story ends.
     disturbed_until: u64,
     /// Whether the story has drained, interrupted or reclaimed a node.
@@ -233,6 +237,7 @@ impl SimCluster {
             data: DataLedger::default(),
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),
+            alerts: AlertModel::default(),
             disturbed_until: 0,
             has_disturbed_nodes: false,
             story: Vec::new(),

@@ -51,6 +51,10 @@ pub enum Promise {
     LogsOutliveMachines,
     /// A service is not reported as ready while its containers are missing.
     StatusIsTrue,
+    /// A service that has been unavailable for ten minutes has a firing alert.
+    OutagesRaiseAlerts,
+    /// A cluster that has been healthy for an hour has no alert.
+    HealthyClustersAreQuiet,
     /// Under constant demand, instances and machines stop changing.
     Settles,
 }

@@ -61,6 +61,8 @@ pub enum Action {
     DeployStack(Release),
     RollBackStack,
     ControlStack(StackControl),
+    /// An outage starts that nobody attends to. A story with this action evaluates alerts, and ends with a quiet hour.
+    Leave(LastingOutage),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +71,16 @@ pub enum StackControl {
     Start,
     Restart,
     Remove,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastingOutage {
+    /// A new service crashes after every start.
+    CrashLoop,
+    /// A server that is restarted only on failure exits with code 0.
+    CleanExit,
+    /// The selected machine loses power.
+    PowerOff { machine: usize, seconds: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +134,18 @@ pub enum NodeAction {
 }
 
 impl Story {
+    /// The drawn story, followed by outages that outlast the longest backoff, and by a change of the leader.
+    #[must_use]
+    pub fn unattended(seed: u64) -> Self {
+        let (mut story, mut rng) = (Self::drawn(seed), SimRng::new(seed ^ 0x00a1_e127));
+        let power_off = LastingOutage::PowerOff { machine: rng.index(60), seconds: rng.range(700..1_200) };
+        let outages = [LastingOutage::CrashLoop, LastingOutage::CleanExit, power_off];
+        let steps = outages.map(|outage| Step { action: Action::Leave(outage), pause: rng.range(30..400) });
+        story.steps.extend(steps.into_iter().take(2 + rng.index(2)));
+        story.steps.push(Step { action: Action::CrashLeader, pause: 1_500 });
+        story
+    }
+
     #[must_use]
     pub fn drawn(seed: u64) -> Self {
         let mut rng = SimRng::new(seed ^ 0x0057_0127);

@@ -14,8 +14,10 @@ use crate::{
 /// What happens to the cluster in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// All features and occasional outages, judged by every promise.
+    /// All features and occasional outages, judged by every promise except those about alerts.
     Story,
+    /// A story that continues with long outages and a quiet hour, judged by every promise.
+    Unattended,
     /// Services under a fault every few seconds, judged by the invariants.
     Storm,
     /// A storm with jobs.
@@ -38,6 +40,7 @@ impl Workload {
     pub fn run(self, seed: u64) -> SimOutcome {
         let (jobs, mixed) = match self {
             Self::Story => return SimCluster::play(&Story::drawn(seed)),
+            Self::Unattended => return SimCluster::play(&Story::unattended(seed)),
             Self::Storm => (false, false),
             Self::StormWithJobs => (true, false),
             Self::MixedStorm => (seed % 4 != 3, true),
@@ -68,10 +71,14 @@ impl Workload {
         let fails = |story: &Story| SimCluster::play(story).violations.contains_key(&promise);
         let mut outcome = match self {
             Self::Story => SimCluster::play(&shrink(Story::drawn(seed), fails)),
+            Self::Unattended => SimCluster::play(&shrink(Story::unattended(seed), fails)),
             _ => self.run(seed),
         };
         let Some(violation) = outcome.violations.remove(&promise) else { return String::new() };
-        let trace = violation.trace.into_iter().filter(|_| with_trace || self != Self::Story);
+        let trace = violation
+            .trace
+            .into_iter()
+            .filter(|_| with_trace || !matches!(self, Self::Story | Self::Unattended));
         let lines: Vec<_> = trace.chain(violation.story).collect();
         format!(
             "{}\nrepeat: cargo run -p skein-sim -- {seed} --workload {} --promise {}",

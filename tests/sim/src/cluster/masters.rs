@@ -67,6 +67,7 @@ pub struct SimLeader {
     feed: Vec<StateChange>,
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
     liveness: FailureDetector,
+    pub(super) held: BTreeSet<NodeId>,
     pub(super) withdrawals: WithdrawalJudge,
     pub(super) autoscaler: Autoscaler,
     pub(super) sizes: SizeLearner,
@@ -159,6 +160,7 @@ impl SimCluster {
             feed: Vec::new(),
             hellos: BTreeMap::new(),
             liveness,
+            held: BTreeSet::new(),
             withdrawals: WithdrawalJudge::default(),
             autoscaler: Autoscaler::default(),
             sizes: SizeLearner::default(),
@@ -325,7 +327,9 @@ impl SimCluster {
     fn evaluate_liveness(&mut self, master: usize, term: u64) {
         let now = Duration::from_millis(self.now);
         let Some(leader) = self.leader(master, term).filter(|leader| !leader.judging) else { return };
-        let verdicts: Vec<LivenessChange> = leader.liveness.judge(&leader.state, now).verdicts;
+        let evaluation = leader.liveness.judge(&leader.state, now);
+        leader.held = evaluation.held.into_iter().collect();
+        let verdicts: Vec<LivenessChange> = evaluation.verdicts;
         if verdicts.is_empty() {
             return;
         }

@@ -29,10 +29,12 @@ impl SimCluster {
         cluster.wait(10_000);
         cluster.ask(UserCommand::ConfigureCluster);
         cluster.observe();
+        let is_unattended = story.steps.iter().any(|step| matches!(step.action, Action::Leave(_)));
+        if is_unattended {
+            cluster.watch_alerts();
+        }
         for step in &story.steps {
-            while cluster.user.open.is_some() && !cluster.has_failed() {
-                cluster.step();
-            }
+            cluster.await_user();
             cluster.state_backups.push(cluster.raft.state.clone());
             if let Some(line) = cluster.perform(step.action) {
                 cluster.narrate(&line);
@@ -41,12 +43,18 @@ impl SimCluster {
         }
         cluster.wait(cluster.disturbed_until.saturating_sub(cluster.now) + QUIET);
         cluster.narrate("the user activates all nodes, and repairs failed deployments");
+        cluster.restart_exited_server();
         cluster.heal();
         cluster.check_settling();
         cluster.check_for_leaks();
         // An instance that fits nowhere would excuse other pending ones.
         if cluster.perform_on_service(pool::OVERSIZED, ServiceAction::Remove).is_some() {
             cluster.check_settling();
+        }
+        if is_unattended {
+            cluster.remove_causes_of_alerts();
+            cluster.check_settling();
+            cluster.check_quiet_hour();
         }
         cluster.heal_and_converge()
     }
@@ -79,7 +87,11 @@ impl SimCluster {
     fn perform(&mut self, action: Action) -> Option<String> {
         self.has_disturbed_nodes |= matches!(
             action,
-            Action::Node(..) | Action::RebootAll { .. } | Action::Reclaim(_) | Action::Cloud(_)
+            Action::Leave(_)
+                | Action::Node(..)
+                | Action::RebootAll { .. }
+                | Action::Reclaim(_)
+                | Action::Cloud(_)
         );
         Some(match action {
             Action::Deploy(app) if self.user.expected.contains_key(app.name) => return None,
@@ -110,6 +122,7 @@ impl SimCluster {
                 self.set_demand(replicas);
                 format!("the load on {AUTOSCALED} needs {replicas} replicas")
             }
+            Action::Leave(outage) => self.leave(outage)?,
             Action::Rebalance => {
                 self.ask(UserCommand::Rebalance { consolidate: false });
                 "rebalance".to_owned()
@@ -242,7 +255,7 @@ impl SimCluster {
         *self.happened.entry("LeaderCrashed".to_owned()).or_default() += 1;
     }
 
-    fn select_machine(&self, number: usize) -> usize {
+    pub(super) fn select_machine(&self, number: usize) -> usize {
         self.machines().nth(number % self.machines().count()).unwrap_or_default()
     }
 

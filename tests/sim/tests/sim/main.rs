@@ -103,6 +103,14 @@ fn further_stories_keep_the_promises() {
 }
 
 #[test]
+fn alerts_fire_during_outages_and_only_then() {
+    let survey = run_all(Workload::Unattended, 0..3);
+    for reason in ["LongOutage", "HealthyHour"] {
+        assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
+    }
+}
+
+#[test]
 fn rolling_reboots_survive_the_loss_of_the_leader_at_any_step() {
     for proposals in (1..).step_by(3) {
         let steps = [

@@ -1,0 +1,141 @@
+//! Runs the leader's metrics and default alert rules, and compares the alerts with what the containers really do.
+//!
+//! Invariant: outages and health are read from the simulated engines, never from the status that the rules use.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use skein_common::{ServiceId, Timestamp, alert::NO_SEVERITY, alert::SEVERITY};
+use skein_master_metrics::{
+    alerting::{RecordingSince, RuleSet, evaluate_rules},
+    catalogue::{self, ClusterFacts},
+    instance_counters::InstanceCounters,
+    series::{RECORD_EVERY, SeriesStore},
+};
+use skein_master_planner::disruption::relief_blockers;
+use skein_master_state::{CommandKind, alerts::AlertPass, state::Service};
+
+use super::{ProposalOrigin, SimCluster, SimEvent, user::is_bad};
+use crate::promise::Promise;
+
+const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
+const OUTAGE_LIMIT: u64 = 10 * 60_000;
+const HOUR: u64 = 60 * 60_000;
+
+#[derive(Debug, Default)]
+pub struct AlertModel {
+    leader: LeaderMetrics,
+    unavailable_since: BTreeMap<ServiceId, u64>,
+}
+
+/// What a leader loses with its term.
+#[derive(Debug, Default)]
+struct LeaderMetrics {
+    term: u64,
+    recording_since: Timestamp,
+    rules: RuleSet,
+    store: SeriesStore,
+    counters: InstanceCounters,
+}
+
+impl SimCluster {
+    pub(super) fn watch_alerts(&mut self) {
+        self.at(self.now + PERIOD, SimEvent::EvaluateAlerts);
+        self.evaluate_alerts();
+        self.check_outages();
+    }
+
+    fn evaluate_alerts(&mut self) {
+        let Some(master) = self.raft.leader else { return };
+        let Some(leader) = self.masters[master].leads.as_deref() else { return };
+        let (now, state, term) = (self.master_time(master), &leader.state, leader.term);
+        let metrics = &mut self.alerts.leader;
+        if metrics.term != term {
+            let rules = RuleSet::of(state.alerts().config());
+            *metrics = LeaderMetrics { term, recording_since: now, rules, ..LeaderMetrics::default() };
+        }
+        metrics.counters.update_from_state(state);
+        let facts = ClusterFacts {
+            now,
+            state,
+            sessions: &leader.sessions.keys().map(|node| self.nodes[*node].id).collect(),
+            held: &leader.held,
+            relief_blockers: &relief_blockers(state, now).map(|(node, one)| (node, one.service)).collect(),
+            tally: &metrics.counters,
+            // The alerts about services must not depend on measurements.
+            hosts: &BTreeMap::new(),
+            usage: &BTreeMap::new(),
+            load: &Default::default(),
+            degraded: &BTreeMap::new(),
+            planner: &Default::default(),
+            series: Default::default(),
+            alerts: &Default::default(),
+            backups: Default::default(),
+            clock_set: Duration::ZERO,
+            certificate_expiry: &BTreeMap::new(),
+        };
+        metrics.store.record(now, catalogue::of_cluster(&facts, 0));
+        let since = RecordingSince { recording_since: metrics.recording_since };
+        let result = evaluate_rules(state.alerts(), &metrics.rules, &metrics.store, now, since);
+        if let Some(problem) = result.problems.first() {
+            self.fail(format!("a default rule cannot be evaluated: {problem:?}"));
+        }
+        if !result.steps.is_empty() {
+            let pass = CommandKind::Alerts(AlertPass { steps: result.steps, ..AlertPass::default() });
+            self.propose_as("alerts", master, term, pass, ProposalOrigin::Nobody);
+        }
+    }
+
+    /// The working and the desired containers of a service. One that is about to crash does not work.
+    fn containers(&self, service: &Service) -> (usize, usize) {
+        let working = self.processes_of(service.id).filter(|one| !is_bad(&one.container.image)).count();
+        let desired = service.spec.replicas().filter(|_| !service.deleting && !service.is_stopped());
+        (working, desired.unwrap_or(0) as usize)
+    }
+
+    fn check_outages(&mut self) {
+        let (before, state) = (std::mem::take(&mut self.alerts.unavailable_since), self.raft.state.clone());
+        for service in state.services() {
+            let (0, 1..) = self.containers(service) else { continue };
+            let (since, name) = (before.get(&service.id).copied().unwrap_or(self.now), &service.spec.name);
+            self.alerts.unavailable_since.insert(service.id, since);
+            if self.now - since < OUTAGE_LIMIT {
+                continue;
+            }
+            *self.happened.entry("LongOutage".to_owned()).or_default() += 1;
+            if !state.alerts().firing().any(|alert| alert.labels.get("service") == Some(name)) {
+                let message = format!(
+                    "{name} has been unavailable for {} s without an alert",
+                    (self.now - since) / 1_000
+                );
+                self.violate(Promise::OutagesRaiseAlerts, message);
+            }
+        }
+    }
+
+    /// Every node works, and every service has its containers.
+    fn is_healthy(&self) -> bool {
+        let state = &self.raft.state;
+        state.nodes().all(|known| self.nodes.iter().any(|node| node.id == known.id && node.is_connected()))
+            && state.services().map(|one| self.containers(one)).all(|(working, desired)| working >= desired)
+    }
+
+    pub(super) fn check_quiet_hour(&mut self) {
+        for _ in 0..HOUR / PERIOD {
+            if !self.is_healthy() {
+                return;
+            }
+            self.wait(PERIOD);
+        }
+        *self.happened.entry("HealthyHour".to_owned()).or_default() += 1;
+        let firing = self.raft.state.alerts().firing().map(|alert| &alert.labels);
+        // The heartbeat always fires.
+        let firing: Vec<_> =
+            firing.filter(|labels| labels.get(SEVERITY).is_none_or(|one| one != NO_SEVERITY)).collect();
+        if !firing.is_empty() {
+            self.violate(
+                Promise::HealthyClustersAreQuiet,
+                format!("after a healthy hour, these alerts fire: {firing:?}"),
+            );
+        }
+    }
+}

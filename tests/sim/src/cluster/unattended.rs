@@ -1,0 +1,80 @@
+//! Outages that last until the user returns, and what the user does then.
+
+use std::sync::Arc;
+
+use skein_common::service::{ContainerSpec, RestartCondition, Route, ServiceSpec};
+
+use super::{SimCluster, pool, user::UserCommand};
+use crate::story::{CRASHING_IMAGE, LastingOutage, NodeAction, listen_on};
+
+const CRASHING: &str = "looping";
+const EXITING: &str = "site";
+
+impl SimCluster {
+    /// Returns the line of the story, or `None` if the outage does not apply.
+    pub(super) fn leave(&mut self, outage: LastingOutage) -> Option<String> {
+        match outage {
+            LastingOutage::CrashLoop => {
+                self.create_server(CRASHING, CRASHING_IMAGE);
+                Some(format!("{CRASHING} keeps crashing"))
+            }
+            LastingOutage::CleanExit => {
+                self.create_server(EXITING, "plain:1");
+                self.wait(30_000);
+                let (node, container, instance) =
+                    self.nodes.iter().enumerate().find_map(|(index, node)| {
+                        let (id, process) =
+                            node.engine.processes().find(|(_, one)| one.service_name == EXITING)?;
+                        Some((index, id.clone(), process.instance))
+                    })?;
+                let now = self.node_time(node);
+                self.nodes[node].engine.exit(&container, 0, now);
+                self.notify(node, instance, container);
+                self.disturb(0);
+                Some(format!("{EXITING} exits with code 0"))
+            }
+            LastingOutage::PowerOff { machine, seconds } => {
+                self.perform_on_node(self.select_machine(machine), NodeAction::PowerOff { seconds })
+            }
+        }
+    }
+
+    /// Restarts nothing that has succeeded, like a service of a Compose project without `restart`.
+    fn create_server(&mut self, name: &str, image: &str) {
+        let mut spec = ServiceSpec::new(name, ContainerSpec::new(image));
+        spec.restart.condition = RestartCondition::OnFailure;
+        spec.routes.push(Route::new(format!("{name}.example"), "/", 80));
+        listen_on(&mut spec, 80);
+        self.ask_and_wait(UserCommand::Create(Arc::new(spec)));
+    }
+
+    /// Follows the advice in the status of the exited server.
+    pub(super) fn restart_exited_server(&mut self) {
+        let Some(mut spec) = self.user.expected.get(EXITING).map(|spec| ServiceSpec::clone(spec)) else {
+            return;
+        };
+        spec.restart.condition = RestartCondition::Any;
+        self.ask_and_wait(UserCommand::Update(Arc::new(spec)));
+    }
+
+    /// The load falls below the autoscaler's maximum, and the user accepts the machines that the pool has kept.
+    pub(super) fn remove_causes_of_alerts(&mut self) {
+        self.set_demand(1);
+        if self.raft.state.pool_by_name(pool::NAME).is_some() {
+            let size = u32::try_from(self.pool_machines().len()).unwrap_or_default();
+            self.ask_and_wait(UserCommand::ApplyPool(Arc::new(pool::spec(size, self.settings.capacity))));
+        }
+    }
+
+    fn ask_and_wait(&mut self, command: UserCommand) {
+        self.await_user();
+        self.ask(command);
+        self.await_user();
+    }
+
+    pub(super) fn await_user(&mut self) {
+        while self.user.open.is_some() && !self.has_failed() {
+            self.step();
+        }
+    }
+}
