@@ -92,7 +92,7 @@ test-all-simulator: ## Run 2,000 seeds of the simulator
 	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 100 --workload unattended
 
 test-all-system: setup build ## Run `make test-system` with the slow tests (ARGS='--partition hash:1/4' for a part)
-	@for step in current-docker servers wordpress failover firewalls guest compose clients clouds; do tests/setup.sh $$step; done
+	@for step in current-docker servers wordpress django failover firewalls guest compose clients clouds; do tests/setup.sh $$step; done
 	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'not test(/^install::(release|source)::/)' $(ARGS)
 
 test-all-docker: setup build ## Run the end-to-end tests on the current Docker

@@ -12,6 +12,7 @@
 #   tests/setup.sh machines     what test machines need on their host: systemd, dockerd, nftables, wireguard-go, lintian
 #   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd, RabbitMQ and Galera
 #   tests/setup.sh wordpress    the image skein-wordpress:v1 for test machines: Debian's WordPress and MariaDB
+#   tests/setup.sh django       the image skein-django:v1 for test machines: Debian's Django, Celery, PostgreSQL and Redis
 #   tests/setup.sh failover     the image of examples/postgres-ha, and the packages of HAProxy and keepalived, for test machines
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
@@ -478,6 +479,10 @@ ensure_servers() { ensure_debian_image servers redis-server,etcd-server,etcd-cli
 
 ensure_wordpress() { ensure_debian_image wordpress wordpress,wordpress-theme-twentytwentythree,php-cli,mariadb-server; }
 
+ensure_django() {
+    ensure_debian_image django python3-django,python3-celery,python3-psycopg2,python3-redis,gunicorn,postgresql,redis-server,tzdata
+}
+
 # ensure_debian_image NAME PACKAGES: the image skein-NAME:v1.
 ensure_debian_image() {
     local name="skein-$1:v1" packages="$2" digest mirror
@@ -819,6 +824,7 @@ case "${1:-all}" in
     machines) ensure_machines ;;
     servers) ensure_servers ;;
     wordpress) ensure_wordpress ;;
+    django) ensure_django ;;
     failover) ensure_failover ;;
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
@@ -830,5 +836,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

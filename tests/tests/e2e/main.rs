@@ -201,6 +201,8 @@ fn slow_tests() -> Vec<MachineTest> {
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
         projects::docker_compose_prints_the_recorded_session,
         history::followed_lines_appear_once_across_restarts_of_all_daemons,
+        projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
+        projects::sequences::random_commands_have_the_same_effect_as_with_docker_compose,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
         status::dead_servers_and_crashing_dependencies_are_reported,
         metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,

@@ -1,5 +1,8 @@
 //! Tests `skein compose` from a machine outside the cluster, and compares it with Docker Compose.
 
+pub mod django;
+pub mod sequences;
+
 use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};

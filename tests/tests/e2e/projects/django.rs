@@ -1,0 +1,94 @@
+//! Upgrades an application of Debian's Django, Celery, PostgreSQL and Redis under load.
+//!
+//! Invariant tested: no request fails, and every task, migration and seed runs exactly once. The evidence is the
+//! application's table `runs`.
+
+use anyhow::{Result, ensure};
+use skein_tests::{
+    deployment::{Deployment, DeploymentSetup},
+    machines::Machine,
+    traffic::{Traffic, TrafficShape},
+    wait,
+};
+
+use super::{LIMIT, log_in};
+
+const FIRST_RELEASE: [(&str, &str); 7] = [
+    ("compose.yaml", include_str!("django/compose.yaml")),
+    ("shop/__init__.py", ""),
+    ("shop/app.py", include_str!("django/app.py")),
+    ("shop/entrypoint.sh", include_str!("django/entrypoint.sh")),
+    ("shop/settings.py", include_str!("django/settings.py")),
+    ("shop/migrations/__init__.py", ""),
+    ("shop/migrations/0001_initial.py", include_str!("django/0001_initial.py")),
+];
+/// Three orders per second keep the worker's two processes busy most of the time.
+const LOAD: TrafficShape = TrafficShape { kept: 2, per_second: 4, fresh_per_second: 2 };
+
+struct ShopCheckout {
+    laptop: Machine,
+    skein: &'static str,
+}
+
+impl ShopCheckout {
+    async fn compose(&self, arguments: &str) -> Result<String> {
+        let script = format!("cd shop && {} compose {arguments}", self.skein);
+        let output = self.laptop.output_within(LIMIT, &script).await?;
+        ensure!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    async fn wait_for_rows(&self, query: &str, expected: &str) -> Result<()> {
+        wait::until(&format!("{query} returns {expected:?}"), LIMIT, async || {
+            let rows = self.compose(&format!("exec -T db psql -h db -Atc \"{query}\"")).await;
+            let rows = rows.map_err(|error| format!("{error:#}"))?;
+            wait::expect(rows.trim() == expected, || rows.clone())
+        })
+        .await
+    }
+
+    async fn wait_for_orders_and_shipments(&self, release: u8) -> Result<()> {
+        for kind in ["order", "shipment"] {
+            let query =
+                format!("SELECT count(*) >= 20 FROM runs WHERE kind = '{kind}' AND release = {release}");
+            self.wait_for_rows(&query, "t").await?;
+        }
+        Ok(())
+    }
+}
+
+pub async fn an_upgrade_under_load_runs_no_task_or_migration_twice() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    let skein = log_in(&cluster, &["--role", "operator"]).await?;
+    let shop = ShopCheckout { laptop: cluster.machines.add("laptop", 9).await?, skein };
+    shop.laptop.load_images("django").await?;
+    shop.laptop.run("mkdir -p shop/shop/migrations").await?;
+    for (path, content) in FIRST_RELEASE {
+        shop.laptop.write(&format!("shop/{path}"), content)?;
+    }
+    for command in ["build", "run --rm web migrate", "up seed", "up -d"] {
+        shop.compose(command).await?;
+    }
+    let traffic = Traffic::start(&cluster.published(8000).await?, LOAD);
+    shop.wait_for_orders_and_shipments(1).await?;
+
+    shop.laptop.write("shop/shop/migrations/0002_note.py", include_str!("django/0002_note.py"))?;
+    shop.laptop.run("echo 'RELEASE = 2' >>shop/shop/settings.py").await?;
+    shop.compose("build").await?;
+    shop.compose("run --rm web migrate").await?;
+    // The migration used the new image, while the services still run the old one.
+    shop.wait_for_rows("SELECT kind FROM runs WHERE release = 2", "migration").await?;
+    shop.compose("up -d").await?;
+    shop.wait_for_orders_and_shipments(2).await?;
+    let requests = traffic.stop().await;
+
+    let irregular_orders = "SELECT name, array_agg(kind) FROM runs WHERE kind NOT IN ('migration', 'seed') \
+        GROUP BY name HAVING array_agg(kind ORDER BY kind) <> '{order,shipment,task}'";
+    shop.wait_for_rows(irregular_orders, "").await?;
+    let one_shots = "SELECT name FROM runs WHERE kind IN ('migration', 'seed') ORDER BY name";
+    shop.wait_for_rows(one_shots, "catalog\ninitial\nnote").await?;
+    ensure!(requests.failed == 0, "{requests:?}");
+    shop.compose("down --volumes").await?;
+    cluster.machines.passed();
+    Ok(())
+}
