@@ -232,9 +232,12 @@ async fn deploy(
         return Err(Failure::File(obstacles));
     }
     let mut known = apply::adapt(app, stack).await?;
+    // A restored state has the images and exits of its backup, not those of the running release.
+    let is_recovery = app.api.status().await?.recovery_open;
     let build = match args {
         UpArgs { build: true, .. } => BuildWhen::Always,
         UpArgs { no_build: true, .. } => BuildWhen::Never,
+        _ if is_recovery => BuildWhen::Always,
         _ => BuildWhen::Missing,
     };
     let resolve = match args.pull.as_deref() {
@@ -245,7 +248,7 @@ async fn deploy(
     // First, so that an unchanged service compares as equal when its image is resolved.
     transfer::files(app, stack).await?;
     Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
-    let obsolete = renew(stack, &known, args);
+    let obsolete = renew(stack, &known, args, is_recovery);
     stack::remove_services(app, &obsolete, &args.options().wait).await?;
     known.retain(|service| !obsolete.contains(service));
     let mut listed = stack.kept_names();
@@ -266,7 +269,7 @@ async fn deploy(
 }
 
 /// Marks the services whose containers are replaced. Returns the idle ones that must be removed to change their mode.
-fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs) -> Vec<Service> {
+fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs, is_recovery: bool) -> Vec<Service> {
     let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
     let (now, mut obsolete) = (now(), Vec::new());
     let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
@@ -281,7 +284,7 @@ fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs) -> Vec<Service> {
             spec.restart.condition = RestartCondition::None;
         }
         let Some(deployed) = known.iter().find(|known| name(known) == spec.name) else { continue };
-        if (args.force_recreate && is_named) || has_exited(deployed) {
+        if (args.force_recreate && is_named) || (has_exited(deployed) && !is_recovery) {
             spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
         }
         if args.renew_anon_volumes && is_named {

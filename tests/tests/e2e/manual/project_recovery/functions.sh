@@ -16,7 +16,7 @@ describe() {
 follow() {
     local block="/mnt/docs/$1.md/$2/${3:-1}" commands
     commands="$(sed "${4:-}" "$block")" || return
-    echo "$block" >>/mnt/followed
+    realpath "$block" >>/mnt/followed
     bash -ex -c "$commands"
 }
 
