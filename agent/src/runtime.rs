@@ -339,6 +339,8 @@ pub struct EngineProfile {
     pub selinux: bool,
     /// Whether the runtime converts CPU shares to cgroup v2 weights along a curve instead of a line.
     pub curves_cpu_shares: bool,
+    /// Whether NVIDIA's container toolkit is installed. Without it, a container that requests a GPU fails to start.
+    pub has_nvidia_toolkit: bool,
 }
 
 /// The name server for containers on the engine's bridge that do not configure their own. Routed containers use their

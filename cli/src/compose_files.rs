@@ -1,12 +1,21 @@
 //! Reads the Compose files given to a command, from disk or standard input.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use skein_common::placement::constraint::ROLE_LABEL;
-use skein_compose::{self as compose, ComposeSource, RoleCounts, Stack, input::encoding};
+use skein_compose::{
+    self as compose, ComposeInput, ComposeSource, RoleCounts, STACK_LABEL, Stack,
+    input::encoding,
+    project::{self, ProjectOptions},
+};
+use skein_output::service::is_run;
 use skein_proto::v1::Node;
 
-use crate::{app::App, failure::Failure, files};
+use crate::{app::App, failure::Failure, files, images::spec_of};
 
 #[derive(Debug, Default, clap::Args)]
 pub struct ProfileArgs {
@@ -15,7 +24,48 @@ pub struct ProfileArgs {
     pub profile: Vec<String>,
 }
 
-/// Reads and merges the files, and prints their warnings.
+/// The files of a command. Standard input can be read only once, but may have to be parsed in both dialects.
+struct GivenFiles {
+    sources: Vec<ComposeSource>,
+    folder: PathBuf,
+    environment: BTreeMap<String, String>,
+}
+
+impl GivenFiles {
+    fn load(app: &App, files: &[PathBuf], profiles: &ProfileArgs) -> Result<Self, Failure> {
+        let sources = files.iter().map(|file| source(app, file)).collect::<Result<_, _>>()?;
+        let mut environment = app.environment.clone();
+        if !profiles.profile.is_empty() {
+            environment.insert(compose::PROFILES_VARIABLE.to_owned(), profiles.profile.join(","));
+        }
+        Ok(Self { sources, folder: project_directory(app, files), environment })
+    }
+
+    fn input<'a>(&'a self, stack: Option<&'a str>) -> ComposeInput<'a> {
+        let Self { sources: files, folder, environment } = self;
+        ComposeInput { files, folder, stack, environment, read_file: &read_file }
+    }
+
+    fn print_warnings(&self, app: &App, stack: &Stack) {
+        for warning in &stack.warnings {
+            app.terminal.note(&warning.to_string());
+        }
+        if !stack.from_dotenv.is_empty() && !stack.is_project {
+            let names: Vec<&str> = stack.from_dotenv.iter().map(String::as_str).collect();
+            app.terminal.note(&format!(
+                "using {} from {}, which docker stack deploy does not read",
+                names.join(", "),
+                self.folder.join(".env").display()
+            ));
+        }
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    files::read(path, files::MAX_TEXT_BYTES)
+}
+
+/// Reads and merges the files without a cluster, and prints their warnings.
 ///
 /// # Errors
 /// When a file cannot be read or is invalid.
@@ -25,36 +75,47 @@ pub fn read(
     stack: Option<&str>,
     profiles: &ProfileArgs,
 ) -> Result<Stack, Failure> {
-    let mut sources = Vec::with_capacity(files.len());
-    for file in files {
-        sources.push(source(app, file)?);
+    let given = GivenFiles::load(app, files, profiles)?;
+    compose::read(&given.input(stack))
+        .inspect(|stack| given.print_warnings(app, stack))
+        .map_err(Failure::File)
+}
+
+/// Like [`read`], but as `skein compose` does if the stack is deployed as a project.
+///
+/// # Errors
+/// As [`read`], and when the stack's services cannot be listed.
+pub async fn read_in_deployed_dialect(
+    app: &App,
+    files: &[PathBuf],
+    stack: Option<&str>,
+    profiles: &ProfileArgs,
+) -> Result<Stack, Failure> {
+    let given = GivenFiles::load(app, files, profiles)?;
+    let mut result = compose::read(&given.input(stack));
+    let name = result
+        .as_ref()
+        .map_or_else(|_| project::target_stack(&given.input(stack)), |stack| Some(stack.name.clone()));
+    if let Some(name) = name {
+        let as_project = || project::read(&given.input(Some(&name)), &ProjectOptions::default());
+        // A file that is invalid either way is reported without a cluster.
+        let is_valid = result.is_ok() || as_project().is_ok();
+        if is_valid && is_project(app, &name).await? {
+            app.terminal
+                .note(&format!("{name} is a Compose project: reading the files as skein compose does"));
+            result = as_project();
+        }
     }
-    let folder = project_directory(app, files);
-    let mut environment = app.environment.clone();
-    if !profiles.profile.is_empty() {
-        environment.insert(compose::PROFILES_VARIABLE.to_owned(), profiles.profile.join(","));
-    }
-    let input = compose::ComposeInput {
-        files: &sources,
-        folder: &folder,
-        stack,
-        environment: &environment,
-        read_file: &|path| files::read(path, files::MAX_TEXT_BYTES),
-    };
-    let stack = compose::read(&input).map_err(Failure::File)?;
-    for warning in &stack.warnings {
-        app.terminal.note(&warning.to_string());
-    }
-    if !stack.from_dotenv.is_empty() {
-        let names: Vec<&str> = stack.from_dotenv.iter().map(String::as_str).collect();
-        let path = folder.join(".env");
-        app.terminal.note(&format!(
-            "using {} from {}, which docker stack deploy does not read",
-            names.join(", "),
-            path.display()
-        ));
-    }
-    Ok(stack)
+    result.inspect(|stack| given.print_warnings(app, stack)).map_err(Failure::File)
+}
+
+async fn is_project(app: &App, stack: &str) -> Result<bool, Failure> {
+    let services = app.api.services(&[(STACK_LABEL, stack)]).await?;
+    Ok(services
+        .iter()
+        .filter(|one| !one.deleting && !is_run(one))
+        .filter_map(spec_of)
+        .any(|spec| spec.is_in_project()))
 }
 
 /// The directory of the first file.

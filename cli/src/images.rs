@@ -3,6 +3,7 @@
 //! See `image_pins` in `skein-compose` for which names are resolved.
 
 pub mod docker;
+pub mod local;
 mod platform;
 pub mod push;
 
@@ -27,9 +28,9 @@ use crate::{app::App, failure::Failure};
 
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct ResolveArgs {
-    /// When to query the registry for the digest of an image's tag
-    #[arg(long, value_name = "WHEN", value_enum, default_value_t)]
-    resolve_image: ResolveArg,
+    /// When to query the registry for the digest of an image's tag [default: always; changed when deploying a Compose project]
+    #[arg(long, value_name = "WHEN", value_enum)]
+    resolve_image: Option<ResolveArg>,
     #[arg(long, hide = true)]
     no_resolve_image: bool,
 }
@@ -43,8 +44,8 @@ enum ResolveArg {
 }
 
 impl ResolveArgs {
-    const fn when(self) -> ResolveWhen {
-        match (self.resolve_image, self.no_resolve_image) {
+    fn when(self) -> ResolveWhen {
+        match (self.resolve_image.unwrap_or_default(), self.no_resolve_image) {
             (ResolveArg::Never, _) | (_, true) => ResolveWhen::Never,
             (ResolveArg::Changed, false) => ResolveWhen::Changed,
             (ResolveArg::Always, false) => ResolveWhen::Always,
@@ -82,7 +83,7 @@ pub async fn build(
                 .map_err(|reason| Failure::Failed(format!("cannot build {}: {reason}", spec.name)))?;
             app.terminal.note(&format!("building {image} for {platform}"));
             docker::build(app, &image, build, &platform, &stack.secrets).await?;
-            let id = docker::id(&image).await.unwrap_or_default();
+            let id = docker::inspect(&image).await.and_then(|found| found.id).unwrap_or_default();
             Box::pin(push::push_if_changed(app, &stack.name, &image, &id)).await?
         };
         image_pins::pin(spec, &reference);
@@ -102,6 +103,8 @@ pub async fn pin_stack(
     known: &[v1::Service],
     args: ResolveArgs,
 ) -> Result<(), Failure> {
+    let resolve_image = args.resolve_image.or(stack.is_project.then_some(ResolveArg::Changed));
+    let args = ResolveArgs { resolve_image, ..args };
     report(app, pin(app, stack, known, args.when()).await?.0);
     Ok(())
 }

@@ -32,6 +32,7 @@ mod swarm;
 mod target;
 mod terminal;
 mod time_argument;
+mod transfer;
 mod watch;
 
 use std::{

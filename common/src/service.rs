@@ -56,7 +56,7 @@ pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;
 pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, ScheduleState};
 pub use self::logging::LoggingConfig;
-pub use self::mount::{Mount, MountKind, MountOptions, PROPAGATIONS, is_volume_name};
+pub use self::mount::{Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag, is_volume_name};
 pub use self::networking::{NetworkAttachment, ServiceNetworking, ServicePath, network_name_error};
 pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,

@@ -3847,6 +3847,9 @@ pub struct RoutedService {
     /// The host name in its spec, if any, with * for the parts that differ between instances.
     #[prost(string, tag = "75")]
     pub hostname: ::prost::alloc::string::String,
+    /// It belongs to a Compose project, so each of its instances resolves its names to itself.
+    #[prost(bool, tag = "76")]
+    pub in_project: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3934,6 +3937,8 @@ pub enum MemberState {
     Stopping = 3,
     /// Its node is down.
     Lost = 4,
+    /// It runs but is not ready, and receives new connections only while no instance of its service is serving.
+    Fallback = 5,
 }
 impl MemberState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3947,6 +3952,7 @@ impl MemberState {
             Self::Unready => "MEMBER_STATE_UNREADY",
             Self::Stopping => "MEMBER_STATE_STOPPING",
             Self::Lost => "MEMBER_STATE_LOST",
+            Self::Fallback => "MEMBER_STATE_FALLBACK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3957,6 +3963,7 @@ impl MemberState {
             "MEMBER_STATE_UNREADY" => Some(Self::Unready),
             "MEMBER_STATE_STOPPING" => Some(Self::Stopping),
             "MEMBER_STATE_LOST" => Some(Self::Lost),
+            "MEMBER_STATE_FALLBACK" => Some(Self::Fallback),
             _ => None,
         }
     }
@@ -7665,6 +7672,10 @@ pub struct MountOptions {
     /// For bind mounts: create a missing source as a directory.
     #[prost(bool, tag = "10")]
     pub create: bool,
+    /// For tmpfs: exec, suid, dev, ro, noatime, nodiratime, uid=N, gid=N or nr_inodes=N. Ignored until the masters and the
+    /// node run 0.5.
+    #[prost(string, repeated, tag = "11")]
+    pub tmpfs_flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Docker's built-in health check. An instance is Ready when it passes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -18391,9 +18402,7 @@ pub struct WatchClusterResponse {
     #[prost(message, repeated, tag = "4")]
     pub events: ::prost::alloc::vec::Vec<WatchEventsResponse>,
 }
-#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct ReadComposeRequest {
     /// The contents of all files by relative path: the Compose files, `.env`, and the files that they refer to.
     #[prost(map = "string, bytes", tag = "1")]
@@ -18413,6 +18422,10 @@ pub struct ReadComposeRequest {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// How to read the files. Default: as a project if the stack is one or the file is a project's export, otherwise as
+    /// Swarm does. A project cannot be read as Swarm does until it has been removed.
+    #[prost(enumeration = "ComposeDialect", tag = "5")]
+    pub dialect: i32,
 }
 /// If any finding is an error, only `findings` is set.
 #[derive(Debug)]
@@ -18488,6 +18501,38 @@ pub struct ComposePosition {
     /// The key's path, such as services.web.ports\[0\].
     #[prost(string, tag = "4")]
     pub key: ::prost::alloc::string::String,
+}
+/// Which of Docker's two tools gives a Compose file its meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ComposeDialect {
+    Unspecified = 0,
+    /// As `docker stack deploy` reads it.
+    Swarm = 1,
+    /// As `docker compose` reads it. An uploaded file can mount only the relative paths that its export lists.
+    Project = 2,
+}
+impl ComposeDialect {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "COMPOSE_DIALECT_UNSPECIFIED",
+            Self::Swarm => "COMPOSE_DIALECT_SWARM",
+            Self::Project => "COMPOSE_DIALECT_PROJECT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "COMPOSE_DIALECT_UNSPECIFIED" => Some(Self::Unspecified),
+            "COMPOSE_DIALECT_SWARM" => Some(Self::Swarm),
+            "COMPOSE_DIALECT_PROJECT" => Some(Self::Project),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod console_service_client {
@@ -22907,9 +22952,12 @@ pub struct Deployment {
     #[prost(bool, tag = "16")]
     pub needs_user: bool,
     /// A Compose file that deploys the same services, and refers to configs and secrets as external. Only set with
-    /// include_definition, and only if the deployment came with one.
+    /// include_definition, and only if the deployment came with one. Omitted services are taken from earlier files.
     #[prost(string, tag = "17")]
     pub compose_file: ::prost::alloc::string::String,
+    /// How the stack's files are read.
+    #[prost(enumeration = "ComposeDialect", tag = "40")]
+    pub dialect: i32,
 }
 /// A service in a deployment.
 #[derive(Clone, PartialEq, ::prost::Message)]

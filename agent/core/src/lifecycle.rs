@@ -114,6 +114,27 @@ pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_
         if !record.phase().is_terminal() && record.ending.is_none() {
             record.set_obstacle(&complaint, now);
         }
+        let warning = match health {
+            ContainerHealth::Unhealthy { output } if may_finish_starting(record, situation) => {
+                Some(with_output("unhealthy since it started, and left running", output))
+            }
+            _ => None,
+        };
+        record.set_health_warning(warning, now);
+    }
+}
+
+/// Docker Compose never stops an unhealthy container, so a project's check need not allow for a long first migration.
+fn may_finish_starting(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> bool {
+    matches!(situation.goal, InstanceGoal::Run(assignment) if assignment.container.is_in_project())
+        && record.phase() < InstancePhase::Ready
+        && !record.was_ready()
+}
+
+fn with_output(what: &str, output: &str) -> String {
+    match output.trim() {
+        "" => what.to_owned(),
+        output => format!("{what}: {output}"),
     }
 }
 
@@ -463,12 +484,8 @@ fn reason_to_stop(
     };
     match health {
         ContainerHealth::Detached => return interrupted(Interruption::Detached, String::new()),
-        ContainerHealth::Unhealthy { output } => {
-            let cause = match output.trim() {
-                "" => "unhealthy".to_owned(),
-                output => format!("unhealthy: {output}"),
-            };
-            return Some(AttemptTermination::failed(cause));
+        ContainerHealth::Unhealthy { output } if !may_finish_starting(record, situation) => {
+            return Some(AttemptTermination::failed(with_output("unhealthy", output)));
         }
         // An instance that may not run twice continues, although other nodes cannot reach it.
         ContainerHealth::Unreachable { address } if restart != RestartCondition::None => {
@@ -478,6 +495,7 @@ fn reason_to_stop(
             );
         }
         ContainerHealth::Unreachable { .. }
+        | ContainerHealth::Unhealthy { .. }
         | ContainerHealth::Unchecked
         | ContainerHealth::Starting
         | ContainerHealth::Healthy => {}
@@ -520,8 +538,5 @@ fn exit_cause(exit_code: i64, oom_killed: bool, message: &str, interruption: Opt
         (None, false, 137) => "killed (exit code 137)".to_owned(),
         (None, false, _) => format!("exit code {exit_code}"),
     };
-    match message.trim() {
-        "" => what,
-        message => format!("{what}: {message}"),
-    }
+    with_output(&what, message)
 }

@@ -87,6 +87,9 @@ pub struct InstanceRecord {
     /// See [`crate::listening::closed_route`].
     #[serde(skip)]
     closed_route: Option<String>,
+    /// The warning about a container that fails its health check, but is left to finish its start.
+    #[serde(skip)]
+    health_warning: Option<String>,
     #[serde(skip)]
     pub(crate) probing: ContainerProbeState,
     /// The backoff after a step that the engine did not perform.
@@ -220,6 +223,7 @@ impl InstanceRecord {
             was_ready: false,
             memory_warning: None,
             closed_route: None,
+            health_warning: None,
             probing: ContainerProbeState::default(),
             retry: BackoffState::default(),
             refusals: BackoffState::default(),
@@ -248,7 +252,7 @@ impl InstanceRecord {
         // A running process has no exit code, and the previous attempt's code does not apply to this one.
         let runs = self.progress.phase.is_running();
         let closed_route = self.closed_route.as_ref().filter(|_| self.is_ready());
-        let warning = closed_route.unwrap_or(&self.warning);
+        let warning = closed_route.or(self.health_warning.as_ref()).unwrap_or(&self.warning);
         let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
         let message = match (self.obstacle.as_str(), self.cause.as_str()) {
             _ if warns => warning.clone(),
@@ -386,6 +390,14 @@ impl InstanceRecord {
         let problem = problem.filter(|_| self.is_ready());
         if self.container == container && self.closed_route != problem {
             self.closed_route = problem;
+            self.touch(now);
+        }
+    }
+
+    /// Keeps the first text, because each change is an event, and a check's output may differ every time.
+    pub(crate) fn set_health_warning(&mut self, warning: Option<String>, now: Timestamp) {
+        if self.health_warning.is_some() != warning.is_some() {
+            self.health_warning = warning;
             self.touch(now);
         }
     }

@@ -69,6 +69,7 @@ pub(crate) fn add_member<'a>(
         address: Some(service_address(number)),
         networks: [(network.to_owned(), Vec::new())].into(),
         hostname: String::new(),
+        in_project: false,
         proxied: [].into(),
     });
     view.members.entry(address).or_insert(NetworkMember {

@@ -113,7 +113,9 @@ impl NodePlan {
             }
             self.owners.push((member.address, member.instance));
             match member.state {
-                MemberState::Serving => serving.entry(member.service).or_default().push(member),
+                MemberState::Serving | MemberState::Fallback => {
+                    serving.entry(member.service).or_default().push(member);
+                }
                 MemberState::Stopping => drop(self.stopping.insert(member.address, member.instance)),
                 MemberState::Unready | MemberState::Lost => {}
             }
@@ -127,7 +129,7 @@ impl NodePlan {
             let Some(mut members) = serving.remove(&service.service) else { continue };
             // A probe can be wrong, so it never leaves a service without backends.
             let rank = |member: &&NetworkMember| {
-                (unreachable.contains(&member.node), view.avoids(node, member.node))
+                (member.state, unreachable.contains(&member.node), view.avoids(node, member.node))
             };
             let best = members.iter().map(rank).min();
             members.retain(|member| Some(rank(member)) == best);
@@ -291,5 +293,14 @@ mod tests {
         }
         let small = "10.9.0.0/24".parse().unwrap();
         assert_eq!(claimed_part(small, &view()), small);
+    }
+
+    #[test]
+    fn a_fallback_is_a_backend_only_while_no_member_is_serving() {
+        let mut view = view();
+        add_member(&mut view, (1, 2), 1, "front").state = MemberState::Fallback;
+        assert_eq!(plan(&view).backends[&service_address(1)], [address(1, 2)]);
+        add_member(&mut view, (2, 2), 1, "front");
+        assert_eq!(plan(&view).backends[&service_address(1)], [address(2, 2)]);
     }
 }

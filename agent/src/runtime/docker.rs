@@ -438,7 +438,7 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn image_id(&self, image: &str) -> Result<Option<String>, RuntimeError> {
-        Ok(image::inspect(&self.connection, image).await?.and_then(|found| found.id))
+        Ok(image::inspect(&self.connection, image).await?.and_then(|found| found.provenance.id))
     }
 
     async fn images(&self) -> Result<ImageStore, RuntimeError> {
@@ -517,7 +517,12 @@ impl ContainerRuntime for DockerRuntime {
 
     async fn update_resources(&self, id: &str, assignment: &Assignment) -> Result<(), RuntimeError> {
         let (limit, mut update) = (self.connection.limits.change, body::update(assignment));
-        if self.profile().await?.curves_cpu_shares {
+        let profile = self.profile().await?;
+        // An update rewrites the device rules without those that NVIDIA's hook added. The next container gets the size.
+        if profile.has_nvidia_toolkit && body::devices::nvidia_request(&assignment.devices).is_some() {
+            return Ok(());
+        }
+        if profile.curves_cpu_shares {
             update.cpu_shares = update.cpu_shares.map(cpu_weight::compensate);
         }
         let call =

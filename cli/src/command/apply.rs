@@ -25,13 +25,15 @@ use tonic::Code;
 
 pub use self::options::DeploymentOptions;
 use self::{reverted::report_reverted_changes, transaction::Submission};
-use crate::{app::App, completion, compose_files, deployment, failure::Failure, images};
+use crate::{app::App, completion, compose_files, deployment, failure::Failure, images, transfer};
 
 /// Create or update services from a Compose file
 ///
 /// skein reads the file the same way as `docker stack deploy`. Services are named STACK_SERVICE. The stack name is
 /// taken from --name, then from `name:` in the file, then from the name of the file's directory. Unchanged services
 /// keep running. The stack changes as a whole, and skein stack rollback undoes the change.
+///
+/// If the stack is a Compose project, skein reads the file and sends the mounted paths as skein compose does.
 ///
 /// The file overrides changes made with skein service scale, skein service update or skein job suspend; the output
 /// lists the replica counts and schedules that are affected.
@@ -71,8 +73,14 @@ pub async fn deploy(
     stack: Option<&str>,
     options: &DeploymentOptions,
 ) -> Result<(), Failure> {
-    let mut stack = compose_files::read(app, files, stack, &options.profiles)?;
+    let mut stack =
+        Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
     let known = adapt(app, &mut stack).await?;
+    if options.dry_run {
+        Box::pin(transfer::preview_files(app, &mut stack)).await?;
+    } else {
+        Box::pin(transfer::files(app, &mut stack)).await?;
+    }
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await
@@ -82,6 +90,11 @@ pub async fn deploy(
 pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, Failure> {
     compose_files::settle_roles(app, stack).await?;
     https::check_files(stack)?;
+    if stack.mounts_docker_socket() {
+        for warning in stack.check_docker_socket(app.api.nodes().await?.len()).map_err(Failure::File)? {
+            app.terminal.print_stderr(&warning.to_string());
+        }
+    }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
     stack.keep_restarts(&deployed);

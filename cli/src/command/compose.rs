@@ -5,7 +5,6 @@
 mod earlier_name;
 mod lifecycle;
 mod project;
-mod transfer;
 mod up;
 
 use std::io::{self, IsTerminal as _};
@@ -21,7 +20,7 @@ use super::{
     run::{self as one_off},
     stack,
 };
-use crate::{app::App, failure::Failure, images};
+use crate::{app::App, failure::Failure, images, transfer};
 
 /// Run a project of docker compose on the cluster
 ///

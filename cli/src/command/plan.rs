@@ -26,6 +26,7 @@ use crate::{
     difference::Difference,
     failure::Failure,
     images::{self, ResolveArgs},
+    transfer,
 };
 
 /// Preview the changes that applying Compose files would make
@@ -72,8 +73,15 @@ pub async fn run(app: &App, args: PlanArgs) -> Result<(), Failure> {
 }
 
 async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
-    let mut stack = compose_files::read(app, &args.file, args.name.as_deref(), &args.profiles)?;
+    let mut stack = Box::pin(compose_files::read_in_deployed_dialect(
+        app,
+        &args.file,
+        args.name.as_deref(),
+        &args.profiles,
+    ))
+    .await?;
     let known = apply::adapt(app, &mut stack).await?;
+    Box::pin(transfer::preview_files(app, &mut stack)).await?;
     images::pin_stack(app, &mut stack, &known, args.resolve).await?;
     let request = DeployStackRequest {
         prune: args.prune,
@@ -197,6 +205,9 @@ fn command(args: &PlanArgs, etag: &str) -> String {
     }
     if let Some(name) = &args.name {
         words.extend(["--name".to_owned(), name.clone()]);
+    }
+    for profile in &args.profiles.profile {
+        words.extend(["--profile".to_owned(), profile.clone()]);
     }
     words.extend(args.prune.then(|| "--prune".to_owned()));
     words.extend(["--plan-etag".to_owned(), etag.to_owned()]);

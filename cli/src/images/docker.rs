@@ -11,7 +11,7 @@ use std::{
 
 use skein_common::image::with_tag;
 use skein_compose::{ImageBuild, StackFile};
-use skein_images::SavedImage;
+use skein_images::{ImageProvenance, SavedImage};
 use tokio::{process::Command, task};
 
 use crate::{app::App, failure::Failure};
@@ -72,12 +72,12 @@ pub(super) async fn build(
     built.await.map_err(|error| Failure::Failed(format!("cannot build {image}: {error}")))
 }
 
-/// The image's ID; `None` = the local Docker does not have it, or is not installed.
-pub async fn id(image: &str) -> Option<String> {
+/// `None` = the local Docker does not have the image, or is not installed.
+pub async fn inspect(image: &str) -> Option<ImageProvenance> {
     let mut command = Command::new("docker");
-    command.args(["image", "inspect", "--format={{.Id}}", "--", image]).kill_on_drop(true);
+    command.args(["image", "inspect", "--", image]).kill_on_drop(true);
     let output = command.output().await.ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    serde_json::from_slice::<Vec<ImageProvenance>>(&output.stdout).ok()?.pop()
 }
 
 /// Creates an unnamed file, which disappears however this process exits.

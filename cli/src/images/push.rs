@@ -32,15 +32,21 @@ struct ImagePush<'a> {
 /// # Errors
 /// As [`push`].
 pub async fn push_if_changed(app: &App, stack: &str, name: &str, id: &str) -> Result<String, Failure> {
-    // The push reports why the call fails.
-    let pushed = app.api.images(Some(stack)).await.unwrap_or_default();
-    match pushed.into_iter().rfind(|image| image.name == with_tag(name)) {
-        Some(image) if image.id == id && !image.nodes.is_empty() && !image.services.is_empty() => {
-            app.terminal.note(&format!("{name}: unchanged"));
-            Ok(image.reference)
-        }
-        _ => Ok(push(app, stack, name).await?.reference),
+    match unchanged(app, stack, name, id).await {
+        Some(reference) => Ok(reference),
+        None => Ok(push(app, stack, name).await?.reference),
     }
+}
+
+/// The reference under which the stack already runs the image with this `id`.
+pub(super) async fn unchanged(app: &App, stack: &str, name: &str, id: &str) -> Option<String> {
+    // The push reports why the call fails.
+    let pushed = app.api.images(Some(stack)).await.ok()?;
+    let latest = pushed.into_iter().rfind(|image| image.name == with_tag(name));
+    let image =
+        latest.filter(|image| image.id == id && !image.nodes.is_empty() && !image.services.is_empty())?;
+    app.terminal.note(&format!("{name}: unchanged"));
+    Some(image.reference)
 }
 
 /// # Errors
@@ -54,6 +60,15 @@ pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image, Failu
             "warning: {name} is built for {built_for:?}, which no node runs: build it with --platform {other}"
         ));
     }
+    push_saved(app, stack, name, saved).await
+}
+
+pub(super) async fn push_saved(
+    app: &App,
+    stack: &str,
+    name: &str,
+    saved: SavedImage,
+) -> Result<v1::Image, Failure> {
     let (image, sent) = send(app, stack, name, name, saved).await?;
     let (sent, size) = (bytes(sent), bytes(image.size_bytes));
     let only = if image.nodes.len() == 1 { "only " } else { "" };

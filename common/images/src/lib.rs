@@ -9,6 +9,7 @@ mod digest;
 mod ignore_rules;
 mod load_archive;
 mod packed_files;
+mod provenance;
 mod saved_image;
 mod store;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod unpacked_files;
 
 pub use load_archive::{write_load_archive, write_tag_archive};
 pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, VOLUME_RECORD, WritableMount, pack_files};
+pub use provenance::ImageProvenance;
 pub use saved_image::SavedImage;
 pub use store::{BlobStatus, BlobStore};
 #[cfg(target_os = "linux")]

@@ -88,6 +88,9 @@ pub struct NetworkService {
     /// The spec's host name, with `*` for what differs between instances; empty = the spec sets none.
     #[serde(default)]
     pub hostname: String,
+    /// It belongs to a Compose project, so each member resolves the service's names to itself.
+    #[serde(default)]
+    pub in_project: bool,
     /// The ports of `address` that lead to the balancer. The kernel spreads all others evenly over the serving members.
     pub proxied: BTreeSet<(Protocol, u16)>,
 }
@@ -116,6 +119,8 @@ pub struct NetworkMember {
 pub enum MemberState {
     /// Receives new connections to its service.
     Serving,
+    /// Runs but is not ready, and receives new connections only while no member of its service is serving.
+    Fallback,
     /// Should run, but is not ready.
     Unready,
     /// Its open connections continue.

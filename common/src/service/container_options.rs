@@ -88,6 +88,22 @@ impl ContainerSpec {
     pub fn volume_generation(&self, generation: Generation) -> Generation {
         self.options().volume_epoch.map_or(generation, Generation)
     }
+
+    /// Whether it belongs to a Compose project. Only those keep their anonymous volumes across updates.
+    #[must_use]
+    pub fn is_in_project(&self) -> bool {
+        self.options().volume_epoch.is_some()
+    }
+
+    #[must_use]
+    pub fn has_tmpfs_flags(&self) -> bool {
+        self.mounts.iter().any(|mount| !mount.options.tmpfs_flags.is_empty())
+    }
+
+    /// Leaves the mounts as version 0.4 read them.
+    pub fn clear_tmpfs_flags(&mut self) {
+        self.mounts.iter_mut().for_each(|mount| mount.options.tmpfs_flags.clear());
+    }
 }
 
 impl ServiceSpec {

@@ -108,10 +108,10 @@ impl ServiceSpec {
         self.data_mounts().filter(move |mount| !is_shared && !mount.read_only)
     }
 
-    /// Whether the service belongs to a Compose project. Only those keep their anonymous volumes across updates.
+    /// Whether the service belongs to a Compose project.
     #[must_use]
     pub fn is_in_project(&self) -> bool {
-        self.container.options().volume_epoch.is_some()
+        self.container.is_in_project()
     }
 
     /// The sources of its own data, and those in [`DATA_GROUP_LABEL`].

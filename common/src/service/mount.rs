@@ -61,6 +61,9 @@ pub struct MountOptions {
     /// Bind: a missing source is created as a directory.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub create: bool,
+    /// Tmpfs: the mount options that differ from the engine's defaults; see [`is_tmpfs_flag`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tmpfs_flags: Vec<String>,
 }
 
 impl Mount {
@@ -71,6 +74,7 @@ impl Mount {
         let MountOptions {
             driver, driver_options,
             propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _, files: _, create: _,
+            tmpfs_flags: _,
         } = &self.options;
         match self.kind {
             MountKind::Bind => true,
@@ -100,6 +104,15 @@ pub fn is_volume_name(name: &str) -> bool {
         && name.bytes().all(|byte| is_plain(byte) || b"_.-".contains(&byte))
 }
 
+/// Whether this is a supported option of a tmpfs. The engine also knows others, such as `bind`, which are unsafe here.
+#[must_use]
+pub fn is_tmpfs_flag(option: &str) -> bool {
+    match option.split_once('=') {
+        Some((name, value)) => matches!(name, "uid" | "gid" | "nr_inodes") && value.parse::<u32>().is_ok(),
+        None => matches!(option, "exec" | "suid" | "dev" | "ro" | "noatime" | "nodiratime"),
+    }
+}
+
 impl MountOptions {
     /// Parses the options like `mount -o bind`: words separated by commas.
     fn is_host_directory(&self) -> bool {
@@ -111,10 +124,15 @@ impl MountOptions {
     pub(super) fn check(&self, kind: MountKind, field: &str, found: &mut Violations) {
         let none = Self::default();
         let of_bind = self.propagation != none.propagation;
-        let of_tmpfs = self.size_bytes != 0 || self.mode != 0;
-        let of_volume =
-            Self { propagation: String::new(), size_bytes: 0, mode: 0, create: false, ..self.clone() }
-                != none;
+        let of_tmpfs = self.size_bytes != 0 || self.mode != 0 || !self.tmpfs_flags.is_empty();
+        let of_volume = Self {
+            propagation: String::new(),
+            size_bytes: 0,
+            mode: 0,
+            create: false,
+            tmpfs_flags: Vec::new(),
+            ..self.clone()
+        } != none;
         let is_plain = self.driver.is_empty() && self.driver_options.is_empty() && self.subpath.is_empty();
         let misplaced = match kind {
             MountKind::Bind => of_volume || of_tmpfs,
@@ -139,6 +157,12 @@ impl MountOptions {
             found.add(
                 format!("{field}.subpath"),
                 format!("{:?} is not a path inside the volume", self.subpath),
+            );
+        }
+        if let Some(flag) = self.tmpfs_flags.iter().find(|flag| !is_tmpfs_flag(flag)) {
+            found.add(
+                format!("{field}.tmpfs_flags"),
+                format!("{flag:?} is not a supported option of a tmpfs"),
             );
         }
         if self.mode > 0o7777 {
@@ -207,6 +231,12 @@ mod tests {
             (MountKind::Volume, MountOptions { size_bytes: 1, ..none() }, vec!["o"]),
             (MountKind::Tmpfs, MountOptions { size_bytes: 1, mode: 0o1777, ..none() }, vec![]),
             (MountKind::Tmpfs, MountOptions { mode: 0o17777, ..none() }, vec!["o.mode"]),
+            (MountKind::Tmpfs, MountOptions { tmpfs_flags: vec!["uid=1".into()], ..none() }, vec![]),
+            (
+                MountKind::Tmpfs,
+                MountOptions { tmpfs_flags: vec!["uid=1,bind".into()], ..none() },
+                vec!["o.tmpfs_flags"],
+            ),
         ] {
             assert_eq!(check(kind, options.clone()), fields, "{kind:?} {options:?}");
         }

@@ -1,14 +1,12 @@
 //! Reads a stack the way `docker compose` does, where that differs from `docker stack deploy`.
 //!
-//! Invariant: the result is an ordinary stack. The cluster does not know which of the two meanings a file had.
+//! Invariant: the result is an ordinary stack. Its specs record the dialect, so that later files are read alike.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::service::{MountKind, ServiceMode};
-
 pub use crate::input::ProjectOptions;
 use crate::{
-    ComposeInput, Diagnostic, Stack, StackService,
+    ComposeInput, Diagnostic, Stack,
     diagnostic::DiagnosticReport,
     document,
     input::variable_values::VariableResolver,
@@ -55,6 +53,16 @@ pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack,
     stack::read_as(&ComposeInput { stack: Some(&stack), environment: &environment, ..*input }, Some(options))
 }
 
+/// The stack that [`crate::read`] would deploy to, even if the files are valid only as a project.
+pub fn target_stack(input: &ComposeInput<'_>) -> Option<String> {
+    let report = &mut DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
+    if input.stack.is_some() {
+        return stack_name(input, None, report);
+    }
+    let root = document::load(input, &VariableResolver::of_project(input, &[], report), report)?;
+    stack_name(input, root.get("name").map(|name| name.field("name")), report)
+}
+
 impl Stack {
     /// Leaves only these services, and their dependencies if `with_dependencies`. The others count as inactive.
     pub fn select(&mut self, keys: &[String], with_dependencies: bool) {
@@ -72,23 +80,5 @@ impl Stack {
         }
         let mounts = || self.services.iter().flat_map(|service| &service.spec.container.mounts);
         self.paths.retain(|path| mounts().any(|mount| mount.source == path.name));
-    }
-
-    /// Errors for what works on one computer, but not on a cluster.
-    pub fn obstacles(&self) -> Vec<Diagnostic> {
-        let message = "the Docker socket of a node shows only that node's containers, so this service would miss the \
-            others. Replace a proxy with x-skein.routes; to use the socket anyway, set deploy.mode: global or a \
-            placement constraint";
-        let of_service = |service: &StackService| {
-            let spec = &service.spec;
-            let is_placed = spec.mode == ServiceMode::Global
-                || service.origins.iter().any(|(field, _)| field == "spec.placement");
-            let mut mounts = spec.container.mounts.iter();
-            let at =
-                mounts.position(|one| one.kind == MountKind::Bind && one.source.ends_with("/docker.sock"));
-            let field = format!("spec.container.mounts[{}]", at.filter(|_| !is_placed)?);
-            Some(self.diagnostic_for_field(service, &field, message.to_owned()))
-        };
-        self.services.iter().filter_map(of_service).collect()
     }
 }

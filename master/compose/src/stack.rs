@@ -2,6 +2,7 @@
 
 mod data_groups;
 pub(crate) mod deployed;
+mod docker_socket;
 mod export;
 pub mod foreign_labels;
 pub mod image_pins;
@@ -9,6 +10,7 @@ pub(crate) mod print;
 pub(crate) mod project_paths;
 mod relations;
 pub(crate) mod roles;
+pub mod stored_file;
 
 use std::{
     cell::Cell,

@@ -16,6 +16,7 @@ mod schema;
 mod secrets;
 mod settings;
 mod shares;
+mod stored_files;
 mod swarm;
 
 use std::{collections::BTreeMap, io, path::Path, time::Duration};

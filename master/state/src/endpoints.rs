@@ -3,7 +3,8 @@
 //! Invariant: the endpoints are a function of the state. An endpoint is an instance that should run, is ready, and is
 //! on a node that is not down. An instance that should stop is no longer an endpoint, so balancers stop using it before
 //! it is stopped. An instance that has yet to restore its data from a backup is not an endpoint either, because clients
-//! would see an empty database. Each instance receives traffic on the port of its own generation.
+//! would see an empty database. Each instance receives traffic on the port of its own generation. The only
+//! endpoints that are not ready are [fallbacks](ClusterState::is_fallback), on ports that only other services reach.
 //!
 //! See `balance` in `agent/core` for how an endpoint is selected for a request.
 
@@ -16,7 +17,7 @@ use std::collections::BTreeSet;
 use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointPlace, ServiceEndpoints},
-    instance::Instance,
+    instance::{Instance, InstancePhase},
     service::{LocalityPreference, PortPublishing, PortSpec, Protocol, Route},
 };
 
@@ -45,7 +46,21 @@ impl ClusterState {
         let weights = weights::of(self, service, &serving);
         let prefer = service.spec.balance.prefer.as_ref();
         let (ports, routes) = self.served_by(service);
-        let balanced = |port| self.balanced(service, port, &routes, &serving, &weights);
+        // On a routed network, the kernel delivers to fallbacks instead.
+        let needs_fallbacks =
+            serving.is_empty() && !service.spec.networking.routed && !service.spec.is_proxied();
+        let fallbacks =
+            needs_fallbacks.then(|| self.instances_of(id).map(AsRef::as_ref)).into_iter().flatten();
+        let fallbacks: Vec<&Instance> = fallbacks.filter(|one| self.is_fallback(one)).collect();
+        let balanced = |port: PortSpec| {
+            let is_private = matches!(port.publish, PortPublishing::Ingress { port: None })
+                && routes.iter().all(|route| route.port != port.container_port);
+            if is_private && !fallbacks.is_empty() {
+                self.balanced(service, port, &routes, &fallbacks, &weights::of(self, service, &fallbacks))
+            } else {
+                self.balanced(service, port, &routes, &serving, &weights)
+            }
+        };
         let mut ports: Vec<BalancedPort> = ports.into_iter().map(balanced).collect();
         // The balancer must not listen on a port that a process in the node's network namespace needs.
         let uses_host = service.spec.networking.uses_host();
@@ -67,6 +82,18 @@ impl ClusterState {
             ports,
             routes: self.with_certificates(routes),
         })
+    }
+
+    /// Whether other services reach this instance while its service has no ready one. Under Docker Compose, a health
+    /// check hides nothing, so a project's services may need each other to become healthy. A readiness probe opts out.
+    pub(crate) fn is_fallback(&self, instance: &Instance) -> bool {
+        instance.is_live()
+            && instance.observed.progress.phase == InstancePhase::Running
+            && !self.is_out_of_reach(instance)
+            && !self.lacks_data(instance.service, instance.slot)
+            && self
+                .spec_of(instance)
+                .is_some_and(|spec| spec.is_in_project() && spec.container.probes.readiness.is_none())
     }
 
     /// The ports and routes whose traffic the service receives. During a handover, they differ from those in its spec.

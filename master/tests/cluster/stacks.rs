@@ -59,7 +59,11 @@ async fn an_uploaded_file_is_deployed_once_and_can_be_read_back() {
     let request = v1::DeployStackRequest { request_id: "once".to_owned(), ..web("") };
     let first = deploy(&deployer, request.clone()).await.unwrap();
     assert_eq!((first.number, first.outcome()), (1, DeploymentOutcome::Succeeded));
-    assert_eq!(deploy(&deployer, request).await.unwrap(), first);
+    assert_eq!(deploy(&deployer, request.clone()).await.unwrap(), first);
+    let mut other = request;
+    other.compose.as_mut().unwrap().files.insert("password.txt".to_owned(), b"other".to_vec().into());
+    let reused = deploy(&deployer, other).await.unwrap_err();
+    assert!(reused.message().contains("once"), "{reused}");
     assert!(!format!("{first:?}").contains(PASSWORD));
 
     let again = deploy(&deployer, upload(&first.compose_file)).await.unwrap();
@@ -159,5 +163,53 @@ async fn a_deployment_that_removes_a_route_warns_once() {
         let found = warnings.iter().filter(|text| text.contains("removes the route for shop.example/"));
         assert_eq!(found.count(), expected, "{warnings:?}");
     }
+    cluster.stop().await;
+}
+
+fn in_dialect(dialect: v1::ComposeDialect, compose: &str) -> v1::DeployStackRequest {
+    let mut request = upload(&format!("x-a: &a {{ image: nginx, scale: 0 }}\n{compose}"));
+    request.compose.as_mut().unwrap().set_dialect(dialect);
+    request
+}
+
+fn changes(deployment: &v1::Deployment) -> Vec<v1::DeployedChange> {
+    deployment.services.iter().map(v1::DeployedService::change).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_project_is_never_read_as_swarm_does() {
+    use v1::ComposeDialect::{Project, Swarm, Unspecified};
+    let cluster = SecuredCluster::start().await;
+    let admin = log_in(&cluster, v1::Role::Admin).await;
+    let file = "services: { web: { <<: *a, restart: 'no', environment: [PRICE=5$] } }";
+    deploy(&admin, in_dialect(Project, file)).await.unwrap();
+    let again = deploy(&admin, in_dialect(Unspecified, file)).await.unwrap();
+    assert_eq!((again.dialect(), changes(&again)), (Project, vec![v1::DeployedChange::Unchanged]));
+
+    let services = vec![(&in_shop("shop_web")).into()];
+    let with_path = "services: { web: { <<: *a, volumes: ['./password.txt:/p:ro'] } }";
+    for (request, error) in [
+        (in_dialect(Swarm, file), "is a Compose project"),
+        (v1::DeployStackRequest { compose: None, services, ..upload("") }, "is a Compose project"),
+        (in_dialect(Unspecified, with_path), "cannot send a path"),
+    ] {
+        let rejected = deploy(&admin, request).await.unwrap_err();
+        assert!(rejected.message().contains(error), "{rejected}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_file_describes_omitted_services_for_longer_than_the_history() {
+    let cluster = SecuredCluster::start().await;
+    let admin = log_in(&cluster, v1::Role::Admin).await;
+    let project =
+        async |file: &str| deploy(&admin, in_dialect(v1::ComposeDialect::Project, file)).await.unwrap();
+    project("services: { db: { <<: *a, volumes: ['data:/d'], secrets: [key] } }\nvolumes: { data: }\nsecrets: { key: { file: password.txt } }").await;
+    for version in 0..=skein_master_state::deployments::KEPT_DEPLOYMENTS {
+        project(&format!("services: {{ web: {{ <<: *a, user: '{version}' }} }}")).await;
+    }
+    let export = v1::DeployStackRequest { prune: true, ..upload(&get(&admin, 0).await.compose_file) };
+    assert_eq!(changes(&deploy(&admin, export).await.unwrap()), [v1::DeployedChange::Unchanged; 2]);
     cluster.stop().await;
 }

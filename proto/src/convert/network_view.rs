@@ -129,6 +129,7 @@ fn entry_to_wire(entry: &NetworkEntry) -> Entry {
                     .map(|(network, aliases)| v1::NetworkAliases { network, aliases })
                     .collect(),
                 hostname: service.hostname.clone(),
+                in_project: service.in_project,
                 proxied_tcp_ports: proxied(Protocol::Tcp).map(|port| port.1.into()).collect(),
                 proxied_udp_ports: proxied(Protocol::Udp).map(|port| port.1.into()).collect(),
             })
@@ -144,6 +145,7 @@ fn entry_to_wire(entry: &NetworkEntry) -> Entry {
             internal: member.internal,
             state: i32::from(match member.state {
                 MemberState::Serving => v1::MemberState::Serving,
+                MemberState::Fallback => v1::MemberState::Fallback,
                 MemberState::Unready => v1::MemberState::Unready,
                 MemberState::Stopping => v1::MemberState::Stopping,
                 MemberState::Lost => v1::MemberState::Lost,
@@ -225,6 +227,7 @@ fn service(wire: v1::RoutedService) -> Result<NetworkService, InvalidMessage> {
         address: wire.address.map(|text| parse("address", &text)).transpose()?,
         networks: wire.networks.into_iter().map(|one| (one.network, one.aliases)).collect(),
         hostname: wire.hostname,
+        in_project: wire.in_project,
         proxied: proxied.collect::<Result<_, _>>()?,
     })
 }
@@ -233,6 +236,7 @@ fn member(wire: v1::NetworkMember) -> Result<NetworkMember, InvalidMessage> {
     Ok(NetworkMember {
         state: match wire.state() {
             v1::MemberState::Serving => MemberState::Serving,
+            v1::MemberState::Fallback => MemberState::Fallback,
             v1::MemberState::Unready | v1::MemberState::Unspecified => MemberState::Unready,
             v1::MemberState::Stopping => MemberState::Stopping,
             v1::MemberState::Lost => MemberState::Lost,

@@ -457,6 +457,7 @@ impl From<v1::MountOptions> for MountOptions {
             mode: wire.mode,
             files: wire.files,
             create: wire.create,
+            tmpfs_flags: wire.tmpfs_flags,
         }
     }
 }
@@ -474,6 +475,7 @@ impl From<&MountOptions> for v1::MountOptions {
             mode: options.mode,
             files: options.files.clone(),
             create: options.create,
+            tmpfs_flags: options.tmpfs_flags.clone(),
         }
     }
 }

@@ -199,6 +199,7 @@ fn slow_tests() -> Vec<MachineTest> {
         pools::clouds::hetzner_machines_follow_the_load_despite_faults,
         pools::clouds::aws_machines_follow_the_load_despite_faults,
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
+        projects::every_command_reads_a_project_as_compose_does,
         projects::docker_compose_prints_the_recorded_session,
         history::followed_lines_appear_once_across_restarts_of_all_daemons,
         projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,

@@ -162,3 +162,47 @@ pub async fn project_data_is_imported_and_survives_a_clone_and_a_prune() -> Resu
     cluster.machines.passed();
     Ok(())
 }
+
+/// Each service becomes healthy only after it has reached itself and the other, and has failed its check before that.
+const PEERS: &str = "
+x-peer: &peer
+  image: box:1
+  init: true
+  restart: 'no'
+  command: httpd -f -h /etc
+  tmpfs: ['/run:size=16M,exec']
+  volumes: ['./data:/data', './note:/note:ro']
+  deploy: { update_config: { monitor: 0s } }
+  healthcheck:
+    test: 'if mkdir /run/checked; then exit 1; fi; for name in a b; do echo GET / | nc -w 2 $$name 80 | grep -q HTTP || exit 1; done'
+    interval: 2s
+    retries: 1
+services: { a: *peer, b: *peer }
+";
+
+pub async fn every_command_reads_a_project_as_compose_does() -> Result<()> {
+    let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
+    let skein = log_in(&cluster, &["--role", "deployer", "--stack", "peers"]).await?;
+    let laptop = laptop(&cluster.machines).await?;
+    laptop
+        .run("mkdir -p peers/data && cd peers && echo 1 >data/rows && echo 1 >note && echo new >other")
+        .await?;
+    laptop.write("peers/compose.yaml", PEERS)?;
+    let run =
+        async |script: &str| laptop.run(&format!("cd peers && {}", script.replace("skein", skein))).await;
+    run("skein compose up -d").await?;
+    run("skein compose exec -T a sh -c 'cp /bin/busybox /run/echo && /run/echo 2 >>/data/rows'").await?;
+    ensure!(run("! skein cp note peers_a:/run/ 2>&1").await?.contains("in-memory file system"));
+
+    let unchanged = "peers_a unchanged\npeers_b unchanged\n";
+    run("skein plan -f compose.yaml").await?;
+    ensure!(run("skein apply -f compose.yaml").await? == unchanged);
+    run("skein compose up -d --no-deps a && skein stack export peers >whole.yaml").await?;
+    ensure!(run("skein stack deploy -c whole.yaml --prune peers").await? == unchanged);
+    ensure!(run("echo 2 >note && ! skein plan -f compose.yaml").await?.contains("2 to update"));
+
+    run("sed -i 's|./note:/note|./other:/note|; s/retries: 1/retries: 60/' whole.yaml").await?;
+    run("skein stack deploy -c whole.yaml peers").await?;
+    ensure!(run("skein compose exec -T b cat /note /data/rows").await? == "new\n1\n2\n");
+    cluster.finish(&[]).await
+}

@@ -83,6 +83,7 @@ async fn a_service_address_serves_only_clients_in_its_networks() {
             address: None,
             networks,
             hostname: String::new(),
+            in_project: false,
             proxied: BTreeSet::new(),
         },
     );

@@ -186,14 +186,23 @@ impl RoutedZone {
             }
         };
         for claim in claims.iter().filter(|claim| self.rank(client, claim) == Some(best)) {
-            let address = self.view.services.get(&claim.service).and_then(|service| service.address);
+            let service = &self.view.services[&claim.service];
+            // A health check or a server may use the service's name for its own container, which is not ready yet.
+            let means_client = service.in_project && client.service == claim.service && !asked.tasks;
             let all = self.members_of(claim.service, client);
-            match (&claim.kind, address.filter(|_| !asked.tasks)) {
+            match (&claim.kind, service.address.filter(|_| !asked.tasks)) {
                 (NameKind::Hostname(address), _) => members.extend(self.view.members.get(address)),
                 (NameKind::Slot(slot), _) => members.extend(all.filter(|member| member.slot == *slot)),
+                (_, address)
+                    if means_client && (address.is_some() || client.state != MemberState::Serving) =>
+                {
+                    add(claim.service, client.address, client.instance.to_string());
+                }
                 (_, Some(address)) => add(claim.service, address, String::new()),
                 (_, None) => {
-                    let serving = all.filter(|member| member.state == MemberState::Serving);
+                    let best = self.members_of(claim.service, client).map(|member| member.state).min();
+                    let serving = all
+                        .filter(|member| Some(member.state) == best && member.state <= MemberState::Fallback);
                     // Clustered software needs all of its members in `tasks.`.
                     let (avoided, others): (Vec<_>, Vec<_>) = serving
                         .partition(|member| !asked.tasks && self.view.avoids(client.node, member.node));

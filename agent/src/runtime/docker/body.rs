@@ -72,6 +72,7 @@ pub(super) fn body(
         stop_timeout: Some(i64::from(whole_seconds(spec.stop_grace))),
         host_config: Some(HostConfig {
             devices: Some([devices::mappings(&config.devices, devices), host_devices(spec)].concat()),
+            device_requests: devices::nvidia_request(&config.devices).map(|request| vec![request]),
             dns: non_empty_list(&servers(spec, resolver)),
             dns_options: non_empty_list(&resolver_options(spec, resolver)),
             ..host_config(owner, spec, config)
@@ -94,9 +95,13 @@ fn host_config(owner: Owner, spec: &ContainerSpec, config: &ContainerConfig) -> 
     let options = spec.options();
     // Only the older syntax creates a missing directory in every version of the engine.
     let (created, mounts): (Vec<_>, Vec<_>) = spec.mounts.iter().partition(|mount| mount.options.create);
+    // Likewise, only the older syntax takes all options of a tmpfs.
+    let (mounts, flagged): (Vec<_>, Vec<_>) =
+        mounts.into_iter().partition(|mount| mount.options.tmpfs_flags.is_empty());
     let swap = memory_and_swap(signed(limit.memory_bytes), options.memory_swap_bytes);
     HostConfig {
         binds: non_empty_list(&Vec::from_iter(created.into_iter().map(bind))),
+        tmpfs: (!flagged.is_empty()).then(|| flagged.into_iter().map(tmpfs).collect()),
         cpuset_cpus: non_empty_string(&options.cpuset),
         memory_swappiness: options.swappiness.map(Into::into),
         runtime: non_empty_string(&options.runtime),
@@ -261,6 +266,14 @@ fn mount(owner: Owner, identity: &ContainerIdentity, mount: &Mount) -> EngineMou
 fn bind(Mount { source, target, read_only, options, .. }: &Mount) -> String {
     let words = [if *read_only { "ro" } else { "rw" }, &options.propagation].join(",");
     format!("{source}:{target}:{}", words.trim_end_matches(','))
+}
+
+fn tmpfs(Mount { target, read_only, options, .. }: &Mount) -> (String, String) {
+    let mut words = options.tmpfs_flags.clone();
+    words.extend(read_only.then(|| "ro".to_owned()));
+    words.extend((options.size_bytes > 0).then(|| format!("size={}", options.size_bytes)));
+    words.extend((options.mode > 0).then(|| format!("mode={:o}", options.mode)));
+    (target.clone(), words.join(","))
 }
 
 fn bind_options(options: &MountOptions) -> Option<MountBindOptions> {

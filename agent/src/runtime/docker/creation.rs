@@ -23,6 +23,7 @@ impl DockerRuntime {
         if profile.curves_cpu_shares {
             host.cpu_shares = host.cpu_shares.map(cpu_weight::compensate);
         }
+        host.device_requests.take_if(|_| !profile.has_nvidia_toolkit);
         host.log_config = log_config::config(logging, &default);
         let (limit, options) = (self.connection.limits.change, options.clone());
         self.connection

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use serde::{Deserialize, de::IgnoredAny};
 use skein_common::image::{HUB, registry};
+use skein_images::ImageProvenance;
 
 use super::{
     super::{ContainerConfig, ImageOrigin, RuntimeError, StoredImage},
@@ -30,22 +31,16 @@ const NAMELESS: &str = "<none>:<none>";
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct ImageInspect {
-    pub id: Option<String>,
+    #[serde(flatten)]
+    pub provenance: ImageProvenance,
     repo_tags: Option<Vec<String>>,
-    repo_digests: Option<Vec<String>>,
     config: Option<ImageConfig>,
 }
 
 impl ImageInspect {
-    /// The classic store records a digest for a repository only after a pull or a push. The containerd store reports
-    /// the id as the digest of every image, so only a registry host in the name is evidence there.
+    /// If the engine does not know, a registry host in the name decides.
     pub fn origin(&self, name: &str) -> ImageOrigin {
-        let repository = name.rsplit_once(':').map_or(name, |(repository, _)| repository);
-        let repository = repository.trim_start_matches("docker.io/").trim_start_matches("library/");
-        let mut digests = self.repo_digests.iter().flatten().filter_map(|entry| entry.split_once('@'));
-        let is_published = digests.any(|(of, digest)| {
-            of == repository && (self.id.as_deref() != Some(digest) || registry(name) != HUB)
-        });
+        let is_published = self.provenance.is_published(name).unwrap_or_else(|| registry(name) != HUB);
         if is_published { ImageOrigin::Registry } else { ImageOrigin::Local }
     }
 }
@@ -85,7 +80,7 @@ pub(super) async fn choose(
         return Ok(SelectedImage { reference: name.to_owned(), ..SelectedImage::default() });
     }
     let by_name = inspect(connection, name).await?;
-    let is_same = by_name.as_ref().is_some_and(|found| found.id.as_deref() == Some(&config.image));
+    let is_same = by_name.as_ref().is_some_and(|found| found.provenance.id.as_deref() == Some(&config.image));
     if !config.image.is_empty()
         && !is_same
         && let Some(found) = inspect(connection, &config.image).await?
@@ -124,7 +119,7 @@ pub(super) async fn list(connection: &EngineConnection) -> Result<Vec<StoredImag
         // The containerd store lists `NAME@DIGEST` as a tag of an image that was pulled by digest.
         let is_tag = |name: &String| name != NAMELESS && !name.contains('@');
         let names = image.repo_tags.into_iter().flatten().filter(is_tag).collect();
-        image.id.map(|id| StoredImage { is_used: used.contains(&id), names, id })
+        image.provenance.id.map(|id| StoredImage { is_used: used.contains(&id), names, id })
     });
     Ok(images.collect())
 }

@@ -6,7 +6,7 @@
 //! configuration files at their default paths.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -24,6 +24,9 @@ const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 const SNAPSHOTTER: &str = "io.containerd.snapshotter.v1";
 /// The socket of a containerd that Docker starts itself, whose data is in Docker's directory.
 const MANAGED_SOCKET: &str = "docker/containerd/containerd.sock";
+
+/// The engine registers its NVIDIA driver if it finds one of these programs, and does not report that.
+const NVIDIA_HOOKS: [&str; 2] = ["nvidia-container-runtime-hook", "nvidia-cdi-hook"];
 
 /// The response to `GET /info`.
 #[derive(Debug, Default, Deserialize)]
@@ -61,6 +64,8 @@ impl EngineProfileCache {
         let info = connection.get("info").await?;
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let mut profile = profile(&info, &read(DOCKER_CONFIG), &read(CONTAINERD_CONFIG));
+        profile.has_nvidia_toolkit = env::split_paths(&env::var_os("PATH").unwrap_or_default())
+            .any(|directory| NVIDIA_HOOKS.iter().any(|hook| directory.join(hook).is_file()));
         if info.cgroup_version == "2" {
             let version =
                 connection.call(connection.limits.read, |docker| async move { docker.version().await });
@@ -85,6 +90,7 @@ fn profile(info: &EngineInfo, docker_config: &str, containerd_config: &str) -> E
         root_ids: remapped_root(&info.docker_root_dir).filter(|_| has("name=userns")).unwrap_or_default(),
         selinux: has("name=selinux"),
         curves_cpu_shares: false,
+        has_nvidia_toolkit: false,
     }
 }
 

@@ -227,10 +227,6 @@ async fn deploy(
     args: &UpArgs,
     lists_orphans: bool,
 ) -> Result<Option<Deployment>, Failure> {
-    let obstacles = stack.obstacles();
-    if !obstacles.is_empty() {
-        return Err(Failure::File(obstacles));
-    }
     let mut known = apply::adapt(app, stack).await?;
     // A restored state has the images and exits of its backup, not those of the running release.
     let is_recovery = app.api.status().await?.recovery_open;

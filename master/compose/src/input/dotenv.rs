@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 
 use super::substitute_variables;
 
+/// A bare carriage return also ends a line, except in a quoted value.
+const LINE_ENDS: [char; 2] = ['\n', '\r'];
+
 /// A line that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadLine {
@@ -37,13 +40,13 @@ pub fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
             rest = after_line(rest);
             continue;
         }
-        let line = 1 + text[..text.len() - rest.len()].matches('\n').count();
         match statement(rest, outer, &found.variables) {
             Ok(DotenvStatement { name, value, rest: left }) => {
                 found.variables.extend(value.map(|value| (name, value)));
                 rest = left;
             }
             Err(message) => {
+                let line = lines(&text[..text.len() - rest.len()]).count();
                 found.bad_lines.push(BadLine { line, message });
                 rest = after_line(rest);
             }
@@ -58,8 +61,12 @@ struct DotenvStatement<'t> {
     rest: &'t str,
 }
 
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split("\r\n").flat_map(|part| part.split(LINE_ENDS))
+}
+
 fn after_line(text: &str) -> &str {
-    text.split_once('\n').map_or("", |(_, rest)| rest)
+    text.split_once(LINE_ENDS).map_or("", |(_, rest)| rest)
 }
 
 fn statement<'t>(
@@ -69,13 +76,13 @@ fn statement<'t>(
 ) -> Result<DotenvStatement<'t>, String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
     let text = exported.map_or(text, str::trim_start);
-    let end = text.find(['=', ':', '\n']).unwrap_or(text.len());
+    let end = text.find(['=', ':', '\n', '\r']).unwrap_or(text.len());
     let name = checked_name(&text[..end])?;
     let Some(value) = text[end..].strip_prefix(['=', ':']) else {
         // A name without a value takes its value from the environment.
         return Ok(DotenvStatement { value: outer.get(&name).cloned(), name, rest: &text[end..] });
     };
-    let value = value.trim_start_matches(|c: char| c.is_whitespace() && c != '\n');
+    let value = value.trim_start_matches(|c: char| c.is_whitespace() && !LINE_ENDS.contains(&c));
     let substitute = |template: &str| {
         let lookup = |name: &str| outer.get(name).or_else(|| known.get(name)).cloned();
         substitute_variables::substitute(template, true, &lookup)
@@ -83,7 +90,7 @@ fn statement<'t>(
             .map_err(|error| error.to_string())
     };
     let Some(quote) = value.chars().next().filter(|first| ['"', '\''].contains(first)) else {
-        let (line, rest) = value.split_at(value.find('\n').unwrap_or(value.len()));
+        let (line, rest) = value.split_at(value.find(LINE_ENDS).unwrap_or(value.len()));
         // A # starts a comment only after a space, so a value may begin with #.
         let line = line.split_once(" #").map_or(line, |(value, _)| value);
         return Ok(DotenvStatement { name, value: Some(substitute(line.trim_end())?), rest });
@@ -168,7 +175,7 @@ fn unescape(body: &str) -> String {
 pub fn parse_env_file(text: &str) -> Result<Vec<(String, Option<String>)>, BadLine> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut found = Vec::new();
-    for (position, line) in text.lines().enumerate() {
+    for (position, line) in lines(text).enumerate() {
         let bad = |message: String| BadLine { line: position + 1, message };
         let line = line.trim_start();
         if line.is_empty() || line.starts_with('#') {
@@ -271,5 +278,17 @@ mod tests {
         assert_eq!(found, expected);
         assert_eq!(parse_env_file("A=1\n=x").unwrap_err().line, 2);
         assert_eq!(parse_env_file("A B=1").unwrap_err().line, 1);
+    }
+
+    #[test]
+    fn all_line_endings_mean_the_same() {
+        let (text, outer) = ("# note\nA=1\nB=\nC\n\nD=4\n", &BTreeMap::new());
+        for text in [text.to_owned(), format!("{text}bad name=5\nE=6")] {
+            for other in ["\r", "\r\n"].map(|end| text.replace('\n', end)) {
+                assert_eq!(parse_dotenv(&other, outer), parse_dotenv(&text, outer));
+                assert_eq!(parse_env_file(&other), parse_env_file(&text));
+            }
+        }
+        assert_eq!(value("A='1\r2'\rB=3", "A").unwrap(), "1\r2");
     }
 }

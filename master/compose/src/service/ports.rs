@@ -134,6 +134,7 @@ fn parse_short(text: &str) -> Result<AddressedPorts, String> {
     let (outside, target) =
         ports.rsplit_once(':').map_or((None, ports), |(outside, target)| (Some(outside), target));
     let (address, outside) = match outside.and_then(|outside| outside.rsplit_once(':')) {
+        Some(("" | "[]", port)) => (None, Some(port)),
         Some((address, port)) => (Some(parse_address(address)?), Some(port)),
         None => (None, outside),
     };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use skein_common::{
     resources::amount,
-    service::{Mount, MountKind, MountOptions, PROPAGATIONS},
+    service::{Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag},
 };
 
 use super::environment::FileContext;
@@ -20,6 +20,10 @@ use crate::{
 
 /// Options of the short form that make no difference for a container in Skein.
 const HARMLESS_OPTIONS: [&str; 4] = ["cached", "delegated", "consistent", "default"];
+
+/// The engine's default options of a tmpfs, each with its opposite.
+const TMPFS_DEFAULTS: [(&str, &str); 5] =
+    [("rw", "ro"), ("noexec", "exec"), ("nosuid", "suid"), ("nodev", "dev"), ("relatime", "noatime")];
 
 /// The ends of paths on a node that are not directories.
 const NODE_FILES: [&str; 5] = [".sock", ".conf", "/localtime", "/timezone", "/machine-id"];
@@ -112,7 +116,10 @@ pub fn mounts(
         found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
     }
     for item in section.get("tmpfs").map(|field| field.one_or_more()).unwrap_or_default() {
-        found.extend(tmpfs(&item, report).map(|mount| (mount, item.path.clone(), item.node.at)));
+        found.extend(
+            tmpfs(&item, files.variables.is_project, report)
+                .map(|mount| (mount, item.path.clone(), item.node.at)),
+        );
     }
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.container.mounts[{position}]"), path, *at);
@@ -120,8 +127,8 @@ pub fn mounts(
     found.into_iter().map(|(mount, _, _)| mount).collect()
 }
 
-/// `/path`, or `/path:size=64m,mode=1777`.
-fn tmpfs(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Mount> {
+/// `/path`, or `/path:size=64m,mode=1777`. A project can also set options such as `exec`.
+fn tmpfs(item: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Option<Mount> {
     let text = item.text(report)?;
     let (target, rest) = text.split_once(':').unwrap_or((&text, ""));
     let mut options = MountOptions::default();
@@ -137,7 +144,11 @@ fn tmpfs(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<Mount> {
                     item.error(report, format!("{mode:?} is not a valid mode: use a value such as 1777"));
                 }
             },
-            _ => item.warn(report, format!("the option {option} is ignored")),
+            _ if is_project && is_tmpfs_flag(option) => options.tmpfs_flags.push(option.to_owned()),
+            _ => match TMPFS_DEFAULTS.iter().find(|(default, _)| is_project && *default == option) {
+                Some((_, opposite)) => options.tmpfs_flags.retain(|flag| flag != opposite),
+                None => item.warn(report, format!("the option {option} is ignored")),
+            },
         }
     }
     let target = target.to_owned();

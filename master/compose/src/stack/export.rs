@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
-use skein_common::service::{MountKind, ServiceSpec};
+use skein_common::service::{MountKind, ServiceMode, ServiceSpec};
 
 use super::{Stack, print::text};
 use crate::{
@@ -62,6 +62,15 @@ fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec, paths: &[Project
         let deploy = service.entry("deploy").or_insert(Json::Null);
         // Indexing turns null into an object.
         deploy["labels"] = texts(&labels);
+    }
+    // `up --scale` overrides the files.
+    let written =
+        service.get("scale").or_else(|| service.get("deploy")?.get("replicas")).and_then(Json::as_u64);
+    if let (ServiceMode::Replicated { replicas }, None) = (spec.mode, &spec.autoscale)
+        && written.unwrap_or(1) != u64::from(replicas)
+    {
+        service.remove("scale");
+        service.entry("deploy").or_insert(Json::Null)["replicas"] = json!(replicas);
     }
     let steps = service.get_mut("pre_start").and_then(Json::as_array_mut).into_iter().flatten();
     for (written, step) in steps.filter_map(Json::as_object_mut).zip(&spec.pre_start) {

@@ -64,11 +64,7 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
     let keeps_pin = (container.pull == PullPolicy::Missing || when == ResolveWhen::Changed)
         && current_pin(spec, deployed).is_some();
     // Pinning alone must not restart a service that was deployed without a digest.
-    let is_unchanged = deployed.is_some_and(|deployed| {
-        let mut deployed = deployed.clone();
-        deployed.container.configs.iter_mut().for_each(|mount| mount.id = None);
-        deployed.can_reuse_instances(spec)
-    });
+    let is_unchanged = deployed.is_some_and(|deployed| has_same_containers(deployed, spec));
     Some(ImageQuery {
         image: container.image.clone(),
         stack: spec.stack().to_owned(),
@@ -76,6 +72,17 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
         reuse_removed: when != ResolveWhen::Always && deployed.is_none() && !follows_tag(spec),
         constraints: spec.placement.constraints.iter().map(ToString::to_string).collect(),
     })
+}
+
+/// Whether a spec from a file equals the deployed one, apart from what the cluster adds and what 0.4 ignored.
+pub(crate) fn has_same_containers(deployed: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let (mut deployed, mut spec) = (deployed.clone(), spec.clone());
+    deployed.container.configs.iter_mut().for_each(|mount| mount.id = None);
+    spec.networking.routed = deployed.networking.routed;
+    if !deployed.container.has_tmpfs_flags() {
+        spec.container.clear_tmpfs_flags();
+    }
+    deployed.can_reuse_instances(&spec)
 }
 
 /// Pins the spec according to the result of its [`query`].

@@ -76,6 +76,7 @@ impl<'a> Relations<'a> {
                 continue;
             }
             self.network_mode(service, report);
+            self.check_name_servers(key, report);
             let mut named: Vec<_> = (self.field(key, "container_name").into_iter())
                 .filter_map(|field| Some((field.text(report)?, key, field)))
                 .collect();
@@ -112,6 +113,26 @@ impl<'a> Relations<'a> {
             };
             let own = aliases.iter().filter(|(alias, owner)| *owner == key && !is_known(alias));
             add_aliases(spec, &own.map(|(alias, _)| alias.clone()).collect::<Vec<_>>());
+        }
+    }
+
+    /// Fixed addresses are ignored, so nothing responds at that of the project's own name server.
+    fn check_name_servers(&self, key: &str, report: &mut DiagnosticReport) {
+        for item in self.items(key, "dns") {
+            let Some(server) = item.node.as_str() else { continue };
+            let owner = self.sections.keys().find(|other| {
+                let networks =
+                    self.field(other, "networks").into_iter().flat_map(|field| field.node.entries());
+                networks
+                    .filter_map(|network| network.value.get("ipv4_address")?.as_str())
+                    .any(|own| own == server)
+            });
+            if let Some(owner) = owner {
+                item.warn(report, format!(
+                    "{owner} does not get the fixed address {server}, so this server resolves no external names: remove \
+                     it to use the node's name servers"
+                ));
+            }
         }
     }
 

@@ -23,7 +23,7 @@ fn try_project(text: &str) -> Result<Stack, String> {
     with_input(text, |input| project::read(input, &ProjectOptions::default())).map_err(|found| lines(&found))
 }
 
-fn project(text: &str) -> Stack {
+pub(super) fn project(text: &str) -> Stack {
     try_project(text).unwrap()
 }
 
@@ -152,13 +152,38 @@ fn known_failures_are_found_before_anything_is_deployed() {
         let found = try_project(&format!("services: {{ {services} }}")).unwrap_err();
         assert!(found.contains(error), "{found}");
     }
-    let socket = |deploy: &str| {
-        let volumes = "volumes: ['/var/run/docker.sock:/s']";
-        project(&format!("services: {{ a: {{ <<: *a, {volumes}, deploy: {{ {deploy} }} }} }}"))
-            .obstacles()
-            .len()
-    };
-    assert_eq!([socket(""), socket("mode: global")], [1, 0]);
+}
+
+#[test]
+fn the_docker_socket_is_rejected_only_for_a_proxy_on_several_nodes() {
+    for (settings, nodes, expected) in [
+        ("image: traefik", 2, Err(1)),
+        ("image: traefik", 1, Ok(1)),
+        ("image: traefik, deploy: { mode: global }", 2, Ok(0)),
+        ("image: own, ports: ['443:443']", 2, Err(1)),
+        ("image: vector", 2, Ok(1)),
+    ] {
+        let stack = project(&format!(
+            "services: {{ a: {{ {settings}, volumes: ['/var/run/docker.sock:/s'] }}, \
+             b: {{ <<: *a, labels: [traefik.enable=true] }} }}"
+        ));
+        let found = stack.check_docker_socket(nodes);
+        assert_eq!(found.as_ref().map(Vec::len).map_err(Vec::len), expected, "{settings} on {nodes}");
+    }
+}
+
+#[test]
+fn tmpfs_options_are_kept_unless_they_are_defaults() {
+    let stack = project("services: { a: { <<: *a, tmpfs: '/run:rw,suid,size=1k,exec,nosuid,uid=5' } }");
+    assert_eq!(spec(&stack, "a").container.mounts[0].options.tmpfs_flags, ["exec", "uid=5"]);
+    assert_eq!(stack.warnings, []);
+}
+
+#[test]
+fn an_empty_address_of_a_port_means_all_addresses() {
+    let with =
+        |port| spec(&project(&format!("services: {{ a: {{ <<: *a, ports: ['{port}'] }} }}")), "a").clone();
+    assert_eq!(with("${NONE:-}:8080:80"), with("8080:80"));
 }
 
 #[test]
@@ -221,4 +246,15 @@ services:
     );
     let shares = ["web", "cache"].map(|key| spec(&stack, "db").shares_project_data_with(spec(&stack, key)));
     assert_eq!(shares, [true, false]);
+}
+
+#[test]
+fn a_name_server_at_an_ignored_fixed_address_is_reported() {
+    let stack = project(
+        "services:
+  web: { <<: *a, dns: [192.0.2.1, 192.0.2.2] }
+  unbound: { <<: *a, networks: { default: { ipv4_address: 192.0.2.2 } } }",
+    );
+    let found = lines(&stack.warnings);
+    assert!(found.contains("dns[1]: unbound does not get") && !found.contains("dns[0]"), "{found}");
 }

@@ -9,12 +9,13 @@ use skein_common::{placement::constraint::ROLE_LABEL, service::MountKind};
 use skein_compose::{
     ComposeInput, ComposeSource, Diagnostic, MissingFiles, RoleCounts, Severity, Stack, StackService,
     input::encoding,
+    project::{self, ProjectOptions},
     stack::image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
     without_missing_files,
 };
 use skein_master_state::ClusterState;
 use skein_proto::v1::{
-    self, ReadComposeRequest, ReadComposeResponse, image_service_server::ImageService as _,
+    self, ComposeDialect, ReadComposeRequest, ReadComposeResponse, image_service_server::ImageService as _,
 };
 use tokio::sync::Semaphore;
 use tonic::{Code, Request, Status};
@@ -34,7 +35,8 @@ pub(in crate::grpc) async fn read(
 ) -> Result<Result<Stack, Vec<Diagnostic>>, Status> {
     let permit = COMPOSE_READERS.acquire().await;
     let state = api.linearizable_state().await?;
-    let (mut stack, _permit) = match blocking::run(move || (parse(&request), permit)).await {
+    let known = state.clone();
+    let (mut stack, _permit) = match blocking::run(move || (parse(&request, &known), permit)).await {
         (Ok(stack), permit) => (stack, permit),
         (Err(findings), _) => return Ok(Err(findings)),
     };
@@ -49,7 +51,7 @@ pub(super) fn rejected(findings: &[Diagnostic]) -> ReadComposeResponse {
     ReadComposeResponse { findings: findings.iter().map(finding).collect(), ..Default::default() }
 }
 
-fn parse(request: &ReadComposeRequest) -> Result<Stack, Vec<Diagnostic>> {
+fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Vec<Diagnostic>> {
     let root = Path::new(UPLOAD);
     let read_file = |path: &Path| {
         let uploaded = request.files.iter().find(|(name, _)| root.join(name) == path);
@@ -67,17 +69,38 @@ fn parse(request: &ReadComposeRequest) -> Result<Stack, Vec<Diagnostic>> {
         let text = encoding::decode(bytes).map_err(|error| file_error(name, error))?;
         files.push(ComposeSource { name: name.clone(), text });
     }
-    let stack = skein_compose::read(&ComposeInput {
+    let first_path = root.join(first);
+    let input = ComposeInput {
         files: &files,
-        folder: root.join(first).parent().unwrap_or(root),
+        folder: first_path.parent().unwrap_or(root),
         stack: Some(request.stack.as_str()).filter(|name| !name.is_empty()),
         environment: &request.variables.clone().into_iter().collect(),
         read_file: &read_file,
-    })?;
+    };
+    let Ok(dialect) = ComposeDialect::try_from(request.dialect) else {
+        return Err(file_error("", format!("dialect {} is not known to this master", request.dialect)));
+    };
+    let mut stack = match (dialect, project::target_stack(&input).filter(|name| state.is_project(name))) {
+        (ComposeDialect::Swarm, Some(name)) => return Err(file_error(first, wrong_dialect(&name))),
+        (ComposeDialect::Project, _) => project::read(&input, &ProjectOptions::default())?,
+        (_, Some(name)) => {
+            project::read(&ComposeInput { stack: Some(&name), ..input }, &ProjectOptions::default())?
+        }
+        (_, None) => skein_compose::read(&input)?,
+    };
+    stack.warnings.extend(stack.check_docker_socket(state.nodes().count())?);
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));
     }
     Ok(stack)
+}
+
+/// The error for a file that would give a project the meaning that Swarm gives it.
+pub(in crate::grpc) fn wrong_dialect(stack: &str) -> String {
+    format!(
+        "stack {stack} is a Compose project, and reading its files as Swarm does would change its volumes and variables: \
+         deploy it with skein compose up, or first remove it with skein stack rm {stack}"
+    )
 }
 
 /// Adapts the stack to what the cluster already has.
@@ -95,10 +118,11 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
     stack.keep_restarts(&deployed);
     let warnings = stack.keep_open_ports(&deployed, !state.deployments(&stack.name).is_empty());
     stack.warnings.extend(warnings);
-    let queries = stream::iter(stack.image_queries(&deployed, ResolveWhen::Always));
+    let when = if stack.is_project { ResolveWhen::Changed } else { ResolveWhen::Always };
+    let queries = stream::iter(stack.image_queries(&deployed, when));
     let results =
         queries.map(|query| resolve(api, query)).buffer_unordered(CONCURRENT_QUERIES).try_collect().await?;
-    for notice in stack.pin_images(&deployed, ResolveWhen::Always, &results) {
+    for notice in stack.pin_images(&deployed, when, &results) {
         let Some(service) = stack.services.iter().find(|one| one.spec.name == notice.service) else {
             continue;
         };
@@ -160,10 +184,16 @@ pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadCompose
 /// Errors for settings that depend on the user's computer.
 fn needs_client(stack: &Stack, service: &StackService) -> Vec<Diagnostic> {
     let mounts = service.spec.container.mounts.iter().enumerate();
-    let relative =
-        mounts.filter(|(_, mount)| mount.kind == MountKind::Bind && mount.source.starts_with(UPLOAD));
-    let message =
-        "an uploaded file has no directory to mount from: use a config, or an absolute path on the nodes";
+    let is_unsent = |name: &str| stack.paths.iter().any(|path| path.name == name && path.reference.is_none());
+    let relative = mounts.filter(|(_, mount)| {
+        (mount.kind == MountKind::Bind && mount.source.starts_with(UPLOAD)) || is_unsent(&mount.source)
+    });
+    let message = if stack.is_project {
+        "an upload cannot send a path of the project: run skein compose up, or use a config or a named volume. The \
+         stack's exported file can keep the paths that it already mounts"
+    } else {
+        "an uploaded file has no directory to mount from: use a config, or an absolute path on the nodes"
+    };
     let fields = relative.map(|(index, _)| format!("spec.container.mounts[{index}]"));
     fields.map(|field| stack.diagnostic_for_field(service, &field, message.to_owned())).collect()
 }

@@ -139,6 +139,10 @@ pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
 /// Removes what the cluster does not allow or use from a spec. `state` must be current.
 pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
     drop_host_access(state, spec);
+    // A file that deployed with version 0.4 must also deploy during the upgrade.
+    if spec.container.has_tmpfs_flags() && !state.guards_data() {
+        Arc::make_mut(spec).container.clear_tmpfs_flags();
+    }
     // Files that were accepted with host ports then need no new permission, and the switch to routed networks activates
     // nothing that was not authorized.
     if !spec.networking.is_default() && state.network_mode() == NetworkMode::HostPorts {

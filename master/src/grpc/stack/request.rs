@@ -1,12 +1,12 @@
 //! Decodes a deployment, from specs or from uploaded Compose files.
 //!
-//! Invariant: secrets are encrypted here. Their content enters neither the log nor the fingerprint of the request.
+//! Invariant: secrets are encrypted here. The log and the request's fingerprint get only a keyed hash of their content.
 
 use std::sync::Arc;
 
 use prost::Message as _;
 use skein_common::{ConfigId, FieldViolation, Violations, config::ConfigSpec, service::STACK_LABEL};
-use skein_compose::{Diagnostic, Severity, Stack, StackFile};
+use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
 use skein_master_state::{
     ClusterState, Rejection,
@@ -84,21 +84,20 @@ impl Api {
         };
         let mut checks = RequestValidator::default();
         checks.extend(found);
-        let names: Vec<_> = secrets.iter().map(|secret| &secret.name).collect();
-        let write =
-            checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, names))?;
-        deploy.id_seed = rand::random();
-        deploy.services.iter_mut().for_each(|spec| adapt_to_cluster(state, spec));
-        let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
-        let changed = state.changed_by_hand(&deploy.stack);
-        for (position, spec) in
-            deploy.services.iter().enumerate().filter(|(_, spec)| changed.contains(spec.name.as_str()))
-        {
-            warnings.push(format!(
-                "services[{position}]: this replaces what was changed in {} with other commands",
-                spec.name
-            ));
+        if changes_dialect(state, &deploy) {
+            checks.add("stack", compose::wrong_dialect(&deploy.stack));
         }
+        let key = self.security.key_of(state.access());
+        let hash = |secret: &ConfigSpec| {
+            key.as_ref().map(|key| sealing::fingerprint(key, &secret.name, &secret.content))
+        };
+        let hashed: Vec<_> =
+            secrets.iter().map(|secret| (&secret.name, &secret.labels, hash(secret))).collect();
+        let write =
+            checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, hashed))?;
+        deploy.id_seed = rand::random();
+        let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes));
         Ok((deploy, write, warnings))
     }
 
@@ -159,6 +158,42 @@ impl Api {
         (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
         Ok(stack)
     }
+}
+
+/// Whether a client, such as `skein apply` of 0.4, has read the files of a project as Swarm does.
+fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
+    let mut others = deploy.services.iter().filter(|spec| !spec.is_in_project());
+    others.any(|spec| {
+        let known = state.service_by_name(&spec.name).filter(|known| !known.deleting);
+        known.is_some_and(|known| known.spec.is_in_project() && known.spec.stack() == deploy.stack)
+    })
+}
+
+/// Applies what depends on the state, and so must not enter the request's fingerprint. Returns warnings.
+fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: usize) -> Vec<String> {
+    let (changed, mut warnings) = (state.changed_by_hand(&deploy.stack), Vec::new());
+    let mut warn = |position: usize, text: &str| warnings.push(format!("services[{position}]: {text}"));
+    for (position, spec) in deploy.services.iter_mut().enumerate() {
+        if changed.contains(spec.name.as_str()) {
+            warn(position, &format!("this replaces what was changed in {} with other commands", spec.name));
+        }
+        if spec.container.has_tmpfs_flags() && !state.guards_data() {
+            warn(
+                position,
+                "tmpfs options such as exec are ignored until the upgrade of the masters is complete",
+            );
+        }
+        adapt_to_cluster(state, spec);
+    }
+    for position in stored_file::with_ignored_tmpfs_flags(state, deploy) {
+        Arc::make_mut(&mut deploy.services[position]).container.clear_tmpfs_flags();
+        warn(position, "its containers still lack the tmpfs options: run skein compose up --force-recreate");
+    }
+    let whole = stored_file::for_command(state, deploy);
+    if whole.len() <= deploy.info.compose_file.len() + spare_bytes {
+        deploy.info.compose_file = whole;
+    }
+    warnings
 }
 
 /// `compose.yaml:3:5 services.web.image`.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{ServiceId, Timestamp};
-use skein_compose::stack::image_pins::pinned_name;
+use skein_compose::stack::{image_pins::pinned_name, stored_file};
 use skein_master_planner::deployments::{ProgressState, ServiceProgress, progress};
 use skein_master_state::{
     ClusterState,
@@ -40,6 +40,7 @@ pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
         instance: failure.log_source.clone(),
         log: failure.log.clone(),
     });
+    let is_project = deployment.services.iter().any(|one| one.spec.is_in_project());
     v1::Deployment {
         stack: deployment.stack.clone(),
         number: deployment.number,
@@ -56,6 +57,7 @@ pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
         files: files.collect(),
         failures: failures.collect(),
         warnings: info.warnings.clone(),
+        dialect: if is_project { v1::ComposeDialect::Project } else { v1::ComposeDialect::Swarm }.into(),
         needs_user: false,
         compose_file: String::new(),
     }
@@ -122,7 +124,7 @@ fn add_definition(
     recorded: &Deployment,
     shown: &mut v1::Deployment,
 ) -> Vec<v1::ServiceSpec> {
-    shown.compose_file = recorded.info.compose_file.to_string();
+    shown.compose_file = stored_file::of_deployment(state, recorded);
     for (DeployedService { spec, .. }, service) in recorded.services.iter().zip(&mut shown.services) {
         let current = state.service_by_name(&spec.name).filter(|one| !one.deleting);
         let current = current.map(|one| state.declared_spec(one, one.generation));

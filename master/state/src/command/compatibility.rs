@@ -299,6 +299,9 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
+    if container.has_tmpfs_flags() {
+        return FeatureLevel::FIFTH;
+    }
     if data.is_some() || sizing.is_some() || spec.has_project_settings() {
         return FeatureLevel::FOURTH;
     }

@@ -75,6 +75,7 @@ impl ClusterState {
             address: service.address.filter(|_| is_switching || !spec.networking.dnsrr),
             networks,
             hostname: placeholder::pattern(spec, &spec.container.hostname),
+            in_project: spec.is_in_project(),
             proxied,
         })
     }
@@ -92,6 +93,8 @@ impl ClusterState {
             MemberState::Stopping
         } else if instance.is_ready() && !self.lacks_data(instance.service, instance.slot) {
             MemberState::Serving
+        } else if self.is_fallback(instance) {
+            MemberState::Fallback
         } else {
             MemberState::Unready
         };

@@ -7,7 +7,7 @@ use skein_common::{
     cluster::NetworkMode::{HostPorts, Prepared, Routed, Shared},
     instance::InstancePhase,
     node::Liveness,
-    routed::{NetworkStatus, NetworkView},
+    routed::{MemberState, NetworkStatus, NetworkView},
     service::{PortPublishing, RestartCondition, ServiceMode, UpdateOrder, rollout::RolloutControl},
 };
 
@@ -199,5 +199,22 @@ fn a_new_cluster_key_replaces_the_tunnel_keys_one_at_a_time() {
         let asked = Vec::from_iter(view(&cluster).peers.into_values().filter(|peer| peer.replace_key));
         assert_eq!(asked.len(), usize::from(seed < 3));
         asked.iter().for_each(|peer| cluster.report_tunnel(peer.node, tunnel(seed)));
+    }
+}
+
+#[test]
+fn only_other_services_reach_a_project_that_is_not_ready() {
+    for (is_routed, is_project) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut cluster = if is_routed { Cluster::routed(1) } else { Cluster::new(1) };
+        let web = publishing(spec("web"), 80, PortPublishing::Ingress { port: Some(80) });
+        let mut web = publishing(web, 81, PortPublishing::Ingress { port: None });
+        web.container.change_options(|options| options.volume_epoch = is_project.then_some(0));
+        let web = cluster.create(web);
+        cluster.plan_out();
+        cluster.report(cluster.live(web)[0].id, InstancePhase::Running);
+        let ports = cluster.state.endpoints_of(web).unwrap().ports;
+        let has_fallback = view(&cluster).members.values().any(|one| one.state == MemberState::Fallback);
+        assert_eq!(has_fallback || !ports[1].endpoints.is_empty(), is_project);
+        assert!(ports[0].endpoints.is_empty());
     }
 }

@@ -101,6 +101,12 @@ impl ClusterState {
         self.services().filter(move |one| one.owner.is_none() && !one.deleting && one.spec.stack() == stack)
     }
 
+    /// Whether the stack's files have the meaning that `docker compose` gives them.
+    #[must_use]
+    pub fn is_project(&self, stack: &str) -> bool {
+        self.services_of_stack(stack).any(|service| service.spec.is_in_project())
+    }
+
     /// The services that a deployment removes.
     #[must_use]
     pub fn pruned_by<'a>(&'a self, deploy: &'a DeployStack) -> Vec<&'a Arc<Service>> {

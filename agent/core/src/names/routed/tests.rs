@@ -45,6 +45,7 @@ fn view() -> NetworkView {
             address: (name != "shop_ring").then_some(Ipv4Addr::new(10, 254, 0, number)),
             networks: networks.iter().map(|(name, aliases)| ((*name).to_owned(), words(aliases))).collect(),
             hostname: String::new(),
+            in_project: false,
             proxied: BTreeSet::new(),
         };
         for (last, &(slot, state)) in (number * 10..).zip(members) {
@@ -237,4 +238,16 @@ fn no_fuzzed_query_reveals_an_address_in_another_network() {
             assert!(zone.service_at(address).unwrap().networks.contains_key("public"), "{name}");
         }
     });
+}
+
+#[test]
+fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
+    let mut view = view();
+    view.services.values_mut().for_each(|service| service.in_project = true);
+    view.members.get_mut(&at(50)).unwrap().state = MemberState::Fallback;
+    let cases =
+        [(22, "db", "22"), (20, "store", "20"), (52, "ring", "52"), (WEB, "db", "2"), (WEB, "ring", "51")];
+    check(&RoutedZone::new(&Arc::new(view.clone())), ZoneQueryType::A, &cases);
+    view.members.remove(&at(51));
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &[(WEB, "ring", "50")]);
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use bollard::models::DeviceMapping;
+use bollard::models::{DeviceMapping, DeviceRequest};
 use skein_common::placement::{DeviceShare, WHOLE_MILLIS};
 
 /// The files under `/dev` for each device, keyed by resource name and device number.
@@ -36,6 +36,18 @@ pub(crate) fn environment(shares: &[DeviceShare]) -> Vec<(String, String)> {
         environment.push((format!("DOCKER_RESOURCE_{name}"), numbers));
     }
     environment
+}
+
+/// The equivalent of `docker run --gpus device=0,1`. The variable alone works only with NVIDIA's own runtime.
+pub(crate) fn nvidia_request(shares: &[DeviceShare]) -> Option<DeviceRequest> {
+    let gpus = shares.iter().filter(|share| NVIDIA.contains(&variable(&share.name).as_str()));
+    let numbers: Vec<_> = gpus.map(|share| share.device.to_string()).collect();
+    (!numbers.is_empty()).then(|| DeviceRequest {
+        driver: Some("nvidia".to_owned()),
+        device_ids: Some(numbers),
+        capabilities: Some(vec![vec!["gpu".to_owned()]]),
+        ..DeviceRequest::default()
+    })
 }
 
 pub(super) fn mappings(shares: &[DeviceShare], known: &DevicePaths) -> Vec<DeviceMapping> {
@@ -87,5 +99,12 @@ mod tests {
         };
         assert_eq!(paths(&[share("fpga", 0, 1000)]), ["/dev/a0", "/dev/a1"]);
         assert_eq!(paths(&[share("fpga", 1, 300), share("gpu", 0, 1000)]), ["/dev/b"]);
+    }
+
+    #[test]
+    fn only_assigned_gpus_are_requested_from_the_driver() {
+        let shares = [share("fpga", 0, 1000), share("gpu", 1, 50), share("nvidia.com/gpu", 3, 1000)];
+        assert_eq!(nvidia_request(&shares).unwrap().device_ids.unwrap(), ["1", "3"]);
+        assert_eq!(nvidia_request(&shares[..1]), None);
     }
 }

@@ -3,7 +3,10 @@
 //! The engine copies files through its own view of a container, which has the volumes and bind mounts but none of the
 //! in-memory file systems. It would read or write the directory that is hidden below such a mount.
 
-use std::path::{Component, Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Component, Path, PathBuf},
+};
 
 use bollard::query_parameters::ContainerArchiveInfoOptions;
 use serde::Deserialize;
@@ -17,6 +20,15 @@ const KERNEL_MOUNTS: [&str; 3] = ["/dev", "/proc", "/sys"];
 #[serde(rename_all = "PascalCase")]
 struct ContainerMounts {
     mounts: Option<Vec<MountPoint>>,
+    #[serde(default)]
+    host_config: HostMounts,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HostMounts {
+    /// The engine does not list these among the mounts.
+    tmpfs: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -38,6 +50,9 @@ pub(super) async fn check(connection: &EngineConnection, id: &str, path: &str) -
             mount.destination.into()
         };
         mounts.push((point, in_memory));
+    }
+    for point in container.host_config.tmpfs.unwrap_or_default().into_keys() {
+        mounts.push((resolve(connection, id, &point).await, true));
     }
     match memory_mount(&mounts, &resolve(connection, id, path).await) {
         None => Ok(()),

@@ -6,14 +6,14 @@ use std::{
 };
 
 use skein_common::{
-    image::{is_pushed, is_unknown_to_registry, with_tag},
+    image::{is_pushed, with_tag},
     service::Mount,
 };
 use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
-use skein_images::{WritableMount, pack_files};
+use skein_images::{PackedFiles, WritableMount, pack_files};
 use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
@@ -21,7 +21,11 @@ use tokio::task;
 use crate::{
     app::App,
     failure::Failure,
-    images::{self, docker, push},
+    images::{
+        self, docker,
+        local::{self, Unresolved},
+        push,
+    },
 };
 
 /// Docker Desktop lets every user of a container write to a mounted path, whoever owns it.
@@ -57,7 +61,7 @@ pub async fn images(
         is_pushed(&service.spec.container.image) || service.spec.container.image.contains('@')
     };
     images::build(app, stack, |service| build != BuildWhen::Never && !is_pinned(service), false).await?;
-    let built: Vec<_> = stack
+    let mut handled: BTreeSet<_> = stack
         .services
         .iter()
         .filter(|one| one.build.is_some())
@@ -67,23 +71,18 @@ pub async fn images(
     let (mut pushed, mut errors) = (BTreeMap::new(), stack.unbuilt_services());
     for service in stack.services.iter().filter(|service| service.build.is_none()) {
         let image = &service.spec.container.image;
-        let result = results.iter().find(|(query, _)| query.image == *image).map(|(_, result)| result);
-        let error = result.filter(|result| !result.on_nodes).map_or("", |result| &result.error);
-        // This computer may be the only node that has it, and a pool's future machines never do.
-        let is_local = result.is_some_and(|result| result.on_nodes && result.error.is_empty());
-        // A pushed image may have been built again since.
-        let name = with_tag(pinned_name(&service.spec).unwrap_or(image));
-        if (error.is_empty() && !is_local && !is_pushed(image))
-            || built.contains(&name)
-            || pushed.contains_key(&name)
-        {
-            continue;
-        }
-        if let Some(id) = docker::id(&name).await {
-            let reference = Box::pin(push::push_if_changed(app, &stack.name, &name, &id)).await?;
+        let written = pinned_name(&service.spec).unwrap_or(image);
+        let mut lookups = results.iter().filter(|(query, _)| query.image == written);
+        let found = lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup)?, &lookup.error)));
+        let name = with_tag(written);
+        let Some((cause, error)) = found.filter(|_| handled.insert(name.clone())) else { continue };
+        if let Some(reference) = Box::pin(local::offer(app, &stack.name, &name, cause)).await? {
             pushed.insert(name, reference);
-        } else if is_unknown_to_registry(error) {
-            let message = format!("no registry, node or local Docker has {image}: {}", printable(error));
+        } else if cause == Unresolved::NotInRegistry {
+            let message = format!(
+                "no registry, node or local Docker has {image} for these nodes: {}",
+                printable(error)
+            );
             errors.push(stack.diagnostic_for_field(service, "spec.container.image", message));
         }
     }
@@ -101,6 +100,18 @@ pub async fn images(
 
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.
 pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+    settle_files(app, stack, true).await
+}
+
+/// Like [`files`], but sends nothing. Content that the cluster lacks has no reference yet, so its mounts get none.
+pub async fn preview_files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+    settle_files(app, stack, false).await
+}
+
+async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), Failure> {
+    if stack.paths.iter().all(|path| path.reference.is_some()) {
+        return Ok(());
+    }
     let deployed = deployed_volumes(app, stack).await?;
     if stack.paths.iter().any(|path| path.holds_data && !path.is_directory) {
         let mut nodes = app.api.nodes().await?.into_iter().filter_map(|node| node.description);
@@ -116,39 +127,51 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
             stack.set_files(&path.name, "");
             continue;
         }
-        let (local, mount_points, out) =
-            (path.local.clone(), path.mount_points.clone(), docker::large_file(app));
-        let (writer, is_deployed) = (writer(stack, &path), deployed.contains(&path.name));
-        let mut writable =
-            path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None });
-        if let Some((mount, (service, own))) = writable.as_mut().zip(writer).filter(|_| HIDES_OWNERS) {
-            mount.owner = numeric_owner(&service.spec.container.user);
-            if mount.owner.is_none() && !is_deployed {
-                let (key, service, target) = (&path.key, &service.key, &own.target);
-                app.terminal.print_stderr(&printable(&format!(
+        let packed = pack(app, stack, &path, deployed.contains(&path.name)).await?;
+        let plural = if packed.files == 1 { "" } else { "s" };
+        let content = format!("{}: {} file{plural}, {}", path.key, packed.files, bytes(packed.bytes));
+        let (reference, result) = if sends {
+            let (image, sent) =
+                Box::pin(push::send(app, &stack.name, &path.image_name(), &path.key, packed.image)).await?;
+            (image.reference, (sent > 0).then(|| format!("sent {}", bytes(sent))))
+        } else {
+            let (name, id) = (with_tag(&path.image_name()), packed.image.manifest.config.digest.to_string());
+            let mut stored = app.api.images(Some(&stack.name)).await?.into_iter();
+            match stored.find(|image| image.name == name && image.id == id) {
+                Some(image) => (image.reference, None),
+                None => (String::new(), Some("would be sent".to_owned())),
+            }
+        };
+        app.terminal.note(&printable(&format!("{content}; {}", result.as_deref().unwrap_or("unchanged"))));
+        stack.set_files(&path.name, &reference);
+    }
+    Ok(())
+}
+
+async fn pack(
+    app: &App,
+    stack: &Stack,
+    path: &ProjectPath,
+    is_deployed: bool,
+) -> Result<PackedFiles, Failure> {
+    let (local, mount_points, out) = (path.local.clone(), path.mount_points.clone(), docker::large_file(app));
+    let writer = writer(stack, path);
+    let mut writable = path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None });
+    if let Some((mount, (service, own))) = writable.as_mut().zip(writer).filter(|_| HIDES_OWNERS) {
+        mount.owner = numeric_owner(&service.spec.container.user);
+        if mount.owner.is_none() && !is_deployed {
+            let (key, service, target) = (&path.key, &service.key, &own.target);
+            app.terminal.print_stderr(&printable(&format!(
                     "warning: {key} keeps its macOS owner, so only root can write there; if {service} runs as another \
                      user, run: skein compose run -u 0 --entrypoint chown {service} -R USER {target}"
                 )));
-            }
         }
-        let pack = move || pack_files(&local, &mount_points, writable.as_ref(), out?);
-        let packed = async { task::spawn_blocking(pack).await? }.await.map_err(|error| {
-            let next = next_step(&error, &path, writer, is_deployed);
-            Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
-        })?;
-        let (image, sent) =
-            Box::pin(push::send(app, &stack.name, &path.image_name(), &path.key, packed.image)).await?;
-        let plural = if packed.files == 1 { "" } else { "s" };
-        let result = if sent == 0 { "unchanged".to_owned() } else { format!("sent {}", bytes(sent)) };
-        app.terminal.note(&printable(&format!(
-            "{}: {} file{plural}, {}; {result}",
-            path.key,
-            packed.files,
-            bytes(packed.bytes)
-        )));
-        stack.set_files(&path.name, &image.reference);
     }
-    Ok(())
+    let pack = move || pack_files(&local, &mount_points, writable.as_ref(), out?);
+    async { task::spawn_blocking(pack).await? }.await.map_err(|error| {
+        let next = next_step(&error, path, writer, is_deployed);
+        Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
+    })
 }
 
 /// A read-only directory gets its mount points from this checkout, and a file cannot be mounted on a directory.

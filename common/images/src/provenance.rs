@@ -1,0 +1,75 @@
+//! Determines from Docker's description of an image whether it came from a registry.
+
+use serde::{Deserialize, de::IgnoredAny};
+
+/// The fields of `docker image inspect` that identify an image and its source.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ImageProvenance {
+    pub id: Option<String>,
+    repo_digests: Option<Vec<String>>,
+    /// Reported by the containerd image store since API 1.53.
+    identity: Option<Identity>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Identity {
+    pull: Vec<PullIdentity>,
+    build: Vec<IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PullIdentity {
+    repository: String,
+}
+
+impl ImageProvenance {
+    /// Whether the image was pulled from or pushed to the repository of this `NAME:TAG`; `None` = unknown.
+    ///
+    /// The classic store records a digest only after a pull or a push. The containerd store reports the ID as the digest
+    /// of every image, so only the identity is evidence there.
+    #[must_use]
+    pub fn is_published(&self, name: &str) -> Option<bool> {
+        let repository = short(name.rsplit_once(':').map_or(name, |(repository, _)| repository));
+        if let Some(identity) =
+            self.identity.as_ref().filter(|one| !(one.pull.is_empty() && one.build.is_empty()))
+        {
+            return Some(identity.pull.iter().any(|pull| short(&pull.repository) == repository));
+        }
+        let mut digests = self.repo_digests.iter().flatten().filter_map(|entry| entry.split_once('@'));
+        match digests.find(|(of, _)| *of == repository) {
+            Some((_, digest)) if self.id.as_deref() == Some(digest) => None,
+            found => Some(found.is_some()),
+        }
+    }
+}
+
+fn short(repository: &str) -> &str {
+    repository.trim_start_matches("docker.io/").trim_start_matches("library/")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_identity_decides_in_the_containerd_store() {
+        for (identity, expected) in [
+            (json!(null), None),
+            (json!({ "Pull": [{ "Repository": "docker.io/library/postgres" }] }), Some(true)),
+            (json!({ "Pull": [{ "Repository": "docker.io/library/busybox" }] }), Some(false)),
+            (json!({ "Build": [{ "Ref": "a" }] }), Some(false)),
+        ] {
+            let found = json!({ "Id": "id", "RepoDigests": ["postgres@id"], "Identity": identity });
+            assert_eq!(
+                ImageProvenance::deserialize(found).unwrap().is_published("postgres:17"),
+                expected,
+                "{identity}"
+            );
+        }
+    }
+}

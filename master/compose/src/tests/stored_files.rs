@@ -1,0 +1,59 @@
+//! Tests the stored files of stacks whose history version 0.4 has written.
+
+use std::sync::Arc;
+
+use skein_master_state::{
+    CommandKind,
+    deployments::{DeployStack, DeploymentInfo},
+    testing::Cluster,
+};
+
+use super::compose_dialect::project;
+use crate::{Stack, stack::stored_file};
+
+fn command(stack: &Stack) -> DeployStack {
+    DeployStack {
+        stack: stack.name.clone(),
+        services: stack.services.iter().map(|service| Arc::new(service.spec.clone())).collect(),
+        info: DeploymentInfo { compose_file: stack.export().into(), ..DeploymentInfo::default() },
+        ..DeployStack::default()
+    }
+}
+
+fn deploy(cluster: &mut Cluster, stack: &Stack) {
+    let deploy = DeployStack { id_seed: cluster.bits(), ..command(stack) };
+    cluster.accept(CommandKind::DeployStack(Arc::new(deploy)));
+}
+
+#[test]
+fn a_partial_file_gets_the_other_services_as_they_were_deployed() {
+    let mut cluster = Cluster::new(1);
+    for (key, user) in [("db", "old"), ("web", "new")] {
+        let mut stack = project(&format!(
+            "services: {{ db: {{ <<: *a, user: {user}, volumes: ['./data:/d'] }}, cache: *a, \
+             web: {{ <<: *a, user: {user}, depends_on: [db, cache] }} }}"
+        ));
+        stack.select(&[key.to_owned()], false);
+        stack.set_files("shop_project.data", "");
+        deploy(&mut cluster, &stack);
+    }
+    let whole =
+        super::stack(&stored_file::of_deployment(&cluster.state, &cluster.state.deployments("shop")[1]));
+    let services = whole.services.iter().map(|one| (one.spec.container.user.as_str(), one.depends_on.len()));
+    assert_eq!(Vec::from_iter(services), [("old", 0), ("new", 1)]);
+    assert_eq!(whole.paths[0].reference.as_deref(), Some(""));
+}
+
+#[test]
+fn tmpfs_options_that_were_ignored_wait_for_another_change() {
+    let read = |settings: &str| project(&format!("services: {{ web: {{ <<: *a, {settings} }} }}"));
+    let (mut cluster, mut deployed) = (Cluster::routed(1), read("tmpfs: '/run:exec'"));
+    deployed.services[0].spec.container.clear_tmpfs_flags();
+    deploy(&mut cluster, &deployed);
+    for (settings, waiting) in
+        [("tmpfs: '/run:exec'", 1), ("tmpfs: '/run:exec,suid'", 0), ("tmpfs: '/run:exec', user: a", 0)]
+    {
+        let found = stored_file::with_ignored_tmpfs_flags(&cluster.state, &command(&read(settings)));
+        assert_eq!(found.len(), waiting, "{settings}");
+    }
+}
