@@ -88,8 +88,8 @@ page() { curl -sS --max-time 10 "http://10.0.0.${HOSTNAME#n}:8080/" | xargs; }
 serves() { eventually prints "^release-$1 banner-$1 orders ${*:2} uploads ${*:2}\$" page; }
 
 containers() { docker ps --quiet | sort | xargs -r docker inspect --format '{{.Name}} {{.State.StartedAt}}'; }
-note_containers() { containers >/root/containers; }
-kept_containers() { containers | diff /root/containers -; }
+note_containers() { containers >~/containers; }
+kept_containers() { containers | diff ~/containers -; }
 
 restore_master() {
     unset_bootstrap
@@ -113,10 +113,10 @@ add_master() {
 }
 
 # snapshot ROLE, roll_back ROLE: of a stopped master or agent
-snapshot() { cp -a "/var/lib/skein/$1" "/root/$1.snapshot"; }
+snapshot() { cp -a "/var/lib/skein/$1" "$HOME/$1.snapshot"; }
 roll_back() {
     rm -r "/var/lib/skein/$1"
-    cp -a "/root/$1.snapshot" "/var/lib/skein/$1"
+    cp -a "$HOME/$1.snapshot" "/var/lib/skein/$1"
     # It would reveal the copy, which it cannot do after a snapshot of the disk.
     rm -f "/var/lib/skein/$1/stamp"
 }
