@@ -62,7 +62,8 @@ export function serviceState(service: Service): State {
   if (schedule?.suspend) return state('idle', 'Suspended', 'The schedule is suspended, so runs are skipped.');
   if (schedule)
     return state('good', 'Scheduled', `Runs on the schedule ${schedule.cron} (${schedule.timeZone || 'UTC'}).`);
-  if (runState === RunState.COMPLETED || isJob(service)) return state('good', 'Completed', 'Every slot exited with code 0.');
+  if (runState === RunState.COMPLETED || isJob(service))
+    return state('good', 'Completed', 'Every slot exited with code 0.');
   if (desired === 0) return state('idle', 'No instances', 'The desired number of instances is 0.');
   const killed = service.status?.lastOomKill;
   if (killed && Date.now() - millis(killed) < SHOW_OOM_KILL_FOR)
