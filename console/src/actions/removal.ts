@@ -70,7 +70,11 @@ async function removeAll(
   }
 }
 
-async function removeEach(services: Service[], files: StackFile[], progress: (text: string) => void): Promise<string[]> {
+async function removeEach(
+  services: Service[],
+  files: StackFile[],
+  progress: (text: string) => void,
+): Promise<string[]> {
   const remove = ({ id }: Service): Promise<unknown> =>
     call(deleteService, { service: id, requestId: newRequestId() }).catch(ignore(Code.NotFound));
   // A service is rejected while another one still serves its port, so it is retried after the others.
