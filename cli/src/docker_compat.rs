@@ -2,6 +2,8 @@
 //!
 //! Invariant: a command line is translated only if Skein cannot parse it.
 
+mod compose;
+
 use crate::terminal::Terminal;
 
 /// A Docker command, the Skein command to use instead, and, unless that command makes it clear, why Skein does not have
@@ -70,7 +72,6 @@ const SPELLINGS: &[DockerEquivalent] = &[
     same("stats", "skein top"),
     because("run -p _", NO_SINGLE, "skein apply -f compose.yaml"),
     because("run --name _", NO_SINGLE, "skein apply -f compose.yaml"),
-    because("compose pull", "nodes pull images when they need them", "skein compose up -d --pull always"),
     because("login -u _", REGISTRY, "docker login"),
     because("login --username _", REGISTRY, "docker login"),
     same("--no-trunc", "skein * -o wide"),
@@ -90,7 +91,10 @@ pub fn hint(words: &[String]) -> Option<String> {
             _ => vec![word.as_str()],
         })
         .collect();
-    let words = skip_global_options(&words);
+    let words = skip_options(&words, &WITH_VALUE);
+    if let ["compose", rest @ ..] = words {
+        return compose::hint(skip_options(rest, &[&WITH_VALUE[..], &compose::WITH_VALUE].concat()));
+    }
     if let ["explain", name] = words
         && !name.starts_with('-')
         && !"instance".starts_with(name)
@@ -107,9 +111,9 @@ pub fn hint(words: &[String]) -> Option<String> {
     })
 }
 
-fn skip_global_options<'a, 'b>(mut words: &'a [&'b str]) -> &'a [&'b str] {
+fn skip_options<'a, 'b>(mut words: &'a [&'b str], with_value: &[&str]) -> &'a [&'b str] {
     while let Some((first, rest)) = words.split_first().filter(|(first, _)| first.starts_with('-')) {
-        words = if WITH_VALUE.contains(first) { rest.get(1..).unwrap_or_default() } else { rest };
+        words = if with_value.contains(first) { rest.get(1..).unwrap_or_default() } else { rest };
     }
     words
 }
@@ -189,6 +193,7 @@ mod tests {
             ("swarm leave", "skein leave"),
             ("volume create data", "skein volume ls"),
             ("ps", "skein instance ls"),
+            ("compose -f a.yaml --ansi never pause web", "skein compose stop"),
         ] {
             assert!(Cli::try_parse_from(words(&format!("skein {typed}"))).is_err(), "{typed} needs no hint");
             let found = hint(&words(typed)).unwrap_or_default();

@@ -29,6 +29,8 @@ pub enum Failure {
     Unreachable(Vec<FailedMasterAttempt>),
     /// No master responded at the addresses in a join token.
     JoinUnreachable(Vec<FailedMasterAttempt>),
+    /// This machine has a master, but the user may not open its socket and is not logged in.
+    SocketDenied(std::path::PathBuf),
     /// The master that responded does not belong to a cluster yet.
     NotFormed { address: String, name: String },
     /// Masters responded, but none could complete the request within the timeout.
@@ -278,6 +280,12 @@ impl fmt::Display for Failure {
                 f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \
                     context --help; to set up this machine, run skein init or skein join")
             }
+            Self::SocketDenied(path) => write!(
+                f,
+                "this machine has a master, but you are not logged in and may not open {}\n\
+                 next: use sudo, or run the skein login command that sudo skein user add NAME --role admin prints",
+                path.display()
+            ),
             Self::NotFormed { address, name } => write!(
                 f,
                 "master {name} ({address}) does not belong to a cluster yet: it was started without \
@@ -317,7 +325,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Usage(_) | Self::File(_) => EXIT_USAGE,
-            Self::Unreachable(_) | Self::JoinUnreachable(_) => EXIT_UNREACHABLE,
+            Self::Unreachable(_) | Self::JoinUnreachable(_) | Self::SocketDenied(_) => EXIT_UNREACHABLE,
             Self::NotConverged(_) => EXIT_NOT_CONVERGED,
             Self::Changes => EXIT_CHANGES,
             Self::Command(code) => *code,

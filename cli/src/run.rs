@@ -92,7 +92,7 @@ pub async fn run() -> u8 {
 
 async fn with_cluster(app: &App, command: Command) -> u8 {
     // `skein run` handles Ctrl-C itself, to remove its job.
-    let compose = if let Command::Compose(args) = &command { Some(&args.command) } else { None };
+    let compose = if let Command::Compose(args) = &command { args.command.as_ref() } else { None };
     let is_interruptible =
         !matches!(command, Command::Run(_)) && !matches!(compose, Some(ComposeCommand::Run(_)));
     let is_compose = compose.is_some();
@@ -131,7 +131,7 @@ async fn ctrl_c() {
 
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     use ComposeCommand::{Down, Restart, Stop, Up};
-    let stops_containers = |cli: &Cli| matches!(&cli.command, Some(Command::Compose(args)) if matches!(args.command, Stop(_) | Restart(_) | Down(_) | Up(_)));
+    let stops_containers = |cli: &Cli| matches!(&cli.command, Some(Command::Compose(args)) if matches!(args.command, Some(Stop(_) | Restart(_) | Down(_) | Up(_))));
     let rewritten =
         stop_timeout::with_short_flag(arguments).and_then(|words| Cli::try_parse_from(words).ok());
     rewritten.filter(stops_containers).map_or_else(|| Cli::try_parse_from(arguments), Ok)
@@ -156,7 +156,7 @@ fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> 
 }
 
 fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {
-    match result {
+    match result.map_err(target::explain_denied_socket) {
         Ok(()) => 0,
         Err(failure) => {
             if !failure.is_silent() {

@@ -2,7 +2,12 @@
 //!
 //! Invariant: a token from the contexts file is sent only to the cluster that it was stored with.
 
-use std::{collections::BTreeMap, os::unix::net::UnixStream, path::Path};
+use std::{
+    collections::BTreeMap,
+    io::ErrorKind,
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+};
 
 use skein_common::access::Digest;
 use skein_security::{TokenPurpose, TokenText};
@@ -87,15 +92,33 @@ pub fn parse(addresses: &[String]) -> Result<Vec<String>, Failure> {
     addresses.iter().map(|text| parse_address(text)).collect::<Result<_, _>>().map_err(Failure::Usage)
 }
 
-/// Returns the socket of a master on this machine, if this user can open one, and otherwise the default port.
-fn of_this_machine(folder: &Path) -> String {
+fn sockets(folder: &Path) -> Vec<PathBuf> {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut sockets: Vec<_> =
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sock")).collect();
     sockets.sort();
+    sockets
+}
+
+/// Explains why the default address is unreachable, if this machine has a master that only other users may use.
+pub fn explain_denied_socket(failure: Failure) -> Failure {
+    let is_default = matches!(&failure, Failure::Unreachable(tried) if tried.iter().all(|one| one.address == default_address()));
+    let is_denied = |path: &PathBuf| {
+        UnixStream::connect(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let denied = is_default.then(|| sockets(Path::new(SOCKETS)).into_iter().find(is_denied)).flatten();
+    denied.map_or(failure, Failure::SocketDenied)
+}
+
+fn default_address() -> String {
+    format!("127.0.0.1:{DEFAULT_PORT}")
+}
+
+/// Returns the socket of a master on this machine, if this user can open one, and otherwise the default port.
+fn of_this_machine(folder: &Path) -> String {
     // A master that has exited leaves a stale socket, which refuses connections.
-    let usable = sockets.iter().find(|path| UnixStream::connect(path).is_ok());
-    usable.map_or_else(|| format!("127.0.0.1:{DEFAULT_PORT}"), |path| format!("unix:{}", path.display()))
+    let usable = sockets(folder).into_iter().find(|path| UnixStream::connect(path).is_ok());
+    usable.map_or_else(default_address, |path| format!("unix:{}", path.display()))
 }
 
 fn access(

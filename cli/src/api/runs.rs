@@ -1,14 +1,14 @@
 //! API calls for one-off commands and the output of finished runs.
 
-use skein_proto::v1::{self, Service, stream_logs_request::Source};
+use skein_proto::v1::{self, stream_logs_request::Source};
 
-use super::{ApiClient, instances, missing, request_id, services};
+use super::{ApiClient, instances, request_id, services};
 use crate::{failure::Failure, masters::RetrySafety};
 
 impl ApiClient {
-    pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<Service, Failure> {
+    pub async fn run_one_off(&self, request: v1::RunOneOffRequest) -> Result<v1::RunOneOffResponse, Failure> {
         let request = v1::RunOneOffRequest { request_id: request_id(), ..request };
-        call!(self, RetrySafety::Write, services.run_one_off(request), run)
+        call!(self, RetrySafety::Write, services.run_one_off(request))
     }
 
     /// Returns the last lines of a service's log.

@@ -2,278 +2,218 @@
 //!
 //! Invariant: a project is a stack, so every other command works on it too.
 
+mod build;
+mod config;
+mod containers;
+mod deploy;
 mod earlier_name;
+mod events;
+mod format;
+mod inspect;
 mod lifecycle;
+mod logs;
+mod one_off;
 mod project;
+mod ps;
+mod pull;
 mod up;
+mod version;
+mod wait;
 
-use std::io::{self, IsTerminal as _};
+use std::slice;
 
-use futures_util::future::try_join_all;
-use skein_output::{self as output, OutputFormat, instance};
-use skein_proto::v1::stream_logs_request::Source;
+use clap::Args as _;
 
-use self::earlier_name::CommandEffect;
-use self::project::{Project, ProjectArgs};
-use super::{
-    exec, logs,
-    run::{self as one_off},
-    stack,
+use self::{
+    earlier_name::CommandEffect,
+    project::{Project, ProjectArgs},
+    up::UpArgs,
 };
-use crate::{app::App, failure::Failure, images, transfer};
+use super::stack::history;
+use crate::{app::App, failure::Failure};
 
 /// Run a project of docker compose on the cluster
 ///
 /// Files, variables and commands mean what they mean to `docker compose`. The files and directories that services
 /// mount are sent to the cluster. The project becomes a stack of the same name.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+#[command(
+    args_override_self = true,
+    after_help = "\
 Examples:
   skein compose up -d                     build, send and start everything
   skein compose -f prod.yaml -p shop ps
   skein compose exec web sh
-  skein compose down")]
+  skein compose down"
+)]
 pub struct ComposeArgs {
     #[command(flatten)]
     project: ProjectArgs,
+    /// Show what the command would do, without changing anything
+    #[arg(long, global = true)]
+    dry_run: bool,
+    #[arg(long, short, hide = true)]
+    version: bool,
+    #[command(flatten)]
+    _cosmetic: CosmeticArgs,
     #[command(subcommand)]
-    pub command: ComposeCommand,
+    pub command: Option<ComposeCommand>,
+}
+
+// Options of Docker Compose that change nothing in a cluster.
+#[derive(Debug, clap::Args)]
+struct CosmeticArgs {
+    #[arg(long, hide = true, value_parser = ["auto", "always", "never"])]
+    ansi: Option<String>,
+    #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
+    progress: Option<String>,
+    #[arg(long, hide = true, allow_negative_numbers = true)]
+    parallel: Option<i32>,
+    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi"])]
+    compatibility: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ComposeCommand {
-    Up(up::UpArgs),
+    Up(UpArgs),
+    /// Deploy services without starting them
+    #[command(after_help = "Example:\n  skein compose create")]
+    Create(deploy::DeployArgs),
+    Scale(up::ScaleArgs),
+    /// Return the project to an earlier deployment, with its images and files
+    #[command(after_help = "Example:\n  skein compose rollback --to 3")]
+    Rollback(history::RollbackOptions),
     Down(lifecycle::DownArgs),
-    Ps(PsArgs),
-    Logs(LogsArgs),
-    Exec(ExecArgs),
-    Run(RunArgs),
     Restart(lifecycle::RestartArgs),
     Stop(lifecycle::StopArgs),
     Start(lifecycle::StartArgs),
     Kill(lifecycle::KillArgs),
     Rm(lifecycle::RmArgs),
-    Build(BuildArgs),
-    Config(ConfigArgs),
-    /// List projects
-    #[command(after_help = "Example:\n  skein compose ls")]
-    Ls,
+    Run(Box<one_off::OneOffArgs>),
+    Exec(containers::ExecArgs),
+    Attach(containers::AttachArgs),
+    Cp(containers::CpArgs),
+    Build(build::BuildArgs),
+    Pull(pull::PullArgs),
+    Ps(ps::PsArgs),
+    Logs(logs::LogsArgs),
+    Top(containers::TopArgs),
+    Events(events::EventsArgs),
+    Wait(wait::WaitForExitArgs),
+    Images(inspect::ImagesArgs),
+    Port(inspect::PortArgs),
+    Ls(inspect::ProjectListArgs),
+    Config(config::ConfigArgs),
+    Version(version::InterfaceVersionArgs),
 }
 
-/// List the project's containers
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose ps -a")]
-pub struct PsArgs {
-    /// Services [default: all]
-    #[arg(value_name = "SERVICE")]
-    names: Vec<String>,
-    /// Include containers that have exited
-    #[arg(long, short)]
-    all: bool,
-    /// Print only the names of their services
-    #[arg(long)]
-    services: bool,
-}
+impl ComposeCommand {
+    /// The action and the services that a dry run reports instead of running the command. `None` = the command only
+    /// reads, or has a dry run of its own.
+    fn skipped_by_dry_run(&self) -> Option<(&'static str, &[String])> {
+        Some(match self {
+            Self::Down(args) if args.volumes => ("delete the named volumes, and remove", &args.names),
+            Self::Down(args) => ("remove", &args.names),
+            Self::Restart(args) => ("restart", &args.names),
+            Self::Stop(args) => ("stop", &args.names),
+            Self::Start(args) => ("start", &args.names),
+            Self::Kill(args) => ("kill", &args.names),
+            Self::Rm(args) if args.stop => ("remove", &args.names),
+            Self::Rm(args) => ("remove what has stopped of", &args.names),
+            Self::Run(args) => ("run a new container of", args.keys()),
+            Self::Exec(args) => ("run a command in", slice::from_ref(&args.replica.service)),
+            Self::Attach(args) => ("attach to", slice::from_ref(&args.replica.service)),
+            Self::Cp(_) => ("copy files to or from", &[]),
+            Self::Pull(args) => ("pull the images of", &args.names),
+            Self::Wait(args) if args.down_project => ("wait, and then remove", &[]),
+            Self::Up(_)
+            | Self::Create(_)
+            | Self::Scale(_)
+            | Self::Rollback(_)
+            | Self::Build(_)
+            | Self::Ps(_)
+            | Self::Logs(_)
+            | Self::Top(_)
+            | Self::Events(_)
+            | Self::Wait(_)
+            | Self::Images(_)
+            | Self::Port(_)
+            | Self::Ls(_)
+            | Self::Config(_)
+            | Self::Version(_) => return None,
+        })
+    }
 
-/// Show the output of the project's containers
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose logs -f --tail 20 web")]
-pub struct LogsArgs {
-    /// Services [default: all]
-    #[arg(value_name = "SERVICE")]
-    names: Vec<String>,
-    #[command(flatten)]
-    options: logs::LogOptions,
-    #[arg(long, hide = true)]
-    no_color: bool,
-}
-
-/// Run a command in a running container
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  skein compose exec web sh\n  skein compose exec -T db psql < dump.sql")]
-pub struct ExecArgs {
-    /// Service
-    service: String,
-    /// Command and arguments
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
-    /// Number of the replica [default: the first that is running]
-    #[arg(long, value_name = "N")]
-    index: Option<u32>,
-    #[command(flatten)]
-    process: exec::ProcessArgs,
-    #[command(flatten)]
-    terminal: TerminalArgs,
-}
-
-/// Start a service's dependencies, and run a command in a new container of the service
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose run --rm web ./manage.py migrate")]
-#[group(skip)]
-pub struct RunArgs {
-    #[command(flatten)]
-    run: one_off::RunArgs,
-    /// Do not start the dependencies
-    #[arg(long)]
-    no_deps: bool,
-    /// Let services start without data that they have now, or that an unreachable node might have
-    #[arg(long)]
-    accept_storage_change: bool,
-    /// Build the images first
-    #[arg(long)]
-    build: bool,
-    #[command(flatten)]
-    terminal: TerminalArgs,
-}
-
-#[derive(Debug, clap::Args)]
-struct TerminalArgs {
-    /// Do not allocate a pseudo-terminal
-    #[arg(long, short = 'T', alias = "no-TTY")]
-    no_tty: bool,
-}
-
-/// Build images, and send them to the cluster
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose build --no-cache web")]
-pub struct BuildArgs {
-    /// Services [default: all]
-    #[arg(value_name = "SERVICE")]
-    names: Vec<String>,
-    /// Set a build-time variable
-    #[arg(long, value_name = "NAME=VALUE")]
-    build_arg: Vec<String>,
-    /// Do not use the build cache
-    #[arg(long)]
-    no_cache: bool,
-    /// Pull newer versions of the base images
-    #[arg(long)]
-    pull: bool,
-}
-
-/// Print the merged Compose file; with --quiet, only check it
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose config --services")]
-pub struct ConfigArgs {
-    /// Print only the names of the services
-    #[arg(long, conflicts_with = "images")]
-    services: bool,
-    /// Print only the names of the images
-    #[arg(long)]
-    images: bool,
-    /// Format of the file
-    #[arg(long, value_parser = ["yaml", "json"], default_value = "yaml")]
-    format: String,
+    const fn effect(&self) -> CommandEffect {
+        match self {
+            Self::Up(_) | Self::Create(_) | Self::Scale(_) | Self::Run(_) => CommandEffect::Deploys,
+            Self::Down(args) if args.volumes => CommandEffect::DeletesVolumes,
+            _ => CommandEffect::Reversible,
+        }
+    }
 }
 
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
-    let ComposeArgs { project: selection, command } = args;
-    let effect = match &command {
-        ComposeCommand::Up(_) | ComposeCommand::Run(_) => CommandEffect::Deploys,
-        ComposeCommand::Down(down) if down.volumes => CommandEffect::DeletesVolumes,
-        _ => CommandEffect::Reversible,
+    let ComposeArgs { project: selection, command, dry_run, version, .. } = args;
+    let command = match command {
+        None if version => ComposeCommand::Version(version::InterfaceVersionArgs::default()),
+        None => {
+            return Ok(app.terminal.print(
+                &ComposeArgs::augment_args(clap::Command::new("skein compose")).render_help().to_string(),
+            )?);
+        }
+        Some(_) if version => {
+            return Err(Failure::Usage(
+                "-v before a command means --version: put it after the command".to_owned(),
+            ));
+        }
+        Some(command) => command,
     };
+    let effect = command.effect();
     let project = async || Box::pin(earlier_name::settle(app, Project::find(app, &selection)?, effect)).await;
+    if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
+        let project = project().await?;
+        project.existing(app, keys).await?;
+        let services = if keys.is_empty() { String::new() } else { format!("{} in ", keys.join(", ")) };
+        return app.report(&format!("would {action} {services}project {}\n", project.stack));
+    }
+    let up = async |args| Box::pin(up::run(app, &project().await?, &args, dry_run)).await;
     match command {
-        ComposeCommand::Up(up) => Box::pin(up::run(app, &project().await?, &up)).await,
+        ComposeCommand::Up(args) => up(args).await,
+        ComposeCommand::Create(args) => up(UpArgs::for_create(args)).await,
+        ComposeCommand::Scale(args) => up(UpArgs::for_scale(args)).await,
+        ComposeCommand::Rollback(args) => {
+            Box::pin(history::rollback(app, project().await?.stack, args, dry_run)).await
+        }
         ComposeCommand::Down(args) => Box::pin(lifecycle::down(app, &project().await?, &args)).await,
         ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(app, &project().await?, &args)).await,
-        ComposeCommand::Start(args) => Box::pin(lifecycle::start(app, &project().await?, &args)).await,
-        ComposeCommand::Kill(args) => Box::pin(lifecycle::kill(app, &project().await?, &args)).await,
-        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(app, &project().await?, &args)).await,
         ComposeCommand::Stop(args) => {
             Box::pin(lifecycle::stop(app, &project().await?, &args.names, args.timeout)).await
         }
-        ComposeCommand::Ps(args) => ps(app, &project().await?, &args).await,
-        ComposeCommand::Logs(args) => show_logs(app, &project().await?, &args.names, &args.options).await,
-        ComposeCommand::Exec(ExecArgs { service, command, index, mut process, terminal }) => {
-            let slot = index.map(|index| format!(".{index}")).unwrap_or_default();
-            let target = project().await?.service_name(&service) + &slot;
-            terminal.connect(&mut process);
-            exec::run(app, exec::ExecArgs { target, command, process }).await
+        ComposeCommand::Start(args) => Box::pin(lifecycle::start(app, &project().await?, &args)).await,
+        ComposeCommand::Kill(args) => Box::pin(lifecycle::kill(app, &project().await?, &args)).await,
+        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(app, &project().await?, &args)).await,
+        ComposeCommand::Run(args) => Box::pin(one_off::run(app, project().await?, *args)).await,
+        ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,
+        ComposeCommand::Attach(args) => Box::pin(containers::attach(app, &project().await?, &args)).await,
+        ComposeCommand::Cp(args) => Box::pin(containers::cp(app, &project().await?, &args)).await,
+        ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,
+        ComposeCommand::Pull(args) => {
+            pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await
         }
-        ComposeCommand::Run(RunArgs { mut run, no_deps, accept_storage_change, build, terminal }) => {
-            let project = project().await?;
-            tokio::select! {
-                prepared = Box::pin(up::prepare_run(app, &project, &run.service, !no_deps, build, accept_storage_change)) => prepared?,
-                Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
-            }
-            run.service = project.service_name(&run.service);
-            if !run.detach {
-                terminal.connect(&mut run.process);
-            }
-            Box::pin(one_off::run(app, run)).await
+        ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
+        ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,
+        ComposeCommand::Top(args) => Box::pin(containers::top(app, &project().await?, &args)).await,
+        ComposeCommand::Events(args) => {
+            app.until_stdout_closes(Box::pin(events::run(app, &project().await?, &args))).await
         }
-        ComposeCommand::Build(args) => Box::pin(build(app, &project().await?, &args)).await,
-        ComposeCommand::Config(args) => config(app, &Project::find(app, &selection)?, &args),
-        ComposeCommand::Ls => {
-            Box::pin(stack::run(app, stack::StackCommand::Ls(stack::LsArgs { watch: false }))).await
-        }
+        ComposeCommand::Wait(args) => Box::pin(wait::run(app, &project().await?, &args)).await,
+        ComposeCommand::Images(args) => inspect::images(app, &project().await?, &args).await,
+        ComposeCommand::Port(args) => inspect::port(app, &project().await?, &args).await,
+        ComposeCommand::Ls(args) => inspect::ls(app, &args).await,
+        ComposeCommand::Config(args) => config::run(app, &Project::find(app, &selection)?, &args),
+        ComposeCommand::Version(args) => version::run(app, &args),
     }
-}
-
-impl TerminalArgs {
-    fn connect(&self, process: &mut exec::ProcessArgs) {
-        process.interactive = true;
-        process.tty =
-            !self.no_tty && (process.tty || (io::stdin().is_terminal() && io::stdout().is_terminal()));
-    }
-}
-
-async fn ps(app: &App, project: &Project, args: &PsArgs) -> Result<(), Failure> {
-    let mut found = Vec::new();
-    for service in project.deployed(app, &args.names).await? {
-        found.extend(app.api.instances(&service.id, "").await?);
-    }
-    found.retain(|one| !instance::has_terminated(one) || (args.all && instance::is_wanted(one)));
-    super::service::sort(&mut found);
-    if !args.services {
-        return app.print_list(&found);
-    }
-    found.dedup_by(|a, b| a.service_name == b.service_name);
-    found.iter().try_for_each(|one| Ok(app.terminal.print_line(project.key(&one.service_name))?))
-}
-
-async fn show_logs(
-    app: &App,
-    project: &Project,
-    names: &[String],
-    options: &logs::LogOptions,
-) -> Result<(), Failure> {
-    let services = project.deployed(app, names).await?;
-    if names.is_empty() && !services.is_empty() {
-        return logs::show(app, options, Source::Stack(project.stack.clone()), options.previous).await;
-    }
-    let show = |service: skein_proto::v1::Service| {
-        logs::show(app, options, Source::Service(service.id), options.previous)
-    };
-    try_join_all(services.into_iter().map(show)).await.map(drop)
-}
-
-async fn build(app: &App, project: &Project, args: &BuildArgs) -> Result<(), Failure> {
-    let mut stack = project.read(app, &args.names, false)?;
-    for build in stack.services.iter_mut().filter_map(|service| service.build.as_mut()) {
-        build.options.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
-        build.options.extend(args.no_cache.then(|| "--no-cache".to_owned()));
-        build.options.extend(args.pull.then(|| "--pull".to_owned()));
-    }
-    images::build(app, &mut stack, |_| true, false).await
-}
-
-fn config(app: &App, project: &Project, args: &ConfigArgs) -> Result<(), Failure> {
-    let stack = project.read(app, &[], true)?;
-    let mut document = stack.document();
-    document["name"] = stack.name.into();
-    let text = match stack.services.iter() {
-        _ if app.terminal.quiet => String::new(),
-        services if args.services => services.flat_map(|service| [&service.key, "\n"]).collect(),
-        services if args.images => {
-            services.flat_map(|service| [&service.spec.container.image, "\n"]).collect()
-        }
-        _ if args.format == "json" || app.format == OutputFormat::Json => output::pretty(&document),
-        _ => output::yaml::render(&document),
-    };
-    Ok(app.terminal.print(&text)?)
 }

@@ -45,14 +45,14 @@ pub struct CpArgs {
 
 /// One side of a copy.
 #[derive(Debug, PartialEq, Eq)]
-enum CopyLocation<'a> {
+pub(super) enum CopyLocation<'a> {
     Container { target: &'a str, path: &'a str },
     Local(&'a str),
     Standard,
 }
 
 impl<'a> CopyLocation<'a> {
-    fn parse(text: &'a str) -> Self {
+    pub(super) fn parse(text: &'a str) -> Self {
         match text.split_once(':') {
             _ if text == "-" => Self::Standard,
             Some((target, path))

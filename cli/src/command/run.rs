@@ -10,6 +10,7 @@ use clap_complete::ArgValueCompleter;
 use skein_output::{
     instance::{has_terminated, message, phase},
     service::name,
+    text::printable,
 };
 use skein_proto::v1::{
     self, Instance, Phase, Service, exec_request::Message as Input, exec_start::ConnectTo,
@@ -48,6 +49,13 @@ pub struct RunArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub command: Vec<String>,
     #[command(flatten)]
+    pub options: RunOptions,
+}
+
+/// The options that `skein compose run` also has.
+#[derive(Debug, clap::Args)]
+pub struct RunOptions {
+    #[command(flatten)]
     pub process: ProcessArgs,
     /// Replace the entrypoint of the service or image
     #[arg(long, value_name = "PROGRAM")]
@@ -66,23 +74,45 @@ pub struct RunArgs {
 /// # Errors
 /// When the command cannot be started, or exits with a code other than 0.
 pub async fn run(app: &App, args: RunArgs) -> Result<(), Failure> {
-    let request = v1::RunOneOffRequest {
-        service: args.service.clone(),
-        process: Some(args.process.overrides(app, &args.command)?),
-        entrypoint: args.entrypoint.iter().cloned().collect(),
-        tty: args.process.tty,
-        stdin: args.process.interactive,
-        attached: !args.detach,
-        ..Default::default()
-    };
-    let job = app.api.run_one_off(request).await?;
-    let name = name(&job);
-    if args.detach {
-        return app.print_done(&job, &format!("{name} started\nnext: skein logs -f {name}"));
+    let job = start(
+        app,
+        v1::RunOneOffRequest { service: args.service, ..args.options.request(app, &args.command)? },
+    )
+    .await?;
+    if args.options.detach {
+        return app.print_done(&job, &format!("{0} started\nnext: skein logs -f {0}", name(&job)));
     }
+    follow(app, &job, &args.options).await
+}
+
+impl RunOptions {
+    pub(super) fn request(&self, app: &App, command: &[String]) -> Result<v1::RunOneOffRequest, Failure> {
+        Ok(v1::RunOneOffRequest {
+            process: Some(self.process.overrides(app, command)?),
+            entrypoint: self.entrypoint.iter().cloned().collect(),
+            tty: self.process.tty,
+            stdin: self.process.interactive,
+            attached: !self.detach,
+            ..Default::default()
+        })
+    }
+}
+
+/// Returns the job that runs the command.
+pub(super) async fn start(app: &App, request: v1::RunOneOffRequest) -> Result<Service, Failure> {
+    let response = Box::pin(app.api.run_one_off(request)).await?;
+    for warning in &response.warnings {
+        app.terminal.print_stderr(&format!("warning: {}", printable(warning)));
+    }
+    response.run.ok_or_else(|| Failure::Failed("the master's response has no run".to_owned()))
+}
+
+/// Attaches to the job's command, and removes the job afterward.
+pub(super) async fn follow(app: &App, job: &Service, args: &RunOptions) -> Result<(), Failure> {
+    let name = name(job);
     let mut keep = false;
     let result = tokio::select! {
-        result = attend(app, &job, &args, &mut keep) => result,
+        result = attend(app, job, args, &mut keep) => result,
         Ok(()) = tokio::signal::ctrl_c() => Err(Failure::Command(130)),
         code = exec::termination_signal() => Err(Failure::Command(code)),
     };
@@ -96,7 +126,7 @@ pub async fn run(app: &App, args: RunArgs) -> Result<(), Failure> {
 }
 
 /// Sets `keep` if the job's log is the only record of what the command did.
-async fn attend(app: &App, job: &Service, args: &RunArgs, keep: &mut bool) -> Result<(), Failure> {
+async fn attend(app: &App, job: &Service, args: &RunOptions, keep: &mut bool) -> Result<(), Failure> {
     let name = name(job);
     let created = timeout(args.wait_timeout, wait_for(app, job, |one| phase(one) >= Phase::Starting)).await;
     let limit = humantime::format_duration(args.wait_timeout);

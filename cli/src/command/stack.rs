@@ -1,6 +1,6 @@
 //! `skein stack`: manages the services of a Compose file as a group, identified by a shared label.
 
-mod history;
+pub(super) mod history;
 mod import;
 mod removal;
 
@@ -151,7 +151,7 @@ pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
         StackCommand::History(args) => history::history(app, &args).await,
         StackCommand::Diff(args) => history::diff(app, &args).await,
         StackCommand::Export(args) => history::export(app, &args).await,
-        StackCommand::Rollback(args) => history::rollback(app, args).await,
+        StackCommand::Rollback(args) => history::rollback(app, args.name, args.options, args.dry_run).await,
         StackCommand::Logs(args) => {
             let (source, options) = (Source::Stack(args.name.clone()), args.options);
             match services(app, &args.name).await {

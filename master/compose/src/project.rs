@@ -24,6 +24,25 @@ pub fn variables(input: &ComposeInput<'_>, options: &ProjectOptions) -> BTreeMap
     VariableResolver::of_project(input, &options.env_files, &mut DiagnosticReport::default()).all()
 }
 
+/// The profiles of all services.
+///
+/// # Errors
+/// When the files cannot be loaded.
+pub fn profiles(
+    input: &ComposeInput<'_>,
+    options: &ProjectOptions,
+) -> Result<BTreeSet<String>, Vec<Diagnostic>> {
+    let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
+    let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
+    let Some(root) = document::load(input, &variables, &mut report) else {
+        return Err(report.into_diagnostics());
+    };
+    let services = root.get("services").into_iter().flat_map(crate::yaml::YamlNode::entries);
+    let lists =
+        services.filter_map(|service| service.value.get("profiles")?.field("profiles").texts(&mut report));
+    Ok(lists.flatten().collect())
+}
+
 /// Returns the project's name, and the name of its stack. Errors elsewhere in the files are ignored, so that a project
 /// can always be inspected and removed.
 ///

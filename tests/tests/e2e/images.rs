@@ -23,6 +23,43 @@ const QUICK: &str = "update_config: { parallelism: 0, monitor: 0s }";
 const REGISTRY: &str = "version: 0.1\nstorage: { filesystem: { rootdirectory: /mnt/registry } }\nhttp: { addr: '127.0.0.1:5000' }\n";
 const LATEST: &str = "127.0.0.1:5000/web";
 
+pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    start_registries(&cluster).await?;
+    let publish = async |tag: &str| {
+        cluster
+            .node("n1")?
+            .run(&format!(
+                "docker tag skein-sample:{tag} {LATEST}; docker push {LATEST}; docker rmi {LATEST}"
+            ))
+            .await
+    };
+    let file = format!("services: {{ web: {{ image: '{LATEST}', deploy: {{ {QUICK} }} }} }}");
+    fs::write(cluster.directory().join("compose.yaml"), file)?;
+    let compose = async |line: &str| {
+        cluster.skein(&["compose", "-p", "shop"].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).await
+    };
+    let image_after = async |line: &str| {
+        compose(line).await?;
+        compose("images -q").await
+    };
+    publish("v1").await?;
+    let first = image_after("up -d").await?;
+    publish("v2").await?;
+    ensure!(image_after("up -d").await? == first && image_after("pull").await? == first);
+    let run = compose("run -d web").await?;
+    let second = image_after("up -d").await?;
+    ensure!(
+        second != first && cluster.skein(&["service", "inspect", run.trim()]).await?.contains(second.trim())
+    );
+    ensure!(image_after("rollback").await? == first && image_after("up -d").await? == first);
+    compose("down").await?;
+    compose("pull").await?;
+    ensure!(image_after("up -d").await? == second);
+    compose("down").await?;
+    cluster.finish(&[]).await
+}
+
 pub async fn a_moved_tag_changes_nothing_until_the_next_deployment() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     start_registries(&cluster).await?;

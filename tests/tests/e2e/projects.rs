@@ -1,6 +1,8 @@
 //! Tests `skein compose` from a machine outside the cluster, and compares it with Docker Compose.
 
 pub mod django;
+pub mod help_tree;
+pub mod installer;
 pub mod sequences;
 
 use std::{fs, time::Duration};

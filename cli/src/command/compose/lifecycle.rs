@@ -18,9 +18,9 @@ use skein_proto::{
 use self::args::RemovedImages;
 pub use self::{
     args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
-    older_masters::{has_exited, now, use_current_files},
+    older_masters::{has_exited, now},
 };
-use super::{project::Project, transfer};
+use super::project::Project;
 use crate::{
     app::App,
     command::stack,
@@ -28,6 +28,7 @@ use crate::{
     images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
     stop_timeout::StopTimeout,
+    transfer,
 };
 
 pub async fn stop(
@@ -141,20 +142,12 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
     stack::remove_stack(app, request(names(&services)), &services, &WaitArgs::default()).await
 }
 
-/// Like [`Project::deployed`], but skips the services that are only in the files, so that a command can be repeated.
+/// Absent services are no error, so that a command can be repeated.
 async fn existing(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Service>, Failure> {
-    let mut services = project.deployed(app, &[]).await?;
-    if services.is_empty() {
+    let services = project.existing(app, keys).await?;
+    if services.is_empty() && keys.is_empty() {
         app.terminal.note(&format!("project {} has no services in the cluster", project.stack));
     }
-    let mut absent = keys.to_vec();
-    absent.retain(|key| services.iter().all(|service| name(service) != project.service_name(key)));
-    if !absent.is_empty() {
-        project.read(app, &absent, false)?;
-    }
-    services.retain(|service| {
-        keys.is_empty() || keys.iter().any(|key| name(service) == project.service_name(key))
-    });
     Ok(services)
 }
 

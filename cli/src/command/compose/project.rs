@@ -1,7 +1,7 @@
 //! Finds the files and the name of a project, as `docker compose` does.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
 };
@@ -166,11 +166,7 @@ impl Project {
 
     /// Reads these services, or all active ones if there are none, and prints the warnings.
     pub fn read(&self, app: &App, keys: &[String], with_dependencies: bool) -> Result<Stack, Failure> {
-        if self.sources.is_empty() {
-            return Err(no_file());
-        }
-        let mut stack =
-            project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)?;
+        let mut stack = self.read_quietly(keys)?;
         stack.warnings.iter().for_each(|warning| app.terminal.note(&warning.to_string()));
         let known: Vec<_> = stack.services.iter().map(|service| service.key.as_str()).collect();
         check_known(keys, &known, "has no service", "skein compose config --services")?;
@@ -178,6 +174,27 @@ impl Project {
             stack.select(keys, with_dependencies);
         }
         Ok(stack)
+    }
+
+    /// Reads these services and all active ones.
+    pub(super) fn read_quietly(&self, keys: &[String]) -> Result<Stack, Failure> {
+        if self.sources.is_empty() {
+            return Err(no_file());
+        }
+        project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)
+    }
+
+    /// Adds a Compose file that overrides the others.
+    pub(super) fn add_source(&mut self, name: &str, text: String) {
+        self.sources.push(ComposeSource { name: name.to_owned(), text });
+    }
+
+    pub(super) fn profiles(&self) -> Result<BTreeSet<String>, Failure> {
+        project::profiles(&self.input(Some(&self.name)), &self.options(&[])).map_err(Failure::File)
+    }
+
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        project::variables(&self.input(Some(&self.name)), &self.options(&[]))
     }
 
     /// The names in the files of all services, whatever their profiles are; `None` = the files are invalid.
@@ -196,6 +213,19 @@ impl Project {
 
     pub fn key<'a>(&self, service: &'a str) -> &'a str {
         service.strip_prefix(&self.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(service)
+    }
+
+    /// Like [`Project::deployed`], but skips the services that only the files have.
+    pub async fn existing(&self, app: &App, keys: &[String]) -> Result<Vec<Service>, Failure> {
+        let mut found = self.deployed(app, &[]).await?;
+        found.retain(|one| keys.is_empty() || keys.iter().any(|key| self.service_name(key) == name(one)));
+        found.sort_by(|one, other| name(one).cmp(name(other)));
+        let mut absent = keys.to_vec();
+        absent.retain(|key| found.iter().all(|one| self.service_name(key) != name(one)));
+        if !absent.is_empty() {
+            self.read(app, &absent, false)?;
+        }
+        Ok(found)
     }
 
     /// Returns these services from the cluster, or all if there are none.

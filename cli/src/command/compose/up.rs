@@ -1,37 +1,36 @@
-//! `skein compose up`: deploys a project, and optionally stays attached to it.
+//! `skein compose up`, `create` and `scale`: deploy a project, and optionally stay attached to it.
 //!
-//! Invariant: leaving this command changes nothing in the cluster, unless the user asked it to stop the services.
+//! Invariant: leaving `up` changes nothing in the cluster, unless the user asked it to stop the services.
 
 use std::{
     collections::BTreeSet,
-    mem::discriminant,
     time::{Duration, SystemTime},
 };
 
-use skein_common::service::{JobPolicy, RestartCondition, ServiceMode};
-use skein_compose::{RESTARTED, Stack, stack::image_pins::ResolveWhen};
+use skein_common::service::RestartCondition;
+use skein_compose::Stack;
 use skein_output::{
     instance::{has_terminated, is_wanted},
-    service::{is_run, name},
+    service::name,
 };
 use skein_proto::v1::{Deployment, Instance, Service};
 use tokio::time::sleep;
 
 use super::{
-    lifecycle::{self, has_exited, now},
+    deploy::{self, DeployArgs, find, is_active},
+    lifecycle::{self, has_exited},
+    logs,
     project::Project,
-    transfer::{self, BuildWhen},
 };
 use crate::{
     app::App,
     command::{
         apply::{self, DeploymentOptions},
-        exec, logs,
+        exec,
+        logs::LogOptions,
         service::parse_scale,
-        stack,
     },
     failure::Failure,
-    images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
     stop_timeout::StopTimeout,
 };
@@ -42,7 +41,7 @@ const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// Build, send and start the project's services
 ///
-/// Without --detach, the command shows the logs until all containers have exited. Ctrl-C leaves them running.
+/// Without --detach, the command shows the logs of the listed services until they have exited. Ctrl-C leaves them running.
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -51,115 +50,148 @@ Examples:
   skein compose up --exit-code-from tests")]
 #[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose up")]
 pub struct UpArgs {
-    /// Services, with their dependencies [default: all]
-    #[arg(value_name = "SERVICE")]
-    names: Vec<String>,
+    #[command(flatten)]
+    deploy: DeployArgs,
     /// Exit when the services are ready
     #[arg(long, short)]
     detach: bool,
     /// Like --detach, but new services must also stay ready for their update_config.monitor
     #[arg(long)]
     wait: bool,
-    /// Maximum time to wait for the services, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-    wait_timeout: u64,
-    /// Build all images, not only the missing ones
+    /// Maximum time to wait for the services, in seconds; 0 means no limit [default: 300]
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u64>,
+    /// Leave new and changed services stopped
+    #[arg(long, conflicts_with_all = ["wait", "attached"])]
+    no_start: bool,
+    /// If a service fails, the masters return the project to the last deployment that succeeded
     #[arg(long)]
-    build: bool,
-    /// Do not build missing images
-    #[arg(long, conflicts_with = "build")]
-    no_build: bool,
-    /// With always, update services whose tag now refers to another image
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
-    pull: Option<String>,
-    /// Replace the containers even if nothing has changed
+    rollback_on_failure: bool,
+    #[command(flatten)]
+    timeout: StopTimeout,
+    #[command(flatten)]
+    attached: AttachedArgs,
+    /// Omit the instance name from each line of the logs
     #[arg(long)]
-    force_recreate: bool,
-    /// Leave the services alone that are running
-    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
-    no_recreate: bool,
-    /// Replace the containers, and give them empty anonymous volumes
-    #[arg(long, short = 'V')]
-    renew_anon_volumes: bool,
-    /// Let services start without data that they have now, or that an unreachable node might have
+    no_log_prefix: bool,
+    /// Show timestamps in the logs
     #[arg(long)]
-    accept_storage_change: bool,
-    /// Remove services that are no longer in the files
+    timestamps: bool,
+    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    menu: Option<bool>,
+}
+
+#[derive(Debug, Default, clap::Args)]
+#[group(id = "attached", conflicts_with_all = ["detach", "wait"])]
+struct AttachedArgs {
+    /// Stop all services when a container exits
     #[arg(long)]
-    remove_orphans: bool,
+    abort_on_container_exit: bool,
+    /// Stop all services when a container exits with a code other than 0
+    #[arg(long, conflicts_with = "abort_on_container_exit")]
+    abort_on_container_failure: bool,
+    /// Like --abort-on-container-exit, and exit with the code of this service
+    #[arg(long, value_name = "SERVICE")]
+    exit_code_from: Option<String>,
+    /// Show only the logs of this service; can be repeated
+    #[arg(long, value_name = "SERVICE")]
+    attach: Vec<String>,
+    /// Also show the logs of the dependencies
+    #[arg(long, conflicts_with = "attach")]
+    attach_dependencies: bool,
+    /// Do not show the logs of this service; can be repeated
+    #[arg(long, value_name = "SERVICE")]
+    no_attach: Vec<String>,
+}
+
+/// Deploy services with other replica counts, until the next up
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose scale worker=3")]
+pub struct ScaleArgs {
+    /// Services and their numbers of replicas
+    #[arg(value_name = "SERVICE=N", value_parser = parse_scale, required = true)]
+    counts: Vec<(String, u32)>,
     /// Do not start the dependencies
     #[arg(long)]
     no_deps: bool,
-    /// Override the number of replicas
-    #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
-    scale: Vec<(String, u32)>,
-    /// Stop all services when a container exits
-    #[arg(long, conflicts_with_all = ["detach", "wait"])]
-    abort_on_container_exit: bool,
-    /// Like --abort-on-container-exit, and exit with the code of this service
-    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait"])]
-    exit_code_from: Option<String>,
-    /// Accept the certificate authority's terms of service, which tls: auto requires once
-    #[arg(long)]
-    acme_agree: bool,
-    #[arg(long, hide = true, aliases = ["no-color", "quiet-build"])]
-    quiet_pull: bool,
+}
+
+impl AttachedArgs {
+    const fn aborts(&self) -> bool {
+        self.abort_on_container_exit || self.abort_on_container_failure || self.exit_code_from.is_some()
+    }
 }
 
 impl UpArgs {
-    const fn aborts(&self) -> bool {
-        self.abort_on_container_exit || self.exit_code_from.is_some()
+    pub fn for_create(deploy: DeployArgs) -> Self {
+        Self { deploy, no_start: true, ..Self::default() }
+    }
+
+    pub fn for_scale(ScaleArgs { counts: scale, no_deps }: ScaleArgs) -> Self {
+        let names = scale.iter().map(|(key, _)| key.clone()).collect();
+        Self {
+            deploy: DeployArgs { names, no_deps, scale, ..DeployArgs::default() },
+            detach: true,
+            ..Self::default()
+        }
     }
 
     fn options(&self) -> DeploymentOptions {
+        let limit =
+            |seconds: u64| u32::try_from(seconds).ok().filter(|seconds| *seconds > 0).unwrap_or(u32::MAX);
         DeploymentOptions {
-            prune: self.remove_orphans,
-            accept_storage_change: self.accept_storage_change,
-            acme_agree: self.acme_agree,
-            wait_monitor: (!self.wait).then_some(Duration::ZERO),
+            rollback_on_failure: self.rollback_on_failure,
+            stop_timeout: self.timeout.duration(),
+            wait_monitor: (!self.wait && !self.rollback_on_failure).then_some(Duration::ZERO),
             wait: WaitArgs {
                 detach: false,
-                wait_timeout: Duration::from_secs(self.wait_timeout.min(u32::MAX.into())),
+                wait_timeout: Duration::from_secs(self.wait_timeout.map_or(300, limit).into()),
             },
-            ..DeploymentOptions::default()
+            ..self.deploy.options()
         }
+    }
+
+    fn shows_logs_of(&self, key: &String) -> bool {
+        let AttachedArgs { attach, attach_dependencies, no_attach, .. } = &self.attached;
+        let is_listed = if attach.is_empty() {
+            *attach_dependencies || self.deploy.is_named(key)
+        } else {
+            attach.contains(key)
+        };
+        is_listed && !no_attach.contains(key)
     }
 }
 
-pub async fn run(app: &App, project: &Project, args: &UpArgs) -> Result<(), Failure> {
-    let mut stack = project.read(app, &args.names, !args.no_deps)?;
-    let named = args.scale.iter().map(|(key, count)| (key, Some(*count)));
-    for (key, count) in named.chain(args.exit_code_from.iter().map(|key| (key, None))) {
-        match (stack.services.iter_mut().find(|one| one.key == *key).map(|one| &mut one.spec.mode), count) {
-            (Some(ServiceMode::Replicated { replicas }), Some(count)) => *replicas = count,
-            (Some(_), Some(_)) => return Err(Failure::Usage(format!("--scale: {key} is global or a job"))),
-            (Some(_), None) => {}
-            (None, _) => {
-                return Err(Failure::Usage(format!("{key} is not among the services that are started")));
-            }
-        }
+pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> Result<(), Failure> {
+    let mut stack = args.deploy.read(app, project)?;
+    let keys: Vec<_> = stack.services.iter().map(|service| service.key.clone()).collect();
+    if let Some(key) =
+        args.attached.exit_code_from.iter().chain(&args.attached.attach).find(|key| !keys.contains(key))
+    {
+        return Err(deploy::not_selected(key));
     }
-    if args.no_recreate {
-        let deployed = project.deployed(app, &[]).await?;
-        let others = stack.services.iter().filter(|one| !is_running(&deployed, &one.spec.name));
-        let others: Vec<_> = others.map(|service| service.key.clone()).collect();
-        if others.is_empty() {
-            return Ok(());
-        }
-        stack.select(&others, false);
+    let deployed = project.deployed(app, &[]).await?;
+    if args.deploy.no_recreate {
+        let is_kept = |key: &String| find(&deployed, &project.service_name(key)).is_some_and(is_active);
+        stack.select(&keys.iter().filter(|key| !is_kept(key)).cloned().collect::<Vec<_>>(), false);
+        let scaled = args.deploy.scale.iter().filter(|(key, _)| is_kept(key));
+        scale_in_place(app, project, scaled, &DeploymentOptions { dry_run, ..args.options() }).await?;
     }
-    let is_attached = !args.detach && !args.wait;
-    let earlier =
-        if is_attached { exited(app, &project.deployed(app, &[]).await?).await? } else { Vec::new() };
-    let Some(started) = Box::pin(deploy(app, &mut stack, args, true)).await? else { return Ok(()) };
+    let is_attached = !(args.detach || args.wait || args.no_start);
+    let earlier = if is_attached { exited(app, &deployed).await? } else { Vec::new() };
+    let Some(started) = Box::pin(start(app, &mut stack, args, dry_run)).await? else { return Ok(()) };
     if !is_attached {
         return apply::wait(app, &stack, &started, &args.options()).await;
     }
-    let options = logs::LogOptions {
+    let options = LogOptions {
         follow: true,
         since: started.created_at.and_then(|at| SystemTime::try_from(at).ok()),
-        ..logs::LogOptions::default()
+        no_prefix: args.no_log_prefix,
+        timestamps: args.timestamps,
+        ..LogOptions::default()
     };
+    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(key)).cloned().collect();
+    let is_everything = args.deploy.names.is_empty() && shown == keys;
     let earlier = earlier.into_iter().map(|instance| instance.id).collect();
     let attended = async {
         let result = Box::pin(attend(app, project, &stack, &started, args, &earlier)).await;
@@ -168,131 +200,61 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs) -> Result<(), Fail
     };
     tokio::select! {
         result = attended => result,
-        Err(failure) = super::show_logs(app, project, &args.names, &options) => Err(failure),
+        Err(failure) = logs::show(app, project, if is_everything { &[] } else { &shown }, &options), if !shown.is_empty() => Err(failure),
     }
 }
 
-fn is_running(deployed: &[Service], wanted: &str) -> bool {
-    deployed
-        .iter()
-        .any(|one| name(one) == wanted && one.status.as_ref().is_some_and(|status| status.running > 0))
-}
-
-/// Starts what `skein compose run` needs. A service that is not running is deployed without replicas.
-pub async fn prepare_run(
+async fn scale_in_place(
     app: &App,
     project: &Project,
-    key: &str,
-    with_dependencies: bool,
-    build: bool,
-    accept_storage_change: bool,
+    counts: impl Iterator<Item = &(String, u32)>,
+    options: &DeploymentOptions,
 ) -> Result<(), Failure> {
-    let mut stack = project.read(app, &[key.to_owned()], with_dependencies)?;
-    let deployed = project.deployed(app, &[]).await?;
-    let is_running = |name: &str| is_running(&deployed, name);
-    let deployed = |wanted: &str| deployed.iter().find(|known| name(known) == wanted);
-    let is_needed = |one: &&skein_compose::StackService| match deployed(&one.spec.name) {
-        Some(known) if known.job.is_some() => false,
-        _ => !is_running(&one.spec.name) || build,
-    };
-    let needed: Vec<_> = stack.services.iter().filter(is_needed).map(|service| service.key.clone()).collect();
-    // Standard output belongs to the command.
-    app.report_to_stderr();
-    let own = deployed(&project.service_name(key)).filter(|_| !needed.iter().any(|one| one == key));
-    if let Some((service, mut spec)) = own.zip(own.and_then(spec_of)) {
-        transfer::files(app, &mut stack).await?;
-        if lifecycle::use_current_files(&mut spec, &stack) {
-            let updated = Box::pin(app.api.update(&service.id, (&spec).into(), &service.etag)).await?;
-            app.report(&format!("{} restarting with the changed files\n", spec.name))?;
-            progress::wait(app, vec![WaitGoal::running(&updated)], &WaitArgs::default()).await?;
+    for (key, count) in counts {
+        let name = project.service_name(key);
+        if options.dry_run {
+            app.report(&format!("{name} would be scaled to {count}\n"))?;
+        } else {
+            let scaled = app.api.scale(&name, *count).await?;
+            app.print_done(&scaled, &format!("{name} scaled to {count}"))?;
+            progress::wait(app, vec![WaitGoal::running(&scaled)], &options.wait).await?;
         }
     }
-    if needed.is_empty() {
-        return Ok(());
-    }
-    stack.select(&needed, false);
-    let own = stack.services.iter_mut().find(|one| one.key == key && !is_running(&one.spec.name));
-    if let Some(own) = own.filter(|own| own.spec.schedule.is_none()) {
-        (own.spec.mode, own.spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
-        own.spec.job = JobPolicy::default();
-    }
-    let args = UpArgs { build, accept_storage_change, wait_timeout: 300, ..UpArgs::default() };
-    let Some(started) = Box::pin(deploy(app, &mut stack, &args, false)).await? else { return Ok(()) };
-    apply::wait(app, &stack, &started, &args.options()).await
+    Ok(())
 }
 
-async fn deploy(
+async fn start(
     app: &App,
     stack: &mut Stack,
     args: &UpArgs,
-    lists_orphans: bool,
+    dry_run: bool,
 ) -> Result<Option<Deployment>, Failure> {
-    let mut known = apply::adapt(app, stack).await?;
-    // A restored state has the images and exits of its backup, not those of the running release.
-    let is_recovery = app.api.status().await?.recovery_open;
-    let build = match args {
-        UpArgs { build: true, .. } => BuildWhen::Always,
-        UpArgs { no_build: true, .. } => BuildWhen::Never,
-        _ if is_recovery => BuildWhen::Always,
-        _ => BuildWhen::Missing,
-    };
-    let resolve = match args.pull.as_deref() {
-        Some("always") => ResolveWhen::Always,
-        Some("never") => ResolveWhen::Never,
-        _ => ResolveWhen::Changed,
-    };
-    // First, so that an unchanged service compares as equal when its image is resolved.
-    transfer::files(app, stack).await?;
-    Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
-    let obsolete = renew(stack, &known, args, is_recovery);
-    stack::remove_services(app, &obsolete, &args.options().wait).await?;
-    known.retain(|service| !obsolete.contains(service));
-    let mut listed = stack.kept_names();
-    listed.extend(stack.services.iter().map(|service| service.spec.name.clone()));
-    let orphans = known
-        .iter()
-        .filter(|one| !is_run(one))
-        .map(name)
-        .filter(|name| !listed.iter().any(|one| one == name));
-    let orphans: Vec<_> = orphans.collect();
-    if lists_orphans && !args.remove_orphans && !orphans.is_empty() {
-        app.terminal.note(&format!(
-            "{} is no longer in the files: add --remove-orphans to remove it",
-            orphans.join(", ")
-        ));
+    let known = Box::pin(deploy::prepare(app, stack, &args.deploy, dry_run)).await?;
+    if !args.deploy.remove_orphans {
+        deploy::report_orphans(app, stack, &known);
     }
-    Box::pin(apply::start(app, stack, &known, &args.options())).await
-}
-
-/// Marks the services whose containers are replaced. Returns the idle ones that must be removed to change their mode.
-fn renew(stack: &mut Stack, known: &[Service], args: &UpArgs, is_recovery: bool) -> Vec<Service> {
-    let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
-    let (now, mut obsolete) = (now(), Vec::new());
-    let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-    for service in &mut stack.services {
-        let (is_named, spec) =
-            (args.names.is_empty() || args.names.contains(&service.key), &mut service.spec);
-        spec.depends_on.retain(|one| {
-            started.contains(&one.service) || known.iter().any(|known| name(known) == one.service)
-        });
-        let is_started = !is_running(known, &spec.name) && !spec.mode.is_job();
-        if args.aborts() && is_started && spec.restart.condition == RestartCondition::OnFailure {
+    for spec in stack.services.iter_mut().map(|service| &mut service.spec).filter(|_| args.attached.aborts())
+    {
+        let is_running = find(&known, &spec.name)
+            .and_then(|one| one.status.as_ref())
+            .is_some_and(|status| status.running > 0);
+        if !is_running && !spec.mode.is_job() && spec.restart.condition == RestartCondition::OnFailure {
             spec.restart.condition = RestartCondition::None;
         }
-        let Some(deployed) = known.iter().find(|known| name(known) == spec.name) else { continue };
-        if (args.force_recreate && is_named) || (has_exited(deployed) && !is_recovery) {
-            spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
-        }
-        if args.renew_anon_volumes && is_named {
-            spec.container.change_options(|options| options.volume_epoch = u64::try_from(epoch).ok());
-        }
-        let is_idle = deployed.status.as_ref().is_some_and(|status| status.running == 0);
-        if is_idle && spec_of(deployed).is_some_and(|old| discriminant(&old.mode) != discriminant(&spec.mode))
-        {
-            obsolete.push(deployed.clone());
-        }
     }
-    obsolete
+    let stopped = if args.no_start {
+        Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?
+    } else {
+        Vec::new()
+    };
+    Box::pin(deploy::submit(
+        app,
+        stack,
+        known,
+        &args.deploy,
+        &DeploymentOptions { dry_run, stopped, ..args.options() },
+    ))
+    .await
 }
 
 /// The containers that have exited without being stopped, and are not restarted.
@@ -305,7 +267,7 @@ async fn exited(app: &App, services: &[Service]) -> Result<Vec<Instance>, Failur
     Ok(found)
 }
 
-/// Returns when the containers have exited. `earlier` are the IDs of those that had exited before the deployment.
+/// Returns when the containers of the listed services have exited. `earlier` are the IDs of those that had exited before the deployment.
 async fn attend(
     app: &App,
     project: &Project,
@@ -315,8 +277,13 @@ async fn attend(
     earlier: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     let keys: Vec<_> = stack.services.iter().map(|service| service.key.clone()).collect();
-    let decisive = args.exit_code_from.as_ref().map(|key| project.service_name(key));
-    let code = |instance: &Instance| instance.observed.as_ref().and_then(|observed| observed.exit_code);
+    let decisive = args.attached.exit_code_from.as_ref().map(|key| project.service_name(key));
+    let is_over = |services: &[Service]| {
+        let mut awaited = keys.iter().filter(|key| args.deploy.is_named(key));
+        awaited.all(|key| {
+            find(services, &project.service_name(key)).is_none_or(|one| has_exited(one) || !is_active(one))
+        })
+    };
     let new_exits = async |services: &[Service]| {
         let mut found = exited(app, services).await?;
         let is_job = |instance: &Instance| {
@@ -324,7 +291,9 @@ async fn attend(
         };
         // The successful end of a job only lets other services start.
         let is_expected = |one: &Instance| {
-            is_job(one) && code(one) == Some(0) && Some(&one.service_name) != decisive.as_ref()
+            (is_job(one) || args.attached.abort_on_container_failure)
+                && code(one) == Some(0)
+                && Some(&one.service_name) != decisive.as_ref()
         };
         found.retain(|one| !earlier.contains(&one.id) && code(one).is_some() && !is_expected(one));
         Ok::<_, Failure>(found)
@@ -333,7 +302,12 @@ async fn attend(
         loop {
             let services = project.deployed(app, &keys).await?;
             let exits = new_exits(&services).await?;
-            if !exits.is_empty() && (args.aborts() || services.iter().all(has_exited)) {
+            // A dependency that fails is reported by the deployment.
+            let has_own = exits.iter().any(|one| {
+                args.deploy.names.is_empty()
+                    || args.deploy.names.iter().any(|key| project.service_name(key) == one.service_name)
+            });
+            if (args.attached.aborts() && !exits.is_empty()) || (has_own && is_over(&services)) {
                 return Ok::<_, Failure>(exits);
             }
             sleep(POLL).await;
@@ -345,7 +319,7 @@ async fn attend(
             "detached; the services keep running\nnext: skein compose logs -f, or skein compose down"
                 .to_owned(),
         );
-        while !project.deployed(app, &keys).await?.iter().all(has_exited) {
+        while !is_over(&project.deployed(app, &keys).await?) {
             sleep(POLL).await;
         }
         Ok(())
@@ -354,20 +328,35 @@ async fn attend(
         exits = ended => exits?,
         result = failed => {
             let exits = new_exits(&project.deployed(app, &keys).await?).await?;
-            if exits.is_empty() || !args.aborts() {
+            if exits.is_empty() || !args.attached.aborts() {
                 return result;
             }
             exits
         }
     };
-    for one in &exits {
+    conclude(app, project, &keys, args, &exits).await
+}
+
+fn code(instance: &Instance) -> Option<i64> {
+    instance.observed.as_ref()?.exit_code
+}
+
+async fn conclude(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    args: &UpArgs,
+    exits: &[Instance],
+) -> Result<(), Failure> {
+    for one in exits {
         app.terminal.note(&format!("{} exited with code {}", one.name, code(one).unwrap_or_default()));
     }
-    if !args.aborts() {
+    if !args.attached.aborts() {
         return Ok(());
     }
     sleep(LAST_LINES).await;
-    lifecycle::stop(app, project, &keys, StopTimeout::default()).await?;
+    lifecycle::stop(app, project, keys, args.timeout).await?;
+    let decisive = args.attached.exit_code_from.as_ref().map(|key| project.service_name(key));
     // A service that was still running has been stopped by a signal.
     let counted = exits.iter().find(|one| decisive.as_ref().is_none_or(|name| one.service_name == *name));
     exec::exit_with(counted.and_then(code).map_or(143, |code| code.try_into().unwrap_or(1)))

@@ -80,6 +80,15 @@ pub struct RollbackArgs {
     /// Stack name
     #[arg(add = ArgValueCompleter::new(completion::stacks))]
     pub name: String,
+    /// Show what would change without applying it
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub options: RollbackOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct RollbackOptions {
     /// Deployment to return to [default: the last one that succeeded, before the current one]
     #[arg(long, value_name = "DEPLOYMENT", value_parser = clap::value_parser!(u64).range(1..))]
     pub to: Option<u64>,
@@ -89,9 +98,6 @@ pub struct RollbackArgs {
     /// Description for the stack's history
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub message: String,
-    /// Show what would change without applying it
-    #[arg(long)]
-    pub dry_run: bool,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -232,8 +238,13 @@ pub async fn export(app: &App, args: &ExportArgs) -> Result<(), Failure> {
 
 /// # Errors
 /// When there is no deployment to return to, or the rollback does not succeed in time.
-pub async fn rollback(app: &App, args: RollbackArgs) -> Result<(), Failure> {
-    let RollbackArgs { name: stack, to, message, dry_run, wait, accept_storage_change } = args;
+pub async fn rollback(
+    app: &App,
+    stack: String,
+    options: RollbackOptions,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let RollbackOptions { to, message, wait, accept_storage_change } = options;
     let (to, request_id) = (to.unwrap_or_default(), String::new());
     let request = RollBackStackRequest {
         stack: stack.clone(),

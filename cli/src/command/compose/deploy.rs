@@ -1,0 +1,292 @@
+//! The deployment that `skein compose up`, `create`, `scale` and `run` share.
+//!
+//! Invariant: a dry run builds, sends and removes nothing.
+
+use std::{
+    collections::BTreeSet,
+    mem::discriminant,
+    time::{Duration, SystemTime},
+};
+
+use skein_common::service::{ServiceMode, ServiceSpec};
+use skein_compose::{
+    RESTARTED, Stack, StackService,
+    stack::image_pins::{ResolveWhen, pinned_name},
+};
+use skein_output::service::{is_run, name, state};
+use skein_proto::v1::{DeployStackRequest, DeployedChange, Deployment, RunState, Service};
+
+use super::{
+    lifecycle::{has_exited, now},
+    project::Project,
+    pull,
+};
+use crate::{
+    app::App,
+    command::{
+        apply::{
+            self, DeploymentOptions,
+            transaction::{self, Submission},
+        },
+        service::parse_scale,
+        stack,
+    },
+    failure::Failure,
+    images::{self, spec_of},
+    transfer::{self, BuildWhen},
+};
+
+pub const PULL_POLICIES: [&str; 4] = ["always", "missing", "never", "policy"];
+
+#[derive(Debug, Default, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose up")]
+pub struct DeployArgs {
+    /// Services, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    /// Build all images, not only the missing ones
+    #[arg(long)]
+    pub build: bool,
+    /// Do not build missing images
+    #[arg(long, conflicts_with = "build")]
+    pub no_build: bool,
+    /// With always, update services whose tag now refers to another image
+    #[arg(long, value_name = "WHEN", value_parser = PULL_POLICIES)]
+    pub pull: Option<String>,
+    /// Replace the containers even if nothing has changed
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Leave the services alone that are running
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
+    pub no_recreate: bool,
+    /// Replace the containers, and give them empty anonymous volumes
+    #[arg(long, short = 'V')]
+    pub renew_anon_volumes: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
+    /// Remove services that are no longer in the files
+    #[arg(long)]
+    pub remove_orphans: bool,
+    /// Do not start the dependencies
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Override the number of replicas
+    #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
+    pub scale: Vec<(String, u32)>,
+    /// Also replace the containers of the dependencies
+    #[arg(long, conflicts_with = "no_recreate")]
+    pub always_recreate_deps: bool,
+    /// Accept the certificate authority's terms of service, which tls: auto requires once
+    #[arg(long)]
+    pub acme_agree: bool,
+    #[arg(long, hide = true, aliases = ["no-color", "quiet-build", "yes"], short = 'y')]
+    pub quiet_pull: bool,
+}
+
+impl DeployArgs {
+    pub fn options(&self) -> DeploymentOptions {
+        DeploymentOptions {
+            prune: self.remove_orphans,
+            accept_storage_change: self.accept_storage_change,
+            acme_agree: self.acme_agree,
+            wait_monitor: Some(Duration::ZERO),
+            ..DeploymentOptions::default()
+        }
+    }
+
+    pub fn is_named(&self, key: &String) -> bool {
+        self.names.is_empty() || self.names.contains(key)
+    }
+
+    /// Reads the selected services, with the replica counts of `--scale`.
+    pub fn read(&self, app: &App, project: &Project) -> Result<Stack, Failure> {
+        let mut stack = project.read(app, &self.names, !self.no_deps)?;
+        for (key, count) in &self.scale {
+            match stack.services.iter_mut().find(|one| one.key == *key).map(|one| &mut one.spec.mode) {
+                Some(ServiceMode::Replicated { replicas }) => *replicas = *count,
+                Some(_) => {
+                    return Err(Failure::Usage(format!("cannot scale {key}, which is global or a job")));
+                }
+                None => return Err(not_selected(key)),
+            }
+        }
+        Ok(stack)
+    }
+}
+
+pub fn not_selected(key: &str) -> Failure {
+    Failure::Usage(format!("{key} is not among the services that are started"))
+}
+
+pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {
+    deployed.iter().find(|service| name(service) == wanted)
+}
+
+pub fn is_scaled_to_zero(spec: &ServiceSpec) -> bool {
+    spec.replicas() == Some(0) && spec.autoscale.is_none()
+}
+
+/// Whether the cluster runs the service or keeps trying to, even if no container is running at this moment.
+pub fn is_active(service: &Service) -> bool {
+    let has_finished = service.exited || state(service) == RunState::Completed;
+    !(service.stopped || has_finished || spec_of(service).is_some_and(|spec| is_scaled_to_zero(&spec)))
+}
+
+/// Gives the stack its files and images, and returns the services that it has in the cluster.
+pub async fn prepare(
+    app: &App,
+    stack: &mut Stack,
+    args: &DeployArgs,
+    dry_run: bool,
+) -> Result<Vec<Service>, Failure> {
+    let known = apply::adapt(app, stack).await?;
+    let is_recovery = app.api.status().await?.recovery_open;
+    let build = match args {
+        DeployArgs { build: true, .. } => BuildWhen::Always,
+        DeployArgs { no_build: true, .. } => BuildWhen::Never,
+        // A restored state has the images and exits of its backup, not those of the running release.
+        _ if is_recovery => BuildWhen::Always,
+        _ => BuildWhen::Missing,
+    };
+    let resolve = match args.pull.as_deref() {
+        Some("always") => ResolveWhen::Always,
+        Some("never") => ResolveWhen::Never,
+        _ => ResolveWhen::Changed,
+    };
+    if resolve != ResolveWhen::Always {
+        pull::pin_pulled(app, stack, build == BuildWhen::Always).await?;
+    }
+    // Files come first, so that an unchanged service compares as equal when its image is resolved.
+    if dry_run {
+        Box::pin(transfer::preview_files(app, stack)).await?;
+        Box::pin(preview_images(app, stack, &known, build, resolve)).await?;
+    } else {
+        Box::pin(transfer::files(app, stack)).await?;
+        Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
+    }
+    Ok(known)
+}
+
+async fn preview_images(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    build: BuildWhen,
+    resolve: ResolveWhen,
+) -> Result<(), Failure> {
+    images::report(app, images::pin(app, stack, known, resolve).await?.0);
+    let is_due = |one: &StackService| {
+        let is_missing = pinned_name(&one.spec).is_none();
+        let is_forced = one.build.as_ref().is_some_and(|build| build.on_every_deployment);
+        build == BuildWhen::Always || (build == BuildWhen::Missing && (is_missing || is_forced))
+    };
+    images::build(app, stack, is_due, true).await
+}
+
+pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
+    let mut listed = stack.kept_names();
+    listed.extend(stack.services.iter().map(|service| service.spec.name.clone()));
+    let orphans = known
+        .iter()
+        .filter(|one| !is_run(one))
+        .map(name)
+        .filter(|name| !listed.iter().any(|one| one == name));
+    let orphans: Vec<_> = orphans.collect();
+    if !orphans.is_empty() {
+        app.terminal.note(&format!(
+            "{} is no longer in the files: add --remove-orphans to remove it",
+            orphans.join(", ")
+        ));
+    }
+}
+
+/// The services that must be stopped so that the deployment starts no container: all but those that keep running as
+/// they are.
+pub async fn to_stop(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    args: &DeployArgs,
+) -> Result<Vec<String>, Failure> {
+    let mut trial = stack.clone();
+    let obsolete = renew(&mut trial, known, args, app.api.status().await?.recovery_open);
+    omit(&mut trial, &obsolete);
+    let mut kept: Vec<_> = known.iter().filter(|one| is_active(one)).map(name).collect();
+    kept.retain(|name| trial.services.iter().any(|one| one.spec.name == *name));
+    let request = DeployStackRequest {
+        validate_only: true,
+        prune: args.remove_orphans,
+        accept_storage_change: args.accept_storage_change,
+        ..Default::default()
+    };
+    if !kept.is_empty()
+        && let Submission::Accepted(response) = Box::pin(transaction::submit(app, &trial, request)).await?
+    {
+        let planned = response.deployment.unwrap_or_default().services;
+        kept.retain(|name| {
+            planned.iter().any(|one| one.name == *name && one.change() == DeployedChange::Unchanged)
+        });
+    }
+    Ok(stack
+        .services
+        .iter()
+        .map(|one| one.spec.name.clone())
+        .filter(|name| !kept.contains(&name.as_str()))
+        .collect())
+}
+
+fn omit(stack: &mut Stack, services: &[Service]) {
+    let others = stack.services.iter().filter(|one| find(services, &one.spec.name).is_none());
+    let others: Vec<_> = others.map(|one| one.key.clone()).collect();
+    stack.select(&others, false);
+}
+
+/// Returns the deployment, unless there is nothing left to wait for.
+pub async fn submit(
+    app: &App,
+    stack: &mut Stack,
+    mut known: Vec<Service>,
+    args: &DeployArgs,
+    options: &DeploymentOptions,
+) -> Result<Option<Deployment>, Failure> {
+    let obsolete = renew(stack, &known, args, app.api.status().await?.recovery_open);
+    if options.dry_run {
+        obsolete.iter().try_for_each(|one| app.report(&format!("{} would be recreated\n", name(one))))?;
+        omit(stack, &obsolete);
+    } else {
+        stack::remove_services(app, &obsolete, &options.wait).await?;
+    }
+    if stack.services.is_empty() {
+        return Ok(None);
+    }
+    known.retain(|service| !obsolete.contains(service));
+    Box::pin(apply::start(app, stack, &known, options)).await
+}
+
+/// Marks the services whose containers are replaced. Returns the idle ones that must be removed to change their mode.
+fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, is_recovery: bool) -> Vec<Service> {
+    let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
+    let (now, mut obsolete) = (now(), Vec::new());
+    let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    for service in &mut stack.services {
+        let (is_named, spec) = (args.is_named(&service.key), &mut service.spec);
+        spec.depends_on.retain(|one| {
+            started.contains(&one.service) || known.iter().any(|known| name(known) == one.service)
+        });
+        let Some(deployed) = find(known, &spec.name) else { continue };
+        let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
+        if is_forced || (has_exited(deployed) && !is_recovery) {
+            spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
+        }
+        if args.renew_anon_volumes && is_named {
+            spec.container.change_options(|options| options.volume_epoch = u64::try_from(epoch).ok());
+        }
+        let is_idle = deployed.status.as_ref().is_some_and(|status| status.running == 0);
+        if is_idle && spec_of(deployed).is_some_and(|old| discriminant(&old.mode) != discriminant(&spec.mode))
+        {
+            obsolete.push(deployed.clone());
+        }
+    }
+    obsolete
+}

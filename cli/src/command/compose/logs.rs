@@ -1,0 +1,69 @@
+//! `skein compose logs`.
+
+use futures_util::future::try_join_all;
+use skein_proto::v1::stream_logs_request::Source;
+
+use super::{deploy::find, project::Project};
+use crate::{
+    app::App,
+    command::logs::{self, LogOptions},
+    failure::Failure,
+};
+
+/// Show the output of the project's containers
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose logs -f --tail 20 web")]
+pub struct LogsArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+    /// Number of the replica [default: all]
+    #[arg(long, value_name = "N")]
+    index: Option<u32>,
+    #[command(flatten)]
+    options: LogOptions,
+}
+
+pub async fn run(
+    app: &App,
+    project: &Project,
+    LogsArgs { names, index, options }: LogsArgs,
+) -> Result<(), Failure> {
+    match (index, names.as_slice()) {
+        (None, _) => show(app, project, &names, &options).await,
+        (Some(index), [key]) => {
+            logs::run(
+                app,
+                logs::LogsArgs { target: format!("{}.{index}", project.service_name(key)), options },
+            )
+            .await
+        }
+        (Some(_), _) => Err(Failure::Usage("--index requires exactly one service".to_owned())),
+    }
+}
+
+pub async fn show(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    options: &LogOptions,
+) -> Result<(), Failure> {
+    let deployed = project.existing(app, if options.reads_archives() { &[] } else { keys }).await?;
+    let show = async |name: &str, source, exists| match exists {
+        true => logs::show(app, options, source, options.previous).await,
+        false if options.reads_archives() => {
+            let missing = Failure::Failed(format!(
+                "{name} is not deployed, and has no archived logs\nnext: skein compose ls"
+            ));
+            logs::show_removed(app, options.clone(), source, missing).await
+        }
+        false => Ok(()),
+    };
+    if keys.is_empty() {
+        return show(&project.stack, Source::Stack(project.stack.clone()), !deployed.is_empty()).await;
+    }
+    let names: Vec<_> = keys.iter().map(|key| project.service_name(key)).collect();
+    let shown =
+        names.iter().map(|name| show(name, Source::Service(name.clone()), find(&deployed, name).is_some()));
+    try_join_all(shown).await.map(drop)
+}

@@ -1,0 +1,286 @@
+//! `skein compose run`: runs a command with the settings in the current files and the latest build.
+//!
+//! Invariant: a service that is running, or trying to, is never deployed.
+
+mod overrides;
+
+use std::time::Duration;
+
+use skein_common::service::{
+    BalancePolicy, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
+};
+use skein_compose::{Stack, StackService};
+use skein_output::service::{name, state};
+use skein_proto::v1::{RunOneOffRequest, RunState, Service};
+
+use self::overrides::ServiceOverrides;
+use super::{
+    containers::TerminalArgs,
+    deploy::{self, DeployArgs, find, is_active},
+    project::Project,
+    pull,
+};
+use crate::{
+    app::App,
+    command::{
+        apply::{self, files},
+        run::{self, RunOptions},
+    },
+    failure::Failure,
+    images::spec_of,
+    transfer,
+};
+
+/// Start a service's dependencies, and run a command in a new container of the service
+///
+/// The container has the settings in the current files, and the image that was last built or pulled. Running services do
+/// not change.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  skein compose run --rm web ./manage.py migrate",
+    mut_arg("entrypoint", |arg| arg.value_name("COMMAND_LINE"))
+)]
+pub struct OneOffArgs {
+    /// Service, followed by the command and its arguments [default: the service's command]
+    #[arg(required = true, trailing_var_arg = true, value_name = "SERVICE")]
+    words: Vec<String>,
+    #[command(flatten)]
+    options: RunOptions,
+    #[command(flatten)]
+    overrides: ServiceOverrides,
+    /// Name the run PROJECT_SERVICE-run-NAME, and fail if that exists
+    #[arg(long)]
+    name: Option<String>,
+    /// Do not start the dependencies
+    #[arg(long)]
+    no_deps: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    accept_storage_change: bool,
+    /// Build the images first
+    #[arg(long)]
+    build: bool,
+    /// With always, pull the images first
+    #[arg(long, value_name = "WHEN", value_parser = deploy::PULL_POLICIES)]
+    pull: Option<String>,
+    #[command(flatten)]
+    terminal: TerminalArgs,
+    #[arg(long, hide = true, alias = "quiet-build")]
+    quiet_pull: bool,
+}
+
+impl OneOffArgs {
+    /// The service, as a list.
+    pub fn keys(&self) -> &[String] {
+        &self.words[..1]
+    }
+
+    /// The spec that the masters receive.
+    fn job(&self, service: &ServiceSpec) -> ServiceSpec {
+        let mut job = OneOff::default().job(service);
+        if self.overrides.publishes() {
+            job.ports.clone_from(&service.ports);
+            job.balance.loopback_ports.clone_from(&service.balance.loopback_ports);
+        }
+        // A dependency that only has to start may be failing until this command has run.
+        let awaited = service
+            .depends_on
+            .iter()
+            .filter(|one| !self.no_deps && one.condition != DependencyCondition::Started);
+        job.depends_on = awaited.cloned().collect();
+        // A finished run would keep its name and its ports.
+        if self.options.detach && self.options.rm && (self.name.is_some() || self.overrides.publishes()) {
+            job.job.ttl_after_finished = Some(Duration::from_secs(1));
+        }
+        job
+    }
+
+    fn command(&self) -> &[String] {
+        &self.words[if self.words.get(1).is_some_and(|word| word == "--") { 2 } else { 1 }..]
+    }
+}
+
+/// What a run needs from the files.
+struct PreparedRun {
+    spec: ServiceSpec,
+    external_volumes: Vec<String>,
+    has_new_secrets: bool,
+}
+
+pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
+    if !args.options.detach {
+        args.terminal.connect(&mut args.options.process);
+    }
+    let request = RunOneOffRequest {
+        entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
+        name: args.name.clone().unwrap_or_default(),
+        accept_storage_change: args.accept_storage_change,
+        ..args.options.request(app, args.command())?
+    };
+    // Standard output belongs to the command.
+    app.report_to_stderr();
+    let prepared = tokio::select! {
+        prepared = Box::pin(prepare(app, project, &args)) => prepared?,
+        Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
+    };
+    let job = Box::pin(start(app, prepared, request)).await?;
+    if args.options.detach {
+        return Ok(app.terminal.print_line(name(&job))?);
+    }
+    Box::pin(run::follow(app, &job, &args.options)).await
+}
+
+/// Splits like the key `entrypoint`. One empty word removes the image's entrypoint.
+fn split(line: &str) -> Result<Vec<String>, Failure> {
+    let words = shlex::split(line)
+        .ok_or_else(|| Failure::Usage(format!("--entrypoint {line:?} has an unclosed quote")))?;
+    Ok(if words.is_empty() { vec![String::new()] } else { words })
+}
+
+/// Whether `run` deploys a dependency. One that has completed is not repeated.
+fn must_start(deployed: Option<&Service>) -> bool {
+    deployed.is_none_or(|service| {
+        let has_completed = state(service) == RunState::Completed || (service.stopped && service.exited);
+        !(has_completed || is_active(service))
+    })
+}
+
+async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
+    let mut stack = project.read(app, args.keys(), !args.no_deps)?;
+    let deployed = project.deployed(app, &[]).await?;
+    let overridden = args.overrides.read(app, project, &stack, &args.words[0])?;
+    let is_own = |service: &StackService| args.keys().contains(&service.key);
+    let is_needed = |one: &&StackService| match find(&deployed, &one.spec.name) {
+        Some(known) if is_own(one) => {
+            args.overrides.publishes() && spec_of(known).is_some_and(|spec| deploy::is_scaled_to_zero(&spec))
+        }
+        known => must_start(known),
+    };
+    let needed: Vec<_> = stack.services.iter().filter(is_needed).map(|one| one.key.clone()).collect();
+    // A dependency may build the image that the service uses.
+    if !args.build {
+        stack.select(&[&needed, args.keys()].concat(), false);
+    }
+    let mut settings = DeployArgs {
+        build: args.build,
+        pull: args.pull.clone(),
+        accept_storage_change: args.accept_storage_change,
+        ..DeployArgs::default()
+    };
+    if settings.pull.take_if(|when| when == "always").is_some() {
+        pull::pull(app, &stack, &pull::PullArgs::default()).await?;
+    }
+    let known = Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
+    let mut spec = overrides::spec_in(&stack, &args.words[0])?;
+    if let Some(mut overridden) = overridden {
+        apply::adapt(app, &mut overridden).await?;
+        transfer::files(app, &mut overridden).await?;
+        let (image, labels) = (spec.container.image, spec.labels);
+        spec = ServiceSpec { labels, ..overrides::spec_in(&overridden, &args.words[0])? };
+        spec.container.image = image;
+    }
+    let spec = args.job(&spec);
+    stack.select(&needed, false);
+    let has_new_secrets = send_files(app, &mut stack, &spec, &known).await?;
+    // A run belongs to a service, which therefore exists without replicas.
+    for own in stack.services.iter_mut().filter(|one| is_own(one) && one.spec.schedule.is_none()) {
+        (own.spec.mode, own.spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
+        own.spec.job = JobPolicy::default();
+        if args.overrides.publishes() {
+            (own.spec.ports, own.spec.routes, own.spec.balance) =
+                (Vec::new(), Vec::new(), BalancePolicy::default());
+        }
+    }
+    let options = settings.options();
+    if !needed.is_empty()
+        && let Some(started) = Box::pin(deploy::submit(app, &mut stack, known, &settings, &options)).await?
+    {
+        apply::wait(app, &stack, &started, &options).await?;
+    }
+    Ok(PreparedRun { spec, external_volumes: stack.external_volumes, has_new_secrets })
+}
+
+/// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would
+/// roll out to other services. Returns whether those still have an earlier version.
+async fn send_files(
+    app: &App,
+    stack: &mut Stack,
+    run: &ServiceSpec,
+    known: &[Service],
+) -> Result<bool, Failure> {
+    let specs = || stack.services.iter().map(|service| &service.spec);
+    let others: Vec<_> =
+        known.iter().filter_map(spec_of).filter(|one| specs().all(|own| own.name != one.name)).collect();
+    let is_separate =
+        |secret: &str| stack.services.is_empty() || others.iter().any(|one| one.uses_secret(secret));
+    let mut separate = stack.clone();
+    separate.secrets = stack.secrets.extract_if(.., |secret| is_separate(&secret.spec.name)).collect();
+    separate.secrets.retain(|secret| specs().chain([run]).any(|spec| spec.uses_secret(&secret.spec.name)));
+    separate.configs.retain(|config| {
+        stack.services.is_empty() && run.container.configs.iter().any(|one| one.config == config.spec.name)
+    });
+    files::create_configs(app, &files::missing(app, &separate).await?.configs).await?;
+    Ok(!files::set_secrets(app, &separate).await?.deferred.is_empty())
+}
+
+async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> Result<Service, Failure> {
+    let PreparedRun { spec, external_volumes, has_new_secrets } = prepared;
+    let own = RunOneOffRequest { spec: Some((&spec).into()), external_volumes, ..request.clone() };
+    match run::start(app, own).await {
+        Err(Failure::Refused(why))
+            if why.reason == "UPGRADE_INCOMPLETE"
+                || why.fields.iter().any(|(field, _)| field == "service") => {}
+        Err(Failure::Refused(why)) if why.reason == "PORT_TAKEN" => {
+            return Err(Failure::Failed(format!(
+                "{}\nnext: publish another port with -p, or remove that service with skein compose down SERVICE",
+                why.message
+            )));
+        }
+        result => return result,
+    }
+    let deployed = spec_of(&app.api.service(&spec.name).await?);
+    if has_new_secrets
+        || !request.name.is_empty()
+        || !deployed.is_some_and(|deployed| runs_alike(&deployed, &spec))
+    {
+        return Err(Failure::Failed(format!(
+            "this run differs from the deployed {0}, which requires version 0.5 on all masters\nnext: upgrade the \
+             masters, or run skein compose up -d first; skein run {0} uses the deployed settings",
+            spec.name
+        )));
+    }
+    run::start(app, RunOneOffRequest { service: spec.name, ..request }).await
+}
+
+/// Whether a command gets the same container from both specs.
+fn runs_alike(deployed: &ServiceSpec, own: &ServiceSpec) -> bool {
+    let container = |spec| {
+        let mut container = OneOff::default().job(spec).container;
+        // The cluster decides these.
+        container.configs.iter_mut().for_each(|mount| mount.id = None);
+        container.host_access = None;
+        container
+    };
+    own.ports.is_empty() && container(deployed) == container(own)
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::ContainerSpec;
+
+    use super::*;
+
+    #[test]
+    fn an_entrypoint_is_split_like_a_command_line() {
+        assert_eq!(split("  echo 'a  b' && c").unwrap(), ["echo", "a  b", "&&", "c"]);
+        assert_eq!(split("").unwrap(), [""]);
+        assert!(split("echo 'a").is_err());
+    }
+
+    #[test]
+    fn older_masters_never_run_another_image() {
+        let spec = |image| ServiceSpec::new("web", ContainerSpec::new(image));
+        assert!(runs_alike(&spec("web:1"), &OneOff::default().job(&spec("web:1"))));
+        assert!(!runs_alike(&spec("web:1"), &spec("web:2")));
+    }
+}

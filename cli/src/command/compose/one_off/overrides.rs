@@ -1,0 +1,123 @@
+//! The flags of `skein compose run` that stand for keys of the service. They become a last Compose file, and so have the
+//! syntax and the errors of those keys.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value, json};
+use skein_common::service::ServiceSpec;
+use skein_compose::{Stack, input::paths};
+
+use crate::{app::App, command::compose::project::Project, failure::Failure};
+
+#[derive(Debug, clap::Args)]
+pub struct ServiceOverrides {
+    /// Mount a volume or a path; a local path is a read-only copy, unless a service keeps data in it
+    #[arg(long, short, value_name = "SOURCE:TARGET")]
+    volume: Vec<String>,
+    /// Publish a port on every node
+    #[arg(long, short, value_name = "PUBLISHED:TARGET")]
+    publish: Vec<String>,
+    /// Publish the service's ports
+    #[arg(long, short = 'P', conflicts_with = "publish")]
+    service_ports: bool,
+    /// Set a label of the container
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    label: Vec<String>,
+    /// Add a Linux capability
+    #[arg(long, value_name = "NAME")]
+    cap_add: Vec<String>,
+    /// Drop a Linux capability
+    #[arg(long, value_name = "NAME")]
+    cap_drop: Vec<String>,
+}
+
+pub fn spec_in(stack: &Stack, key: &str) -> Result<ServiceSpec, Failure> {
+    let found = stack.services.iter().find(|service| service.key == key);
+    found
+        .map(|service| service.spec.clone())
+        .ok_or_else(|| Failure::Failed(format!("the project has no service {key}")))
+}
+
+impl ServiceOverrides {
+    pub const fn publishes(&self) -> bool {
+        self.service_ports || !self.publish.is_empty()
+    }
+
+    /// Reads the service with these flags; `None` = they change nothing in `stack`.
+    pub fn read(
+        &self,
+        app: &App,
+        mut project: Project,
+        stack: &Stack,
+        key: &str,
+    ) -> Result<Option<Stack>, Failure> {
+        let (declared, mut volumes, mut mounts) = (stack.document(), Map::new(), Vec::new());
+        for text in &self.volume {
+            mounts.push(match text.split_once(':') {
+                Some((source, rest)) if source.starts_with(['.', '/']) => {
+                    path_mount(app, &project, source, rest)?
+                }
+                Some((name, _)) if declared["volumes"].get(name).is_none() => {
+                    volumes.insert(name.to_owned(), json!({ "name": name }));
+                    text.clone()
+                }
+                _ => text.clone(),
+            });
+        }
+        let keys = [
+            ("volumes:", &mounts),
+            ("ports: !override", &self.publish),
+            ("labels:", &self.label),
+            ("cap_add:", &self.cap_add),
+            ("cap_drop:", &self.cap_drop),
+        ];
+        let set = keys.iter().filter(|(_, values)| !values.is_empty());
+        let lines: Vec<_> = set.map(|(key, values)| format!("    {key} {}", json!(values))).collect();
+        if lines.is_empty() {
+            return Ok(None);
+        }
+        let text = format!(
+            "services:\n  {}:\n{}\nvolumes: {}\n",
+            json!(key),
+            lines.join("\n"),
+            Value::Object(volumes)
+        );
+        project.add_source("the command line", text.replace('$', "$$"));
+        let keys = [key.to_owned()];
+        let mut stack = project.read_quietly(&keys)?;
+        stack.select(&keys, false);
+        Ok(Some(stack))
+    }
+}
+
+/// A command that wrote to the copy of a local path would succeed, and leave nothing on this computer.
+fn path_mount(app: &App, project: &Project, source: &str, rest: &str) -> Result<String, Failure> {
+    let local = paths::normalize(&app.folder.join(source));
+    let physical = local.canonicalize().ok().filter(|path| path.starts_with(&project.folder));
+    let local = physical.filter(|_| !local.starts_with(&project.folder)).unwrap_or(local);
+    if source.starts_with('/') && !local.starts_with(&project.folder) {
+        app.terminal.print_stderr(&format!("warning: {source} is a path on the node that runs the command"));
+        return Ok(format!("{source}:{rest}"));
+    }
+    let whole = project
+        .read_quietly(&project.all_keys().unwrap_or_default())
+        .or_else(|_| project.read_quietly(&[]))?;
+    let is_volume = whole.paths.iter().any(|path| path.holds_data && paths::normalize(&path.local) == local);
+    let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
+    let relative = relative(&local, &project.folder).display().to_string();
+    if is_volume || options.split(',').any(|option| option == "ro") {
+        return Ok(format!("{relative}:{rest}"));
+    }
+    app.terminal.print_stderr(&format!(
+        "warning: {target} is a read-only copy of {source}: to get a result, write it to standard output"
+    ));
+    Ok(format!("{relative}:{target}:ro"))
+}
+
+fn relative(path: &Path, base: &Path) -> PathBuf {
+    let shared = path.components().zip(base.components()).take_while(|(one, other)| one == other).count();
+    let mut relative = PathBuf::from(".");
+    relative.extend(base.components().skip(shared).map(|_| ".."));
+    relative.extend(path.components().skip(shared));
+    relative
+}

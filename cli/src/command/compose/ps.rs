@@ -1,0 +1,219 @@
+//! `skein compose ps`: shows instances in the terms of Docker, which scripts parse.
+//!
+//! Invariant: an instance whose node does not report is `unknown`, never `running`.
+
+use serde_json::{Value, json};
+use skein_common::service::{PortPublishing, ServiceSpec};
+use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
+use skein_output::{
+    OutputFormat,
+    instance::{self, has_terminated, is_wanted, phase},
+    service::name,
+    text,
+};
+use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
+
+use super::{format, project::Project};
+use crate::{app::App, failure::Failure, images::spec_of};
+
+const STATES: [&str; 8] =
+    ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
+const COLUMNS: [&str; 7] = ["Name", "Image", "Service", "Node", "Status", "Ports", "Message"];
+
+/// List the project's containers
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein compose ps -a\n  skein compose ps --format json web")]
+pub struct PsArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+    /// Include containers that have exited, and those of runs
+    #[arg(long, short)]
+    all: bool,
+    /// Print only the names of their services
+    #[arg(long)]
+    services: bool,
+    /// Show only containers in this state
+    #[arg(long, value_name = "STATE", value_parser = STATES)]
+    status: Vec<String>,
+    /// Like --status
+    #[arg(long, value_name = "status=STATE", value_parser = parse_filter)]
+    filter: Vec<String>,
+    /// table, json (one object per line), or a template such as '{{.Service}} {{.State}}'
+    #[arg(long, default_value = "table")]
+    format: String,
+    #[arg(long, hide = true, alias = "orphans")]
+    no_trunc: bool,
+}
+
+fn parse_filter(text: &str) -> Result<String, String> {
+    let state = text.strip_prefix("status=").filter(|state| STATES.contains(state));
+    state.map(str::to_owned).ok_or_else(|| format!("expected status= and one of {}", STATES.join(", ")))
+}
+
+pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Failure> {
+    let states: Vec<_> = args.status.iter().chain(&args.filter).map(String::as_str).collect();
+    let others =
+        if args.all { app.api.services(&[(STACK_LABEL, &project.stack)]).await? } else { Vec::new() };
+    let (mut instances, mut rows, mut keys) = (Vec::new(), Vec::new(), Vec::new());
+    let services = project.existing(app, &args.names).await?;
+    for owner in &services {
+        let key = project.key(name(owner));
+        for service in [owner].into_iter().chain(others.iter().filter(|run| run.owner_id == owner.id)) {
+            let mut found = containers(app, service).await?;
+            found.retain(|one| match states.as_slice() {
+                [] => args.all || !(has_terminated(one) || one.id.is_empty()),
+                states => states.contains(&state(one)),
+            });
+            keys.extend(found.first().map(|_| key));
+            rows.extend(found.iter().map(|one| row(project, key, service, one)));
+            instances.extend(found);
+        }
+    }
+    if args.services {
+        keys.dedup();
+        return keys.iter().try_for_each(|key| Ok(app.terminal.print_line(key)?));
+    }
+    if app.terminal.quiet || app.format != OutputFormat::Table {
+        return app.print_list(&instances);
+    }
+    Ok(app.terminal.print(&format::render(&args.format, &COLUMNS, &rows)?)?)
+}
+
+/// The instances that Docker would list. A stopped or completed service without any gets one without an ID.
+pub async fn containers(app: &App, service: &Service) -> Result<Vec<Instance>, Failure> {
+    let all = app.api.instances(&service.id, "").await?;
+    let is_latest = |one: &Instance| {
+        all.iter().all(|other| other.name != one.name || other.created_revision <= one.created_revision)
+    };
+    let is_shown =
+        |one: &&Instance| !has_terminated(one) || (is_latest(one) && (is_wanted(one) || service.stopped));
+    let mut found: Vec<_> = all.iter().filter(is_shown).cloned().collect();
+    found.sort_by_key(|one| (one.slot, one.name.clone()));
+    let has_completed = service.status.as_ref().is_some_and(|status| status.completed > 0);
+    if found.is_empty() && (service.stopped || has_completed) {
+        found.push(Instance {
+            name: format!("{}.1", name(service)),
+            service_name: name(service).to_owned(),
+            image: spec_of(service).map(|spec| spec.container.image).unwrap_or_default(),
+            observed: has_completed.then(|| Observed {
+                phase: Phase::Stopped.into(),
+                exit_code: Some(0),
+                ..Observed::default()
+            }),
+            ..Instance::default()
+        });
+    }
+    Ok(found)
+}
+
+pub fn state(one: &Instance) -> &'static str {
+    match phase(one) {
+        _ if has_terminated(one) => "exited",
+        _ if one.lost || instance::state(one) == RunState::Unknown => "unknown",
+        phase if phase >= Phase::Running => "running",
+        _ if one.observed.as_ref().is_some_and(|observed| observed.attempt > 1) => "restarting",
+        _ => "created",
+    }
+}
+
+/// The masters cannot tell an image's passing health check from none, so a ready instance is healthy.
+fn health(one: &Instance) -> &'static str {
+    match phase(one) {
+        _ if state(one) != "running" => "",
+        _ if instance::is_ready(one) => "healthy",
+        Phase::Running if instance::state(one) != RunState::Failing => "starting",
+        Phase::Running | Phase::Ready => "unhealthy",
+        _ => "",
+    }
+}
+
+/// A port that clients can reach on a node.
+pub struct PublishedPort {
+    pub address: &'static str,
+    pub published: u16,
+    pub target: u16,
+    pub protocol: String,
+}
+
+pub fn published_ports(spec: &ServiceSpec) -> Vec<PublishedPort> {
+    let ports = spec.ports.iter().filter_map(|one| {
+        let published = match one.publish {
+            PortPublishing::Ingress { port } => port?,
+            PortPublishing::Host { port } => port,
+        };
+        let address = if spec.balance.loopback_ports.contains(&published) { "127.0.0.1" } else { "0.0.0.0" };
+        Some(PublishedPort {
+            address,
+            published,
+            target: one.container_port,
+            protocol: one.protocol.to_string(),
+        })
+    });
+    ports.collect()
+}
+
+/// The image as the file names it, unless the instance still has an earlier one.
+pub fn image_name<'a>(spec: Option<&'a ServiceSpec>, one: &'a Instance) -> &'a str {
+    let written = spec.filter(|spec| spec.container.image == one.image).and_then(pinned_name);
+    written.or_else(|| one.image.split('@').next()).unwrap_or_default()
+}
+
+fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value {
+    let (spec, observed) = (spec_of(service), one.observed.clone().unwrap_or_default());
+    let (state, health, since) = (state(one), health(one), text::age(observed.at.as_ref(), text::now()));
+    let code = if state == "running" { Some(0) } else { observed.exit_code };
+    let shown_code = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    let status = match (state, health) {
+        ("running", "") => "Up (stopping)".to_owned(),
+        ("running", "starting") => format!("Up {since} (health: starting)"),
+        ("running", _) => format!("Up {since} ({health})"),
+        ("exited", _) => format!("Exited{shown_code}"),
+        ("restarting", _) => format!("Restarting{shown_code}"),
+        ("created", _) => "Created".to_owned(),
+        _ => "Unknown".to_owned(),
+    };
+    let ports = spec.as_ref().filter(|_| state == "running").map(published_ports).unwrap_or_default();
+    let (listed, publishers): (Vec<_>, Vec<_>) = ports.iter().map(|PublishedPort { address, published, target, protocol }| (
+        format!("{address}:{published}->{target}/{protocol}"),
+        json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),
+    )).unzip();
+    json!({
+        "ID": observed.container_id,
+        "Name": one.name,
+        "Names": one.name,
+        "Image": image_name(spec.as_ref(), one),
+        "Project": project.name,
+        "Service": key,
+        "Node": one.node_name,
+        "CreatedAt": text::instant(one.created_at.as_ref()).map(text::rfc3339_seconds),
+        "RunningFor": text::age(one.created_at.as_ref(), text::now()),
+        "State": state,
+        "Status": status,
+        "Health": health,
+        "ExitCode": code,
+        "Ports": listed.join(", "),
+        "Publishers": publishers,
+        "Message": instance::message(one),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_reported_process_is_running() {
+        for (phase, attempt, lost, expected) in [
+            (Phase::Pulling, 1, false, ("created", "")),
+            (Phase::Assigned, 2, false, ("restarting", "")),
+            (Phase::Ready, 2, false, ("running", "healthy")),
+            (Phase::Ready, 1, true, ("unknown", "")),
+            (Phase::Failed, 1, true, ("exited", "")),
+        ] {
+            let observed = Some(Observed { phase: phase.into(), attempt, ..Observed::default() });
+            let one = Instance { observed, lost, ..Instance::default() };
+            assert_eq!((state(&one), health(&one)), expected);
+        }
+    }
+}

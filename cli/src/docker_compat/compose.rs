@@ -1,0 +1,123 @@
+//! The commands and flags of `docker compose` that `skein compose` rejects, each with what to do instead.
+
+/// A command, its flags (none = the whole command), the reason and the alternative.
+type Rejected = (&'static str, &'static [&'static str], &'static str, &'static str);
+
+const NO_WATCH: &str = "files reach the cluster only with a deployment";
+const LOCAL: &str = "this does not involve the cluster";
+const NO_PAUSE: &str = "a paused container would fail its health checks";
+
+const REJECTED: &[Rejected] = &[
+    ("bridge", &[], LOCAL, "docker compose bridge"),
+    ("publish", &[], LOCAL, "docker compose publish"),
+    (
+        "push",
+        &[],
+        "skein compose build sends images to the cluster",
+        "for a registry, run docker compose push",
+    ),
+    (
+        "commit",
+        &[],
+        "containers run on the nodes",
+        "run docker commit on the node that skein compose ps shows",
+    ),
+    ("export", &[], "containers run on the nodes", "skein compose cp SERVICE:/ - > FILE.tar"),
+    ("pause", &[], NO_PAUSE, "skein compose stop"),
+    ("unpause", &[], NO_PAUSE, "skein compose start"),
+    ("stats", &[], "usage is shown for the whole cluster", "skein top"),
+    ("volumes", &[], "volumes are listed with their nodes", "skein volume ls"),
+    ("watch", &[], NO_WATCH, "run skein compose up -d --build after each edit"),
+    ("up", &["-w", "--watch"], NO_WATCH, "run skein compose up -d --build after each edit"),
+    ("attach", &["--detach-keys"], "the keys cannot be changed", "detach with Ctrl-P Ctrl-Q"),
+    ("attach", &["--sig-proxy"], "signals are not forwarded", "skein compose kill"),
+    ("build", &["--check", "--print"], LOCAL, "docker compose build"),
+    (
+        "build",
+        &["--push", "--provenance", "--sbom"],
+        "images go to the cluster, without attestations",
+        "for a registry, run docker compose build",
+    ),
+    (
+        "build",
+        &["--memory"],
+        "BuildKit has no limit for one build",
+        "limit a builder, and select it with --builder",
+    ),
+    ("config", &["-o", "--output"], "--output selects a format in skein", "skein compose config > FILE"),
+    (
+        "config",
+        &["--resolve-image-digests", "--lock-image-digests"],
+        "a deployment resolves the images",
+        "skein stack export PROJECT",
+    ),
+    ("config", &["--hash"], "the masters compare the settings themselves", "skein compose --dry-run up"),
+    (
+        "config",
+        &[
+            "--models",
+            "--variables",
+            "--no-consistency",
+            "--no-env-resolution",
+            "--no-interpolate",
+            "--no-normalize",
+            "--no-path-resolution",
+        ],
+        "skein prints a file only as it would deploy it",
+        "docker compose config",
+    ),
+    ("cp", &["--all"], "a run is a separate service", "skein cp PATH RUN:PATH"),
+    (
+        "cp",
+        &["-a", "--archive", "-L", "--follow-link"],
+        "tar preserves owners and follows links",
+        "skein compose exec -T SERVICE tar -ch PATH | tar -x",
+    ),
+    (
+        "exec",
+        &["--privileged"],
+        "a command has the privileges of its container",
+        "skein compose run --cap-add NAME SERVICE",
+    ),
+    (
+        "run",
+        &["--env-from-file"],
+        "only the Compose file lists env files",
+        "add the file to env_file, or use -e",
+    ),
+    (
+        "run",
+        &["--remove-orphans"],
+        "run never changes a running service",
+        "skein compose up -d --remove-orphans",
+    ),
+    (
+        "run",
+        &["--use-aliases"],
+        "a run never receives the traffic of its service",
+        "skein compose up -d SERVICE",
+    ),
+];
+
+/// The options of `compose` itself that take a value.
+pub(super) const WITH_VALUE: [&str; 10] = [
+    "-f",
+    "--file",
+    "-p",
+    "--project-name",
+    "--project-directory",
+    "--env-file",
+    "--profile",
+    "--ansi",
+    "--progress",
+    "--parallel",
+];
+
+/// `words` start with the subcommand.
+pub(super) fn hint(words: &[&str]) -> Option<String> {
+    let (typed, rest) = words.split_first()?;
+    let (.., reason, next) = REJECTED.iter().find(|(command, flags, ..)| {
+        command == typed && (flags.is_empty() || flags.iter().any(|flag| rest.contains(flag)))
+    })?;
+    Some(format!("{reason}\nnext: {next}"))
+}
