@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use skein_common::{
-    ConfigId, InstanceId, NodeId, Resources, ServiceId,
+    ConfigId, InstanceId, NodeId, Resources, ServiceId, Timestamp,
     config::Config,
     event::Event,
     instance::{DesiredState, Instance, PortBinding, Slot},
@@ -390,6 +390,13 @@ impl ClusterState {
     pub(crate) fn put_request(&mut self, id: String, request: RecordedRequest) {
         self.index.requests_by_time.insert((request.at, id.clone()));
         self.requests.insert(id, request);
+    }
+
+    pub(super) fn limit_request_times(&mut self, latest: Timestamp) {
+        self.index.requests_by_time.clear();
+        for (id, request) in self.requests.clone() {
+            self.put_request(id, RecordedRequest { at: request.at.min(latest), ..request });
+        }
     }
 
     pub(crate) fn drop_oldest_request(&mut self) {

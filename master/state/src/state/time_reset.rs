@@ -11,7 +11,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{Timestamp, node::Node, pool::Pool};
 
-use super::{ClusterState, DemandHistory, Service, snapshot_format::Stored};
+use super::{ClusterState, DemandHistory, Service};
 use crate::{access::AccessState, alerts::AlertingState};
 
 /// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
@@ -85,7 +85,7 @@ impl ClusterState {
         edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
         edit(&mut self.data, |records| reset.past(records.iter_mut().map(|one| &mut one.used_at)));
         edit(&mut self.pressures, |one| reset.past(one.shortage.as_mut().map(|(_, since)| since)));
-        edit(&mut self.requests, |request| reset.past([&mut request.at]));
+        self.limit_request_times(now);
         // A forecast depends on the time of day of each bucket.
         let bucket = DemandHistory::bucket(now);
         self.demand = self.demand.clone().into_iter().filter(|(_, one)| one.newest <= bucket).collect();
@@ -94,8 +94,6 @@ impl ClusterState {
         reset.past(settings.rebalance.as_mut().map(|run| &mut run.started_at));
         reset.alerts(Arc::make_mut(&mut self.alerts));
         reset.access(Arc::make_mut(&mut self.access));
-        // Rebuilds the indexes.
-        *self = Stored::from(self.clone()).into();
     }
 }
 
