@@ -112,8 +112,12 @@ impl OneOff {
     #[must_use]
     pub fn own_job(&self) -> Option<ServiceSpec> {
         let own = self.spec.as_ref()?;
-        let mut spec =
-            ServiceSpec { ports: own.ports.clone(), depends_on: own.depends_on.clone(), ..self.job(own) };
+        let mut spec = ServiceSpec {
+            ports: own.ports.clone(),
+            depends_on: own.depends_on.clone(),
+            sizing: None,
+            ..self.job(own)
+        };
         spec.balance.loopback_ports.clone_from(&own.balance.loopback_ports);
         spec.job.ttl_after_finished = own.job.ttl_after_finished.or(spec.job.ttl_after_finished);
         Some(spec)
@@ -144,9 +148,10 @@ impl OneOff {
 
     #[must_use]
     pub fn violations(&self) -> Violations {
-        let mut found = self.spec.as_ref().map(|spec| spec.violations()).unwrap_or_default();
-        if let Some(name) = self.run_name() {
-            super::validate::check_name(&name, &mut found);
+        let mut found = Violations::default();
+        if let Some(spec) = &self.spec {
+            let name = self.run_name().unwrap_or_else(|| spec.name.clone());
+            found = ServiceSpec { name, ..ServiceSpec::clone(spec) }.violations();
         } else if !self.name.is_empty() {
             found.add("name", "requires spec");
         }

@@ -313,7 +313,7 @@ fn check_process(container: &ContainerSpec, found: &mut Violations) {
     }
 }
 
-pub(super) fn check_name(name: &str, found: &mut Violations) {
+fn check_name(name: &str, found: &mut Violations) {
     let valid = name.len() <= MAX_NAME
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));

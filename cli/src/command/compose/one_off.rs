@@ -77,7 +77,7 @@ impl OneOffArgs {
 
     /// The spec that the masters receive.
     fn job(&self, service: &ServiceSpec) -> ServiceSpec {
-        let mut job = OneOff::default().job(service);
+        let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
         if self.overrides.publishes() {
             job.ports.clone_from(&service.ports);
             job.balance.loopback_ports.clone_from(&service.balance.loopback_ports);
